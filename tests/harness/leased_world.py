@@ -57,7 +57,7 @@ class LeasedNode:
         """Take what the user is told."""
 
     def restarted(self, node: Atom) -> None:
-        """Another node has restarted before its lease ended."""
+        """Another node has restarted."""
 
 
 N = TypeVar("N", bound=LeasedNode)

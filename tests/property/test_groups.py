@@ -14,6 +14,7 @@ from barrel_p2p.groups.monitors import JOIN, LEAVE
 from barrel_p2p.groups.pg import Pg
 from barrel_p2p.groups.pg_wire import encode
 from barrel_p2p.machine import StartTimer, TimerFired
+from barrel_p2p.replication.replica_events import WriteAsked
 from barrel_p2p.term.codec import decode
 from barrel_p2p.term.codec import encode as encode_term
 from barrel_p2p.term.types import Atom, Pid
@@ -81,6 +82,22 @@ def test_all_nodes_agree_on_the_members_and_every_monitor_has_heard_how_it_came(
                 found = Counter(node.members.of(group_key(PG, group)))
                 assert sorted((repr(pid), times) for pid, times in found.items()) == expected, (seed, name, group)
                 assert +node.heard[group] == found, (seed, name, group)
+
+
+def test_a_restarted_node_is_in_its_group_although_the_join_overtakes_its_heartbeat() -> None:
+    world = LeasedWorld(Node, 0, nodes=2)
+    world.lossy = 0
+    here, there = world.names
+    world.tick()
+    del world.nodes[there]
+    while world.nodes[here].leases.alive(there):
+        world.tick()
+    world.restart()
+    pid = Pid(there, 1, 0, world.nodes[there].life)
+    world.tell(there, WriteAsked(Join((PG, "workers", pid))))
+    world.drain()
+    world.tick()
+    assert list(world.nodes[here].members.of(group_key(PG, "workers"))) == [pid]
 
 
 # --- beside OTP's pg --------------------------------------------------------------------------------------------------

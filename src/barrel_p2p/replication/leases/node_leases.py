@@ -224,7 +224,7 @@ class NodeLeases(LeaseTable):
             changes.append(NodeAlive(node))
         elif was_alive and not known.left_ms:
             changes.append(NodeDead(node))
-        elif known.left_ms and life != former:
+        if life != former:
             changes.append(NodeRestarted(node))
         return None
 
