@@ -15,11 +15,11 @@ const KEEP: usize = 32 << 10;
 const START: usize = 1 << 10;
 /// The most terms before a long binary, and bytes behind it. The rest of the message is then quick to decode.
 const AROUND: usize = 4 << 10;
-/// Kept chunks leave at least `SPARE - STEP` bytes of memory to the rest of the node. Most of its allocations are small,
-/// and abort the process if they fail.
+/// Kept chunks leave at least `SPARE - 2 * STEP` bytes of memory to the rest of the node, because each fills half of its
+/// buffer or more. Most allocations of a node are small, and abort the process if they fail.
 const SPARE: usize = 2 << 20;
 /// The spare memory is checked once for so many bytes, which makes the check cheap.
-const STEP: usize = 1 << 20;
+const STEP: usize = 512 << 10;
 
 #[derive(Default)]
 pub struct Arriving {

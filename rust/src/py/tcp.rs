@@ -125,6 +125,9 @@ impl DistStream {
                 } else {
                     READ
                 };
+                if buffer.capacity() > READ.max(2 * n) {
+                    buffer.shrink_to_fit(); // an unfinished frame may keep the buffer, and counts only its bytes
+                }
                 self.deframe(py, reading, buffer.into())
             }
             Err(e)
