@@ -32,6 +32,7 @@ __all__ = [
     "QuicStream",
     "StepRunner",
     "TcpGate",
+    "give_way",
 ]
 
 @final
@@ -218,3 +219,5 @@ class DistStream:
     def tick(self) -> None: ...
     def stats(self) -> dict[str, int]: ...
     def close(self) -> None: ...
+
+def give_way() -> None: ...

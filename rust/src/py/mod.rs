@@ -17,6 +17,7 @@ use pyo3::types::PyTuple;
 fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     let py = module.py();
     module.add_class::<term::Codec>()?;
+    module.add_function(wrap_pyfunction!(term::pace::give_way, module)?)?;
     module.add_class::<message::Backlog>()?;
     module.add_class::<message::NoMessage>()?;
     module.add("NO_MESSAGE", message::no_message(py)?)?;

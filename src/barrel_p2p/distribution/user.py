@@ -18,7 +18,8 @@ from __future__ import annotations
 import asyncio
 import logging
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from time import thread_time
 from typing import Any, Final
 
 from barrel_p2p.process.api import process_flag, receive, send
@@ -27,13 +28,16 @@ from barrel_p2p.process.io import IO_LIB, IO_REPLY, IO_REQUEST
 from barrel_p2p.process.signals import Genuine
 from barrel_p2p.shown import harmless, shown
 from barrel_p2p.term import io_lib
+from barrel_p2p.term.codec import give_way
 from barrel_p2p.term.types import Atom, Pid
 
 log = logging.getLogger("barrel_p2p.io")
 
 # These bounds are not measured.
 MAX_WAITING = 1_000  # requests in the mailbox
-MAX_BATCH = 256  # requests that are written at once
+MAX_BATCH = 64  # requests that are written at once
+MAX_BATCH_S = 0.002  # of work for them. The event loop frees them together, which takes long for large terms
+ESCAPED_AT_ONCE = 8192  # characters
 MAX_REQUESTS = 1_000  # members of one ``{requests, List}``
 
 OK: Final = Atom("ok")
@@ -44,6 +48,16 @@ _PUT_CHARS = Atom("put_chars")
 _REQUEST = Atom("request")
 _ENCODINGS = ("latin1", "unicode", "utf8")
 _READS = ("get_line", "get_chars", "get_until", "get_password")
+
+
+class _PacedWork(io_lib.Work):
+    """Work on a thread. Without pauses, the event loop would wait 5 ms for the interpreter in each turn."""
+
+    __slots__ = ()
+
+    def spend(self, characters: int) -> None:
+        give_way()
+        super().spend(characters)
 
 
 def to_stdout(text: str) -> None:
@@ -83,16 +97,17 @@ async def serve(write: Callable[[str], object]) -> None:
 def _print(write: Callable[[str], object], requests: list[tuple[Any, ...]]) -> list[Any]:
     """Write the texts of the first requests at once, and return the replies to them."""
     replies, text = [], ""
+    end = thread_time() + MAX_BATCH_S
     for message in requests:
-        if len(text) >= io_lib.MAX_TEXT:
-            break
         try:
             reply, printed = answer(message[3])
         except Exception as error:  # such as a dict that another process of this node changes meanwhile
             log.error("a request to user failed: %r", error)
             reply, printed = (ERROR, _REQUEST), ""
         replies.append(reply)
-        text += printed if type(message) is Genuine else harmless(printed)
+        text += printed if type(message) is Genuine else "".join(_escaped(printed))
+        if len(text) >= io_lib.MAX_TEXT or thread_time() > end:
+            break
     if text:
         try:
             write(text)
@@ -100,6 +115,12 @@ def _print(write: Callable[[str], object], requests: list[tuple[Any, ...]]) -> l
             log.error("%d characters for user were not written: %r", len(text), error)
             return [reply if reply is not OK else (ERROR, _PUT_CHARS) for reply in replies]
     return replies
+
+
+def _escaped(text: str) -> Iterator[str]:
+    for start in range(0, len(text), ESCAPED_AT_ONCE):
+        give_way()
+        yield harmless(text[start : start + ESCAPED_AT_ONCE])
 
 
 def answer(request: Any, limit: int = io_lib.MAX_TEXT, work: io_lib.Work | None = None) -> tuple[Any, str]:
@@ -114,7 +135,7 @@ def answer(request: Any, limit: int = io_lib.MAX_TEXT, work: io_lib.Work | None 
     what, *args = request
     if what == "put_chars" and args:
         try:
-            return OK, _text(args, limit, work or io_lib.Work())
+            return OK, _text(args, limit, work or _PacedWork())
         except ValueError:
             return (ERROR, args[-2] if len(args) >= 3 and isinstance(args[-2], Atom) else _PUT_CHARS), ""
     if what in _READS:
@@ -124,7 +145,7 @@ def answer(request: Any, limit: int = io_lib.MAX_TEXT, work: io_lib.Work | None 
     if what == "requests" and len(args) == 1 and isinstance(args[0], list) and work is None:
         reply: Any = OK
         texts = ""
-        work = io_lib.Work()
+        work = _PacedWork()
         for each in args[0][:MAX_REQUESTS]:
             reply, text = answer(each, limit - len(texts), work)
             texts += text

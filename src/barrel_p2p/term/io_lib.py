@@ -67,10 +67,10 @@ class _Text:
         self.work = Work() if work is None else work
 
     def add(self, text: str) -> None:
-        self.work.left -= PART + len(text)
-        self.show(text)
-        if self.work.left < 0:
-            raise _Full
+        try:
+            self.show(text)
+        finally:
+            self.work.spend(len(text))
 
     def show(self, text: str) -> None:
         """Add a text whose work is spent."""

@@ -35,9 +35,11 @@ class TermMap(Mapping[Any, Any]):
     __slots__ = ("_entries",)
 
     def __init__(self, pairs: Iterable[tuple[Any, Any]] | Mapping[Any, Any] = ()) -> None:
-        if isinstance(pairs, Mapping):
-            pairs = pairs.items()
         self._entries: dict[bytes, tuple[Any, Any]] = {}
+        self._add(pairs.items() if isinstance(pairs, Mapping) else pairs)
+
+    def _add(self, pairs: Iterable[tuple[Any, Any]]) -> None:
+        """The codec fills a new map in parts, so that other threads can run in between."""
         for key, value in pairs:
             exact = exact_key(key)
             if exact in self._entries:

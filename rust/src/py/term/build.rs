@@ -9,26 +9,16 @@ use super::atoms::make_atom;
 use super::classes::{Class, Slot};
 use super::crowding::{is_crowded, Key, MAX_STEPS};
 use super::object::Obj;
+use super::pace::{give_way, ITEMS};
 use super::Codec;
 use crate::etf::check::atom_text;
 use crate::etf::{Builder, Fail, Fault, RawReference};
-use std::time::Duration;
 
 /// Memory that the containers of any message may take: a million empty lists, or 250,000 small maps.
 const MEMORY: usize = 64 << 20;
 /// The same for each byte of the message. All other values take at most `LEAF` for each of theirs.
 const MEMORY_PER_BYTE: usize = 6;
 const LEAF: usize = 10;
-
-/// After so many containers or items, a term that is built or freed in the background lets other threads run.
-pub const PAUSE_EVERY: usize = 4096;
-/// Long enough for a thread that waits for the interpreter to wake up and take it.
-const PAUSE: Duration = Duration::from_micros(50);
-
-/// Lets other threads run.
-pub fn pause(py: Python<'_>) {
-    py.detach(|| std::thread::sleep(PAUSE));
-}
 
 /// What a message may still take.
 pub struct Room {
@@ -149,8 +139,8 @@ impl<'a, 'py> Objects<'a, 'py> {
     /// In the background, lets other threads run every now and then. `count` is how many containers or items there are.
     #[inline]
     fn pause_after(&self, count: usize) {
-        if self.room.in_background && count.is_multiple_of(PAUSE_EVERY) {
-            pause(self.py);
+        if self.room.in_background && count.is_multiple_of(ITEMS) {
+            give_way(self.py);
         }
     }
 
@@ -326,12 +316,22 @@ impl<'a, 'py> Objects<'a, 'py> {
     fn term_map(&mut self, pairs: Vec<Obj>, at: usize) -> Result<Obj, Fail> {
         let py = self.py;
         self.charge(TERM_MAP_PAIR * (pairs.len() / 2))?;
-        let mut tuples = Vec::with_capacity(pairs.len() / 2);
-        let mut pairs = pairs.into_iter();
-        while let (Some(key), Some(value)) = (pairs.next(), pairs.next()) {
-            tuples.push((key.into_bound(py), value.into_bound(py)));
-        }
-        match self.codec.classes.term_map.bind(py).call1((tuples,)) {
+        let mut parts = pairs.into_iter().map(|part| part.into_bound(py));
+        let filled = self
+            .codec
+            .classes
+            .term_map
+            .bind(py)
+            .call0()
+            .and_then(|map| {
+                while parts.len() > 0 {
+                    let pairs = std::iter::from_fn(|| parts.next().zip(parts.next()));
+                    map.call_method1("_add", (pairs.take(ITEMS).collect::<Vec<_>>(),))?;
+                    self.pause_after(ITEMS);
+                }
+                Ok(map)
+            });
+        match filled {
             // SAFETY: a new reference is given up.
             Ok(map) => unsafe { Obj::new(map.into_ptr()) },
             Err(error) if error.is_instance_of::<pyo3::exceptions::PyValueError>(py) => {

@@ -5,9 +5,12 @@
 use pyo3::ffi;
 use pyo3::prelude::*;
 
-use super::build::{pause, PAUSE_EVERY};
 use super::object::Obj;
+use super::pace::{give_way, ITEMS};
 use super::Codec;
+
+/// Items that are cut from a long list at once.
+const CUT: isize = 4096;
 
 impl Codec {
     /// Frees what nobody else holds of these terms, on another thread than the event loop's. Other threads run every
@@ -25,21 +28,21 @@ impl Codec {
                 self.unfold(py, part, &mut parts);
             }
             count += 1;
-            if count.is_multiple_of(PAUSE_EVERY) {
-                pause(py);
+            if count.is_multiple_of(ITEMS) {
+                give_way(py);
             }
         }
     }
 
     /// Frees `whole`, which nobody else holds, and adds its parts to `parts`. A long list is cut from its end.
     fn unfold(&self, py: Python<'_>, whole: Obj, parts: &mut Vec<Obj>) {
-        let (object, kind, most) = (whole.ptr(), whole.kind(), PAUSE_EVERY as isize);
+        let (object, kind) = (whole.ptr(), whole.kind());
         // SAFETY: the type of each object is checked before its use, and the indices are within its size. A call that
         // makes a new object returns NULL if memory is short. Python then frees the rest in one go.
         unsafe {
             if kind == &raw mut ffi::PyList_Type {
                 let n = ffi::PyList_Size(object);
-                let from = (n - most).max(0);
+                let from = (n - CUT).max(0);
                 let end = (from..n).map(|i| Obj::share(ffi::PyList_GetItem(object, i)));
                 let end: Vec<Obj> = end.collect();
                 if from > 0 && ffi::PyList_SetSlice(object, from, n, std::ptr::null_mut()) == 0 {
@@ -48,15 +51,15 @@ impl Codec {
                 parts.extend(end);
             } else if kind == &raw mut ffi::PyTuple_Type {
                 let n = ffi::PyTuple_Size(object);
-                if n > most {
+                if n > CUT {
                     parts.extend(Obj::new(ffi::PySequence_List(object)));
                 } else {
                     parts.extend((0..n).map(|i| Obj::share(ffi::PyTuple_GetItem(object, i))));
                 }
             } else if kind == &raw mut ffi::PyDict_Type {
                 let pause_if_large = || {
-                    if ffi::PyDict_Size(object) > most {
-                        pause(py);
+                    if ffi::PyDict_Size(object) > CUT {
+                        give_way(py);
                     }
                 };
                 parts.extend(Obj::new(ffi::PyDict_Keys(object)));

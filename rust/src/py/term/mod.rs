@@ -12,6 +12,7 @@ mod crowding;
 mod encode;
 mod free;
 mod object;
+pub mod pace;
 mod weigh;
 
 use crate::etf::Limits;
