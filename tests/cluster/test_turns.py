@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 import asyncio
+import sys
 import time
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from itertools import islice
 from pathlib import Path
+from types import ModuleType
 
 import pytest
 
-from barrel_p2p import Atom, GenServer, call, send
+from barrel_p2p import Atom, GenServer, call, self_pid, send
 from barrel_p2p.distribution.remote.signals_in import MAX_BATCH_S
 from barrel_p2p.distribution.remote.signals_out import CALLS_AT_ONCE
 from barrel_p2p.net.inbox import SLICE
@@ -20,6 +22,7 @@ from barrel_p2p.replication.leases.lease_table import NodeAlive, NodeDead
 from barrel_p2p.replication.leases.service import HEARTBEATS
 from barrel_p2p.replication.service import REPLICA
 from barrel_p2p.replication.wire import SLICE_ENTRIES
+from barrel_p2p.term import io_lib, maps
 from harness.cluster import Cluster, run
 from harness.waiting import until
 
@@ -68,7 +71,7 @@ def test_the_event_loop_turns_between_costly_messages_of_one_peer(tmp_path: Path
 
         def receive(_: object, message: object) -> None:
             received.append(message)
-            turns.work(MAX_BATCH_S)
+            turns.work(3 * MAX_BATCH_S)
 
         alice.kernel.signals_in.deliver_to(COSTLY, receive)
         for number in range(60):
@@ -148,6 +151,55 @@ def test_the_event_loop_turns_while_thousands_of_nodes_appear_and_vanish(tmp_pat
         assert await turns.until(lambda: len(alive) == 200) < 10
         send((HEARTBEATS, alice.name), dict.fromkeys(names, (2, 0, 1)))
         await until(lambda: not alive)
+
+    run(story, tmp_path)
+
+
+def test_work_that_fails_does_not_end_the_turns(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    async def story(cluster: Cluster) -> None:
+        turns = (await cluster.node("alice")).kernel.carrier.turns
+        done = asyncio.Event()
+        turns.queue([].pop)
+        turns.queue(done.set)
+        await until(done.is_set)
+
+    run(story, tmp_path)
+    assert "IndexError" in caplog.text
+
+
+@pytest.fixture
+def no_forced_switch() -> Iterator[None]:
+    """A thread keeps the interpreter until it gives way by itself."""
+    before = sys.getswitchinterval()
+    sys.setswitchinterval(60)
+    yield
+    sys.setswitchinterval(before)
+
+
+@pytest.mark.usefixtures("no_forced_switch")
+@pytest.mark.parametrize(("module", "function"), [(io_lib, "_directive"), (maps, "exact_key")])
+def test_the_event_loop_turns_while_a_thread_works_for_a_peer(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, module: ModuleType, function: str
+) -> None:
+    """One thread decodes a map with colliding keys, and another one formats a long text."""
+    count = 20_000
+    colliding = maps.TermMap((number * (2**61 - 1), 1) for number in range(count))
+    request = (Atom("put_chars"), Atom("unicode"), Atom("io_lib"), Atom("format"), [b"~i" * count, [0] * count])
+
+    async def story(cluster: Cluster) -> None:
+        alice = await cluster.node("alice")
+        bob = await cluster.node("bob")
+        assert await bob.ping(alice.name)
+        turns, real = Turns(), getattr(module, function)
+
+        def counted(*args: object) -> object:
+            turns.work(0)
+            return real(*args)
+
+        send(("nobody", alice.name), colliding)
+        send(("user", alice.name), (Atom("io_request"), self_pid(), 1, request))
+        monkeypatch.setattr(module, function, counted)
+        assert await turns.until(lambda: turns.counts.total() >= count) < count
 
     run(story, tmp_path)
 

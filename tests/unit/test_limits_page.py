@@ -101,7 +101,7 @@ def test_every_row_has_three_cells() -> None:
         ),
         ("memory for all global names", (global_core.MAX_TOTAL >> 20,)),
         ("entries of one message", (replication_wire.Rules().max_entries,)),
-        ("entries that are merged at once", (replication_wire.SLICE_ENTRIES, replication_wire.PART_ENTRIES)),
+        ("entries that are merged at once", (replication_wire.SLICE_ENTRIES,)),
         ("lost connections whose last entries", (arrivals.MAX_LOST,)),
         ("writers that a replica remembers", (version_vector.MAX_WRITERS,)),
         ("writers that a replica remembers", (lease_table.MAX_NODES, registry_state.MAX_GONE)),

@@ -27,9 +27,13 @@ from barrel_p2p.net.connection import Batch
 log = logging.getLogger("barrel_p2p.connect")
 
 SLICE: Final = 0.002  # seconds; a turn of the loop takes a twentieth of this
-SHORT_SLICE: Final = 0.0005  # while other peers send a few messages, which then arrive sooner
+SHORT_SLICE: Final = 0.0001  # while other peers send a few messages, which then arrive sooner
+SHARE: Final = 0.25  # of the time that a short slice has waited, if that is more. Else busy processes would starve it
 MIXED: Final = 0.1  # seconds for which the slices stay short after such a message
 HANDLED_S: Final = 0.1  # for which the thread waits until the event loop has handled a message
+
+Work = Callable[[], bool | None]
+"""Does one short step, and returns whether more are left."""
 
 Piece = tuple[Batch, bool, str | None]
 """What ``Backlog.take`` returns."""
@@ -63,8 +67,9 @@ class Turns:
         self.loop = loop
         self.quick: Inbox | None = None  # the last one that took a few messages at once, since the last slice
         self._last: Inbox | None = None  # the last one that took anything
-        self._queue: deque[Callable[[], bool]] = deque()
+        self._queue: deque[Work] = deque()
         self._mixed_until = 0.0
+        self._waits_since = 0.0  # the first work in the queue
         self._gave_way = False
         self._thread: ThreadPoolExecutor | None = None
 
@@ -73,17 +78,17 @@ class Turns:
         self._note(inbox)
         if self.quick is inbox:
             self.quick = None
-        self._queue.append(inbox.handle_next)
-        if len(self._queue) == 1:
-            if self.quick is None and perf_counter() >= self._mixed_until:
-                self._slice()
-            else:
-                self.loop.call_soon(self._next)
+        if not self._queue and self.quick is None and perf_counter() >= self._mixed_until:
+            self._queue.append(inbox.handle_next)
+            self._slice()
+        else:
+            self.queue(inbox.handle_next)
 
-    def queue(self, work: Callable[[], bool]) -> None:
-        """Call ``work`` again and again when it is its turn, until it returns False. It must not raise."""
+    def queue(self, work: Work) -> None:
+        """Call ``work`` again and again when it is its turn, for as long as it returns True."""
         self._queue.append(work)
         if len(self._queue) == 1:
+            self._waits_since = perf_counter()
             self.loop.call_soon(self._next)
 
     def _next(self) -> None:
@@ -99,15 +104,23 @@ class Turns:
         now = perf_counter()
         self.quick = None
         self._gave_way = False
-        end = now + (SHORT_SLICE if now < self._mixed_until else SLICE)
-        while more := work():
-            if perf_counter() >= end:
-                break
+        length = SLICE
+        if now < self._mixed_until:
+            length = min(SLICE, max(SHORT_SLICE, (now - self._waits_since) * SHARE))
+        end = now + length
+        try:
+            while (more := work()) and perf_counter() < end:
+                pass
+        except Exception:  # else no peer would get another turn
+            log.exception("internal error: %r failed", work)
+            more = False
+        self._waits_since = perf_counter()
         self._queue.popleft()
         if more:
             self._queue.append(work)
         if self._queue:
-            self.loop.call_soon(self._next)
+            # asyncio runs timers after the readers of sockets. With ``call_soon``, a peer would wait for two slices.
+            self.loop.call_later(0, self._next)
 
     def was_quick(self, inbox: Inbox) -> None:
         """An inbox has taken a few messages at once. Not needed if it is ``quick``."""
@@ -183,7 +196,7 @@ class Inbox:
                 self._turns.thread.submit(self._decode, item)
                 return False
             else:
-                self._handle(self._take(item))
+                self.put_back(self._unpack(self._take(item)))  # decoding may have used up the slice
         else:
             self._waiting.popleft()
             if callable(item):
@@ -206,15 +219,14 @@ class Inbox:
             log.exception("internal error: messages of %r can't be decoded", self._receiver)
             return [], False, f"internal error: {error!r}"
 
-    def _handle(self, piece: Piece) -> None:
-        """Handle a piece of the backlog that comes first."""
+    def _unpack(self, piece: Piece) -> Batch:
+        """Return the messages in a piece of the backlog that comes first."""
         messages, more, fault = piece
         if not more:
             self._waiting.popleft()
         if fault is not None:
             self._waiting.appendleft(partial(self._end, fault))
-        if not self._receiver.closed:
-            self._receiver.messages(messages)
+        return messages
 
     def _end(self, fault: str) -> None:
         if not self._receiver.closed:
@@ -236,7 +248,9 @@ class Inbox:
                     backlog.free(piece[0])
 
     def _decoded(self, piece: Piece, handled: threading.Event) -> None:
-        self._handle(piece)
+        messages = self._unpack(piece)
+        if not self._receiver.closed:
+            self._receiver.messages(messages)
         handled.set()
         if self._has_more():
             self._turns.add(self)

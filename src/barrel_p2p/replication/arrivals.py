@@ -13,7 +13,6 @@ from typing import Any, Final
 
 from barrel_p2p.distribution.channel import Channel
 from barrel_p2p.distribution.connect.carrier import Carrier
-from barrel_p2p.shown import Shown
 
 log = logging.getLogger("barrel_p2p.replica")
 
@@ -58,19 +57,19 @@ class Arrivals:
         """Handle one event. Return whether there are more."""
         if self._waiting:  # else the node stops
             channel = next(iter(self._waiting))
-            messages = self._waiting.pop(channel)
+            messages = self._waiting[channel]
             handler, events = messages[0]
-            event = next(events, None)
-            if event is None:
-                messages.popleft()
-            if messages:
+            try:
+                event = next(events, None)
+                if event is None:
+                    messages.popleft()
+                else:
+                    handler(event)
+            except Exception:  # a bug of ours costs one slice, not the channel
+                log.exception("internal error: a message of %s failed", channel.name, extra={"peer": channel.name})
+            if self._waiting.pop(channel, None):
                 self._waiting[channel] = messages
             else:
                 channel.caught_up(self)
-            if event is not None:
-                try:
-                    handler(event)
-                except Exception:  # a bug of ours costs one slice, not the channel
-                    log.exception("internal error: %s failed", Shown(event))
         self._queued = bool(self._waiting)
         return self._queued

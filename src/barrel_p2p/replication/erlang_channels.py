@@ -80,7 +80,7 @@ class ErlangChannels(PeerListener):
 
     def _dial_later(self, node: Atom, wait: float) -> None:
         if node not in self._dials and not self._stopped:
-            wait += random.uniform(0, SPREAD_S * len(self._leases.nodes()))
+            wait += random.uniform(0, SPREAD_S * self._leases.count)
             self._dials[node] = self._loop.call_later(wait, self._dial, node)
 
     def _dial(self, node: Atom) -> None:

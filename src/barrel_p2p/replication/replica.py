@@ -387,8 +387,12 @@ class Replica(TableMachine[Event, Action]):
         self._out.append(SendTo(peer, (Atom("request_sync"), self._name)))
 
     def _send_whole(self, peer: Atom) -> None:
+        self._out += self._queues.send(peer, self._copy_when_sent(peer), copy=True)
+
+    def _copy_when_sent(self, peer: Atom) -> Iterator[Message]:
+        """The whole state. A snapshot lists all entries, so a request that is refused must not make one."""
         python = peer in self._peers and self._peers[peer].python
-        self._out += self._queues.send(peer, self._syncs(self._state.snapshot(self._wall_ms, python=python)), copy=True)
+        yield from self._syncs(self._state.snapshot(self._wall_ms, python=python))
 
     def _syncs(self, deltas: Iterator[Any]) -> Iterator[Message]:
         return ((Atom("full_sync"), self._name, delta) for delta in deltas)

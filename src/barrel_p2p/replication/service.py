@@ -165,6 +165,7 @@ class ReplicaDriver(PeerDriver):
         self.machine = machine
         self._name = name
         self._gossip = gossip
+        self._carrier = kernel.carrier
         self._notify = notify
         self._persist = persist
         self._slices = slices
@@ -234,12 +235,13 @@ class ReplicaDriver(PeerDriver):
 
     def _await_drain(self, peer: Atom) -> None:
         channel = self._connections.up(peer)
+        drained = partial(self.tell, events.Drained(peer))
         if channel is None:
             self.tell(events.PeerDown(peer))
         elif channel.gate.closed:
-            channel.gate.future().add_done_callback(lambda _: self.tell(events.Drained(peer)))
+            channel.gate.future().add_done_callback(lambda _: self._carrier.turns.queue(drained))
         else:
-            self._loop.call_soon(self.tell, events.Drained(peer))
+            self._carrier.turns.queue(drained)
 
 
 def wall_ms() -> int:

@@ -27,9 +27,9 @@ VALUE: Final = Atom("value")
 TOMBSTONE: Final = Atom("tombstone")
 
 MAX_AHEAD_MS: Final = 86_400_000  # a day; entries with later stamps are refused
-PART_ENTRIES: Final = 100  # of one message; making it takes half a millisecond
-PART_BYTES: Final = 1 << 18  # of one message, roughly; one large value may exceed it
-SLICE_ENTRIES: Final = 8  # merged at once; takes some 0.2 ms
+PART_ENTRIES: Final = 50  # of one message; making it takes a quarter of a millisecond
+PART_BYTES: Final = 1 << 15  # of one message, roughly; one large value may exceed it
+SLICE_ENTRIES: Final = 4  # merged at once; takes some 0.1 ms
 MAX_ENTRIES: Final = 1 << 20  # of a message of another node
 
 

@@ -6,11 +6,20 @@ from typing import Any
 
 import pytest
 
-from barrel_p2p.cluster.election.candidates import Candidates, Elected, Resign, Revoked, Settled, Stand
+from barrel_p2p.cluster.election.candidates import (
+    Candidates,
+    Elected,
+    Resign,
+    Revoked,
+    Settled,
+    Stand,
+    candidate_slices,
+)
 from barrel_p2p.errors import NameTaken
 from barrel_p2p.replication.crdt import Applied
 from barrel_p2p.replication.hlc import Clock, pack, to_term
 from barrel_p2p.replication.leases.lease_table import NodeAlive, NodeDead
+from barrel_p2p.replication.wire import SLICE_ENTRIES
 from barrel_p2p.term.codec import decode, encode
 from barrel_p2p.term.types import Atom, Pid
 
@@ -48,6 +57,23 @@ def test_priority_leads_and_then_the_first_name() -> None:
     assert {node.state.leader("x") for node in (a, b, c)} == {Pid(B, 1, 0, 1)}
     with pytest.raises(NameTaken):
         a.lead()
+
+
+def test_no_candidate_leads_between_two_slices_of_a_delta() -> None:
+    """The delta begins with the resignation of the leader, and ends with its successor."""
+    a, b, c = Node(A), Node(B), Node(C)
+    a.lead(2)
+    b.hear(a)
+    b.lead(1)
+    [delta] = a.write(Resign("x")).broadcast
+    for name in [*range(2 * SLICE_ENTRIES), "x"]:
+        delta |= c.write(Stand(name, Pid(C, 1, 0, 1), 2)).broadcast[0]
+    slices = list(candidate_slices(delta) or ())
+    assert max(map(len, slices)) == SLICE_ENTRIES
+    for part in slices:
+        b.state.merge(part, NOW)
+        assert b.state.fence("x") is None
+    assert b.state.leader("x") == Pid(C, 1, 0, 1)
 
 
 def test_a_dead_node_doesnt_lead_and_tokens_grow() -> None:

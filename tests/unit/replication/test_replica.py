@@ -312,6 +312,23 @@ def test_a_removal_reaches_who_compares_with_a_copy_of_tombstones_alone() -> Non
     assert "k" not in mine.map
 
 
+def test_a_request_costs_no_snapshot_while_a_copy_is_under_way() -> None:
+    class Counting(MapState):
+        snapshots = 0
+
+        def snapshot(self, wall_ms: int, *, python: bool) -> Any:
+            self.snapshots += 1
+            return super().snapshot(wall_ms, python=python)
+
+    state = Counting(B, NOW)
+    for number in range(1000):
+        state.write(Put(number, 1), NOW)
+    one = replica(B, state)
+    for _ in range(10):
+        told(one, DirectReceived(A, REQUEST))
+    assert one.refused == {"copy_under_way": 9} and state.snapshots == 1
+
+
 def test_large_values_go_out_one_by_one() -> None:
     state = MapState(A, NOW)
     for number in range(10):

@@ -18,6 +18,7 @@ from __future__ import annotations
 
 from collections.abc import Hashable, Iterable, Iterator, Mapping
 from itertools import chain
+from math import inf
 from typing import Any, Final
 
 from msgspec import Struct
@@ -27,8 +28,8 @@ from barrel_p2p.replication.crdt import Applied
 from barrel_p2p.replication.entry import Entry
 from barrel_p2p.replication.hlc import Clock, from_term, to_term
 from barrel_p2p.replication.map_state import MARGIN_MS
-from barrel_p2p.replication.registry.state import RegistryState, service_slices
-from barrel_p2p.replication.wire import MAX_AHEAD_MS, PART_ENTRIES
+from barrel_p2p.replication.registry.state import RegistryState
+from barrel_p2p.replication.wire import MAX_AHEAD_MS, PART_ENTRIES, delta_slices
 from barrel_p2p.term.keys import term_key, term_map
 from barrel_p2p.term.size import fits
 from barrel_p2p.term.types import Atom, Pid
@@ -289,17 +290,33 @@ class Candidates(RegistryState):
 
 
 def candidate_slices(delta: Any) -> Iterator[Any] | None:
-    """Cut a large delta where another node of this library would cut it.
-
-    Smaller parts would show leaders that lead only until the next part.
-    """
+    """Do the same as ``delta_slices`` for candidacies, or for the copy of a node."""
     if delta.__class__ is not tuple or len(delta) != 2:
-        return service_slices(delta, PART_ENTRIES)
-    slices = [service_slices(part, PART_ENTRIES) for part in delta]
+        return _best_first(delta)
+    slices = [_best_first(delta[0]), delta_slices(delta[1])]
     if slices == [None, None]:
         return None
     candidacies, fences = (parts or iter([part]) for parts, part in zip(slices, delta, strict=True))
     return chain((({}, part) for part in fences), ((part, {}) for part in candidacies))
+
+
+def _best_first(candidacies: Any) -> Iterator[Any] | None:
+    """Slices with the best candidates first and removals last. Else a candidate could lead until the next slice.
+
+    Sorting takes time, too. So it ends where another node of this library would begin a new message.
+    """
+    if delta_slices(candidacies) is None:
+        return None
+    parts = delta_slices(candidacies, PART_ENTRIES) or [candidacies]
+    ordered = (term_map(sorted(part.items(), key=_rank)) for part in parts)
+    return chain.from_iterable(delta_slices(part) or [part] for part in ordered)
+
+
+def _rank(pair: tuple[Any, Any]) -> tuple[float, str]:
+    match pair:
+        case ((_, Atom() as node), (_, (_, int(priority)), _)):
+            return -priority, node
+    return inf, ""
 
 
 def _tokens(fences: Iterable[_Fence]) -> Mapping[Any, Any]:

@@ -173,7 +173,7 @@ class Election:
                     self._tell(name, (ELECTED, fence))
                 case candidates.Revoked(name):
                     self._tell(name, REVOKED)
-                case candidates.CandidatesChanged(name) if self._state.leader(name) is None:
+                case candidates.CandidatesChanged(name) if not self._state.is_offered(name):
                     self._votes.tell(votes.Vacated(name))
 
     def _tell(self, name: Any, what: Any) -> None:

@@ -75,6 +75,11 @@ class Leases:
         """All living nodes, sorted, with this one."""
         return sorted([self._kernel.name, *self._alive])
 
+    @property
+    def count(self) -> int:
+        """How many nodes are alive, with this one."""
+        return len(self._alive) + 1
+
     def python_nodes(self) -> list[Atom]:
         """The living nodes of this library, sorted, with this one."""
         return self._node_leases.nodes()
@@ -101,7 +106,7 @@ class Leases:
         self._watchers.append(watcher)
 
     def watch_restarts(self, watcher: Callable[[Atom], None]) -> None:
-        """Call ``watcher`` for each node of this library that restarts before its lease ends."""
+        """Call ``watcher`` for each node of this library that restarts."""
         self._restart_watchers.append(watcher)
 
     def life(self, node: Atom) -> int | None:

@@ -37,7 +37,7 @@ from barrel_p2p.replication.hlc import Clock
 from barrel_p2p.replication.leases.lease_table import NodeAlive, NodeDead
 from barrel_p2p.replication.map_state import MapFull, MapState, Put, Remove
 from barrel_p2p.replication.ormap import Change
-from barrel_p2p.replication.wire import SLICE_ENTRIES, Rules, delta_parts, delta_slices
+from barrel_p2p.replication.wire import Rules, delta_parts, delta_slices
 from barrel_p2p.term.codec import encode
 from barrel_p2p.term.keys import is_same, term_key
 from barrel_p2p.term.size import fits
@@ -191,6 +191,10 @@ class RegistryState:
         shown = [node for node in found if node not in self._hidden]
         shown.sort(key=lambda node: (node != self._node, node))
         return [found[node] for node in shown]
+
+    def is_offered(self, name: Any) -> bool:
+        """Whether ``shown`` has an entry. This doesn't sort them."""
+        return any(node not in self._hidden for node in self._nodes_of.get(term_key(name), ()))
 
     def lookup_local(self, name: Any) -> Service | None:
         entry = self._nodes_of.get(term_key(name), {}).get(self._node)
@@ -475,10 +479,10 @@ def _without_reason(delta: Any) -> tuple[Any, tuple[Any] | None]:
     return {key: entry for key, entry in delta.items() if key != REASON_KEY}, (part[1],)
 
 
-def service_slices(delta: Any, size: int = SLICE_ENTRIES) -> Iterator[Any] | None:
+def service_slices(delta: Any) -> Iterator[Any] | None:
     """Do the same as ``delta_slices``. The reason why services ended is in each part."""
     delta, reason = _without_reason(delta)
-    parts = delta_slices(delta, size)
+    parts = delta_slices(delta)
     if parts is None or reason is None:
         return parts
     return ({**part, REASON_KEY: (REASON_KEY[0], *reason)} for part in parts)
