@@ -144,7 +144,7 @@ async def strangers(directory: str, address: tuple[str, int], seconds: float) ->
 
 
 def _options(directory: str, name: str) -> dict[str, Any]:
-    return {"cookie": "bench", "data_dir": f"{directory}/{name}", "discovery_dir": None}
+    return {"cookie": "bench", "data_dir": f"{directory}/{name}", "discovery_dir": None, "on_output": len}
 
 
 def say(value: Any) -> None:
