@@ -10,6 +10,7 @@ from barrel_p2p import Atom, GenServer, ImproperList, Pid, Reference, receive
 from barrel_p2p.process.call import ALIAS, GEN_CALL
 from barrel_p2p.process.process import Process
 from barrel_p2p.process.runtime import Runtime
+from barrel_p2p.process.signals import Monitor
 
 
 def new_runtime(name: str = "a@127.0.0.1", **options: Any) -> Runtime:
@@ -149,7 +150,8 @@ class FakeRemote:
     def takes_calls(self, node: Atom) -> bool:
         return self.network.calls
 
-    def call(self, sender: Process | None, watcher: Pid, target: Any, ref: Reference, request: Any) -> None:
+    def call(self, sender: Process | None, monitor: Monitor, request: Any) -> None:
+        watcher, target, ref = monitor.watcher, monitor.reported_as, monitor.ref
         node, what = (target.node, target) if isinstance(target, Pid) else (target[1], target[0])
         self.network.push(self.name, node, "monitor_in", watcher, what, ref, until_answer=True)
         self.send(sender, target, (GEN_CALL, (watcher, ImproperList((ALIAS,), ref)), request))

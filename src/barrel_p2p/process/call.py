@@ -20,7 +20,7 @@ from barrel_p2p.process.names import ServerName
 from barrel_p2p.process.process import Process
 from barrel_p2p.process.reasons import NOCONNECTION, NOPROC, TIMEOUT, as_reason
 from barrel_p2p.process.runtime import Runtime
-from barrel_p2p.process.signals import Genuine, NameOnNode
+from barrel_p2p.process.signals import Genuine, Monitor, NameOnNode, name_on_node
 from barrel_p2p.reason_text import reason_text
 from barrel_p2p.term.types import Atom, ImproperList, Pid, Reference
 
@@ -83,7 +83,7 @@ async def gen_call(
     caller = caller_in(runtime)
     if caller is not None and caller.gates:
         await caller.pass_gates()
-    if timeout is not None and not isinstance(timeout, (int, float)):
+    if timeout is not None and not isinstance(timeout, (float, int)):
         raise TypeError(f"timeout must be seconds or None, not {timeout!r}")
     target: Pid | NameOnNode | None
     if isinstance(to, ServerName):
@@ -113,7 +113,8 @@ async def gen_call(
         remote = runtime.remote
         node = target.node if isinstance(target, Pid) else target[1]
         if kind is GEN_CALL and remote is not None and node != runtime.name and remote.takes_calls(node):
-            monitor = runtime.call_remote(caller, pid, sink, target, ref, request)
+            monitor = Monitor(ref, pid, sink, None, target, node, until_answer=True)
+            runtime.call_remote(caller, monitor, request)
         else:
             monitor = runtime.monitor(pid, sink, target, ref)
             if not future.done():
@@ -305,7 +306,7 @@ def find_server(to: Any, runtime: Runtime) -> Pid | NameOnNode | None:
     if isinstance(to, tuple) and len(to) == 2 and isinstance(to[0], str) and isinstance(to[1], str):
         name, node = to
         if name != "local" and node != runtime.name:
-            return (Atom(name), Atom(node))
+            return name_on_node(name, node)
         to = node if name == "local" else name
     if isinstance(to, str):
         process = runtime.find_name(to)

@@ -1,6 +1,6 @@
 """The processes of one node: their table, their names, delivery, spawning and stopping.
 
-A runtime belongs to one event loop. It doesn't know the network: signals to other nodes go to ``remote``. Everything
+A runtime belongs to its event loop. It doesn't know the network: signals to other nodes go to ``remote``. Everything
 runs on the thread of the loop, so a send is an append, and a signal takes effect before the call returns.
 """
 
@@ -12,8 +12,7 @@ import os
 from _thread import get_ident
 from collections.abc import Callable, Coroutine, Iterator
 from contextlib import suppress
-from contextvars import Token
-from functools import cached_property
+from contextvars import Token, copy_context
 from struct import Struct
 from types import CoroutineType
 from typing import TYPE_CHECKING, Any, Final
@@ -24,11 +23,11 @@ from barrel_p2p.process.deadlines import Deadlines
 from barrel_p2p.process.names import Resolver, ServerName
 from barrel_p2p.process.process import DEAD, EXITING, RUNNING, BoundedProcess, Process
 from barrel_p2p.process.reasons import KILL, NOPROC, NORMAL, SHUTDOWN, reason_of
-from barrel_p2p.process.signals import Remote, Signals, is_answer
+from barrel_p2p.process.signals import Remote, Signals, is_answer, name_on_node
 from barrel_p2p.process.steps import Steps
 from barrel_p2p.reason_text import reason_text
 from barrel_p2p.shown import Shown
-from barrel_p2p.term.types import Atom, Pid, Reference, pid_maker, reference_maker
+from barrel_p2p.term.types import Atom, Pid, Reference, reference_maker
 
 if TYPE_CHECKING:
     from barrel_p2p.process.workers import Workers
@@ -90,22 +89,13 @@ class Runtime(Signals):
         #: The worker processes of ``offload``, once it was used.
         self.workers: Workers | None = None
         self.worker_count: int | None = None  # see the option ``offload_workers``
+        self.loop: Final = asyncio.get_running_loop()
+        self.deadlines: Final = Deadlines(self.loop)
         #: The thread that runs the event loop.
         self.thread = get_ident()
         self._last_id = self._last_serial = 0  # of a pid
-        self._make_pid: Final = pid_maker(self.name, creation)
         self._make_reference: Final = reference_maker(self.name, creation)
         self._random: Iterator[tuple[int, ...]] = iter(())
-
-    @cached_property
-    def loop(self) -> asyncio.AbstractEventLoop:
-        """The event loop of this runtime: the one that was running at the first use."""
-        self.thread = get_ident()
-        return asyncio.get_running_loop()
-
-    @cached_property
-    def deadlines(self) -> Deadlines:
-        return Deadlines(self.loop)
 
     # --- identities -------------------------------------------------------------------------------------------------
 
@@ -125,7 +115,7 @@ class Runtime(Signals):
                 self._last_id = 1
                 self._last_serial = (self._last_serial + 1) & MAX_SERIAL
             if self._last_id not in self.processes:
-                return self._make_pid(self._last_id, self._last_serial)
+                return Pid(self.name, self._last_id, self._last_serial, self.creation)
 
     def find(self, pid: Pid) -> Process | None:
         """The process with that pid, or ``None`` if it is dead or not of this node."""
@@ -244,21 +234,21 @@ class Runtime(Signals):
         """Do the same as ``send`` in the thread of the event loop. ``sender`` is suspended if the receiver's mailbox or
         channel is full."""
         gate = None
-        if isinstance(to, Pid):
+        if type(to) is Pid:
             if to.node != self.name:
                 self._send_remote(sender, to, message)
             elif (process := self.find(to)) is not None:
                 gate = process.put(message)
-        elif isinstance(to, Reference):
-            if to.node != self.name:
-                self._send_remote(sender, to, message)
-            else:
+        elif type(to) is Reference:
+            if to.node == self.name:
                 self.deliver_alias(to, message)
+            elif self.remote is not None:
+                self.remote.send(sender, to, message)
         elif isinstance(to, (str, ServerName)):
             gate = self._send_to_name(sender, to, message)
         elif isinstance(to, tuple) and len(to) == 2 and isinstance(to[0], str) and isinstance(to[1], str):
             if to[1] != self.name:
-                self._send_remote(sender, (Atom(to[0]), Atom(to[1])), message)
+                self._send_remote(sender, name_on_node(*to), message)
             elif (process := self.names.get(to[0])) is not None:
                 gate = process.put(message)
         else:
@@ -356,12 +346,10 @@ class Runtime(Signals):
             self._link_spawned(process, link_to)
         if monitor_by is not None:
             self._monitor_spawned(process, *monitor_by)
-        before = current.set(process)  # for the task, which copies the context
-        try:
-            # A plain task, not one of the loop's factory: an eager task would run before the spawner continues.
-            process.task = asyncio.Task(process.steps, loop=self.loop, name="process")  # type: ignore[arg-type]
-        finally:
-            current.reset(before)
+        context = copy_context()
+        context.run(current.set, process)
+        # A plain task, not one of the loop's factory: an eager task would run before the spawner continues.
+        process.task = asyncio.Task(process.steps, loop=self.loop, name="process", context=context)  # type: ignore[arg-type]
         return process
 
     def _new_process(self, max_mailbox: int | None, when_full: str, name: str | None) -> Process:

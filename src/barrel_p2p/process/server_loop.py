@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import AbstractContextManager
 from inspect import iscoroutinefunction
 from typing import TYPE_CHECKING, Any, Final
@@ -207,13 +207,15 @@ class ServerLoop:
             else:
                 await self._run("handle_info", tuple(message))
 
-    async def _next(self) -> Any:
+    def _next(self) -> Awaitable[Any]:
+        """The next message. This is no coroutine itself, because each message would pay for it."""
         if self.suspended:
-            return await receive(match=self._passes_suspension)
+            return receive(match=self._passes_suspension)
         timeout, self.timeout = self.timeout, None
         self.last_timeout = timeout
-        if timeout is None:
-            return await receive()
+        return receive() if timeout is None else self._next_or_timeout(timeout)
+
+    async def _next_or_timeout(self, timeout: float) -> Any:
         try:
             return await receive(timeout=timeout)
         except TimeoutError:

@@ -10,7 +10,10 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable
+from functools import lru_cache
 from typing import Any, Final, Protocol
+
+from msgspec import Struct, field
 
 from barrel_p2p.errors import BarrelError
 from barrel_p2p.process.process import DEAD, EXITING, RUNNING, Process
@@ -57,9 +60,7 @@ class Remote(Protocol):
         """Whether ``call`` can be used with a node. It can with connected nodes of this library."""
         ...
 
-    def call(
-        self, sender: Process | None, watcher: Pid, target: Pid | tuple[Atom, Atom], ref: Reference, request: Any
-    ) -> None:
+    def call(self, sender: Process | None, monitor: Monitor, request: Any) -> None:
         """Send a request of ``$gen_call`` and its monitor in one message.
 
         The monitor ends on both nodes when the node of the server answers, so that no DEMONITOR is needed.
@@ -105,7 +106,7 @@ class Genuine(tuple[Any, ...]):
     __slots__ = ()
 
 
-class Monitor:
+class Monitor(Struct, eq=False):
     """One monitor, seen from this node: at least one of its ends is here.
 
     ``reported_as`` is what the DOWN message names: a pid or ``(name, node)``. A watcher on another node gets the pid or
@@ -115,36 +116,23 @@ class Monitor:
     ``until_answer`` is true if the monitor belongs to a ``Remote.call``.
     """
 
-    __slots__ = ("is_call", "missed", "ref", "reported_as", "sink", "target", "until_answer", "watcher")
-
-    missed: bool
-
-    def __init__(
-        self,
-        ref: Reference,
-        watcher: Pid,
-        sink: Sink | None,
-        target: Process | None,
-        reported_as: Pid | NameOnNode | Atom,
-    ) -> None:
-        self.ref: Final = ref
-        self.watcher: Final = watcher
-        self.sink: Final = sink
-        self.target: Final = target  # None: on another node
-        self.reported_as = reported_as
-        self.is_call = False
-        self.until_answer = False
+    ref: Reference
+    watcher: Pid
+    sink: Sink | None
+    target: Process | None  # None: on another node
+    reported_as: Pid | NameOnNode | Atom
+    node: Atom  # of the monitored process
+    until_answer: bool = False
+    is_call: bool = False
+    missed: bool = False
 
 
-class Peer:
+class Peer(Struct, eq=False):
     """The links and monitors between this node and one other."""
 
-    __slots__ = ("links", "watched", "watching")
-
-    def __init__(self) -> None:
-        self.links: dict[tuple[Process, Pid], None] = {}
-        self.watching: dict[tuple[int, ...], Monitor] = {}  # ours on theirs
-        self.watched: dict[bytes, Monitor] = {}  # theirs on ours, by the bytes of the reference
+    links: dict[tuple[Process, Pid], None] = field(default_factory=dict)
+    watching: dict[tuple[int, ...], Monitor] = field(default_factory=dict)  # ours on theirs
+    watched: dict[bytes, Monitor] = field(default_factory=dict)  # theirs on ours, by the bytes of the reference
 
 
 class Signals:
@@ -317,40 +305,36 @@ class Signals:
         node = target.node if isinstance(target, Pid) else target[1]
         if node == self.name:
             process = self.find(target) if isinstance(target, Pid) else self.find_name(target[0])
-            monitor = Monitor(ref, watcher, sink, process, target)
+            monitor = Monitor(ref, watcher, sink, process, target, node)
             if process is None:
                 _fire(monitor, NOPROC, missed=True)
             else:
                 _record_monitor(monitor)
                 _add_watcher(process, monitor)
             return monitor
-        monitor = Monitor(ref, watcher, sink, None, target)
+        monitor = Monitor(ref, watcher, sink, None, target, node)
         if self.remote is None:
             _fire(monitor, NOCONNECTION, missed=True)
         else:
-            self._watch_remote(monitor, node)
+            _record_monitor(monitor)
+            self._watch_remote(monitor)
             self.remote.monitor(watcher, target, ref)
         return monitor
 
-    def call_remote(
-        self, caller: Process | None, watcher: Pid, sink: Sink, target: Pid | NameOnNode, ref: Reference, request: Any
-    ) -> Monitor:
-        """Do the same as ``monitor`` for a server on another node, and send it a request (``Remote.call``)."""
+    def call_remote(self, caller: Process | None, monitor: Monitor, request: Any) -> None:
+        """Set a new monitor on a server of another node, and send the server a request (``Remote.call``)."""
         assert self.remote is not None
-        monitor = Monitor(ref, watcher, sink, None, target)
-        monitor.until_answer = True
-        self._watch_remote(monitor, _node_of(monitor))
+        self._watch_remote(monitor)
         try:
-            self.remote.call(caller, watcher, target, ref, request)
+            self.remote.call(caller, monitor, request)
         except BaseException:
             self._forget_watching(monitor)  # the server's node has got nothing
             raise
-        return monitor
 
     def answered_by(self, node: Atom, ref: Reference, message: Any) -> None:
         """A node sent a message to an alias. If we have called the node and this is the answer, the monitor ends."""
         monitor = self.watching.get(ref.ids)
-        if monitor is not None and monitor.until_answer and is_answer(message) and _node_of(monitor) == node:
+        if monitor is not None and monitor.until_answer and is_answer(message) and monitor.node == node:
             self._forget_watching(monitor)
 
     def answered(self, ref: Reference, message: Any) -> None:
@@ -366,16 +350,14 @@ class Signals:
         Call this before sending the request: if the process ends at once, its DOWN may overtake the reply. Set
         ``reported_as`` when the pid is known.
         """
-        monitor = Monitor(ref, watcher, sink, None, (_UNSPAWNED, node))
-        self._watch_remote(monitor, node)
+        monitor = Monitor(ref, watcher, sink, None, (_UNSPAWNED, node), node)
+        _record_monitor(monitor)
+        self._watch_remote(monitor)
         return monitor
 
-    def _watch_remote(self, monitor: Monitor, node: Atom) -> None:
-        if isinstance(monitor.sink, Process):
-            _record_monitor(monitor)
+    def _watch_remote(self, monitor: Monitor) -> None:
         ids = monitor.ref.ids
-        self.watching[ids] = monitor
-        (self.peers.get(node) or self._peer(node)).watching[ids] = monitor
+        self.watching[ids] = self._peer(monitor.node).watching[ids] = monitor
 
     def demonitor(self, process: Process, ref: Reference) -> bool:
         """Remove a monitor that ``process`` has set. The result is false if it doesn't exist or has fired."""
@@ -395,18 +377,21 @@ class Signals:
         elif self._forget_watching(monitor) and self.remote is not None and not _is_unspawned(monitor):
             _tell(self.remote.demonitor, monitor.watcher, monitor.reported_as, monitor.ref)
 
-    def monitor_in(self, watcher: Pid, target: Pid | Atom, ref: Reference, *, until_answer: bool = False) -> None:
-        """MONITOR or CALL (``until_answer``) received, by pid or by registered name."""
+    def monitor_in(
+        self, watcher: Pid, target: Pid | Atom, ref: Reference, *, until_answer: bool = False
+    ) -> Process | None:
+        """MONITOR or CALL (``until_answer``) received, by pid or by registered name. Returns the monitored process."""
         process = self.find(target) if isinstance(target, Pid) else self.find_name(target)
         if process is None:
             if self.remote is not None:
                 self.remote.missing(target, watcher, ref)
-            return
+            return None
         watched = self._peer(watcher.node).watched
         if ref._etf not in watched:  # not the ids: the peer chooses them, and numbers can have equal hashes
-            monitor = watched[ref._etf] = Monitor(ref, watcher, None, process, target)
-            monitor.is_call = monitor.until_answer = until_answer
+            monitor = Monitor(ref, watcher, None, process, target, self.name, until_answer, is_call=until_answer)
+            watched[ref._etf] = monitor
             _add_watcher(process, monitor)
+        return process
 
     def demonitor_in(self, watcher: Pid, ref: Reference) -> None:
         """DEMONITOR received."""
@@ -417,7 +402,7 @@ class Signals:
     def down_in(self, target: Pid | Atom, ref: Reference, reason: Any, *, node: Atom, missed: bool = False) -> None:
         """MONITOR_P_EXIT received: a process of ``node`` that we monitor has ended, or never existed (``missed``)."""
         monitor = self.watching.get(ref.ids)
-        if monitor is not None and monitor.ref == ref and _node_of(monitor) == node:
+        if monitor is not None and monitor.ref == ref and monitor.node == node:
             self._forget_watching(monitor)
             if isinstance(target, Pid) and _is_unspawned(monitor):
                 monitor.reported_as = target
@@ -427,7 +412,7 @@ class Signals:
         """Remove one of our monitors on another node from both indexes. The result is false if it is in neither."""
         if self.watching.pop(monitor.ref.ids, None) is None:
             return False
-        node = _node_of(monitor)
+        node = monitor.node
         peer = self.peers.get(node)
         if peer is not None:
             peer.watching.pop(monitor.ref.ids, None)
@@ -511,6 +496,12 @@ class Signals:
             _tell(self.remote.missing, monitor.reported_as, monitor.watcher, monitor.ref)
 
 
+@lru_cache(maxsize=1024)
+def name_on_node(name: str, node: str) -> NameOnNode:
+    """An address with atoms. New atoms for each message would have to be made, hashed and encoded anew."""
+    return Atom(name), Atom(node)
+
+
 def is_answer(message: Any) -> bool:
     """Whether a message to the alias of a call is the answer: ``{Tag, Reply}``. The call ignores others."""
     return isinstance(message, tuple) and len(message) == 2
@@ -538,12 +529,6 @@ def _tell(signal: Callable[..., None], *args: Any) -> None:
         signal(*args)
     except BarrelError as error:
         logger.error("could not signal the end of a process to another node: %s", error)
-
-
-def _node_of(monitor: Monitor) -> Atom:
-    """The node of the process that one of our monitors watches."""
-    assert not isinstance(monitor.reported_as, Atom)
-    return monitor.reported_as.node if isinstance(monitor.reported_as, Pid) else monitor.reported_as[1]
 
 
 def _is_unspawned(monitor: Monitor) -> bool:

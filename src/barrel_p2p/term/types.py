@@ -6,15 +6,16 @@ class. All other terms are plain Python values, see the table in ``docs/referenc
 The codec creates objects without calling ``__init__``, so these classes must have no base but ``object``. Each has
 ``__eq__`` and ``__hash__`` of its own for that reason.
 
-Pids and references are compared and hashed by their encoding, ``_etf``, which the codec sends as it is. Some objects
-are created from the encoding, others from the numbers. The missing part is computed on first use.
+Pids and references are compared and hashed by their encoding, ``_etf``, which the codec sends as it is. Most pids are
+never sent, so a pid computes its encoding on first use.
 """
 
 from __future__ import annotations
 
 import functools
 from collections.abc import Callable
-from struct import Struct, pack, unpack_from
+from contextlib import suppress
+from struct import Struct, pack
 from typing import TYPE_CHECKING, Any, Final
 
 from barrel_p2p.shown import printable
@@ -92,18 +93,6 @@ class Pid:
         return (Pid, (self.node, self.id, self.serial, self.creation))
 
 
-def pid_maker(node: Atom, creation: int) -> Callable[[int, int], Pid]:
-    """A function that creates pids of a node from their ``id`` and ``serial``. It is faster than ``Pid``."""
-    new = Pid.__new__
-
-    def make(id: int, serial: int) -> Pid:
-        pid = new(Pid)
-        pid.node, pid.id, pid.serial, pid.creation = node, id, serial, creation  # type: ignore[misc]
-        return pid
-
-    return make
-
-
 class Port:
     """An Erlang port. Only Erlang nodes create ports. ``id`` has 64 bits, ``creation`` has 32."""
 
@@ -145,28 +134,15 @@ class Reference:
         self.node: Final = node
         self.creation: Final = creation
         self.ids: Final = ids
-
-    if not TYPE_CHECKING:
-
-        def __getattr__(self, name: str) -> Any:
-            if name == "_etf":
-                ids = self.ids
-                if not 1 <= len(ids) <= 5:
-                    raise ValueError(f"a Reference has 1 to 5 ids, not {len(ids)}")
-                words = pack(f">I{len(ids)}I", self.creation, *ids)
-                self._etf = b"Z" + pack(">H", len(ids)) + atom_etf(self.node) + words
-            elif name in ("creation", "ids"):
-                etf = object.__getattribute__(self, "_etf")
-                count = etf[2]
-                self.creation, *ids = unpack_from(f">I{count}I", etf, len(etf) - 4 - 4 * count)
-                self.ids = tuple(ids)
-            else:
-                raise AttributeError(name)
-            return object.__getattribute__(self, name)
+        with suppress(Exception):  # the codec says what is wrong, as for all other terms
+            self._etf = self._encoding
 
     @property
     def _encoding(self) -> bytes:
-        return self._etf
+        if not 1 <= len(self.ids) <= 5:
+            raise ValueError(f"a Reference has 1 to 5 ids, not {len(self.ids)}")
+        words = pack(f">I{len(self.ids)}I", self.creation, *self.ids)
+        return b"Z" + pack(">H", len(self.ids)) + atom_etf(self.node) + words
 
     def __eq__(self, other: object) -> bool:
         if self is other:
@@ -186,7 +162,7 @@ class Reference:
 
 
 def reference_maker(node: Atom, creation: int) -> Callable[[tuple[int, ...]], Reference]:
-    """A function that creates references of a node. It adds their encoding, because that is cheaper now than later."""
+    """A function that creates references of a node. It is faster than ``Reference``."""
     head = b"Z" + pack(">H", 3) + atom_etf(node) + pack(">I", creation)
     words = Struct(">III").pack
     new = Reference.__new__

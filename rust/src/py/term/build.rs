@@ -489,7 +489,6 @@ impl Builder for Objects<'_, '_> {
 
     fn reference(&mut self, node: Obj, parts: RawReference<'_>) -> Result<Obj, Fail> {
         let classes = self.codec.classes;
-        let reference = self.instance(&classes.reference, &classes.reference_slots, [&node])?;
         let words = parts.words.chunks_exact(4);
         let mut ids = self.tuple_begin(words.len())?;
         for word in words {
@@ -498,14 +497,23 @@ impl Builder for Objects<'_, '_> {
             self.tuple_put(&mut ids, word);
         }
         let ids = self.tuple_end(ids)?;
-        classes.reference_slots[2].set(&reference, &ids)?;
-        match parts.canonical {
-            // an alias is mostly looked up by its ids and sent back, so its creation is read only on demand
-            Some(raw) => classes.reference_slots[3].set(&reference, &self.binary(raw)?)?,
-            None => classes.reference_slots[1]
-                .set(&reference, &self.unsigned(parts.creation as u64)?)?,
-        }
-        Ok(reference)
+        let creation = self.unsigned(parts.creation as u64)?;
+        let etf = match parts.canonical {
+            Some(raw) => self.binary(raw)?,
+            None => {
+                let name = node.keep(self.py).into_bound(self.py);
+                let name: &str = name.extract().map_err(|error| self.host(error))?;
+                self.charge(name.len())?; // a byte of the message may stand for the name
+                let count = (parts.words.len() / 4) as u8;
+                let mut raw = vec![crate::etf::tag::NEWER_REFERENCE, 0, count];
+                crate::etf::write::atom(&mut raw, name.as_bytes());
+                raw.extend(parts.creation.to_be_bytes());
+                raw.extend(parts.words);
+                self.binary(&raw)?
+            }
+        };
+        let fields = [&node, &creation, &ids, &etf];
+        self.instance(&classes.reference, &classes.reference_slots, fields)
     }
 
     fn export(&mut self, module: Obj, function: Obj, arity: u32) -> Result<Obj, Fail> {

@@ -98,12 +98,8 @@ class SignalsIn(PeerListener):
 
     def received(self, channel: Channel, batch: Batch) -> None:
         """Deliver a batch. This loop is the hot path of a node, so it handles sends to pids itself."""
-        processes = self._runtime.processes
-        successors = self._runtime.successors
-        creation = self._runtime.creation
-        answered_by = self._runtime.answered_by
-        deliver_alias = self._runtime.deliver_alias
-        deliver_reply = self._runtime.deliver_reply
+        runtime = self._runtime
+        processes, successors, creation = runtime.processes, runtime.successors, runtime.creation
         source = channel.name
         channel.received_messages += len(batch)
         end = 0.0
@@ -118,20 +114,20 @@ class SignalsIn(PeerListener):
                         type(message) is tuple
                         and len(message) == 2
                         and type(message[0]) is ImproperList
-                        and deliver_reply(message)
+                        and runtime.deliver_reply(message)
                     ):
                         continue
                     process = processes.get(to.id)
                     if process is not None and to.serial == process.pid.serial and to.creation == creation:
                         process.put(message, source)
-                        if process.full:
+                        if process.bounded and process.full:
                             channel.wait_for_room(process)
                     elif successors and to in successors:
                         successors[to](message)
                     continue
                 if op == _ALIAS_SEND and type(to) is Reference:
-                    answered_by(source, to, message)
-                    process = deliver_alias(to, message)
+                    runtime.answered_by(source, to, message)
+                    process = runtime.deliver_alias(to, message)
                     if process is not None and process.full:
                         channel.wait_for_room(process)
                     continue
@@ -192,8 +188,11 @@ class SignalsIn(PeerListener):
         self._check_bonds(channel)
         _, caller, to, ref = control
         request = (GEN_CALL, (_theirs(channel, caller), ImproperList(_ALIAS, ref)), message)
-        self._runtime.monitor_in(caller, to if type(to) is Pid else _name(to), ref, until_answer=True)
-        if type(to) is Pid:
+        server = self._runtime.monitor_in(caller, to if type(to) is Pid else _name(to), ref, until_answer=True)
+        if server is not None and server.name not in self._receivers:
+            server.put(request, channel.name)
+            _delivered(channel, server)
+        elif type(to) is Pid:
             _delivered(channel, self._runtime.deliver(channel.name, to, request))
         else:
             self._reg_send(channel, reg_send(caller, to), request)

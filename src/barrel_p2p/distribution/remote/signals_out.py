@@ -19,6 +19,7 @@ from barrel_p2p.distribution.remote.trace_token import Propagation
 from barrel_p2p.errors import EncodeError
 from barrel_p2p.process.process import Process
 from barrel_p2p.process.reasons import NOPROC
+from barrel_p2p.process.signals import Monitor
 from barrel_p2p.shown import shown
 from barrel_p2p.term.types import Atom, Pid, Reference
 
@@ -70,12 +71,10 @@ class SignalsOut:
         channel = self._up(node)
         return channel is not None and channel.is_python and self._propagation.headers is None
 
-    def call(
-        self, sender: Process | None, watcher: Pid, target: Pid | tuple[Atom, Atom], ref: Reference, request: Any
-    ) -> None:
-        what, node = (target, target.node) if isinstance(target, Pid) else target
-        way = self._up(node) or self._to(node)
-        way.send(sender, (_CALL, watcher, what, ref), request)
+    def call(self, sender: Process | None, monitor: Monitor, request: Any) -> None:
+        target = monitor.reported_as
+        way = self._up(monitor.node) or self._to(monitor.node)
+        way.send(sender, (_CALL, monitor.watcher, target[0] if type(target) is tuple else target, monitor.ref), request)
         self._pass_on(way)
 
     def _pass_on(self, way: Channel | Pending) -> None:
