@@ -45,6 +45,17 @@ def a_large_answer() -> None:
         Codec().encode(term)
 
 
+def a_large_answer_over_tcp(epmd_port: str, directory: str) -> None:
+    binary = bytes(SIZE)
+
+    async def answer(alice: Node, eve: Peer) -> None:
+        with pytest.raises(MemoryError):
+            alice.runtime.send(None, ("nobody", "bob@127.0.0.1"), binary)
+        alice.disconnect("eve@127.0.0.1")
+
+    beside_eve(epmd_port, directory, answer)
+
+
 def a_large_message(epmd_port: str, directory: str) -> None:
     beside_eve(epmd_port, directory, many_bytes)
 
@@ -101,13 +112,14 @@ async def many_parts(alice: Node, eve: Peer) -> None:
     await until(lambda: "eve@127.0.0.1" not in alice.nodes())
 
 
-CASES = [a_compressed_term, a_large_answer, a_large_message, a_large_message_over_quic, a_large_list]
+OVER_TCP = [a_large_answer_over_tcp, a_large_message, a_large_list]
+CASES = [a_compressed_term, a_large_answer, a_large_message_over_quic, *OVER_TCP]
 
 
 @pytest.mark.parametrize("case", CASES)
 def test_little_memory_costs_a_message_and_not_the_node(epmd: Epmd, tmp_path: Path, case: object) -> None:
     name = case.__name__  # type: ignore[attr-defined]
-    arguments = (str(epmd.port), str(tmp_path)) if case in (a_large_message, a_large_list) else ()
+    arguments = (str(epmd.port), str(tmp_path)) if case in OVER_TCP else ()
     code = f"import sys; from test_little_memory import {name}; {name}(*sys.argv[1:])"
     path = os.pathsep.join([str(Path(__file__).parent), *filter(None, sys.path)])
     ended = subprocess.run(

@@ -1,6 +1,7 @@
 //! Writing frames, and splitting long ones into fragments.
 
 use super::{FIRST_FRAGMENT, NEXT_FRAGMENT, NORMAL, PASS_THROUGH, VERSION};
+use bytes::{Buf, BufMut};
 
 /// Bytes of terms in one fragment, as in OTP. Only nodes of this library get long frames over QUIC. The Erlang library copies the whole frame each time more of it arrives.
 /// Its time grows with the square of the frame: a frame of 4 MiB kept it busy for 11 s.
@@ -72,32 +73,34 @@ pub fn split(out: &mut Vec<u8>, start: usize, control_end: usize, sequence: u64)
 /// Appends a message behind a distribution header to `out`, in fragments if it is large. `header` is the header from
 /// its count byte on. The first `whole` bytes of `body`, the control term, stay in the first fragment. Without
 /// `sequence` the message is sent whole; header and body must then fit a 32-bit length.
-pub fn write(out: &mut Vec<u8>, header: &[u8], body: &[u8], whole: usize, sequence: Option<u64>) {
-    let first = FRAGMENT.max(whole);
+pub fn write(
+    out: &mut Vec<u8>,
+    header: &[u8],
+    mut body: impl Buf,
+    whole: usize,
+    sequence: Option<u64>,
+) {
+    let (first, size) = (FRAGMENT.max(whole), body.remaining());
     match sequence {
-        Some(sequence) if body.len() > first => {
-            let rest = body[first..].chunks(FRAGMENT);
-            out.reserve(body.len() + header.len() + 22 * (rest.len() + 1));
-            let mut number = rest.len() as u64 + 1;
-            let mut fragment = |kind: u8, header: &[u8], part: &[u8]| {
-                let length = 18 + header.len() + part.len();
-                out.extend_from_slice(&(length as u32).to_be_bytes());
-                out.extend_from_slice(&[VERSION, kind]);
-                out.extend_from_slice(&sequence.to_be_bytes());
-                out.extend_from_slice(&number.to_be_bytes());
-                out.extend_from_slice(header);
-                out.extend_from_slice(part);
-                number -= 1;
-            };
-            fragment(FIRST_FRAGMENT, header, &body[..first]);
-            rest.for_each(|part| fragment(NEXT_FRAGMENT, &[], part));
+        Some(sequence) if size > first => {
+            let count = 1 + (size - first).div_ceil(FRAGMENT);
+            out.reserve(size + header.len() + 22 * count);
+            let (mut kind, mut header, mut part) = (FIRST_FRAGMENT, header, first);
+            for number in (1..=count as u64).rev() {
+                out.put_u32((18 + header.len() + part) as u32);
+                out.put_slice(&[VERSION, kind]);
+                out.put_u64(sequence);
+                out.put_u64(number);
+                out.put_slice(header);
+                out.put((&mut body).take(part));
+                (kind, header, part) = (NEXT_FRAGMENT, &[], FRAGMENT.min(body.remaining()));
+            }
         }
         _ => {
-            let length = (2 + header.len() + body.len()) as u32;
-            out.extend_from_slice(&length.to_be_bytes());
-            out.extend_from_slice(&[VERSION, NORMAL]);
-            out.extend_from_slice(header);
-            out.extend_from_slice(body);
+            out.put_u32((2 + header.len() + size) as u32);
+            out.put_slice(&[VERSION, NORMAL]);
+            out.put_slice(header);
+            out.put(body);
         }
     }
 }

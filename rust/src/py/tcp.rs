@@ -3,10 +3,12 @@
 use super::errors::error;
 use super::message::{deliver, encode, Payload};
 use super::term::Codec;
+use crate::etf::Apart;
 use crate::frame::atom_cache::SendCache;
 use crate::frame::{self, Deframer, Limits};
 use crate::tcp::{ticker, Link, Pushed};
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
+use pyo3::exceptions::PyMemoryError;
 use pyo3::prelude::*;
 use pyo3::types::{PyDict, PyList};
 use std::io;
@@ -158,7 +160,7 @@ impl DistStream {
         let mut writing = self.writing().take().unwrap_or_default();
         let encoded = self.encode(control, message, &mut writing);
         let result = match encoded {
-            Ok(end) => Ok(self.push(&mut writing, end)),
+            Ok((end, apart)) => Ok(self.push(&mut writing, end, apart)),
             Err(e) => {
                 if let Some(cache) = &mut writing.cache {
                     cache.forget();
@@ -246,17 +248,26 @@ impl DistStream {
         Ok((messages, bad.map(|text| ("protocol", text))))
     }
 
-    /// Encodes into `writing.body`. Returns where the control term ends.
+    /// Encodes into `writing.body`. Returns where the control term ends, and a long binary that was left out.
     fn encode(
         &self,
         control: &Bound<'_, PyAny>,
         message: Payload<'_, '_>,
         writing: &mut Writing,
-    ) -> PyResult<usize> {
+    ) -> PyResult<(usize, Option<Apart>)> {
         let codec = self.codec.get();
         let Writing { cache, body, .. } = writing;
-        let (control_end, _) = if self.limits.header() {
-            encode(codec, control, message, false, cache.as_mut(), false, body)?
+        let may_part = self.limits.fragments;
+        let encoded = if self.limits.header() {
+            encode(
+                codec,
+                control,
+                message,
+                false,
+                cache.as_mut(),
+                may_part,
+                body,
+            )?
         } else {
             frame::begin(body, false);
             encode(codec, control, message, true, None, false, body)?
@@ -265,7 +276,14 @@ impl DistStream {
             let text = "the message is larger than the 4 GiB that one frame can hold";
             return Err(error(control.py(), "EncodeError", text));
         }
-        Ok(control_end)
+        if let (_, Some(apart)) = &encoded {
+            let size = body.len() + apart.size();
+            let heads = size / 1024 + 1024; // of the fragments
+            if !self.link.reserve(size + heads) {
+                return Err(PyMemoryError::new_err("no memory to encode a term"));
+            }
+        }
+        Ok(encoded)
     }
 
     fn ask_for_flush(&self, py: Python<'_>, pushed: Pushed) -> PyResult<()> {
@@ -278,7 +296,7 @@ impl DistStream {
     }
 
     /// Queues what was encoded.
-    fn push(&self, writing: &mut Writing, control_end: usize) -> Pushed {
+    fn push(&self, writing: &mut Writing, control_end: usize, apart: Option<Apart>) -> Pushed {
         let Writing {
             cache,
             body,
@@ -296,6 +314,11 @@ impl DistStream {
             .limits
             .fragments
             .then(|| self.sequence.fetch_add(1, Ordering::Relaxed));
+        let (at, binary) = match &apart {
+            Some(Apart { at, parts }) => (*at, &parts[0][..]), // the encoder makes one part
+            None => (body.len(), &[][..]),
+        };
+        let body = body[..at].chain(binary).chain(&body[at..]);
         self.link
             .push(|out| frame::write(out, header, body, control_end, sequence))
     }

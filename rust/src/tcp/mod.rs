@@ -91,6 +91,11 @@ impl Link {
         self.queued.load(Ordering::Relaxed)
     }
 
+    /// Makes room in the queue. False if there is no memory, in which case `push` would abort the process.
+    pub fn reserve(&self, bytes: usize) -> bool {
+        self.queue().buffer.try_reserve(bytes).is_ok()
+    }
+
     /// Lets `write` append to the queue.
     pub fn push(&self, write: impl FnOnce(&mut Vec<u8>)) -> Pushed {
         let mut queue = self.queue();
