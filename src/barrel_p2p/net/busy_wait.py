@@ -94,6 +94,8 @@ class BusyWait:
         self._patience.messages_came(perf_counter())
         if self._next is not None:
             self._next.cancel()
+        elif not self._patience.waits:
+            return
         self._turn()
 
     def _look(self) -> None:

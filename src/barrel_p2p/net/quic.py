@@ -153,12 +153,12 @@ class QuicTransport(Transport):
             if isinstance(error, OSError) and error.errno in NO_DESCRIPTOR:
                 raise
             raise NotConnected(f"can't dial {where}: {error}") from error
+        self._flush()  # the peer can begin its part
         connection = QuicConnection(native, self)
         dialed: asyncio.Future[None] = self.loop.create_future()
         self._connections[native.id] = connection
         self._dials[native.id] = dialed
         self.watch(native.fd)
-        self.wake()
         try:
             async with asyncio.timeout(timeout):
                 await dialed

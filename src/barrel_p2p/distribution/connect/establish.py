@@ -171,6 +171,7 @@ class Establishing:
         self._loop = asyncio.get_running_loop()
         self._started_at = self._loop.time()
         self._timer: asyncio.TimerHandle | None = None
+        self._timer_at = 0.0
         self._unsent: list[bytes] = []
         self._pause = 0.0
         connection.handler = self
@@ -250,6 +251,7 @@ class Establishing:
             python_peer=bool(event.flags & Flags.PYTHON),
             received=self._handshake.trailing_data,
         )
+        self.connection.push()  # the dialer waits for our last message, and can go on while our services hear of it
         channel = self._settings.make_channel(self.connection, event, self._proven)
         self._stop()
         self.connection.handler = channel
@@ -264,11 +266,15 @@ class Establishing:
         self._succeed(channel)
 
     def _set_timer(self) -> None:
+        at = self._machine.deadline + EARLY
         if self._timer is not None:
+            if self._timer_at <= at:
+                return  # most steps put the deadline off, and a tick that comes too early sets the timer again
             self._timer.cancel()
-        self._timer = self._loop.call_at(self._machine.deadline + EARLY, self._tick)
+        self._timer, self._timer_at = self._loop.call_at(at, self._tick), at
 
     def _tick(self) -> None:
+        self._timer = None
         self._step(self._machine.tick, self._loop.time())
 
     # --- ends -------------------------------------------------------------------------------------------------------

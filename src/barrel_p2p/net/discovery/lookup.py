@@ -21,7 +21,7 @@ import functools
 import inspect
 import ipaddress
 import logging
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
@@ -111,14 +111,15 @@ class Discovery:
             NotConnected: No place knows the node. The message has the answer of each place.
         """
         tried: list[str] = []
-        async for answer in self.ask(name):
-            if answer.addresses:
-                doubt = functools.partial(self._doubt, name, tried) if answer.place == NAME else None
-                return Found(list(answer.addresses), doubt)
-            tried.append(f"{answer.place} {answer.text}")
+        async with contextlib.aclosing(self.ask(name)) as answers:  # else the event loop starts a task to close it
+            async for answer in answers:
+                if answer.addresses:
+                    doubt = functools.partial(self._doubt, name, tried) if answer.place == NAME else None
+                    return Found(list(answer.addresses), doubt)
+                tried.append(f"{answer.place} {answer.text}")
         raise NotConnected(f"nobody knows where {name} listens: {'; '.join(tried)}", "unknown_address")
 
-    async def ask(self, name: str) -> AsyncIterator[Answer]:
+    async def ask(self, name: str) -> AsyncGenerator[Answer, None]:
         """Yield the answer of each place about a node. ``lookup`` uses the first answer with addresses.
 
         Raises:
@@ -215,7 +216,7 @@ def _published(name: str, address: Address) -> tuple[Atom, Address]:
 
 async def resolved(host: str, resolve: Resolver) -> list[str]:
     """Return the IP addresses of a host, or none if the host does not resolve in time."""
-    if _is_ip(host):
+    with contextlib.suppress(ValueError):
         return [str(ipaddress.ip_address(host))]
     try:
         return await asyncio.wait_for(resolve(host), RESOLVE_TIMEOUT)
