@@ -441,27 +441,25 @@ class Runtime(Signals):
             self.workers = None
 
     async def _end_all(self, reason: Any, timeout: float, last: bool) -> None:
-        told: dict[Process, Any] = {}
+        told: dict[int, Any] = {}  # by id, so that each process is freed when it ends, and not all of them at once
         deadline = self.loop.time() + timeout
         mine = current.get()
         while True:
             spared = {pid.id for pid, supervisor in self.supervisors.items() if supervisor.status == RUNNING}
             if not last:
                 spared.update(pid.id for pid in self.protected)
-            rest = [
-                process
-                for id, process in self.processes.items()
-                if id not in spared and process is not mine and not isinstance(process.steps, Block)
-            ]
             now = self.loop.time()
             supervisors = set(self.supervisors.values())
-            for number, process in enumerate(rest, 1):
-                signal = KILL if now >= deadline and process not in supervisors else reason
-                if told.get(process) is not signal:
-                    told[process] = signal
-                    self.exit_signal(process, self.pid, signal, linked=False)
+            for number, id in enumerate(list(self.processes), 1):
+                process = self.processes.get(id)
+                if process is not None and id not in spared and process is not mine and type(process.steps) is Steps:
+                    signal = KILL if now >= deadline and process not in supervisors else reason
+                    if told.get(id) is not signal:
+                        told[id] = signal
+                        self.exit_signal(process, self.pid, signal, linked=False)
                 if number % ENDED_AT_ONCE == 0:
                     await asyncio.sleep(0)  # these end before the next ones are told
+            rest = [process for id, process in self.processes.items() if id in told]
             tasks = [process.task for process in rest if process.task is not None]
             if not tasks:
                 return
