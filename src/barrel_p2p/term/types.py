@@ -125,17 +125,26 @@ class Reference:
     most significant, as on the wire.
     """
 
-    __slots__ = ("_etf", "creation", "ids", "node")
+    __slots__ = ("_creation", "_etf", "ids", "node")
 
     if TYPE_CHECKING:
         _etf: bytes
 
     def __init__(self, node: Atom, creation: int, ids: tuple[int, ...]) -> None:
         self.node: Final = node
-        self.creation: Final = creation
+        self._creation = creation
         self.ids: Final = ids
         with suppress(Exception):  # the codec says what is wrong, as for all other terms
             self._etf = self._encoding
+
+    @property
+    def creation(self) -> int:
+        """Which start of its node made the reference."""
+        try:
+            return self._creation
+        except AttributeError:  # it is rarely needed, so most references have it only in their encoding
+            end = -4 * len(self.ids)
+            return int.from_bytes(self._etf[end - 4 : end])
 
     @property
     def _encoding(self) -> bytes:
@@ -169,7 +178,7 @@ def reference_maker(node: Atom, creation: int) -> Callable[[tuple[int, ...]], Re
 
     def make(ids: tuple[int, ...]) -> Reference:
         reference = new(Reference)
-        reference.node, reference.creation, reference.ids = node, creation, ids  # type: ignore[misc]
+        reference.node, reference.ids = node, ids  # type: ignore[misc]
         reference._etf = head + words(*ids)
         return reference
 

@@ -56,7 +56,7 @@ impl Atoms {
     pub fn find(&mut self, text: &[u8]) -> Option<Obj> {
         let slot = cheap_hash(text) as usize % FRONT;
         if let Some((known, object)) = self.all.get((self.front[slot] as usize).wrapping_sub(1)) {
-            if **known == *text {
+            if is_same(known, text) {
                 // SAFETY: the table holds the object.
                 return Some(unsafe { Obj::share(object.as_ptr()) });
             }
@@ -142,6 +142,22 @@ impl Pids {
     }
 }
 
+/// Compares short texts without a call of `memcmp`, which takes longer than the rest of a look-up.
+#[inline]
+fn is_same(one: &[u8], other: &[u8]) -> bool {
+    fn ends<const N: usize>(text: &[u8]) -> [Option<&[u8; N]>; 2] {
+        [text.first_chunk(), text.last_chunk()]
+    }
+    one.len() == other.len()
+        && match one.len() {
+            1 => one[0] == other[0],
+            2..=4 => ends::<2>(one) == ends(other),
+            5..=8 => ends::<4>(one) == ends(other),
+            9..=16 => ends::<8>(one) == ends(other),
+            _ => one == other,
+        }
+}
+
 /// A hash of a few instructions: length, first and last bytes. Atoms that differ only in the middle share a slot.
 #[inline]
 fn cheap_hash(text: &[u8]) -> u64 {
@@ -169,4 +185,22 @@ pub fn make_atom(py: Python<'_>, class: *mut ffi::PyTypeObject, text: &str) -> P
     // holds nothing, and only tuples of untracked objects can be untracked themselves.
     unsafe { ffi::PyObject_GC_UnTrack(atom.as_ptr().cast()) };
     Ok(atom.unbind())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::is_same;
+
+    #[test]
+    fn every_byte_of_a_text_is_compared() {
+        for length in 0..20 {
+            let text = vec![1; length];
+            assert!(is_same(&text, &text) && !is_same(&text, &vec![1; length + 1]));
+            for at in 0..length {
+                let mut other = text.clone();
+                other[at] = 2;
+                assert!(!is_same(&text, &other));
+            }
+        }
+    }
 }

@@ -284,6 +284,17 @@ impl<'a, 'py> Objects<'a, 'py> {
         unsafe { Obj::new(atom.into_ptr()) }
     }
 
+    /// `Obj::is_plain` for a decoded value. The most frequent types need no call of the interpreter.
+    #[inline]
+    fn is_plain(&self, value: &Obj) -> bool {
+        let kind = value.kind();
+        kind == self.codec.classes.atom.ptr
+            || kind == self.codec.classes.pid.ptr
+            || kind == &raw mut ffi::PyBytes_Type
+            || kind == &raw mut ffi::PyLong_Type
+            || value.is_plain()
+    }
+
     /// A new object whose `slots` hold `values`.
     fn instance<const N: usize>(
         &mut self,
@@ -296,7 +307,7 @@ impl<'a, 'py> Objects<'a, 'py> {
         let mut plain = true;
         for (slot, value) in slots.iter().zip(values) {
             slot.set(&object, value)?;
-            plain = plain && value.is_plain();
+            plain = plain && self.is_plain(value);
         }
         if plain {
             object.untrack();
@@ -385,7 +396,7 @@ impl Builder for Objects<'_, '_> {
         unsafe { Obj::new(ffi::PyFloat_FromDouble(value)) }
     }
 
-    #[inline]
+    #[inline(always)]
     fn atom(&mut self, text: &[u8], at: usize) -> Result<Obj, Fail> {
         match self.codec.atoms.with(self.py, |atoms| atoms.find(text)) {
             Some(atom) => Ok(atom),
@@ -492,12 +503,11 @@ impl Builder for Objects<'_, '_> {
         let words = parts.words.chunks_exact(4);
         let mut ids = self.tuple_begin(words.len())?;
         for word in words {
-            let word =
-                self.unsigned(u32::from_be_bytes([word[0], word[1], word[2], word[3]]) as u64)?;
+            let word = u32::from_be_bytes([word[0], word[1], word[2], word[3]]);
+            let word = self.integer(word.into())?;
             self.tuple_put(&mut ids, word);
         }
         let ids = self.tuple_end(ids)?;
-        let creation = self.unsigned(parts.creation as u64)?;
         let etf = match parts.canonical {
             Some(raw) => self.binary(raw)?,
             None => {
@@ -512,7 +522,7 @@ impl Builder for Objects<'_, '_> {
                 self.binary(&raw)?
             }
         };
-        let fields = [&node, &creation, &ids, &etf];
+        let fields = [&node, &ids, &etf];
         self.instance(&classes.reference, &classes.reference_slots, fields)
     }
 
@@ -541,7 +551,7 @@ impl Builder for Objects<'_, '_> {
 
     #[inline]
     fn tuple_put(&mut self, items: &mut Items, value: Obj) {
-        items.plain = items.plain && value.is_plain();
+        items.plain = items.plain && self.is_plain(&value);
         // can't fail: the place exists, and nobody else knows the tuple
         unsafe { ffi::PyTuple_SetItem(items.object.ptr(), items.filled as isize, value.give()) };
         items.filled += 1;

@@ -10,7 +10,9 @@ use pyo3::exceptions::{PyRecursionError, PyTypeError, PyValueError};
 use pyo3::ffi;
 use pyo3::prelude::*;
 use pyo3::types::{PyByteArray, PyBytes, PyTuple};
-use std::sync::atomic::{AtomicUsize, Ordering};
+
+/// A larger buffer is freed after use.
+const SPARE: usize = 128 << 10;
 
 /// What a term is for.
 #[derive(Clone, Copy, PartialEq)]
@@ -144,7 +146,7 @@ impl Codec {
             none_atom: none_atom.to_owned(),
             atoms: Attached::new(Atoms::new(py, none_atom, &classes.struct_key)),
             pids: Attached::new(Pids::new()),
-            usual_size: AtomicUsize::new(64),
+            spare: Attached::new(Vec::new()),
         })
     }
 
@@ -154,20 +156,16 @@ impl Codec {
         py: Python<'py>,
         term: &Bound<'py, PyAny>,
     ) -> PyResult<Bound<'py, PyBytes>> {
-        let mut out = Vec::with_capacity(self.usual_size.load(Ordering::Relaxed));
+        let mut out = self.spare.with(py, std::mem::take);
         out.push(VERSION);
         self.encode_term(py, term, &mut out, None)?;
-        // follow growth at once, and forget a single large term slowly
-        let usual = self.usual_size.load(Ordering::Relaxed);
-        let next = if out.len() > usual {
-            out.len().min(1 << 16)
-        } else {
-            usual - (usual - out.len()) / 16
-        };
-        self.usual_size.store(next.max(64), Ordering::Relaxed);
         // SAFETY: the pointer and the length are those of `out`. `PyBytes::new` would panic without memory.
         unsafe {
             let bytes = ffi::PyBytes_FromStringAndSize(out.as_ptr().cast(), out.len() as isize);
+            if out.capacity() <= SPARE {
+                out.clear();
+                self.spare.with(py, |spare| *spare = out);
+            }
             Ok(Bound::from_owned_ptr_or_err(py, bytes)?.cast_into_unchecked())
         }
     }
@@ -191,7 +189,7 @@ impl Codec {
         term: &Bound<'_, PyAny>,
         version: bool,
     ) -> PyResult<()> {
-        let mut out = Vec::with_capacity(self.usual_size.load(Ordering::Relaxed));
+        let mut out = Vec::new();
         if version {
             out.push(VERSION);
         }

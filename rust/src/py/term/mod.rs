@@ -22,7 +22,6 @@ use classes::Classes;
 pub use codec::{Role, Source};
 use object::Attached;
 use pyo3::prelude::*;
-use std::sync::atomic::AtomicUsize;
 
 /// Encodes and decodes terms, and caches the last atoms and pids. One codec serves a whole node.
 #[pyclass(frozen, module = "barrel_p2p._native")]
@@ -33,6 +32,6 @@ pub struct Codec {
     none_atom: String,
     atoms: Attached<Atoms>,
     pids: Attached<Pids>,
-    /// The capacity with which the next `encode` starts. It follows the size of recent terms.
-    usual_size: AtomicUsize,
+    /// The empty buffer of the last `encode`, for the next one.
+    spare: Attached<Vec<u8>>,
 }

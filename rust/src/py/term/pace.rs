@@ -19,6 +19,8 @@ thread_local! {
 
 /// Pauses if this thread has worked for long enough since its last pause. The event loop's thread must not call this.
 #[pyfunction]
+#[cold]
+#[inline(never)]
 pub fn give_way(py: Python<'_>) {
     if PAUSED.get().elapsed() >= WORK {
         py.detach(|| std::thread::sleep(PAUSE));
