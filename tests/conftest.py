@@ -8,6 +8,7 @@ chooses one loop for all. A test that fails shows its loop.
 from __future__ import annotations
 
 import asyncio
+import gc
 import os
 import signal
 import tempfile
@@ -36,6 +37,15 @@ if (
 
 if memory := directory_in_memory():
     os.environ["TMPDIR"] = tempfile.tempdir = memory  # for ``tmp_path``, and for the programs that tests start
+
+# The schedulers of Erlang nodes spin before they sleep, which takes the cores from other tests.
+os.environ["ERL_AFLAGS"] = "+sbwt none +sbwtdcpu none +sbwtdio none"
+
+
+def pytest_collection_finish() -> None:
+    """Else each full garbage collection would walk over thousands of tests and their modules."""
+    gc.collect()
+    gc.freeze()
 
 
 @pytest.fixture(autouse=True)

@@ -18,7 +18,8 @@ TIMES = 16
 
 
 def list_of(count: int, item: Callable[[int], bytes]) -> bytes:
-    return b"\x83l" + count.to_bytes(4, "big") + b"".join(map(item, range(count))) + b"j"
+    items = item(0) * count if item(0) == item(1) else b"".join(map(item, range(count)))
+    return b"\x83l" + count.to_bytes(4, "big") + items + b"j"
 
 
 def memory_of(data: bytes) -> int:

@@ -159,7 +159,7 @@ def test_malformed_names_in_a_list_are_dropped() -> None:
 
 def test_only_the_first_names_of_a_long_list_are_read() -> None:
     wire = HyParViewWire(BOB)
-    names = [peer(Atom(f"n{number % 500}@host")) for number in range(1_000_000)]
+    names = [peer(Atom(f"n{number}@host")) for number in range(500)] * 2000
     message = wire.decode(from_alice(Atom("shuffle"), 1, names, peer(ALICE)), ALICE)
     assert message == Shuffle(1, tuple(f"n{number}@host" for number in range(MAX_NAMES)))
     assert wire.dropped == {"too many names": 1}
