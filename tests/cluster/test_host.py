@@ -87,6 +87,27 @@ asyncio.run(main())
     assert ended.returncode == 0 and ended.stdout == "parent is fine\n", ended.stderr
 
 
+def test_a_program_can_terminate_its_forked_worker(tmp_path: Path) -> None:
+    """The worker must not keep the signal handlers of ``run``."""
+    program = """
+import barrel_p2p, multiprocessing, time
+
+async def main(node):
+    context = multiprocessing.get_context("fork")
+    started = context.Event()
+    worker = context.Process(target=lambda: (started.set(), time.sleep(20)))
+    worker.start()
+    started.wait()
+    worker.terminate()
+    worker.join()
+    print(worker.exitcode)
+
+barrel_p2p.run(main, "alice@127.0.0.1", discovery_dir=None)
+"""
+    printed = subprocess.check_output([sys.executable, "-c", program], text=True, timeout=60, cwd=tmp_path)
+    assert int(printed) == -signal.SIGTERM
+
+
 def test_a_program_may_change_its_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     async def main(move: bool) -> tuple[str, dict[object, object]]:
         async with Node("alice@127.0.0.1", cookie="secret") as node:

@@ -112,6 +112,7 @@ class Work:
     async def run(self) -> None:
         self._process = current_process()
         self._process.label = f"{self._main.__module__}:{getattr(self._main, '__qualname__', 'main')}"
+        self._process.handler = self._main  # the log names it if it blocks the event loop
         try:
             self._result = await self._main(self._node)
         except Exit:
@@ -172,6 +173,7 @@ class Signals:
     def __enter__(self) -> Signals:
         if threading.current_thread() is threading.main_thread():  # Python allows it nowhere else
             self._before = {each: signal.signal(each, self._caught) for each in (signal.SIGINT, signal.SIGTERM)}
+            os.register_at_fork(after_in_child=self._restore)  # else ``multiprocessing`` couldn't end its workers
         return self
 
     def __exit__(
@@ -179,8 +181,12 @@ class Signals:
     ) -> None:
         if self._limit is not None:
             self._limit.cancel()
-        for number, handler in self._before.items():
-            signal.signal(number, handler)
+        self._restore()
+
+    def _restore(self) -> None:
+        while self._before:
+            signal.signal(*self._before.popitem())
+        self._tell = None
 
 
 def _end_with_threads() -> None:

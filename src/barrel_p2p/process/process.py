@@ -90,7 +90,7 @@ class Process:
         self.task: asyncio.Task[Any] | None = None
         self.steps: Steps | Block | None = None  # interrupts the process; a ``Block`` runs in the user's own task
         self.interruption: Interruption | None = None
-        self.handler: Callable[..., Any] | None = None  # the latest callback, if the process is a server
+        self.handler: Callable[..., Any] | None = None  # the latest callback of a server, or the main of a program
         self.links: dict[Pid, None] | None = None
         self.monitors: dict[tuple[int, ...], Monitor] | None = None  # those that this process has set
         self.monitored_by: dict[Monitor, None] | None = None
