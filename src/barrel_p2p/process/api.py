@@ -11,7 +11,7 @@ from types import coroutine as _generator_coroutine
 from typing import TYPE_CHECKING, Any, Final, NoReturn, overload
 
 from barrel_p2p.errors import Exit, ReceiveConflict
-from barrel_p2p.process.current import current, current_process
+from barrel_p2p.process.current import caller_in, current, current_process, runtime_anywhere
 from barrel_p2p.process.names import ServerName
 from barrel_p2p.process.process import EXITING, NO_MAILBOX, RUNNING, Process
 from barrel_p2p.process.reasons import DOWN, KILLED, NORMAL, as_reason, is_signal
@@ -38,7 +38,7 @@ def self_pid() -> Pid:
 # --- messages ---------------------------------------------------------------------------------------------------------
 
 
-def send(to: Any, message: Any) -> None:
+def send(to: Any, message: Any, node: Any = None) -> None:
     """Send a message to a process. ``send`` never blocks, and a dead receiver is no error.
 
     >>> send(pid, ("work", 1))
@@ -50,19 +50,24 @@ def send(to: Any, message: Any) -> None:
     Args:
         to: a ``Pid``, a name of this node, a ``(name, node)``, an alias, or a ``global_`` / ``via`` name.
         message: any value. A process of this node gets the same object, a process of another node gets a copy.
+        node: the ``Node`` to send from. Only code outside of any process needs it, such as a thread of another library.
 
     Raises:
         NoProc: ``to`` is a name without a node, and no process has it (``badarg`` in Erlang).
         EncodeError: the receiver is on another node, and the message is no Erlang term. Nothing was sent.
-        NotInProcess: called outside of any process.
+        NotInProcess: called outside of any process and without a ``Node``.
     """
-    process = _current() or current_process()
+    process = _current()
+    if process is None or node is not None:
+        runtime = runtime_anywhere(node)
+        runtime.send(caller_in(runtime), to, message)
+        return
     runtime = process.runtime
     if get_ident() != runtime.thread:
         runtime.send(process, to, message)
     elif type(to) is Pid:
-        node = to.node
-        if node is runtime.name or node == runtime.name:
+        home = to.node
+        if home is runtime.name or home == runtime.name:
             target = runtime.processes.get(to.id)
             if target is None or (
                 target.pid is not to and (to.serial != target.pid.serial or to.creation != runtime.creation)

@@ -14,7 +14,7 @@ from functools import partial
 from typing import Any, Final
 
 from barrel_p2p.errors import CallError, CallTimeout, EncodeError, ExitReason, NodeDown, NoProc, Refused
-from barrel_p2p.process.current import caller_in, current, runtime_anywhere, runtime_of
+from barrel_p2p.process.current import caller_in, runtime_anywhere, runtime_of
 from barrel_p2p.process.deadlines import EXPIRED
 from barrel_p2p.process.names import ServerName
 from barrel_p2p.process.process import Process
@@ -174,7 +174,7 @@ def cast(to: Any, request: Any, *, node: Any = None) -> None:
         raise error.in_content() from None
 
 
-def reply(from_: Any, value: Any) -> None:
+def reply(from_: Any, value: Any, *, node: Any = None) -> None:
     """Reply to a call whose ``handle_call`` returned ``NOREPLY``.
 
     >>> reply(from_, 42)
@@ -184,12 +184,12 @@ def reply(from_: Any, value: Any) -> None:
     Args:
         from_: the second argument of ``handle_call``.
         value: the reply. A ``Refused`` is raised at the caller.
+        node: the ``Node`` to send from. Only code outside of any process needs it.
     """
-    process = current.get()
-    runtime = runtime_anywhere(None) if process is None else process.runtime
+    runtime = runtime_anywhere(node)
     to, tag = from_
     try:
-        runtime.send(process, reply_address(to, tag), (tag, value))
+        runtime.send(caller_in(runtime), reply_address(to, tag), (tag, value))
     except EncodeError as error:
         raise error.in_content() from None
 

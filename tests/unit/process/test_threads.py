@@ -25,6 +25,7 @@ from barrel_p2p import (
     send_after,
     spawn,
 )  # fmt: skip
+from barrel_p2p.process.current import current_process
 from barrel_p2p.process.results import NOREPLY
 from barrel_p2p.process.runtime import Runtime
 from barrel_p2p.term.types import Atom
@@ -51,6 +52,23 @@ def test_what_a_thread_sends_wakes_the_receiver_in_order() -> None:
         job = asyncio.create_task(asyncio.to_thread(work))
         assert [await receive(timeout=10) for _ in range(1000)] == list(range(1000))
         await job
+
+    run(story)
+
+
+def test_a_thread_that_no_process_started_names_its_node() -> None:
+    async def story() -> None:
+        me, runtime = self_pid(), current_process().runtime
+
+        def work() -> None:
+            with pytest.raises(NotInProcess, match="node="):
+                send(me, 0)
+            send(me, 1, node=runtime)
+            cast(me, 2, node=runtime)
+            reply((me, "tag"), 3, node=runtime)
+
+        await runtime.loop.run_in_executor(None, work)
+        assert [await receive(timeout=10) for _ in range(3)] == [1, ("$gen_cast", 2), ("tag", 3)]
 
     run(story)
 
