@@ -34,7 +34,7 @@ def run(arguments: argparse.Namespace) -> int:
     try:
         handle = os.open(arguments.file, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, PRIVATE_FILE)
     except OSError as error:
-        raise Usage(f"barrel cookie: can't create {arguments.file}: {error.strerror}") from None
+        raise Usage(f"can't create {arguments.file}: {error.strerror}") from None
     with open(handle, "w") as file:
         file.write(f"{cookie}\n")
     return OK

@@ -132,7 +132,8 @@ def _keys(directory: Path | None) -> Path:
         return home() / "keys"
     if not (directory / "keys" / "node.key").exists():
         raise ConfigError(
-            f"{directory} is not the data directory of a node: {directory / 'keys' / 'node.key'} does not exist"
+            f"{directory} is not the data directory of a node: {directory / 'keys' / 'node.key'} does not exist. "
+            "A node makes its key when it first starts"
         )
     return directory / "keys"
 
