@@ -448,7 +448,7 @@ class Runtime(Signals):
             spared = {pid.id for pid, supervisor in self.supervisors.items() if supervisor.status == RUNNING}
             if not last:
                 spared.update(pid.id for pid in self.protected)
-            now = self.loop.time()
+            now, told_before = self.loop.time(), len(told)
             supervisors = set(self.supervisors.values())
             for number, id in enumerate(list(self.processes), 1):
                 process = self.processes.get(id)
@@ -462,8 +462,9 @@ class Runtime(Signals):
             rest = [process for id, process in self.processes.items() if id in told]
             tasks = [process.task for process in rest if process.task is not None]
             if not tasks:
-                return
-            if now < deadline:
+                if len(told) == told_before:  # else their ends may have started others
+                    return
+            elif now < deadline:
                 await asyncio.wait(tasks, timeout=deadline - now)
             elif not supervisors.isdisjoint(rest):
                 await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)

@@ -161,7 +161,10 @@ class Reference:
         return self._etf == other._etf
 
     def __hash__(self) -> int:
-        return hash(self._etf)
+        try:
+            return hash(self._etf)
+        except AttributeError:
+            return hash(self._encoding)  # says what is wrong
 
     def __repr__(self) -> str:
         return f"#Ref<{printable(self.node)}.{'.'.join(map(str, reversed(self.ids)))}>"
