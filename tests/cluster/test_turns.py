@@ -16,8 +16,8 @@ import pytest
 from barrel_p2p import Atom, GenServer, call, self_pid, send
 from barrel_p2p.distribution.remote.signals_in import MAX_BATCH_S
 from barrel_p2p.distribution.remote.signals_out import CALLS_AT_ONCE
+from barrel_p2p.net import inbox
 from barrel_p2p.net.inbox import SLICE
-from barrel_p2p.replication.arrivals import MAX_LOST
 from barrel_p2p.replication.leases.lease_table import NodeAlive, NodeDead
 from barrel_p2p.replication.leases.service import HEARTBEATS
 from barrel_p2p.replication.service import REPLICA
@@ -29,6 +29,12 @@ from harness.waiting import until
 pytestmark = pytest.mark.usefixtures("carrier")
 
 COSTLY = Atom("costly")
+
+
+@pytest.fixture
+def fixed_slices(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Slices would grow while the test waits for a core."""
+    monkeypatch.setattr(inbox, "SHARE", 0)
 
 
 class Echo(GenServer):
@@ -62,6 +68,7 @@ class Turns:
         return max(self.counts.values())
 
 
+@pytest.mark.usefixtures("fixed_slices")
 def test_the_event_loop_turns_between_costly_messages_of_one_peer(tmp_path: Path) -> None:
     async def story(cluster: Cluster) -> None:
         alice = await cluster.node("alice")
@@ -82,6 +89,7 @@ def test_the_event_loop_turns_between_costly_messages_of_one_peer(tmp_path: Path
     run(story, tmp_path)
 
 
+@pytest.mark.usefixtures("fixed_slices")
 def test_the_event_loop_turns_while_a_large_delta_is_merged(tmp_path: Path) -> None:
     """Messages behind the delta wait until it is merged. Then the peer is read again."""
 
@@ -102,38 +110,68 @@ def test_the_event_loop_turns_while_a_large_delta_is_merged(tmp_path: Path) -> N
         assert await turns.until(lambda: len(values) == 60) <= SLICE_ENTRIES
         assert values == list(range(60))
         assert await bob.ping(alice.name)
-        await until(lambda: not alice.kernel.connections.channels[bob.name].waiting_for)
 
     run(story, tmp_path)
 
 
-def test_few_lost_connections_keep_a_delta_that_is_not_merged_yet(tmp_path: Path) -> None:
+def test_a_closed_connection_keeps_no_delta_that_is_not_merged_yet(tmp_path: Path) -> None:
     """A member could fill the memory by connecting again and again."""
 
     async def story(cluster: Cluster) -> None:
         alice = await cluster.node("alice")
         bob = await cluster.node("bob")
+        values = []
 
         def validate(value: object) -> bool:
+            values.append(value)
             time.sleep(SLICE)
             return True
 
         alice.maps.open("m", validator=validate)
         to = (Atom("barrel_p2p_map_replica$m"), alice.name)
         live = {number: (Atom("value"), 1, {(bob.name, (Atom("timestamp"), 1, 0)): True}) for number in range(5000)}
-        arrivals = alice.replication._arrivals
-        for _ in range(MAX_LOST + 3):
-            assert await bob.ping(alice.name)
-            channel = alice.kernel.connections.channels[bob.name]
-            send(to, (REPLICA, (Atom("full_sync"), bob.name, live)))
-            await until(lambda channel=channel: channel in arrivals)
-            alice.disconnect(bob.name)
-            await until(lambda: bob.name not in alice.nodes() and alice.name not in bob.nodes())
-        assert len(arrivals._waiting) == MAX_LOST
+        assert await bob.ping(alice.name)
+        send(to, (REPLICA, (Atom("full_sync"), bob.name, live)))
+        await until(lambda: values)
+        alice.disconnect(bob.name)
+        merged = len(values)
+        await until(lambda: not alice.kernel.carrier.turns._queue)
+        assert len(values) == merged < len(live)
 
     run(story, tmp_path)
 
 
+def test_no_message_overtakes_a_large_delta(tmp_path: Path) -> None:
+    async def story(cluster: Cluster) -> None:
+        alice, bob = await cluster.neighbours("alice", "bob")
+        copy, seen = alice.maps.open("m"), []
+        alice.kernel.signals_in.deliver_to(COSTLY, lambda *_: seen.append(len(copy)))
+        live = {number: (Atom("value"), 1, {(bob.name, (Atom("timestamp"), 1, 0)): True}) for number in range(60)}
+        send((Atom("barrel_p2p_map_replica$m"), alice.name), (REPLICA, (Atom("full_sync"), bob.name, live)))
+        send((COSTLY, alice.name), "look")
+        await until(lambda: seen)
+        assert seen == [60]
+
+    run(story, tmp_path)
+
+
+def test_busy_processes_do_not_starve_the_peers(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Each step of the peers takes a millisecond of a clock that the test moves."""
+    spent: list[float] = []
+    monkeypatch.setattr(inbox, "perf_counter", lambda: sum(spent))
+
+    async def main() -> None:
+        turns = inbox.Turns(asyncio.get_running_loop())
+        for _ in range(100):
+            turns.queue(lambda: spent.append(0.001))
+        spent.append(0.038)  # a process
+        await asyncio.sleep(0)
+        assert spent.count(0.001) == 10
+
+    asyncio.run(main())
+
+
+@pytest.mark.usefixtures("fixed_slices")
 def test_the_event_loop_turns_while_thousands_of_nodes_appear_and_vanish(tmp_path: Path) -> None:
     async def story(cluster: Cluster) -> None:
         alice = await cluster.node("alice")

@@ -37,7 +37,7 @@ from barrel_p2p.overlay.hyparview import wire as hyparview_wire
 from barrel_p2p.overlay.plumtree.machine import PlumtreeConfig
 from barrel_p2p.process import process
 from barrel_p2p.pubsub import order, phoenix
-from barrel_p2p.replication import arrivals, entry, hlc, map_state, ormap, send_queues, version_vector
+from barrel_p2p.replication import entry, hlc, map_state, ormap, send_queues, version_vector
 from barrel_p2p.replication import wire as replication_wire
 from barrel_p2p.replication.leases import lease_table
 from barrel_p2p.replication.registry import proxies, search, search_driver
@@ -102,7 +102,6 @@ def test_every_row_has_three_cells() -> None:
         ("memory for all global names", (global_core.MAX_TOTAL >> 20,)),
         ("entries of one message", (replication_wire.Rules().max_entries,)),
         ("entries that are merged at once", (replication_wire.SLICE_ENTRIES,)),
-        ("lost connections whose last entries", (arrivals.MAX_LOST,)),
         ("writers that a replica remembers", (version_vector.MAX_WRITERS,)),
         ("writers that a replica remembers", (lease_table.MAX_NODES, registry_state.MAX_GONE)),
         ("peers that a replica is sending to", (send_queues.MAX_QUEUES, send_queues.MAX_QUEUED)),

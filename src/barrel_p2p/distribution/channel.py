@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import logging
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from typing import Any, Protocol
 
@@ -53,8 +53,9 @@ class Channel:
         gate: Closed while the channel is busy.
         unlinks: Links that are being removed: (local pid, remote pid) -> id of the UNLINK_ID that awaits its
             acknowledgement.
-        waiting_for: Processes with a full mailbox, and services that are behind. Nothing is read from the peer until
-            all of them have caught up.
+        waiting_for: Processes with a full mailbox. Nothing is read from the peer until all of them have room.
+        steps: A service sets this while it takes a lengthy message. The event loop turns between the steps, and later
+            messages of the peer wait for the last step. A step must not raise.
         system_messages: How many of the messages, sent or received, were the library's own.
         number: The id of the channel in the table of connections.
         is_admin: The peer is in ``admin_nodes``.
@@ -80,7 +81,8 @@ class Channel:
         self.proven = proven
         self.gate = Gate()
         self.unlinks: dict[tuple[Pid, Pid], int] = {}
-        self.waiting_for: dict[object, Callable[[], None]] = {}
+        self.waiting_for: dict[BoundedProcess, Callable[[], None]] = {}
+        self.steps: Iterator[None] | None = None
         self.sent_messages = 0
         self.received_messages = 0
         self.system_messages = 0
@@ -160,6 +162,9 @@ class Channel:
         """Get the rest of a batch in a later turn of the event loop, because the messages before it took long."""
         self.received_messages -= len(batch)
         self.connection.put_back(batch)
+        if self.steps is not None:
+            self.connection.put_back(self.steps)
+            self.steps = None
 
     def writable(self) -> None:
         self._busy_time, self._busy_since = self.busy_time, None
@@ -171,28 +176,22 @@ class Channel:
     def closed(self, reason: CloseReason) -> None:
         self.close_kind = reason.kind
         self.writable()
-        for receiver, caught_up in self.waiting_for.items():
-            if isinstance(receiver, BoundedProcess) and caught_up in receiver.on_room:
-                receiver.on_room.remove(caught_up)
+        for process, has_room in self.waiting_for.items():
+            if has_room in process.on_room:
+                process.on_room.remove(has_room)
         self.waiting_for.clear()
         self._owner.channel_closed(self, reason)
 
     # --- receivers that are behind ----------------------------------------------------------------------------------
 
-    def wait_for(self, receiver: object) -> None:
-        """Stop reading from the peer until ``caught_up(receiver)`` is called."""
-        if not self.waiting_for:
-            self.connection.pause()
-        self.waiting_for[receiver] = partial(self.caught_up, receiver)
-
-    def caught_up(self, receiver: object) -> None:
-        if receiver in self.waiting_for:
-            del self.waiting_for[receiver]
-            if not self.waiting_for:
-                self.connection.resume()
-
     def wait_for_room(self, process: Process) -> None:
         """Stop reading from the peer until ``process``, whose mailbox is bounded, has room again."""
         if isinstance(process, BoundedProcess) and process not in self.waiting_for:
-            self.wait_for(process)
+            if not self.waiting_for:
+                self.connection.pause()
+            self.waiting_for[process] = partial(self._has_room, process)
             process.on_room.append(self.waiting_for[process])
+
+    def _has_room(self, process: BoundedProcess) -> None:
+        if self.waiting_for.pop(process, None) is not None and not self.waiting_for:
+            self.connection.resume()

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Any, Final, Literal, Protocol
 
 from msgspec import Struct
@@ -108,8 +108,8 @@ class Connection(Protocol):
 
     def resume(self) -> None: ...
 
-    def put_back(self, batch: Batch) -> None:
-        """Deliver the rest of a batch in a later turn of the event loop. Only ``Handler.messages`` may call this."""
+    def put_back(self, rest: Batch | Iterator[None]) -> None:
+        """Deliver the rest of a batch later, or run the steps of a message. Only ``Handler.messages`` may call this."""
 
     def push(self) -> None:
         """Let the queued messages leave now, and not at the end of this turn of the event loop."""

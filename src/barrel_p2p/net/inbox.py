@@ -28,9 +28,11 @@ log = logging.getLogger("barrel_p2p.connect")
 
 SLICE: Final = 0.002  # seconds; a turn of the loop takes a twentieth of this
 SHORT_SLICE: Final = 0.0001  # while other peers send a few messages, which then arrive sooner
-SHARE: Final = 0.25  # of the time that a short slice has waited, if that is more. Else busy processes would starve it
+SHARE: Final = 0.25  # of the time that a slice has waited, if that is more. Else busy processes would starve the peers
+LONG_SLICE: Final = 0.015  # the library must not block the event loop for 20 ms
 MIXED: Final = 0.1  # seconds for which the slices stay short after such a message
 HANDLED_S: Final = 0.1  # for which the thread waits until the event loop has handled a message
+_DONE: Final = object()
 
 Work = Callable[[], bool | None]
 """Does one short step, and returns whether more are left."""
@@ -80,7 +82,7 @@ class Turns:
             self.quick = None
         if not self._queue and self.quick is None and perf_counter() >= self._mixed_until:
             self._queue.append(inbox.handle_next)
-            self._slice()
+            self._slice(0.0)
         else:
             self.queue(inbox.handle_next)
 
@@ -97,27 +99,24 @@ class Turns:
             self._gave_way = True
             self.loop.call_soon(self._next)
         else:
-            self._slice()
+            self._slice(perf_counter() - self._waits_since)
 
-    def _slice(self) -> None:
-        work = self._queue[0]
+    def _slice(self, waited: float) -> None:
         now = perf_counter()
         self.quick = None
         self._gave_way = False
-        length = SLICE
-        if now < self._mixed_until:
-            length = min(SLICE, max(SHORT_SLICE, (now - self._waits_since) * SHARE))
-        end = now + length
-        try:
-            while (more := work()) and perf_counter() < end:
-                pass
-        except Exception:  # else no peer would get another turn
-            log.exception("internal error: %r failed", work)
-            more = False
-        self._waits_since = perf_counter()
-        self._queue.popleft()
-        if more:
-            self._queue.append(work)
+        end = now + max(SHORT_SLICE if now < self._mixed_until else SLICE, min(waited * SHARE, LONG_SLICE))
+        while self._queue and now < end:
+            try:
+                more = self._queue[0]()
+            except Exception:  # else no peer would get another turn
+                log.exception("internal error: %r failed", self._queue[0])
+                more = False
+            now = self._waits_since = perf_counter()
+            if not more:
+                self._queue.popleft()
+            elif now >= end:
+                self._queue.rotate(-1)
         if self._queue:
             # asyncio runs timers after the readers of sockets. With ``call_soon``, a peer would wait for two slices.
             self.loop.call_later(0, self._next)
@@ -152,7 +151,7 @@ class Inbox:
     def __init__(self, receiver: Receiver, turns: Turns) -> None:
         self._receiver = receiver
         self._turns = turns
-        self._waiting: deque[Backlog | Batch | Callable[[], None]] = deque()
+        self._waiting: deque[Backlog | Batch | Iterator[None] | Callable[[], None]] = deque()
 
     @property
     def is_waiting(self) -> bool:
@@ -174,10 +173,10 @@ class Inbox:
                 self._receiver.hold()
                 self._turns.add(self)
 
-    def put_back(self, messages: Batch) -> None:
-        """Handle the rest of a batch later. Its receiver calls this when the messages before them have taken long."""
+    def put_back(self, rest: Batch | Iterator[None]) -> None:
+        """Handle the rest of a batch later, or the remaining steps of a message. They come before all that waits."""
         if not self._receiver.closed:
-            self._waiting.appendleft(messages)
+            self._waiting.appendleft(rest)
 
     def then(self, report: Callable[[], None]) -> None:
         """Call ``report`` after the messages that have arrived."""
@@ -197,6 +196,9 @@ class Inbox:
                 return False
             else:
                 self.put_back(self._unpack(self._take(item)))  # decoding may have used up the slice
+        elif isinstance(item, Iterator):
+            if self._receiver.closed or next(item, _DONE) is _DONE:
+                self._waiting.popleft()
         else:
             self._waiting.popleft()
             if callable(item):

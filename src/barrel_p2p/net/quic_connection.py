@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import functools
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Any, Final
 
 from barrel_p2p import _native
@@ -132,8 +132,8 @@ class QuicConnection(Connection):
         if not self.inbox.is_waiting:
             self._native.resume()
 
-    def put_back(self, batch: Batch) -> None:
-        self.inbox.put_back(batch)
+    def put_back(self, rest: Batch | Iterator[None]) -> None:
+        self.inbox.put_back(rest)
 
     def push(self) -> None:
         self._transport.wake(at_once=True)

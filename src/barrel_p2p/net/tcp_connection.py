@@ -10,7 +10,7 @@ import asyncio
 import contextlib
 import os
 import socket
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Any
 
@@ -143,8 +143,8 @@ class TcpConnection(Connection):
             if not self._inbox.is_waiting:
                 self.go_on()
 
-    def put_back(self, batch: Batch) -> None:
-        self._inbox.put_back(batch)
+    def put_back(self, rest: Batch | Iterator[None]) -> None:
+        self._inbox.put_back(rest)
 
     def push(self) -> None:
         self._wake(at_once=True)

@@ -17,7 +17,6 @@ from barrel_p2p.overlay.broadcast import Gossip
 from barrel_p2p.overlay.hyparview.events import Left, Notification, PeerDown, PeerUp
 from barrel_p2p.overlay.service import Overlay
 from barrel_p2p.replication import replica_events as events
-from barrel_p2p.replication.arrivals import Arrivals
 from barrel_p2p.replication.crdt import Replicated
 from barrel_p2p.replication.hlc import Clock
 from barrel_p2p.replication.replica import ANTI_ENTROPY_S, Replica
@@ -45,7 +44,6 @@ class Replication:
         self._replicas: dict[Atom, ReplicaDriver] = {}
         self._neighbours: dict[Atom, bool] = {}  # whether it is a Python node
         self.clock = Clock()
-        self._arrivals = Arrivals(kernel.carrier)
 
     @property
     def loop(self) -> asyncio.AbstractEventLoop:
@@ -77,7 +75,7 @@ class Replication:
         machine = Replica(
             self._kernel.name, state, rng=Random(), anti_entropy_s=anti_entropy_s, tells_erlang=tells_erlang
         )
-        replica = ReplicaDriver(machine, self._kernel, self._gossip, name, notify, persist, slices, self._arrivals)
+        replica = ReplicaDriver(machine, self._kernel, self._gossip, name, notify, persist, slices)
         self._replicas[name] = replica
         self._gossip.handle(name, replica.broadcast_received)
         replica.tell(events.Started())
@@ -95,7 +93,6 @@ class Replication:
     def stop(self) -> None:
         for replica in self._replicas.values():
             replica.stop()
-        self._arrivals.clear()
 
     @property
     def names(self) -> list[Atom]:
@@ -159,7 +156,6 @@ class ReplicaDriver(PeerDriver):
         notify: Callable[[Sequence[Any]], None],
         persist: Callable[[Iterable[Any]], None] | None,
         slices: Slices | None,
-        arrivals: Arrivals,
     ) -> None:
         super().__init__(machine, kernel, name)
         self.machine = machine
@@ -169,7 +165,6 @@ class ReplicaDriver(PeerDriver):
         self._notify = notify
         self._persist = persist
         self._slices = slices
-        self._arrivals = arrivals
 
     def write(self, operation: Any) -> None:
         """Apply a write of the user. If the state raises an exception, the caller gets it and nothing has changed.
@@ -203,10 +198,18 @@ class ReplicaDriver(PeerDriver):
 
     def _arrived(self, channel: Channel | None, message: Any, event: Callable[[Any], events.Event]) -> None:
         slices = self._slices_of(message)
-        if channel is not None and (slices is not None or channel in self._arrivals):
-            self._arrivals.add(channel, self.tell, map(event, slices or iter([message])))
-        else:
+        if channel is None or slices is None:
             self.tell(event(message))
+        else:
+            channel.steps = self._tell_each(map(event, slices))
+
+    def _tell_each(self, slices: Iterator[events.Event]) -> Iterator[None]:
+        try:
+            for one in slices:
+                self.tell(one)
+                yield
+        except Exception:  # a bug of ours costs one message, not the channel
+            self._failed(self._name)
 
     def _slices_of(self, message: Any) -> Iterator[Any] | None:
         """A message with a large delta as messages with small ones. None: the message is short."""

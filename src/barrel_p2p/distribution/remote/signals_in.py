@@ -148,6 +148,9 @@ class SignalsIn(PeerListener):
             except ProtocolError as error:
                 channel.break_off(f"{shown(control)}: {error}")
                 return
+            if channel.steps is not None:
+                channel.put_back(list(messages))
+                return
 
     def _skip(self, channel: Channel, op: int) -> None:
         if op not in self._unknown and len(self._unknown) < MAX_UNKNOWN:

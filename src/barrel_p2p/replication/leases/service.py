@@ -207,10 +207,8 @@ class Leases:
         if self._reporting or not self._changes:
             return
         self._reporting = True
-        if len(self._changes) > 1:
+        if len(self._changes) > 1 or self._report_next():
             self._kernel.carrier.turns.queue(self._report_next)
-        else:
-            self._report_next()
 
     def _report_next(self) -> bool:
         """Report one change. Return whether there are more."""
