@@ -78,7 +78,7 @@ def test_the_event_loop_turns_between_costly_messages_of_one_peer(tmp_path: Path
 
         def receive(_: object, message: object) -> None:
             received.append(message)
-            turns.work(3 * MAX_BATCH_S)
+            turns.work(6 * MAX_BATCH_S)
 
         alice.kernel.signals_in.deliver_to(COSTLY, receive)
         for number in range(60):
@@ -164,7 +164,7 @@ def test_busy_processes_do_not_starve_the_peers(monkeypatch: pytest.MonkeyPatch)
         turns = inbox.Turns(asyncio.get_running_loop())
         for _ in range(100):
             turns.queue(lambda: spent.append(0.001))
-        spent.append(0.038)  # a process
+        spent.append(0.04)  # a process
         await asyncio.sleep(0)
         assert spent.count(0.001) == 10
 

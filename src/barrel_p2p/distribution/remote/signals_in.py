@@ -36,7 +36,7 @@ _ALIAS = (ALIAS,)
 #: all at once. Chosen because no peer has as many processes worth watching here.
 MAX_BONDS = 200_000
 MAX_UNKNOWN = 256  # unknown operations that are logged, each once
-MAX_BATCH_S = 0.0001  # after which the rest of a batch waits, so that other peers get their turn
+MAX_BATCH_S = 0.00005  # after which the rest of a batch waits, so that other peers get their turn
 
 Handler = Callable[[Channel, Control, Any], None]
 Receiver = Callable[[Channel, Any], None]
