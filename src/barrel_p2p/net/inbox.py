@@ -29,6 +29,7 @@ log = logging.getLogger("barrel_p2p.connect")
 SLICE: Final = 0.002  # seconds; a turn of the loop takes a twentieth of this
 SHORT_SLICE: Final = 0.00005  # while other peers send a few messages, which then arrive sooner
 SHARE: Final = 0.25  # of the time that a slice has waited, if that is more. Else busy processes would starve the peers
+SHORT_WAIT: Final = 0.0005  # doesn't count, because it is mostly the work that the last slice has caused
 LONG_SLICE: Final = 0.015  # the library must not block the event loop for 20 ms
 MIXED: Final = 0.1  # seconds for which the slices stay short after such a message
 HANDLED_S: Final = 0.1  # for which the thread waits until the event loop has handled a message
@@ -105,8 +106,7 @@ class Turns:
         now = perf_counter()
         self.quick = None
         self._gave_way = False
-        # A short wait doesn't count: it is mostly the work that the last slice has caused.
-        share = min((waited - SLICE) * SHARE, LONG_SLICE)
+        share = min((waited - SHORT_WAIT) * SHARE, LONG_SLICE)
         end = now + max(SHORT_SLICE if now < self._mixed_until else SLICE, share)
         while self._queue and now < end:
             try:
