@@ -40,6 +40,7 @@ def test_peers_live_on_and_strangers_get_in(tmp_path: Path, then: str) -> None:
                 sys.executable, str(GENERATOR), *arguments, stdout=asyncio.subprocess.PIPE
             )
             over = asyncio.create_task(flood.communicate())
+            peak = asyncio.create_task(most_strangers(alice, over))
             sent = strangers = most = 0
             while not over.done():
                 for _ in range(50):
@@ -55,7 +56,7 @@ def test_peers_live_on_and_strangers_get_in(tmp_path: Path, then: str) -> None:
 
             assert report["begun"] == RATE * SECONDS
             assert bob.peer_info(alice.name) is not None
-            assert 32 <= most <= 64
+            assert 32 <= max(most, await peak) <= 64
             turned_away = alice.statistics().metrics["barrel_p2p.dist.turned_away"].series
             # What the kernel had no room for was lost on the way.
             assert report["retries"] / 2 < turned_away[("retry",)] and turned_away[("retry",)] > 100
@@ -69,6 +70,15 @@ def test_peers_live_on_and_strangers_get_in(tmp_path: Path, then: str) -> None:
             await new.connect(alice.name, alice.listen_address)
 
     asyncio.run(main())
+
+
+async def most_strangers(of: Node, over: asyncio.Future[object]) -> int:
+    """Look often, because strangers that hang up hold their places only for a moment."""
+    most = 0
+    while not over.done():
+        most = max(most, of.kernel.carrier.strangers())
+        await asyncio.sleep(0)
+    return most
 
 
 def value(of: Node, metric: str) -> int:
