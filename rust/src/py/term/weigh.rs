@@ -40,7 +40,7 @@ impl Codec {
                 let (part, kind) = (object.ptr(), object.kind());
                 size += if kind == classes.atom.ptr {
                     ATOM
-                } else if kind == &raw mut ffi::PyTuple_Type {
+                } else if ffi::PyTuple_Check(part) != 0 {
                     let n = ffi::PyTuple_Size(part);
                     if size < limit {
                         todo.extend((0..n).map(|i| Obj::share(ffi::PyTuple_GetItem(part, i))));
