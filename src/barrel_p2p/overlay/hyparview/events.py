@@ -60,7 +60,7 @@ class Shuffle(Struct, frozen=True):
 
 
 class ShuffleReply(Struct, frozen=True):
-    """Some nodes that the sender knows, in return for a ``Shuffle``."""
+    """Some nodes that the sender knows, in return for a ``Shuffle`` or for the place in its active view."""
 
     peers: tuple[str, ...]
 

@@ -27,6 +27,7 @@ from barrel_p2p.overlay.hyparview.events import (
     Release,
     Send,
     Shuffle,
+    ShuffleReply,
 )
 from barrel_p2p.overlay.hyparview.pace import Pace
 from barrel_p2p.overlay.hyparview.passive import MAX_BACKOFF, LostNeighbours, PassiveView, one_of, some_of
@@ -289,6 +290,8 @@ class Links(TableMachine[Event, Action]):
 
     def _evict(self, peer: str) -> None:
         if self._active[peer] == "python":
+            # The peer may have joined a moment ago, and know no node but this one.
+            self._send(peer, ShuffleReply(tuple(self._names_for(peer, self.config.shuffle_length))))
             self._send(peer, Disconnect())
             self._remove(peer, "dropped")
             self._release(peer)
@@ -371,6 +374,13 @@ class Links(TableMachine[Event, Action]):
 
     def _send(self, peer: str, message: Message) -> None:
         self._out.append(Send(peer, message))
+
+    def _names_for(self, peer: str, count: int) -> list[str]:
+        """Return up to ``count`` random names for a Python node: passive peers, and neighbours if these are too few."""
+        names = self._passive.sample(count, peer)
+        if len(names) < count:
+            names += some_of(list(self._active), count - len(names), peer, self._rng)
+        return names
 
     def _ask_for_names(self, peer: str) -> None:
         """Send our own name to an Erlang node, as often as we want names in return (rule 10)."""

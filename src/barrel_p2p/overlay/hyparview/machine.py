@@ -23,6 +23,8 @@ Differences from the paper, between Python nodes:
 - NEIGHBOR is sent once there is a channel, and has a reply. Both sides add each other on the reply. A reply that comes
   too late is answered with DISCONNECT, so that no one-sided link remains. So is a shuffle from a stranger.
 - The node at the end of a walk asks with ``low`` before it drops a neighbour: the new node may be full by then.
+- A neighbour that is dropped gets some names first. If many nodes join at once, the contact drops each for the next
+  one, and most walks find nobody with room.
 - Several places are filled at a time. Each refusal costs a connection. So a node that has neighbours stops asking after
   one refusal more than it has free places, until the next shuffle.
 - The node at the end of a shuffle's walk replies to the previous hop, not to the origin. That needs no connection, and
@@ -317,12 +319,7 @@ class HyParView(Links):
 
     def _exchange(self, peer: str, kind: Kind, names: tuple[str, ...]) -> None:
         """Reply to a shuffle with as many names as it has, and keep its names."""
-        if kind == "python":
-            mine = self._passive.sample(len(names), peer)
-            if len(mine) < len(names):
-                mine += some_of(list(self._active), len(names) - len(mine), peer, self._rng)
-        else:
-            mine = []  # rule 10
+        mine = self._names_for(peer, len(names)) if kind == "python" else []  # rule 10
         self._send(peer, ShuffleReply(tuple(mine)))
         self._merge(names, mine, names[0] if names else None)  # a shuffle begins with the name of its origin
 

@@ -96,7 +96,8 @@ def test_a_full_contact_drops_its_youngest_neighbour_for_a_joiner(seed: int) -> 
     node.neighbor(*FIVE)
     node.joined_by("j")
     assert node.active == ["a", "b", "c", "d", "j"]
-    assert node.sent("e") == [Disconnect()]
+    names, last = node.sent("e")
+    assert sorted(names.peers) == [f"{peer}@host" for peer in "abcd"] and last == Disconnect()
     assert node.released == ["e"]
     assert "e" in node.passive
     assert node.events == [PeerDown(full("e"), "dropped"), PeerUp(full("j"))]
