@@ -10,9 +10,12 @@ however many nodes there are. The method is that of R. van Renesse, Y. Minsky, M
 Detection Service", Middleware 1998. Broadcasting each heartbeat would cost some messages per second for *every* node.
 Many broadcasts that cross would also keep Plumtree's tree from settling.
 
+A heartbeat is *urgent* if its node is new, has restarted, or was about to lose its lease. Urgent heartbeats don't wait
+for the tick. They spread as fast as a broadcast, but many of them share one message.
+
 Erlang neighbours don't pass these heartbeats on. A node that has such a neighbour therefore also broadcasts, once per
-heartbeat of its own, what it heard from Python neighbours. All other nodes broadcast only when they get a new neighbour
-and when they stop (``Goodbye``).
+heartbeat of its own, what it heard from Python neighbours. In a cluster with Erlang nodes, every node also broadcasts
+when it gets a new neighbour. Otherwise a node broadcasts only when it stops (``Goodbye``).
 
 Departures from ``erlang_leases``:
 
@@ -88,12 +91,14 @@ class NodeLeases(LeaseTable):
 
     Attributes:
         max_tick_ms: A tick counts for no more.
+        urgent: Whether ``heartbeats`` has one that should not wait for the next tick.
     """
 
     def __init__(self, node: Atom, *, lease_ms: int, life: int = 0, max_nodes: int = MAX_NODES) -> None:
         self._node = node
         self._max = max_nodes
         self.max_tick_ms: Final = lease_ms // 2
+        self.urgent = False
         self._own = _Lease(0, lease_ms, life)
         self._leases = {node: self._own}
         self._renewed: dict[Atom, None] = {}  # since ``heartbeats`` was called
@@ -147,6 +152,7 @@ class NodeLeases(LeaseTable):
         """All heartbeats that are new since the last call, for the neighbours."""
         heartbeats = self._heartbeats_of(self._renewed)
         self._renewed.clear()
+        self.urgent = False
         return heartbeats
 
     def news_for(self, peer: Atom, heartbeats: dict[Atom, Heartbeat]) -> dict[Atom, Heartbeat]:
@@ -217,6 +223,8 @@ class NodeLeases(LeaseTable):
                 return "too_many"
             known = self._leases[node] = _Lease(number, 0, life)
         was_alive, former = known.left_ms > 0, known.life
+        if life != former or 2 * max(known.left_ms, 0) < min(lease_ms, MAX_LEASE_MS):
+            self.urgent = True
         known.number, known.left_ms, known.life = number, min(lease_ms, MAX_LEASE_MS), life
         known.told_by = peer
         self._renewed[node] = renewed[node] = None

@@ -33,7 +33,8 @@ NODE_LEASES: Final = Atom("barrel_p2p_leases")  # the replicated instances
 ERLANG_LEASES: Final = Atom("barrel_p2p_members_replica")
 HEARTBEATS: Final = Atom("barrel_p2p_news")  # the name that Python neighbours send heartbeats to
 TICKS: Final = 10  # per lease, with a heartbeat every second tick: a lease survives the loss of four
-NEIGHBOUR_DELAY_S: Final = 0.05  # from a new neighbour to the broadcast for all nodes behind it
+NEIGHBOUR_DELAY_S: Final = 0.05  # from a new neighbour to our heartbeat for all nodes behind it
+URGENT_PAUSE_S: Final = 0.05  # between two messages with urgent heartbeats, so that many joins share one; not measured
 GOODBYE_PAUSE_S: Final = 0.01  # between two looks whether the goodbye has left: many round trips on one host
 GOODBYE_LOOKS: Final = 20
 
@@ -62,8 +63,10 @@ class Leases:
         kernel.signals_in.deliver_to(HEARTBEATS, self._received)
         overlay.listen(self._membership_changed)
         self._ticked = self._loop.time()
-        self._patient_until = 0.0
+        self._patient_until = self._ticked
         self._new_neighbour: asyncio.TimerHandle | None = None
+        self._urgent: asyncio.TimerHandle | None = None
+        self._next_urgent = self._ticked
         self._timer = self._each(self._tick_s, self._tick)
         self._erlang_timer = self._each(HEARTBEAT_MS / 1000, self._renew_for_erlang)
 
@@ -85,7 +88,9 @@ class Leases:
         return self._node_leases.nodes()
 
     def _owners(self) -> list[Atom]:
-        """The nodes that Erlang nodes may choose as owners of partitions."""
+        """The nodes that Erlang nodes may choose as owners of partitions. Only their neighbours tell them."""
+        if not self._replication.mixed:
+            return []
         return [node for node in self._node_leases.nodes() if not is_visitor(node)]
 
     def runs_erlang(self, node: Atom) -> bool:
@@ -118,8 +123,9 @@ class Leases:
         self._timer.cancel()
         self._erlang_timer.cancel()
         self._changes.clear()
-        if self._new_neighbour is not None:
-            self._new_neighbour.cancel()
+        for timer in (self._new_neighbour, self._urgent):
+            if timer is not None:
+                timer.cancel()
         neighbours = self._replication.neighbours
         if not neighbours:
             return
@@ -155,7 +161,7 @@ class Leases:
 
     def _greet_neighbour(self) -> None:
         self._new_neighbour = None
-        self._write_tick(beat=True, broadcast=True)
+        self._write_tick(beat=True, broadcast=self._replication.mixed or self.mixed)
         self._tell_erlang()
 
     def _renew_for_erlang(self) -> None:
@@ -198,11 +204,23 @@ class Leases:
 
     def _received(self, channel: Channel, heartbeats: Any) -> None:
         self._instance.write(Heard(heartbeats, channel.name))
+        self._pass_on_urgent()
+
+    def _pass_on_urgent(self) -> None:
+        if self._node_leases.urgent and self._urgent is None:
+            self._urgent = self._loop.call_at(self._next_urgent, self._send_urgent)
+
+    def _send_urgent(self) -> None:
+        self._urgent = None
+        if self._node_leases.urgent:  # else a tick came first
+            self._next_urgent = self._loop.time() + URGENT_PAUSE_S
+            self._send_heartbeats()
 
     # --- changes ------------------------------------------------------------------------------------------------------
 
     def _changed(self, changes: Sequence[NodeAlive | NodeDead | NodeRestarted]) -> None:
         """Report changes in order. One message can have thousands, so the event loop turns in between."""
+        self._pass_on_urgent()
         self._changes.extend(changes)
         if self._reporting or not self._changes:
             return

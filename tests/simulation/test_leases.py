@@ -1,0 +1,45 @@
+"""News of nodes spreads within a fraction of a tick, and without a broadcast. All times are simulated."""
+
+from __future__ import annotations
+
+import pytest
+
+from barrel_p2p.overlay.hyparview.events import JoinRequested
+from harness.simulated_leases import LeaseCluster
+
+SOON_MS = 500  # a connection and a few hops of up to 55 ms; a tick takes 1000
+
+
+@pytest.fixture(params=range(2))
+def cluster(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> LeaseCluster:
+    cluster = LeaseCluster(20, request.param, monkeypatch)
+    cluster.wait(3000)
+    return cluster
+
+
+def test_a_cluster_forms_without_a_broadcast(cluster: LeaseCluster) -> None:
+    assert cluster.agree()
+    assert (cluster.broadcasts, cluster.deaths) == (0, 0)
+
+
+def test_all_hear_of_a_new_node_soon(cluster: LeaseCluster) -> None:
+    cluster.start("new@sim", "n3@sim")
+    assert cluster.ms_until(cluster.agree) < SOON_MS
+
+
+@pytest.mark.parametrize("away_ms", [3000, 12_000], ids=["within its lease", "after its lease"])
+def test_all_hear_of_a_restart_soon(cluster: LeaseCluster, away_ms: int) -> None:
+    cluster.crash(cluster.members["n5@sim"])
+    cluster.wait(away_ms)
+    again = cluster.start("n5@sim", "n1@sim")
+    cluster.wait(SOON_MS)
+    assert {member.leases.life(again.name) for member in cluster.live} == {again.number}
+
+
+def test_one_link_heals_a_partition_soon(cluster: LeaseCluster) -> None:
+    cluster.cut({member.name: member.number % 2 for member in cluster.live}, one_way=False)
+    cluster.wait(30_000)
+    assert {member.leases.count for member in cluster.live} == {10}
+    cluster.heal()
+    cluster.members["n0@sim"].membership.tell(JoinRequested("n1@sim"))
+    assert cluster.ms_until(cluster.agree) < SOON_MS
