@@ -42,4 +42,13 @@ def test_one_link_heals_a_partition_soon(cluster: LeaseCluster) -> None:
     assert {member.leases.count for member in cluster.live} == {10}
     cluster.heal()
     cluster.members["n0@sim"].membership.tell(JoinRequested("n1@sim"))
+    cluster.ms_until(lambda: any(member.leases.count > 10 for member in cluster.live))
     assert cluster.ms_until(cluster.agree) < SOON_MS
+
+
+def test_distant_nodes_count_the_same_lease_as_neighbours(cluster: LeaseCluster) -> None:
+    """If each hop cost a whole tick, nothing would be left at the far end of a large cluster."""
+    cluster.wait(2000)
+    cluster.crash(cluster.members["n5@sim"])  # at most two seconds after its last heartbeat
+    assert cluster.ms_until(lambda: cluster.deaths) >= 8000
+    assert cluster.ms_until(cluster.agree) < 1000 + SOON_MS

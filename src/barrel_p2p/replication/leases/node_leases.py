@@ -31,7 +31,7 @@ Departures from ``erlang_leases``:
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any, Final
 
 from msgspec import Struct
@@ -73,7 +73,7 @@ class Goodbye(Struct, frozen=True):
 
 class _Lease(Struct):
     number: int
-    left_ms: int  # of a dead node: 0 and below, down to -REMEMBER_MS
+    left_ms: int  # at the last tick; of a dead node: 0 and below, down to -REMEMBER_MS
     life: int
     told_by: Atom | None = None  # the neighbour that told us this number
 
@@ -88,13 +88,24 @@ class NodeLeases(LeaseTable):
         lease_ms: How long our own heartbeats hold.
         life: The creation of this node.
         max_nodes: How many other nodes are remembered, dead ones too.
+        since_tick_ms: Returns the time since the last ``Tick``. The next tick must not take that time from a lease that
+            arrives now. Otherwise each hop would cost a whole tick, and distant nodes would count as dead.
 
     Attributes:
         max_tick_ms: A tick counts for no more.
         urgent: Whether ``heartbeats`` has one that should not wait for the next tick.
     """
 
-    def __init__(self, node: Atom, *, lease_ms: int, life: int = 0, max_nodes: int = MAX_NODES) -> None:
+    def __init__(
+        self,
+        node: Atom,
+        *,
+        lease_ms: int,
+        life: int = 0,
+        max_nodes: int = MAX_NODES,
+        since_tick_ms: Callable[[], int] = lambda: 0,
+    ) -> None:
+        self._since_tick_ms = since_tick_ms
         self._node = node
         self._max = max_nodes
         self.max_tick_ms: Final = lease_ms // 2
@@ -161,7 +172,15 @@ class NodeLeases(LeaseTable):
 
     def _heartbeats_of(self, nodes: Iterable[Atom]) -> dict[Atom, Heartbeat]:
         known = ((node, self._leases[node]) for node in nodes if node in self._leases)
-        return {node: (lease.number, max(lease.left_ms, 0), lease.life) for node, lease in known}
+        own, passed = self._own, self._passed_ms()
+        return {
+            node: (lease.number, own.left_ms if lease is own else max(lease.left_ms - passed, 0), lease.life)
+            for node, lease in known
+        }
+
+    def _passed_ms(self) -> int:
+        """What a tick would count now."""
+        return min(self._since_tick_ms(), self.max_tick_ms)
 
     def _beat(self, wall_ms: int) -> dict[Atom, Heartbeat]:
         self._own.number = max(self._own.number + 1, wall_ms)
@@ -197,14 +216,21 @@ class NodeLeases(LeaseTable):
             return Applied(refused={"too_many": len(delta)})
         changes: list[Any] = []
         refused: dict[str, int] = {}
+        passed = self._passed_ms()
         for node, heartbeat in delta.items():
-            reason = _fault(node, heartbeat, wall_ms) or self._take(node, heartbeat, changes, renewed, peer)
+            reason = _fault(node, heartbeat, wall_ms) or self._take(node, heartbeat, passed, changes, renewed, peer)
             if reason is not None:
                 refused[reason] = refused.get(reason, 0) + 1
         return Applied(changes=changes, refused=refused)
 
     def _take(
-        self, node: Atom, heartbeat: Heartbeat, changes: list[Any], renewed: dict[Atom, None], peer: Atom | None
+        self,
+        node: Atom,
+        heartbeat: Heartbeat,
+        passed_ms: int,
+        changes: list[Any],
+        renewed: dict[Atom, None],
+        peer: Atom | None,
     ) -> str | None:
         number, lease_ms, life = heartbeat
         known = self._leases.get(node)
@@ -219,13 +245,16 @@ class NodeLeases(LeaseTable):
                 known.told_by = None
             return None
         if known is None:
+            if not is_node_name(node):
+                return "bad_key"
             if len(self._leases) > self._max:
                 return "too_many"
             known = self._leases[node] = _Lease(number, 0, life)
         was_alive, former = known.left_ms > 0, known.life
-        if life != former or 2 * max(known.left_ms, 0) < min(lease_ms, MAX_LEASE_MS):
+        lease_ms = min(lease_ms, MAX_LEASE_MS)
+        if life != former or 2 * max(known.left_ms - passed_ms, 0) < lease_ms:
             self.urgent = True
-        known.number, known.left_ms, known.life = number, min(lease_ms, MAX_LEASE_MS), life
+        known.number, known.left_ms, known.life = number, lease_ms + passed_ms if lease_ms else 0, life
         known.told_by = peer
         self._renewed[node] = renewed[node] = None
         if known.left_ms and not was_alive:
@@ -247,10 +276,11 @@ class NodeLeases(LeaseTable):
 
 
 def _fault(node: Any, heartbeat: Any, wall_ms: int) -> str | None:
-    if node.__class__ is not Atom or not is_node_name(node):
+    if node.__class__ is not Atom:
         return "bad_key"
     if heartbeat.__class__ is not tuple or len(heartbeat) != 3:
         return "invalid_value"
-    if any(number.__class__ is not int or number < 0 for number in heartbeat):
+    number, lease_ms, life = heartbeat
+    if not (number.__class__ is lease_ms.__class__ is life.__class__ is int) or number < 0 or lease_ms < 0 or life < 0:
         return "invalid_value"
-    return "future" if heartbeat[0] > wall_ms + MAX_AHEAD_MS else None
+    return "future" if number > wall_ms + MAX_AHEAD_MS else None

@@ -55,14 +55,16 @@ class Leases:
         self._alive: dict[Atom, None] = {}  # the others
         self._changes: deque[NodeAlive | NodeDead | NodeRestarted] = deque()  # to be reported
         self._reporting = False
-        self._node_leases = NodeLeases(kernel.name, lease_ms=lease_ms, life=kernel.runtime.creation)
+        self._ticked = self._loop.time()
+        self._node_leases = NodeLeases(
+            kernel.name, lease_ms=lease_ms, life=kernel.runtime.creation, since_tick_ms=self._since_tick_ms
+        )
         self._erlang_leases = ErlangLeases(kernel.name, clock=replication.clock, speaks_for=self._owners)
         self._clock_watch = ClockWatch(kernel.name, replication.clock)
         self._instance = replication.open(NODE_LEASES, self._node_leases, notify=self._changed)
         self._erlang_instance = replication.open(ERLANG_LEASES, self._erlang_leases, notify=self._changed)
         kernel.signals_in.deliver_to(HEARTBEATS, self._received)
         overlay.listen(self._membership_changed)
-        self._ticked = self._loop.time()
         self._patient_until = self._ticked
         self._new_neighbour: asyncio.TimerHandle | None = None
         self._urgent: asyncio.TimerHandle | None = None
@@ -172,11 +174,14 @@ class Leases:
         if self._replication.mixed:
             self._erlang_instance.write(Heartbeat())
 
+    def _since_tick_ms(self) -> int:
+        return round((self._loop.time() - self._ticked) * 1000)
+
     def _write_tick(self, *, beat: bool, broadcast: bool) -> None:
         now = self._loop.time()
         if self._paused(now):
             self._patient_until = now + TTL_MS / 1000
-        elapsed_ms = round((now - self._ticked) * 1000)
+        elapsed_ms = self._since_tick_ms()
         self._ticked = now
         self._instance.write(Tick(elapsed_ms, beat and bool(self._replication.neighbours), broadcast))
         if beat or not self._is_close:
