@@ -10,7 +10,9 @@ from __future__ import annotations
 import asyncio
 import gc
 import sys
-from collections.abc import Awaitable, Callable
+import tempfile
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager
 from pathlib import Path
 from time import thread_time
 
@@ -19,7 +21,13 @@ sys.path.append(str(Path(__file__).parents[1]))
 from local import freeze_imports
 
 import event_loop
-from barrel_p2p import Atom, Node, exit, receive, self_pid, send, spawn
+from barrel_p2p import Atom, Node, Pid, exit, receive, register, self_pid, send, spawn
+from barrel_p2p.replication.maps.map import PREFIX
+from barrel_p2p.replication.registry.service import REGISTRY
+from barrel_p2p.replication.registry.state import Register, RegistryState
+from barrel_p2p.replication.service import REPLICA, wall_ms
+
+COOKIE = "bench-cookie"
 
 
 class Turns:
@@ -69,6 +77,46 @@ async def map_clear(node: Node, count: int) -> Turns:
     return turns
 
 
+@asynccontextmanager
+async def peer_of(node: Node) -> AsyncIterator[Node]:
+    """The block is a process of a second node. That node is connected but no member, so it copies nothing."""
+    with tempfile.TemporaryDirectory(prefix="barrel-bench-") as folder:
+        async with Node("bench_peer@127.0.0.1", data_dir=folder, discovery_dir=None, cookie=COOKIE) as peer:
+            await peer.connect(node.name, node.listen_address)
+            yield peer
+
+
+async def map_copy(node: Node, count: int) -> Turns:
+    """Another node asks for a copy of a map."""
+    await node.maps.open("stalls").aupdate({f"key {number}": number for number in range(count)})
+    async with peer_of(node) as peer:
+        register(f"{PREFIX}stalls", self_pid())
+        with Turns() as turns:
+            send((f"{PREFIX}stalls", node.name), (REPLICA, (Atom("request_sync"), peer.name)))
+            while count:
+                _, (_, _, delta) = await receive()
+                count -= len(delta)
+    return turns
+
+
+async def many_services(node: Node, count: int) -> Turns:
+    """A node hears of the services of others, 1,000 of each. Then all garbage is collected."""
+    async with peer_of(node) as peer:
+        with Turns() as turns:
+            for first in range(0, count, 1000):
+                owner = Atom(f"owner{first}@127.0.0.1")
+                state = RegistryState(owner, wall_ms())
+                for number in range(first, min(first + 1000, count)):
+                    [delta] = state.write(Register(f"service {number}", Pid(owner, number, 0, 1)), wall_ms()).broadcast
+                    send((REGISTRY, node.name), (REPLICA, (Atom("full_sync"), peer.name, delta)))
+                    if number % 20 == 0:
+                        await asyncio.sleep(0)
+                while not node.registry.lookup(f"service {number}"):  # noqa: ASYNC110 the last one to arrive
+                    await asyncio.sleep(0.01)
+            gc.collect()
+    return turns
+
+
 async def selective_receive(node: Node, count: int) -> Turns:
     """A process picks 1,000 messages that came after many others."""
     me = self_pid()
@@ -113,12 +161,13 @@ async def stop(node: Node, count: int) -> Turns:
 
 
 WORKS: dict[str, Callable[[Node, int], Awaitable[Turns]]] = {
-    work.__name__: work for work in (map_update, map_clear, selective_receive, dead_services, stop)
+    work.__name__: work
+    for work in (map_update, map_clear, map_copy, many_services, selective_receive, dead_services, stop)
 }
 
 
 async def main(data_dir: str, work: str, count: int) -> None:
-    node = Node("bench_stalls@127.0.0.1", data_dir=data_dir, discovery_dir=None, cookie="bench-cookie")
+    node = Node("bench_stalls@127.0.0.1", data_dir=data_dir, discovery_dir=None, cookie=COOKIE)
     freeze_imports()
     async with node:
         turns = await WORKS[work](node, count)

@@ -310,7 +310,10 @@ class MapState:
         def stable(entry: Entry) -> int:
             return everyone if writer is None else self.seen.until(writer(entry.key), hard)
 
-        collected = self.map.collect(pack(max(wall_ms - self._ttl, 0)), stable, hard)
+        before = pack(max(wall_ms - self._ttl, 0))
+        if writer is None:
+            before = min(before, everyone)  # saves a call for each tombstone that has to wait
+        collected = self.map.collect(before, stable, hard)
         return Applied(forgotten=[entry.key for entry in collected])
 
     # --- comparing ----------------------------------------------------------------------------------------------------
@@ -352,7 +355,8 @@ class MapState:
 
     def heed(self, testimony: Any, wall_ms: int) -> Applied:
         latest = wall_ms + self._rules.max_ahead_ms
-        told = max((span[1] for node, span, _ in _read_testimony(testimony, latest) if node == self.node), default=0)
+        ours = {self.node: testimony.get(self.node)} if isinstance(testimony, Mapping) else None
+        told = max((span[1] for _, span, _ in _read_testimony(ours, latest)), default=0)
         return self._stamp_above(told, wall_ms) if told > self._claimed else Applied()
 
     def believe(self, testimony: Any, wall_ms: int) -> None:

@@ -14,6 +14,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Container, Hashable, Iterable, Iterator, Mapping
 from functools import reduce
+from itertools import chain
 from operator import xor
 from typing import Any, Final, NamedTuple
 
@@ -152,8 +153,12 @@ class ORMap:
 
     def entries(self) -> Iterator[Entry]:
         """All entries. The tombstones come first, so that a copy never shows a value that is gone."""
-        yield from self._dead.values()
-        yield from self._live.values()
+        return chain(self._dead.values(), self._live.values())
+
+    @property
+    def removals(self) -> Iterable[Entry]:
+        """The tombstones."""
+        return self._dead.values()
 
     @property
     def tombstones(self) -> int:

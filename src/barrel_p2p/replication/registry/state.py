@@ -24,7 +24,7 @@ entry. A node that learns of the end by comparing copies reports ``ServiceUnregi
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Hashable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
@@ -47,8 +47,8 @@ PATIENCE_MS: Final = 20_000  # ten heartbeats of an Erlang node; not measured
 KEEP_DEAD_MS: Final = 3_600_000  # longer than most partitions and restarts
 MAX_GONE: Final = 4096  # dead nodes whose entries were dropped; then the first is forgotten
 MAX_SERVICES: Final = 200_000  # of all nodes, with tombstones: 20 times the largest cluster we know of
-MAX_BYTES: Final = 1 << 28  # of all services in memory; without metadata one takes some 700
-SHARES: Final = 16  # so one node's services may take 16 MiB: 25,000 of them without metadata
+MAX_BYTES: Final = 1 << 28  # of all services in memory; without metadata one takes some 1,200
+SHARES: Final = 16  # so one node's services may take 16 MiB: 13,000 of them without metadata
 MAX_OVERRULED: Final = (
     1000  # of our services between two calls of ``tidy``, so that two nodes of one name stop fighting
 )
@@ -288,7 +288,9 @@ class RegistryState:
     def merge(self, delta: Any, wall_ms: int) -> Applied:
         """Merge a delta of another node."""
         self._disputed = []
-        delta, reason = _without_reason(delta)
+        reason = _reason_of(delta)
+        if reason is not None:
+            delta = {key: entry for key, entry in delta.items() if key != REASON_KEY}
         applied = self._state.merge(delta, wall_ms)
         applied.changes = self._indexed(applied.changes, wall_ms)
         if reason is not None:
@@ -440,7 +442,14 @@ class RegistryState:
 
     def own_entries(self) -> Iterator[Any]:
         """Deltas with all that this node has ever said of its services, also that they have ended."""
-        return delta_parts([entry for entry in self._state.map.entries() if entry.key[1] == self._node])
+        return delta_parts(self._entries_of({self._node}))
+
+    def _entries_of(self, nodes: Collection[Atom]) -> list[Entry]:
+        """The entries of some nodes, tombstones first. A look at each service would block the event loop."""
+        entries = [entry for entry in self._state.map.removals if entry.key[1] in nodes]
+        for node in nodes:
+            entries += self._services_of.get(node, {}).values()
+        return entries
 
     # --- copies -------------------------------------------------------------------------------------------------------
 
@@ -451,7 +460,7 @@ class RegistryState:
         """All entries for a Python node, and those of living nodes for an Erlang node."""
         if python:
             return self._state.snapshot(wall_ms, python=True)
-        return delta_parts([entry for entry in self._state.map.entries() if entry.key[1] in self._alive])
+        return delta_parts(self._entries_of(self._alive))
 
     def comparable(self) -> MapState:
         return self._state
@@ -469,19 +478,17 @@ def _with_reason(delta: Mapping[Any, Any], reason: Any) -> Mapping[Any, Any]:
     return {**delta, REASON_KEY: (REASON_KEY[0], told)}
 
 
-def _without_reason(delta: Any) -> tuple[Any, tuple[Any] | None]:
-    """Split a delta into the delta itself and the reason why its services ended. Other deltas have no reason."""
-    if delta.__class__ is not dict or REASON_KEY not in delta:
-        return delta, None
-    part = delta.get(REASON_KEY)
+def _reason_of(delta: Any) -> tuple[Any] | None:
+    """The reason why the services of a delta ended. Other deltas have no reason."""
+    part: Any = delta.get(REASON_KEY) if delta.__class__ is dict else None
     if part.__class__ is not tuple or len(part) != 2 or part[0] != REASON_KEY[0] or not fits(part[1], 4 * MAX_REASON):
-        return delta, None
-    return {key: entry for key, entry in delta.items() if key != REASON_KEY}, (part[1],)
+        return None
+    return (part[1],)
 
 
 def service_slices(delta: Any) -> Iterator[Any] | None:
     """Do the same as ``delta_slices``. The reason why services ended is in each part."""
-    delta, reason = _without_reason(delta)
+    reason = _reason_of(delta)
     parts = delta_slices(delta)
     if parts is None or reason is None:
         return parts

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import tracemalloc
 from typing import Any
 
 import pytest
@@ -14,6 +15,7 @@ from barrel_p2p.replication.registry.state import (
     KEEP_DEAD_MS,
     MAX_OVERRULED,
     PATIENCE_MS,
+    REASON_KEY,
     Bury,
     ProcessDown,
     Register,
@@ -22,6 +24,7 @@ from barrel_p2p.replication.registry.state import (
     ServiceRegistered,
     ServiceUnregistered,
     Unregister,
+    service_slices,
 )
 from barrel_p2p.replication.wire import PART_ENTRIES
 from barrel_p2p.term.codec import decode, encode
@@ -322,3 +325,17 @@ def test_invented_nodes_share_the_registry() -> None:
     assert len(here) * 60_000 < 1 << 20
     with pytest.raises(ValueError, match="full with the services of all nodes"):
         here.write(Register("mine", pid(A), {1: bytes(60_000)}), NOW)
+
+
+def test_a_large_delta_is_cut_without_a_copy_and_each_slice_has_the_reason() -> None:
+    ended = {(b"%d" % number, A): (Atom("tombstone"), to_term(pack(NOW))) for number in range(10_000)}
+    reason = {REASON_KEY: (REASON_KEY[0], Atom("killed"))}
+    delta = ended | reason
+    tracemalloc.start()
+    slices = service_slices(delta)
+    traces = tracemalloc.take_snapshot().filter_traces([tracemalloc.Filter(True, "*/replication/*")]).traces
+    tracemalloc.stop()
+    assert sum(trace.size for trace in traces) < len(ended)
+    parts = list(slices or ())
+    assert all(reason.items() <= part.items() for part in parts)
+    assert [key for part in parts for key in part if key != REASON_KEY] == list(ended)
