@@ -3,7 +3,7 @@
     python benchmarks/join.py [--nodes 200] [--processes 4] [--lease-ms 10000] [--connect]
 
 The contact has an OS process of its own. The other nodes share a few processes. The report tells a busy contact from a
-starved machine: it has the CPU time of both sides, and the longest time for which an event loop did not turn.
+starved machine. It has the CPU time of both sides, and the longest time for which an event loop did not turn.
 Heartbeats of all nodes together grow with the square of their number. Two cores carry those of some 200 nodes.
 """
 

@@ -79,7 +79,7 @@ async def map_clear(node: Node, count: int) -> Turns:
 
 @asynccontextmanager
 async def peer_of(node: Node) -> AsyncIterator[Node]:
-    """The block is a process of a second node. That node is connected but no member, so it copies nothing."""
+    """The block is a process of a second node. The peer is connected but no member, so it copies nothing."""
     with tempfile.TemporaryDirectory(prefix="barrel-bench-") as folder:
         async with Node("bench_peer@127.0.0.1", data_dir=folder, discovery_dir=None, cookie=COOKIE) as peer:
             await peer.connect(node.name, node.listen_address)
