@@ -163,7 +163,11 @@ class QuicTransport(Transport):
             async with asyncio.timeout(timeout):
                 await dialed
         except TimeoutError:
+            answered = not connection.closed and connection.stats()["datagrams_received"] > 0
             connection.close(0, "dial timeout")
+            if answered:  # a node refuses only so many dialers a second, and ignores the others after its Retry
+                text = f"{where} answered, but did not finish the handshake within {timeout:g} s. It may be busy"
+                raise NotConnected(text, "busy") from None
             raise NotConnected(f"no answer from {where} (UDP) within {timeout:g} s", "no_answer") from None
         except BaseException:
             connection.close(GAVE_WAY, "dial cancelled")

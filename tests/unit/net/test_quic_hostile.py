@@ -128,6 +128,22 @@ def test_strangers_are_counted() -> None:
     asyncio.run(scenario())
 
 
+def test_a_dialer_that_is_ignored_after_a_retry_knows_that_the_peer_is_busy() -> None:
+    """It then waits for its turn. A crowd gets more silence than refusals, because refusals have a rate."""
+
+    async def scenario() -> None:
+        async with sites(max_unauthenticated=1, refusals_per_second=1, handshake_timeout_ms=120_000) as (left, right):
+            await left.dial(right)
+            for _ in range(30):  # on a slow machine, the timeout may come before the Retry
+                dials = [left.transport.dial(*right.address, timeout=0.3) for _ in range(4)]
+                errors = await asyncio.gather(*dials, return_exceptions=True)
+                if any(isinstance(error, NotConnected) and error.reason == "busy" for error in errors):
+                    return
+            pytest.fail(f"the dialers would give up: {errors}")
+
+    asyncio.run(scenario())
+
+
 def test_a_dialer_that_stalls_its_handshake_is_dropped() -> None:
     async def scenario() -> None:
         site = await Site(handshake_timeout_ms=300, max_unauthenticated=1).listen()
