@@ -281,8 +281,9 @@ class Links(TableMachine[Event, Action]):
 
     def _may_insist(self, peer: str) -> bool:
         """Whether a peer may take the place of a neighbour now. It is noted if so."""
-        if self._now - self._insisted.pop(peer, float("-inf")) < INSIST_PERIOD:
+        if self._now - self._insisted.get(peer, float("-inf")) < INSIST_PERIOD:
             return False
+        self._insisted.pop(peer, None)  # the oldest comes first
         self._insisted[peer] = self._now
         if len(self._insisted) > MAX_INSISTENT:
             del self._insisted[next(iter(self._insisted))]

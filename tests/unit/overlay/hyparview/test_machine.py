@@ -293,8 +293,9 @@ def test_a_peer_takes_the_place_of_others_once_in_ten_seconds(message: Message, 
     assert "x" in node.active
     node.receive("x", Disconnect())
     node.neighbor("y")
-    node.receive("x", message)
-    assert node.sent("x") == [answer] and "x" not in node.active
+    for _ in range(3):
+        node.receive("x", message)
+        assert node.sent("x") == [answer] and "x" not in node.active
     node.later(INSIST_PERIOD)
     node.receive("x", message)
     assert "x" in node.active
