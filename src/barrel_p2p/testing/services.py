@@ -346,7 +346,7 @@ class Services(Cluster[ServiceMember]):
 
     Attributes:
         overhear: Gets each message of an honest member, and the name that it is sent to.
-        writes: The last value that users wrote to each key of the shared map.
+        writes: The last value that users wrote to each key of the shared map, unless a removal may win over it.
         offers: The nodes that offer a service, and its pid.
         searched, ended: The number of searches, and how many of them have ended.
         broken_off: The number of channels that were closed because of undecodable bytes.
@@ -379,12 +379,24 @@ class Services(Cluster[ServiceMember]):
         self.clock.after(REWRITTEN_MS, self._use, key, until_ms)
         honest = self.honest
         writer, seeker = (honest[int(self.rng.random() * len(honest))] for _ in range(2))
-        self.writes[key] = self.clock.ms
+        if self._removed_ahead(key, writer):
+            self.writes.pop(key, None)
+        else:
+            self.writes[key] = self.clock.ms
         writer.write(SHARED, Put(key, self.clock.ms))
         writer.work.remind(key, WALL_MS + self.clock.ms + REWRITTEN_MS // 2)
         self.searched += 1
         sought = service_of(honest[int(self.rng.random() * len(honest))].name)
         seeker.others[SEARCH].tell(search.Sought(self.searched, sought, seeker.neighbours))
+
+    def _removed_ahead(self, key: int, writer: ServiceMember) -> bool:
+        """Whether a removal may rightly win over a write now: it is dated ahead, and the writer has not seen it.
+
+        A malicious member can give such a tombstone to a single node. Digests leave tombstones out, so it stays there.
+        """
+        seen = max(writer.maps[SHARED].map.stamp_of(key), hlc.pack(writer.wall_ms()))
+        entries = (member.maps[SHARED].map.entry(key) for member in self.live)
+        return any(entry is not None and entry.node is None and entry.stamp > seen for entry in entries)
 
     @property
     def refused(self) -> Counter[str]:
