@@ -9,11 +9,11 @@ from barrel_p2p.testing.scenario import Broadcasts, JoinPlan, Network, Scenario
 
 
 @pytest.mark.parametrize(
-    ("latency_ms", "most"),
-    [((1.0, 2.0), 0.05), ((10.0, 50.0), 1.0)],
+    ("latency_ms", "median", "p99"),
+    [((1.0, 2.0), 0.02, 0.05), ((10.0, 50.0), 0.3, 1.5)],  # between sites, the wait for a payload is up to a second
     ids=["one site", "several sites"],
 )
-def test_frequent_broadcasts_reach_all_nodes_soon(latency_ms: tuple[float, float], most: float) -> None:
+def test_frequent_broadcasts_reach_all_nodes_soon(latency_ms: tuple[float, float], median: float, p99: float) -> None:
     """They cross, and must not destroy the tree. A node that waited a second for each hole got most of them late."""
     outcomes = []
     for seed in (1, 2, 3):
@@ -30,5 +30,6 @@ def test_frequent_broadcasts_reach_all_nodes_soon(latency_ms: tuple[float, float
         outcomes += run(scenario).outcomes
     assert all(outcome.reliability == 1.0 for outcome in outcomes)
     seconds = sorted(outcome.seconds for outcome in outcomes)
-    assert seconds[len(seconds) * 99 // 100] < most
+    assert seconds[len(seconds) // 2] < median
+    assert seconds[len(seconds) * 99 // 100] < p99
     assert sum(outcome.redundancy for outcome in outcomes) / len(outcomes) < 1.0  # flooding: 3
