@@ -11,8 +11,8 @@ use pyo3::ffi;
 use pyo3::prelude::*;
 use pyo3::types::{PyByteArray, PyBytes, PyTuple};
 
-/// A larger buffer is freed after use.
-const SPARE: usize = 128 << 10;
+/// A larger buffer is freed after use. The page faults of a new buffer take ten times as long as filling it.
+const SPARE: usize = 2 << 20;
 
 /// What a term is for.
 #[derive(Clone, Copy, PartialEq)]
