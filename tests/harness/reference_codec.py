@@ -402,7 +402,11 @@ class _Writer:
                 if not math.isfinite(value):
                     raise self.fail(f"float {value} has no Erlang form")
                 out += struct.pack(">Bd", 70, value)
-            case Pid() | Reference():
+            case Reference():
+                out += struct.pack(">BH", 90, len(value.ids))
+                self.atom(value.node)
+                out += struct.pack(f">I{len(value.ids)}I", value.creation, *value.ids)
+            case Pid():
                 try:
                     out += value._encoding
                 except (ValueError, struct.error) as error:

@@ -173,7 +173,7 @@ class Model:
         for number, actor in enumerate(self.actors):
             links = {self.actors[other].pid for pair in self.links if number in pair for other in pair - {number}}
             assert set(actor.process.links or ()) == links
-            mine = {ref.ids for ref, (watcher, _) in self.monitors.items() if watcher == number}
+            mine = {ref._etf for ref, (watcher, _) in self.monitors.items() if watcher == number}
             assert set(actor.process.monitors or ()) == mine
             theirs = {ref for ref, (_, target) in self.monitors.items() if target == number}
             assert {monitor.ref for monitor in actor.process.monitored_by or ()} == theirs

@@ -7,7 +7,6 @@ use super::{
     float_text, inflate, tag, write, Apart, AtomText, Fail, Fault, Limits, MAX_REFERENCE_WORDS,
     VERSION,
 };
-use std::borrow::Cow;
 
 /// Reads terms from `data`. A reader is cheap: make one for each message.
 pub struct Reader<'a> {
@@ -561,10 +560,8 @@ impl<'a> Reader<'a> {
         if n == 0 || n > MAX_REFERENCE_WORDS {
             return Err(Fault::new(at, format!("reference of {n} words")));
         }
-        let name_at = self.pos;
         let name_tag = self.data.get(self.pos).copied();
         let node = self.name(b)?;
-        let name_end = self.pos;
         let data = self.data;
         let (words, creation);
         if tag == tag::REFERENCE {
@@ -587,30 +584,13 @@ impl<'a> Reader<'a> {
                 "old reference whose first word has more than 18 bits",
             ));
         }
-        let canonical = match name_tag {
-            Some(tag::SMALL_ATOM_UTF8) if tag == tag::NEWER_REFERENCE => {
-                Some(Cow::Borrowed(&data[at..self.pos]))
-            }
-            // short names only, as for pids: two bytes must not be kept as a thousand
-            Some(tag::ATOM_CACHE_REF) if tag == tag::NEWER_REFERENCE => self
-                .atoms
-                .get(data[name_at + 1] as usize)
-                .filter(|text| text.len() < 256)
-                .map(|text| {
-                    let mut raw = Vec::with_capacity(self.pos - at + text.len());
-                    raw.extend_from_slice(&data[at..name_at]);
-                    write::atom(&mut raw, text);
-                    raw.extend_from_slice(&data[name_end..self.pos]);
-                    Cow::Owned(raw)
-                }),
-            _ => None,
-        };
+        let is_canonical = tag == tag::NEWER_REFERENCE && name_tag == Some(tag::SMALL_ATOM_UTF8);
         b.reference(
             node,
             RawReference {
                 creation,
                 words,
-                canonical: canonical.as_deref(),
+                canonical: is_canonical.then(|| &data[at..self.pos]),
             },
         )
     }

@@ -1,6 +1,7 @@
 //! The border to Python: the module `barrel_p2p._native`.
 
 mod errors;
+mod jenkins;
 mod kept;
 mod message;
 mod quic;
@@ -8,6 +9,7 @@ mod steps;
 mod tcp;
 mod tcp_gate;
 mod term;
+mod waiter;
 
 use crate::quic::options::Options;
 use pyo3::prelude::*;
@@ -18,10 +20,13 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     let py = module.py();
     module.add_class::<term::Codec>()?;
     module.add_function(wrap_pyfunction!(term::pace::give_way, module)?)?;
+    module.add_function(wrap_pyfunction!(jenkins::jenkins_mix, module)?)?;
     module.add_class::<message::Backlog>()?;
     module.add_class::<message::NoMessage>()?;
     module.add("NO_MESSAGE", message::no_message(py)?)?;
     module.add_class::<steps::StepRunner>()?;
+    module.add_class::<waiter::Waiter>()?;
+    module.add_function(wrap_pyfunction!(waiter::then_resume, module)?)?;
     module.add_class::<tcp_gate::TcpGate>()?;
     module.add_class::<tcp::DistStream>()?;
     module.add_class::<quic::endpoint::QuicEndpoint>()?;

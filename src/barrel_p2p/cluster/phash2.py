@@ -14,6 +14,7 @@ from functools import lru_cache
 from struct import pack, unpack
 from typing import Any, Final
 
+from barrel_p2p._native import jenkins_mix
 from barrel_p2p.term.types import Atom, BitString, Export, Fun, ImproperList, Pid, Port, Reference
 from barrel_p2p.term.values import outgoing, registered
 
@@ -95,22 +96,7 @@ def hash_tuple_of(h: int, arity: int) -> int:
 
 
 def _mix(a: int, b: int, c: int) -> int:
-    return _mix3(a, b, c)[2]
-
-
-def _mix3(a: int, b: int, c: int) -> tuple[int, int, int]:
-    """Jenkins' mix. ``a`` and ``b`` may be wider than 32 bits, the results are not."""
-    m = _M
-    a = (a - b - c & m) ^ c >> 13
-    b = (b - c - a & m) ^ a << 8 & m
-    c = (c - a - b & m) ^ b >> 13
-    a = (a - b - c & m) ^ c >> 12
-    b = (b - c - a & m) ^ a << 16 & m
-    c = (c - a - b & m) ^ b >> 5
-    a = (a - b - c & m) ^ c >> 3
-    b = (b - c - a & m) ^ a << 10 & m
-    c = (c - a - b & m) ^ b >> 15
-    return a, b, c
+    return jenkins_mix(a, b, c)[2]
 
 
 def _atom(h: int, name: str) -> int:
@@ -139,7 +125,7 @@ def _block(data: bytes, c: int) -> int:
     length = len(data)
     whole = length - length % 12
     for one, two, three in zip(*[iter(unpack(f"<{whole // 4}I", data[:whole]))] * 3, strict=True):
-        a, b, c = _mix3(a + one & _M, b + two & _M, c + three & _M)
+        a, b, c = jenkins_mix(a + one & _M, b + two & _M, c + three & _M)
     tail = data[whole:]
     a += int.from_bytes(tail[:4], "little")
     b += int.from_bytes(tail[4:8], "little")

@@ -115,7 +115,7 @@ class GlobalDriver(Driver, PeerListener):
         self._resolver = Resolver(kernel, lambda: self.machine.known)
         self._operations: dict[asyncio.Future[bool], None] = {}  # of users who wait
         self._monitors: dict[int, Monitor] = {}  # of ``Call`` and ``Monitor``, by their number
-        self._numbers: dict[tuple[int, ...], int] = {}  # by the reference of the monitor
+        self._numbers: dict[bytes, int] = {}  # by the reference of the monitor
         self._resolving: dict[int, asyncio.Task[None]] = {}
         self._connecting: dict[Atom, asyncio.Task[None]] = {}
         self._dials = asyncio.Semaphore(MAX_DIALS)
@@ -217,7 +217,7 @@ class GlobalDriver(Driver, PeerListener):
 
     def outcome(self, ref: Reference, *answer: Any) -> None:
         """A call was answered, or a monitor fired. An answer to the monitor of a process is forged, and ignored."""
-        number = self._numbers.get(ref.ids)
+        number = self._numbers.get(ref._etf)
         if number is not None and not (answer and isinstance(self._monitors[number].reported_as, Pid)):
             self._forget(number)
             self.receive(events.Answered(number, *answer) if answer else events.Down(number))
@@ -278,13 +278,13 @@ class GlobalDriver(Driver, PeerListener):
         """Deaths on other nodes come in the order of their messages, and deaths on this node at once."""
         here = isinstance(target, Pid) and target.node == self._runtime.name
         sink = (lambda reason: self.outcome(ref)) if here else self._process
-        self._numbers[ref.ids] = number
+        self._numbers[ref._etf] = number
         self._monitors[number] = self._runtime.monitor(self._process.pid, sink, target, ref)
 
     def _forget(self, number: int) -> None:
         monitor = self._monitors.pop(number, None)
         if monitor is not None:
-            del self._numbers[monitor.ref.ids]
+            del self._numbers[monitor.ref._etf]
             self._runtime.end_monitor(monitor)
             self._runtime.unalias(self._process, monitor.ref)
         elif number in self._resolving:

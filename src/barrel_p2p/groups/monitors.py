@@ -30,7 +30,7 @@ class _Watcher(Struct, eq=False):
 class Monitors:
     def __init__(self, runtime: Runtime) -> None:
         self._runtime = runtime
-        self._watchers: dict[tuple[int, ...], _Watcher] = {}  # by the ids of the reference
+        self._watchers: dict[bytes, _Watcher] = {}  # by the encoding of the reference
         self._of: dict[_Watched, dict[Reference, _Watcher]] = {}
 
     def add(self, process: Process, scope: Atom, group: Any = _ALL) -> Reference:
@@ -38,12 +38,12 @@ class Monitors:
         ref = self._runtime.reference()
         end = self._runtime.monitor(self._runtime.pid, lambda _: self._forget(ref), process.pid, ref)
         watched = (scope, None) if group is _ALL else group_key(scope, group)
-        watcher = self._watchers[ref.ids] = _Watcher(process, watched, group, end)
+        watcher = self._watchers[ref._etf] = _Watcher(process, watched, group, end)
         self._of.setdefault(watched, {})[ref] = watcher
         return ref
 
     def remove(self, ref: Reference) -> bool:
-        watcher = self._watchers.get(ref.ids)
+        watcher = self._watchers.get(ref._etf)
         if watcher is None:
             return False
         self._runtime.end_monitor(watcher.end)
@@ -51,7 +51,7 @@ class Monitors:
         return True
 
     def _forget(self, ref: Reference) -> None:
-        watched = self._watchers.pop(ref.ids).watched
+        watched = self._watchers.pop(ref._etf).watched
         del self._of[watched][ref]
         if not self._of[watched]:
             del self._of[watched]

@@ -96,6 +96,7 @@ class QuicTransport(Transport):
         keep_from_children(self)
         keep_loop_from_children(self.loop)
         self._timer: asyncio.TimerHandle | None = None
+        self._messages_came = False
         self._dispatch: dict[int, Callable[..., None]] = {
             _native.ACCEPTED: self._accepted,
             _native.CONNECTED: self._connected,
@@ -229,36 +230,44 @@ class QuicTransport(Transport):
                 log.error("UDP socket %d failed: %s", fd, error)
                 self._readers.remove(fd)
                 return
-            self._handle(events)
+            resumed = False
+            try:
+                resumed = _native.then_resume(self._handle, events)
+            finally:
+                self._answer(resumed)
 
     def _drive(self) -> None:
         """Do the work of a timer, of the watcher thread, or the rest of the last batch."""
         if self._endpoint is not None:
-            self._handle(self._endpoint.drive())
+            try:
+                self._handle(self._endpoint.drive())
+            finally:
+                self._answer(resumed=False)
 
     def _handle(self, events: list[Event]) -> None:
-        answers = False
-        try:
-            for event in events:
-                what = event[0]
-                try:
-                    if what == MESSAGES:  # nearly always, and every step here counts
-                        answers = True
-                        self._connections[event[1]].inbox.take(event[2])
-                    elif what in self._dispatch:
-                        self._dispatch[what](*event[1:])
-                    else:
-                        connection = self._connections[event[1]]
-                        self.guard(connection, REPORTS[what], connection, *event[2:])
-                except Exception:  # the other events may belong to other peers
-                    log.exception("internal error: an event of kind %s is lost", what)
-        finally:
-            if answers:
-                # The woken processes run first: their answers then share a packet with the acknowledgement.
-                self.loop.call_soon(self._flush)
-                self.busy_wait.messages_came()
-            else:
-                self._flush()
+        for event in events:
+            what = event[0]
+            try:
+                if what == MESSAGES:  # nearly always, and every step here counts
+                    self._messages_came = True
+                    self._connections[event[1]].inbox.take(event[2])
+                elif what in self._dispatch:
+                    self._dispatch[what](*event[1:])
+                else:
+                    connection = self._connections[event[1]]
+                    self.guard(connection, REPORTS[what], connection, *event[2:])
+            except Exception:  # the other events may belong to other peers
+                log.exception("internal error: an event of kind %s is lost", what)
+
+    def _answer(self, resumed: bool) -> None:
+        """Flush when the receivers have run, so that their answers share a packet with the acknowledgement."""
+        if self._messages_came and not resumed:
+            self.loop.call_soon(self._flush)
+        else:
+            self._flush()
+        if self._messages_came:
+            self._messages_came = False
+            self.busy_wait.messages_came()
 
     def wake(self, at_once: bool = False) -> None:
         """Flush in this turn of the loop. The extension calls this when it queues the first message after a flush.

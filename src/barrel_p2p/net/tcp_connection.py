@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Any
 
-from barrel_p2p._native import Backlog, DistStream
+from barrel_p2p._native import Backlog, DistStream, then_resume
 from barrel_p2p.errors import NotConnected
 from barrel_p2p.net.connection import Batch, CloseKind, CloseReason, Connection, Handler
 from barrel_p2p.net.inbox import Inbox
@@ -186,15 +186,17 @@ class TcpConnection(Connection):
 
     def _readable(self) -> None:
         if self._native is not None:
-            self._deliver(*self._native.receive())
+            if then_resume(self._deliver, self._native.receive()):
+                self._flush()
         else:
             self._read_handshake()
 
     def _feed(self, received: bytes) -> None:
         if self._native is not None:
-            self._deliver(*self._native.feed(received))
+            self._deliver(self._native.feed(received))
 
-    def _deliver(self, messages: Batch | Backlog, end: tuple[CloseKind, str] | None) -> None:
+    def _deliver(self, received: tuple[Batch | Backlog, tuple[CloseKind, str] | None]) -> None:
+        messages, end = received
         if messages:
             self._inbox.take(messages)
             self._transport.busy_wait.messages_came()

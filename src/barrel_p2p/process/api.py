@@ -10,6 +10,7 @@ from itertools import islice
 from types import coroutine as _generator_coroutine
 from typing import TYPE_CHECKING, Any, Final, NoReturn, overload
 
+from barrel_p2p._native import Waiter
 from barrel_p2p.errors import Exit, ReceiveConflict
 from barrel_p2p.process.current import caller_in, current, current_process, runtime_anywhere
 from barrel_p2p.process.names import ServerName
@@ -57,6 +58,7 @@ def send(to: Any, message: Any, node: Any = None) -> None:
         EncodeError: the receiver is on another node, and the message is no Erlang term. Nothing was sent.
         NotInProcess: called outside of any process and without a ``Node``.
     """
+    # ``node`` is not keyword-only, because CPython would then not specialize the calls of this function
     process = _current()
     if process is None or node is not None:
         runtime = runtime_anywhere(node)
@@ -87,8 +89,7 @@ def send(to: Any, message: Any, node: Any = None) -> None:
             waiter = target.waiter
             if waiter is not None:
                 target.waiter = None
-                if not waiter.done():
-                    waiter.set_result(None)
+                waiter.set_result(None)
         elif runtime.remote is not None:
             runtime.remote.send(process, to, message)
     else:
@@ -149,7 +150,7 @@ async def receive(match: Callable[[Any], Any] | None = None, timeout: float | No
         loop = process.runtime.loop
         process.reductions = process.budget
         process.wakes += 1
-        waiter = process.waiter = loop.create_future()
+        waiter = process.waiter = Waiter(loop)
         if timeout is None and match is None:
             try:
                 await waiter
@@ -179,26 +180,22 @@ def _scan(process: Process, match: Callable[[Any], Any]) -> int:
     return -1
 
 
-async def _wait(process: Process, waiter: asyncio.Future[Any], deadline: float | None, selective: bool) -> bool:
+async def _wait(process: Process, waiter: Waiter, deadline: float | None, selective: bool) -> bool:
     """Wait for the next message. The result is true if the deadline came first."""
     timer = None
     if deadline is not None:
-        timer = process.runtime.loop.call_at(deadline, _expire, waiter)
+        timer = process.runtime.loop.call_at(deadline, waiter.set_result, TimeoutError)
     if selective:
         process.begin_selective_receive()
     try:
-        return await waiter is not None
+        await waiter
+        return waiter.result() is not None
     finally:
         process.waiter = None
         if selective:
             process.end_selective_receive()
         if timer is not None:
             timer.cancel()
-
-
-def _expire(waiter: asyncio.Future[Any]) -> None:
-    if not waiter.done():
-        waiter.set_result(TimeoutError)
 
 
 async def _give_way(process: Process) -> None:

@@ -10,9 +10,9 @@ from __future__ import annotations
 import asyncio
 import math
 from collections.abc import Coroutine
-from functools import partial
 from typing import Any, Final
 
+from barrel_p2p._native import Waiter
 from barrel_p2p.errors import CallError, CallTimeout, EncodeError, ExitReason, NodeDown, NoProc, Refused
 from barrel_p2p.process.current import caller_in, runtime_anywhere, runtime_of
 from barrel_p2p.process.deadlines import EXPIRED
@@ -20,7 +20,7 @@ from barrel_p2p.process.names import ServerName
 from barrel_p2p.process.process import Process
 from barrel_p2p.process.reasons import NOCONNECTION, NOPROC, TIMEOUT, as_reason
 from barrel_p2p.process.runtime import Runtime
-from barrel_p2p.process.signals import Genuine, Monitor, NameOnNode, name_on_node
+from barrel_p2p.process.signals import Down, Genuine, Monitor, NameOnNode, name_on_node
 from barrel_p2p.reason_text import reason_text
 from barrel_p2p.term.types import Atom, ImproperList, Pid, Reference
 
@@ -35,13 +35,13 @@ WORTH_COUNTING: Final = 0.01  # seconds that finding a process took; calls with 
 FINISH_STEP: Final = 0.005  # seconds between two looks whether calls have ended; short beside the stop of a node
 
 
-class Down:
-    """The result of a call's future if the server ended before it replied."""
+class RemoteCall(tuple[Any, ...]):
+    """The message of a call that came by ``Remote.call``. This node has built it, so a server needn't check it.
 
-    __slots__ = ("reason",)
+    It is equal to the tuple that an Erlang node would have sent.
+    """
 
-    def __init__(self, reason: Any) -> None:
-        self.reason = reason
+    __slots__ = ()
 
 
 def call(to: Any, request: Any, timeout: float | None = 5.0, *, node: Any = None) -> Coroutine[Any, Any, Any]:
@@ -96,27 +96,26 @@ async def gen_call(
         target = find_server(to, runtime)
     if target is None:
         raise _unknown(to, _call_location(to, request, timeout))
-    if caller is not None and type(target) is Pid and target == caller.pid and asyncio.current_task() is caller.task:
+    if type(target) is Pid and caller is not None and target == caller.pid and asyncio.current_task() is caller.task:
         text = "a process can't call itself: it would wait for ever"
         raise CallError(Atom("calling_self"), text, call=_call_location(to, request, timeout))
     pid = runtime.pid if caller is None else caller.pid
-    future: asyncio.Future[Any] = runtime.loop.create_future()
+    future = Waiter(runtime.loop)
 
     ref = runtime.reference()
-    runtime.aliases[ref.ids] = future
+    runtime.aliases[ref._etf] = future
     monitor = None
     limit = None
     if caller is not None and caller.bounded:
         caller.begin_selective_receive()  # it takes no message before the reply is here
     try:
-        sink = partial(set_down, future)
         remote = runtime.remote
         node = target.node if isinstance(target, Pid) else target[1]
         if kind is GEN_CALL and remote is not None and node != runtime.name and remote.takes_calls(node):
-            monitor = Monitor(ref, pid, sink, None, target, node, until_answer=True)
+            monitor = Monitor(ref, pid, future, None, target, node, True)
             runtime.call_remote(caller, monitor, request)
         else:
-            monitor = runtime.monitor(pid, sink, target, ref)
+            monitor = runtime.monitor(pid, future, target, ref)
             if not future.done():
                 message = (kind, (pid, ImproperList(_ALIAS, ref)), request)
                 if monitor.target is None and remote is not None:  # the server is on another node
@@ -126,17 +125,18 @@ async def gen_call(
                         raise error.in_content() from None
                 else:
                     runtime.send_here(caller, target, Genuine(message) if kind is SYSTEM else message)
-        if timeout is not None and not future.done():
+        if timeout is not None:
             limit = runtime.deadlines.add(future, timeout)
-        answer = await future
+        await future
     finally:
-        runtime.aliases.pop(ref.ids, None)
+        runtime.aliases.pop(ref._etf, None)
         if monitor is not None:
             runtime.end_monitor(monitor)
         if limit is not None:
             deadline = runtime.deadlines.remove(future, limit)
         if caller is not None and caller.bounded:
             caller.end_selective_receive()
+    answer = future.result()
     if type(answer) is Down:
         if monitor is not None and monitor.missed and isinstance(to, ServerName) and len(missed) < MOST_MISSED:
             missed = (*missed, target)
@@ -303,11 +303,12 @@ def find_server(to: Any, runtime: Runtime) -> Pid | NameOnNode | None:
     """The address to monitor a server at and to send to. ``None`` if nobody has the name."""
     if isinstance(to, Pid):
         return to
-    if isinstance(to, tuple) and len(to) == 2 and isinstance(to[0], str) and isinstance(to[1], str):
+    if isinstance(to, tuple) and len(to) == 2:
         name, node = to
-        if name != "local" and node != runtime.name:
-            return name_on_node(name, node)
-        to = node if name == "local" else name
+        if isinstance(name, str) and isinstance(node, str):
+            if name != "local" and node != runtime.name:
+                return name_on_node(name, node)
+            to = node if name == "local" else name
     if isinstance(to, str):
         process = runtime.find_name(to)
         return None if process is None else process.pid
@@ -338,9 +339,3 @@ def address_text(to: Any) -> str:
         case (str(name), str(node)):
             return f"{str(name)!r} on {node}"
     return repr(to)
-
-
-def set_down(future: asyncio.Future[Any], reason: Any) -> None:
-    """End the wait for a reply, because the monitor fired."""
-    if not future.done():
-        future.set_result(Down(reason))

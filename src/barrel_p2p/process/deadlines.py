@@ -8,7 +8,9 @@ dict in that order and a timer for its first entry are enough.
 from __future__ import annotations
 
 import asyncio
-from typing import Any, Final
+from typing import Final
+
+from barrel_p2p._native import Waiter
 
 #: Different timeouts that share timers. A program uses a few. If it computes a new timeout for every call, the calls
 #: above this number get timers of their own.
@@ -16,7 +18,7 @@ MOST_TIMEOUTS: Final = 64
 #: The result of a call's future after its timeout. No server can reply with this object.
 EXPIRED: Final = object()
 
-Entry = dict[asyncio.Future[Any], float] | asyncio.TimerHandle
+Entry = dict[Waiter, float] | asyncio.TimerHandle
 
 
 class Deadlines:
@@ -24,7 +26,7 @@ class Deadlines:
 
     Example:
         >>> entry = deadlines.add(future, 5.0)
-        >>> answer = await future
+        >>> await future
         >>> deadlines.remove(future, entry)
     """
 
@@ -32,36 +34,31 @@ class Deadlines:
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
-        self._queues: dict[float, dict[asyncio.Future[Any], float]] = {}  # timeout: futures and their deadlines
+        self._queues: dict[float, dict[Waiter, float]] = {}  # timeout: futures and their deadlines
 
-    def add(self, future: asyncio.Future[Any], seconds: float) -> Entry:
+    def add(self, future: Waiter, seconds: float) -> Entry:
         """Start the timeout of ``future``."""
         queue = self._queues.get(seconds)
         if queue is None:
             if len(self._queues) >= MOST_TIMEOUTS:
-                return self._loop.call_later(seconds, self._expire, future)
+                return self._loop.call_later(seconds, future.set_result, EXPIRED)
             queue = self._queues[seconds] = {}
             self._loop.call_later(seconds, self._check, seconds, queue)
         queue[future] = self._loop.time() + seconds
         return queue
 
-    def remove(self, future: asyncio.Future[Any], entry: Entry) -> float:
+    def remove(self, future: Waiter, entry: Entry) -> float:
         """Stop the timeout of ``future``, and return its deadline. ``entry`` is the result of ``add``."""
         if type(entry) is dict:
             return entry.pop(future, 0.0)
         entry.cancel()  # type: ignore[union-attr]
         return entry.when()  # type: ignore[union-attr]
 
-    def _check(self, seconds: float, queue: dict[asyncio.Future[Any], float]) -> None:
+    def _check(self, seconds: float, queue: dict[Waiter, float]) -> None:
         now = self._loop.time()
         for future, deadline in queue.items():
             if deadline > now:
                 self._loop.call_at(deadline, self._check, seconds, queue)
                 return
-            self._expire(future)
-        del self._queues[seconds]
-
-    @staticmethod
-    def _expire(future: asyncio.Future[Any]) -> None:
-        if not future.done():
             future.set_result(EXPIRED)
+        del self._queues[seconds]

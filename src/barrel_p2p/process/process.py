@@ -12,6 +12,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final, cast
 
+from barrel_p2p._native import Waiter
 from barrel_p2p.errors import EncodeError
 from barrel_p2p.term.size import weigh
 from barrel_p2p.term.types import Atom, Pid
@@ -76,7 +77,7 @@ class Process:
         self.runtime: Final = runtime
         self.pid: Final = pid
         self.mailbox = NO_MAILBOX
-        self.waiter: asyncio.Future[None] | None = None  # set while receive() waits for a message
+        self.waiter: Waiter | None = None  # set while receive() waits for a message
         self.reductions = REDUCTIONS
         self.wakes = 0  # how often receive() had to wait: the observer's measure of activity
         self.scanned = 0  # messages that a waiting selective receive has already refused
@@ -92,9 +93,9 @@ class Process:
         self.interruption: Interruption | None = None
         self.handler: Callable[..., Any] | None = None  # the latest callback of a server, or the main of a program
         self.links: dict[Pid, None] | None = None
-        self.monitors: dict[tuple[int, ...], Monitor] | None = None  # those that this process has set
+        self.monitors: dict[bytes, Monitor] | None = None  # those that this process has set
         self.monitored_by: dict[Monitor, None] | None = None
-        self.aliases: dict[tuple[int, ...], bool] | None = None  # true: the first message deactivates the alias
+        self.aliases: dict[bytes, bool] | None = None  # true: the first message deactivates the alias
         self.gates: dict[Gate, None] | None = None
         self.name: Atom | None = None
         self.group_leader: Pid | None = None
@@ -112,8 +113,7 @@ class Process:
         waiter = self.waiter
         if waiter is not None:
             self.waiter = None
-            if not waiter.done():  # it may have timed out in the same turn of the loop
-                waiter.set_result(None)
+            waiter.set_result(None)
         return None
 
     def put_signal(self, message: Any) -> None:

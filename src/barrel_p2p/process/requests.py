@@ -13,13 +13,13 @@ from functools import partial
 from typing import Any, Final
 
 from barrel_p2p.errors import CallTimeout, EncodeError, Refused
-from barrel_p2p.process.call import ALIAS, GEN_CALL, Down, address_text, call_error, find_server, set_down
+from barrel_p2p.process.call import ALIAS, GEN_CALL, address_text, call_error, find_server
 from barrel_p2p.process.current import caller_in, runtime_of
 from barrel_p2p.process.deadlines import EXPIRED
 from barrel_p2p.process.names import ServerName
 from barrel_p2p.process.reasons import NOPROC, TIMEOUT
 from barrel_p2p.process.runtime import Runtime
-from barrel_p2p.process.signals import Monitor
+from barrel_p2p.process.signals import Down, Monitor
 from barrel_p2p.term.types import Atom, ImproperList
 
 _LOCATION: Final = (Atom("gen_server"), Atom("send_request"))
@@ -90,8 +90,8 @@ def send_request(to: Any, request: Any, *, node: Any = None) -> Request:
         return sent
     pid = runtime.pid if caller is None else caller.pid
     ref = runtime.reference()
-    monitor = runtime.monitor(pid, partial(set_down, future), target, ref)  # if it raises, there is nothing to release
-    runtime.aliases[ref.ids] = future
+    monitor = runtime.monitor(pid, partial(_set_down, future), target, ref)  # if it raises, there is nothing to release
+    runtime.aliases[ref._etf] = future
     future.add_done_callback(partial(_release, runtime, monitor))
     if not future.done():
         try:
@@ -182,6 +182,11 @@ def answer_of(request: Request) -> tuple[Any] | None:
     return None if answer is EXPIRED or type(answer) is Down else (answer,)
 
 
+def _set_down(future: asyncio.Future[Any], reason: Any) -> None:
+    if not future.done():
+        future.set_result(Down(reason))
+
+
 def _abandon(future: asyncio.Future[Any]) -> None:
     if not future.done():
         future.set_result(EXPIRED)
@@ -192,5 +197,5 @@ def _release(runtime: Runtime, monitor: Monitor, future: asyncio.Future[Any]) ->
 
     This callback must not refer to the ``Request``, else the request could never be collected.
     """
-    runtime.aliases.pop(monitor.ref.ids, None)
+    runtime.aliases.pop(monitor.ref._etf, None)
     runtime.end_monitor(monitor)

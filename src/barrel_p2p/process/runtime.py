@@ -8,15 +8,14 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import os
 from _thread import get_ident
-from collections.abc import Callable, Coroutine, Iterator
+from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from contextvars import Token, copy_context
-from struct import Struct
 from types import CoroutineType
 from typing import TYPE_CHECKING, Any, Final
 
+from barrel_p2p._native import Waiter
 from barrel_p2p.errors import Exit, NameTaken, NoProc
 from barrel_p2p.process.current import current
 from barrel_p2p.process.deadlines import Deadlines
@@ -38,8 +37,6 @@ MAX_ID: Final = (1 << 28) - 1  # older nodes keep 28 bits of a pid's id and 13 o
 MAX_SERIAL: Final = (1 << 13) - 1
 ENDED_AT_ONCE: Final = 100  # processes that end in one turn of the event loop when the node stops; takes some 5 ms
 _ALIAS: Final = (Atom("alias"),)
-_IDS: Final = Struct(">HII")  # of a reference: older nodes keep 18 bits of the first word
-RANDOM_BYTES: Final = 1000 * _IDS.size  # fetched at once to save system calls
 
 
 class Runtime(Signals):
@@ -77,7 +74,7 @@ class Runtime(Signals):
         #: The local supervisor of each supervised process.
         self.supervisors: dict[Pid, Process] = {}
         #: The active aliases. An alias leads to the mailbox of a process, or to the future of a call for one reply.
-        self.aliases: dict[tuple[int, ...], Process | asyncio.Future[Any]] = {}
+        self.aliases: dict[bytes, Process | Waiter | asyncio.Future[Any]] = {}
         self.name_resolvers: dict[Any, Resolver] = {}
         #: Dead processes whose work goes on elsewhere, and what takes the messages that were under way to them.
         self.successors: dict[Pid, Callable[[Any], None]] = {}
@@ -94,18 +91,10 @@ class Runtime(Signals):
         #: The thread that runs the event loop.
         self.thread = get_ident()
         self._last_id = self._last_serial = 0  # of a pid
-        self._make_reference: Final = reference_maker(self.name, creation)
-        self._random: Iterator[tuple[int, ...]] = iter(())
+        #: Creates a reference. It is random, because anybody who knows the reference of a call could answer the call.
+        self.reference: Final = reference_maker(self.name, creation)
 
     # --- identities -------------------------------------------------------------------------------------------------
-
-    def reference(self) -> Reference:
-        """A new reference. It is random, because anybody who knows the reference of a call could answer the call."""
-        ids = next(self._random, None)
-        if ids is None:
-            self._random = _IDS.iter_unpack(os.urandom(RANDOM_BYTES))
-            ids = next(self._random)
-        return self._make_reference(ids)
 
     def _new_pid(self) -> Pid:
         """A pid whose id no living process has."""
@@ -189,7 +178,7 @@ class Runtime(Signals):
         is true if the message answered a call.
         """
         tag = message[0]
-        target = self.aliases.get(tag.tail.ids) if type(tag.tail) is Reference and tag.elements == _ALIAS else None
+        target = self.aliases.get(tag.tail._etf) if type(tag.tail) is Reference and tag.elements == _ALIAS else None
         if target is None or isinstance(target, Process):
             return False
         if not target.done():
@@ -197,15 +186,12 @@ class Runtime(Signals):
         return True
 
     def deliver_alias(self, ref: Reference, message: Any) -> Process | None:
-        """Deliver to an alias and return its process, if it leads to one. An inactive alias drops the message.
-
-        Comparing the ids is enough. They are random, so the alias of another node or an earlier start never matches.
-        """
-        target = self.aliases.get(ref.ids)
+        """Deliver to an alias and return its process, if it leads to one. An inactive alias drops the message."""
+        target = self.aliases.get(ref._etf)
         if target is None:
             return None
         if isinstance(target, Process):
-            if target.aliases and target.aliases.get(ref.ids):
+            if target.aliases and target.aliases.get(ref._etf):
                 self.unalias(target, ref)
             target.put(message)
             return target
@@ -289,18 +275,18 @@ class Runtime(Signals):
     def alias(self, process: Process, *, reply: bool = False) -> Reference:
         """Create an alias of ``process``. With ``reply``, the first message deactivates it."""
         ref = self.reference()
-        self.aliases[ref.ids] = process
+        self.aliases[ref._etf] = process
         if process.aliases is None:
             process.aliases = {}
-        process.aliases[ref.ids] = reply
+        process.aliases[ref._etf] = reply
         return ref
 
     def unalias(self, process: Process, ref: Reference) -> bool:
         """Deactivate an alias of ``process``. The result is false if it was not active."""
-        if not process.aliases or ref.ids not in process.aliases or ref.node != self.name:
+        if not process.aliases or ref._etf not in process.aliases:
             return False
-        del process.aliases[ref.ids]
-        del self.aliases[ref.ids]
+        del process.aliases[ref._etf]
+        del self.aliases[ref._etf]
         return True
 
     # --- spawning ---------------------------------------------------------------------------------------------------
@@ -394,8 +380,8 @@ class Runtime(Signals):
         if process.name is not None:
             del self.names[process.name]
         if process.aliases:
-            for ids in process.aliases:
-                self.aliases.pop(ids, None)
+            for alias in process.aliases:
+                self.aliases.pop(alias, None)
             process.aliases = None
         if process.gates:
             process.leave_gates()

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from barrel_p2p.errors import EncodeError, Exit, NameTaken, Refused, StartError
 from barrel_p2p.process.api import demonitor, receive
-from barrel_p2p.process.call import GEN_CALL, GEN_CAST, SYSTEM, note_call, reply_address
+from barrel_p2p.process.call import GEN_CALL, GEN_CAST, SYSTEM, RemoteCall, note_call, reply_address
 from barrel_p2p.process.current import current, current_process, runtime_of
 from barrel_p2p.process.names import ServerName
 from barrel_p2p.process.process import RUNNING, Process
@@ -179,6 +179,10 @@ class ServerLoop:
                 await self._run("handle_continue", self.continues.popleft())
                 continue
             message = await self._next()
+            if type(message) is RemoteCall:
+                _, from_, request = message
+                self._answer(request, from_[1].tail, from_[1], await self._callback("handle_call", request, from_))
+                continue
             kind = message[0] if (type(message) is tuple and message) or type(message) is Genuine else None
             if type(kind) is not Atom:
                 if type(message) is Traced:
@@ -236,23 +240,22 @@ class ServerLoop:
         address = reply_address(*from_)
         if self.process.runtime.peers:
             note_call(self.process.runtime, from_, address)
-        result = await self._callback("handle_call", request, from_)
-        if result is NOREPLY:
-            return
-        if type(result) is Stop:
-            if result.reply is not NOREPLY:
-                self._reply(request, address, (from_[1], result.reply))
+        self._answer(request, address, from_[1], await self._callback("handle_call", request, from_))
+
+    def _answer(self, request: Any, address: Any, tag: Any, result: Any) -> None:
+        """Do what the result of ``handle_call`` says."""
+        kind = type(result)
+        value = result.reply if kind is Stop else result
+        if value is not NOREPLY:
+            try:
+                self.process.runtime.send_here(self.process, address, (tag, result.value if kind is Reply else value))
+            except EncodeError as error:  # the callback is at fault: it made the value
+                fault = error.in_content()
+                self._log("handle_call", request, fault)
+                raise Stop(reason_of(fault)) from None
+        if kind is Stop:
             self._log_stop("handle_call", request, result)
             raise result
-        self._reply(request, address, (from_[1], result.value if type(result) is Reply else result))
-
-    def _reply(self, request: Any, address: Any, message: tuple[Any, Any]) -> None:
-        try:
-            self.process.runtime.send_here(self.process, address, message)
-        except EncodeError as error:  # the callback is at fault: it made the value
-            fault = error.in_content()
-            self._log("handle_call", request, fault)
-            raise Stop(reason_of(fault)) from None
 
     async def _run(self, callback: str, argument: Any) -> None:
         result = await self._callback(callback, argument)

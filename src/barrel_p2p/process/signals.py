@@ -15,6 +15,7 @@ from typing import Any, Final, Protocol
 
 from msgspec import Struct, field
 
+from barrel_p2p._native import Waiter
 from barrel_p2p.errors import BarrelError
 from barrel_p2p.process.process import DEAD, EXITING, RUNNING, Process
 from barrel_p2p.process.reasons import DOWN, EXIT, KILL, KILLED, NOCONNECTION, NOPROC, NORMAL, PROCESS
@@ -23,7 +24,7 @@ from barrel_p2p.term.types import Atom, Pid, Reference
 logger = logging.getLogger("barrel_p2p.process")
 
 NameOnNode = tuple[Atom, Atom]
-Sink = Process | asyncio.Future[Any] | Callable[[Any], None]
+Sink = Process | Waiter | asyncio.Future[Any] | Callable[[Any], None]
 
 _UNSPAWNED: Final = Atom("")  # in place of the pid of a process that another node has not spawned yet
 
@@ -106,13 +107,20 @@ class Genuine(tuple[Any, ...]):
     __slots__ = ()
 
 
+class Down(Struct):
+    """The result of a call if the server ended before it replied."""
+
+    reason: Any
+
+
 class Monitor(Struct, eq=False):
     """One monitor, seen from this node: at least one of its ends is here.
 
     ``reported_as`` is what the DOWN message names: a pid or ``(name, node)``. A watcher on another node gets the pid or
-    the bare name. ``sink`` takes the exit reason: a local process, or the future or function of a call. It is ``None``
-    when the watcher is on another node. ``is_call`` is true if another node waits for the result of a call. ``missed``
-    is set when the monitor fires. It is true if nothing that was sent after the monitor can have reached the process.
+    the bare name. ``sink`` takes the exit reason: a local process, a future, a function, or the waiter of a call,
+    which gets a ``Down``. It is ``None`` when the watcher is on another node. ``is_call`` is true if another node waits
+    for the result of a call. ``missed`` is set when the monitor fires. It is true if nothing that was sent after the
+    monitor can have reached the process.
     ``until_answer`` is true if the monitor belongs to a ``Remote.call``.
     """
 
@@ -128,11 +136,11 @@ class Monitor(Struct, eq=False):
 
 
 class Peer(Struct, eq=False):
-    """The links and monitors between this node and one other."""
+    """The links and monitors between this node and one other. The keys of monitors are encoded references."""
 
     links: dict[tuple[Process, Pid], None] = field(default_factory=dict)
-    watching: dict[tuple[int, ...], Monitor] = field(default_factory=dict)  # ours on theirs
-    watched: dict[bytes, Monitor] = field(default_factory=dict)  # theirs on ours, by the bytes of the reference
+    watching: dict[bytes, Monitor] = field(default_factory=dict)  # ours on theirs
+    watched: dict[bytes, Monitor] = field(default_factory=dict)  # theirs on ours
 
 
 class Signals:
@@ -142,7 +150,7 @@ class Signals:
 
     def __init__(self) -> None:
         self.peers: dict[Atom, Peer] = {}
-        self.watching: dict[tuple[int, ...], Monitor] = {}  # our monitors on processes of other nodes, by reference
+        self.watching: dict[bytes, Monitor] = {}  # our monitors on processes of other nodes, by reference
         self.protected: dict[Pid, None] = {}  # the node's own processes: no other node can end them
 
     def find(self, pid: Pid) -> Process | None:
@@ -331,18 +339,26 @@ class Signals:
             self._forget_watching(monitor)  # the server's node has got nothing
             raise
 
-    def answered_by(self, node: Atom, ref: Reference, message: Any) -> None:
-        """A node sent a message to an alias. If we have called the node and this is the answer, the monitor ends."""
-        monitor = self.watching.get(ref.ids)
-        if monitor is not None and monitor.until_answer and is_answer(message) and monitor.node == node:
-            self._forget_watching(monitor)
+    def answered_by(self, node: Atom, ref: Reference, message: Any) -> bool:
+        """Try to take a node's message to an alias as the answer to our ``Remote.call``, whose monitor then ends."""
+        monitor = self.watching.get(ref._etf)
+        if monitor is None or not (monitor.until_answer and monitor.node == node and is_answer(message)):
+            return False
+        self._forget_watching(monitor)
+        monitor.sink.set_result(message[1])  # type: ignore[union-attr]
+        return True
 
     def answered(self, ref: Reference, message: Any) -> None:
         """We have sent a message to an alias. If it is the answer to a call, the monitor of that call ends."""
         peer = self.peers.get(ref.node)
-        monitor = None if peer is None else peer.watched.get(ref._etf)
-        if monitor is not None and monitor.until_answer and is_answer(message):
-            self.demonitor_in(monitor.watcher, ref)
+        if peer is None or (monitor := peer.watched.get(ref._etf)) is None:
+            return
+        if monitor.until_answer and is_answer(message):
+            del peer.watched[ref._etf]
+            if not peer.watched:
+                self._drop_if_empty(ref.node, peer)
+            if monitor.target is not None and monitor.target.monitored_by:
+                monitor.target.monitored_by.pop(monitor, None)
 
     def expect_down(self, node: Atom, watcher: Pid, sink: Sink, ref: Reference) -> Monitor:
         """Record a monitor on a process that ``node`` will be asked to spawn.
@@ -356,13 +372,13 @@ class Signals:
         return monitor
 
     def _watch_remote(self, monitor: Monitor) -> None:
-        ids = monitor.ref.ids
-        self.watching[ids] = self._peer(monitor.node).watching[ids] = monitor
+        key = monitor.ref._etf
+        self.watching[key] = self._peer(monitor.node).watching[key] = monitor
 
     def demonitor(self, process: Process, ref: Reference) -> bool:
         """Remove a monitor that ``process`` has set. The result is false if it doesn't exist or has fired."""
-        monitor = process.monitors.get(ref.ids) if process.monitors else None
-        if monitor is None or monitor.ref != ref:
+        monitor = process.monitors.get(ref._etf) if process.monitors else None
+        if monitor is None:
             return False
         self.end_monitor(monitor)
         return True
@@ -370,7 +386,7 @@ class Signals:
     def end_monitor(self, monitor: Monitor) -> None:
         """Remove a monitor of this node. It may have fired already."""
         if isinstance(monitor.sink, Process) and monitor.sink.monitors:
-            monitor.sink.monitors.pop(monitor.ref.ids, None)
+            monitor.sink.monitors.pop(monitor.ref._etf, None)
         if monitor.target is not None:
             if monitor.target.monitored_by:
                 monitor.target.monitored_by.pop(monitor, None)
@@ -378,7 +394,7 @@ class Signals:
             _tell(self.remote.demonitor, monitor.watcher, monitor.reported_as, monitor.ref)
 
     def monitor_in(
-        self, watcher: Pid, target: Pid | Atom, ref: Reference, *, until_answer: bool = False
+        self, watcher: Pid, target: Pid | Atom, ref: Reference, until_answer: bool = False
     ) -> Process | None:
         """MONITOR or CALL (``until_answer``) received, by pid or by registered name. Returns the monitored process."""
         process = self.find(target) if isinstance(target, Pid) else self.find_name(target)
@@ -387,8 +403,8 @@ class Signals:
                 self.remote.missing(target, watcher, ref)
             return None
         watched = self._peer(watcher.node).watched
-        if ref._etf not in watched:  # not the ids: the peer chooses them, and numbers can have equal hashes
-            monitor = Monitor(ref, watcher, None, process, target, self.name, until_answer, is_call=until_answer)
+        if ref._etf not in watched:
+            monitor = Monitor(ref, watcher, None, process, target, self.name, until_answer, until_answer)
             watched[ref._etf] = monitor
             _add_watcher(process, monitor)
         return process
@@ -401,8 +417,8 @@ class Signals:
 
     def down_in(self, target: Pid | Atom, ref: Reference, reason: Any, *, node: Atom, missed: bool = False) -> None:
         """MONITOR_P_EXIT received: a process of ``node`` that we monitor has ended, or never existed (``missed``)."""
-        monitor = self.watching.get(ref.ids)
-        if monitor is not None and monitor.ref == ref and monitor.node == node:
+        monitor = self.watching.get(ref._etf)
+        if monitor is not None and monitor.node == node:
             self._forget_watching(monitor)
             if isinstance(target, Pid) and _is_unspawned(monitor):
                 monitor.reported_as = target
@@ -410,13 +426,13 @@ class Signals:
 
     def _forget_watching(self, monitor: Monitor) -> bool:
         """Remove one of our monitors on another node from both indexes. The result is false if it is in neither."""
-        if self.watching.pop(monitor.ref.ids, None) is None:
+        key = monitor.ref._etf
+        if self.watching.pop(key, None) is None:
             return False
-        node = monitor.node
-        peer = self.peers.get(node)
-        if peer is not None:
-            peer.watching.pop(monitor.ref.ids, None)
-            self._drop_if_empty(node, peer)
+        peer = self.peers[monitor.node]
+        del peer.watching[key]
+        if not peer.watching:
+            self._drop_if_empty(monitor.node, peer)
         return True
 
     def _forget_watched(self, watcher: Pid, ref: Reference) -> Monitor | None:
@@ -440,8 +456,8 @@ class Signals:
         for monitor in peer.watched.values():
             if monitor.target is not None and monitor.target.monitored_by:
                 monitor.target.monitored_by.pop(monitor, None)
-        for ids in peer.watching:
-            del self.watching[ids]
+        for key in peer.watching:
+            del self.watching[key]
         for process, remote in peer.links:
             if process.links:
                 process.links.pop(remote, None)
@@ -513,9 +529,11 @@ def _fire(monitor: Monitor, reason: Any, *, missed: bool = False) -> None:
     sink = monitor.sink
     if isinstance(sink, Process):
         if sink.monitors:
-            sink.monitors.pop(monitor.ref.ids, None)
+            sink.monitors.pop(monitor.ref._etf, None)
         if sink.status != DEAD:
             sink.put_signal((DOWN, monitor.ref, PROCESS, monitor.reported_as, reason))
+    elif isinstance(sink, Waiter):
+        sink.set_result(Down(reason))
     elif isinstance(sink, asyncio.Future):
         if not sink.done():
             sink.set_result(reason)
@@ -546,7 +564,7 @@ def _record_monitor(monitor: Monitor) -> None:
     if isinstance(sink, Process):
         if sink.monitors is None:
             sink.monitors = {}
-        sink.monitors[monitor.ref.ids] = monitor
+        sink.monitors[monitor.ref._etf] = monitor
 
 
 def _add_watcher(process: Process, monitor: Monitor) -> None:

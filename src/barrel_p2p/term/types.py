@@ -13,9 +13,9 @@ never sent, so a pid computes its encoding on first use.
 from __future__ import annotations
 
 import functools
+import os
 from collections.abc import Callable
-from contextlib import suppress
-from struct import Struct, pack
+from struct import pack, unpack
 from typing import TYPE_CHECKING, Any, Final
 
 from barrel_p2p.shown import printable
@@ -121,37 +121,30 @@ class Port:
 class Reference:
     """A unique value, such as ``monitor`` returns.
 
-    ``node`` is the name of the node that created it. ``ids`` are its one to five 32-bit words. The last word is the
-    most significant, as on the wire.
+    ``node`` is the name of the node that created it.
     """
 
-    __slots__ = ("_creation", "_etf", "ids", "node")
-
-    if TYPE_CHECKING:
-        _etf: bytes
+    __slots__ = ("_etf", "node")  # the numbers are rarely needed, so they are only in the encoding
 
     def __init__(self, node: Atom, creation: int, ids: tuple[int, ...]) -> None:
+        if not 1 <= len(ids) <= 5 or any(word >> 32 for word in (creation, *ids)):
+            raise ValueError(f"a Reference needs a creation and 1 to 5 ids of 32 bits, not {creation} and {ids}")
         self.node: Final = node
-        self._creation = creation
-        self.ids: Final = ids
-        with suppress(Exception):  # the codec says what is wrong, as for all other terms
-            self._etf = self._encoding
+        self._etf = b"Z" + pack(">H", len(ids)) + atom_etf(node) + pack(f">I{len(ids)}I", creation, *ids)
 
     @property
     def creation(self) -> int:
         """Which start of its node made the reference."""
-        try:
-            return self._creation
-        except AttributeError:  # it is rarely needed, so most references have it only in their encoding
-            end = -4 * len(self.ids)
-            return int.from_bytes(self._etf[end - 4 : end])
+        return self._words()[0]
 
     @property
-    def _encoding(self) -> bytes:
-        if not 1 <= len(self.ids) <= 5:
-            raise ValueError(f"a Reference has 1 to 5 ids, not {len(self.ids)}")
-        words = pack(f">I{len(self.ids)}I", self.creation, *self.ids)
-        return b"Z" + pack(">H", len(self.ids)) + atom_etf(self.node) + words
+    def ids(self) -> tuple[int, ...]:
+        """One to five words of 32 bits. The last word is the most significant, as on the wire."""
+        return self._words()[1:]
+
+    def _words(self) -> tuple[int, ...]:
+        count = 1 + self._etf[2]
+        return unpack(f">{count}I", self._etf[-4 * count :])
 
     def __eq__(self, other: object) -> bool:
         if self is other:
@@ -161,10 +154,7 @@ class Reference:
         return self._etf == other._etf
 
     def __hash__(self) -> int:
-        try:
-            return hash(self._etf)
-        except AttributeError:
-            return hash(self._encoding)  # says what is wrong
+        return hash(self._etf)
 
     def __repr__(self) -> str:
         return f"#Ref<{printable(self.node)}.{'.'.join(map(str, reversed(self.ids)))}>"
@@ -173,16 +163,18 @@ class Reference:
         return (Reference, (self.node, self.creation, self.ids))
 
 
-def reference_maker(node: Atom, creation: int) -> Callable[[tuple[int, ...]], Reference]:
-    """A function that creates references of a node. It is faster than ``Reference``."""
-    head = b"Z" + pack(">H", 3) + atom_etf(node) + pack(">I", creation)
-    words = Struct(">III").pack
+def reference_maker(node: Atom, creation: int) -> Callable[[], Reference]:
+    """A function that creates references of a node, each with 80 random bits. It is faster than ``Reference``."""
+    head = Reference(node, creation, (0, 0, 0))._etf[:-10]  # older nodes keep 18 bits of the first word
     new = Reference.__new__
+    stock: list[bytes] = []  # saves system calls
 
-    def make(ids: tuple[int, ...]) -> Reference:
+    def make() -> Reference:
+        if not stock:
+            stock.extend(unpack("10s" * 200, os.urandom(2000)))
         reference = new(Reference)
-        reference.node, reference.ids = node, ids  # type: ignore[misc]
-        reference._etf = head + words(*ids)
+        reference.node = node  # type: ignore[misc]
+        reference._etf = head + stock.pop()
         return reference
 
     return make

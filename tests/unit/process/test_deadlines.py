@@ -55,24 +55,21 @@ class Timer:
 
 
 class Answer:
-    """The part of a future that a timeout needs. It records when it got its result."""
+    """The part of a ``Waiter`` that a timeout needs. It records when it got its first result."""
 
     def __init__(self, clock: Clock) -> None:
         self.clock = clock
         self.result: Any = None
         self.at: float | None = None
 
-    def done(self) -> bool:
-        return self.at is not None
-
     def set_result(self, result: Any) -> None:
-        assert self.at is None
-        self.result, self.at = result, self.clock.now
+        if self.at is None:
+            self.result, self.at = result, self.clock.now
 
 
 def answer(deadlines: Deadlines, one: Answer, entry: Entry) -> None:
     one.set_result("answer")
-    deadlines.remove(cast("asyncio.Future[Any]", one), entry)
+    deadlines.remove(cast("Any", one), entry)
 
 
 def deadlines_of(clock: Clock) -> Deadlines:
@@ -80,7 +77,7 @@ def deadlines_of(clock: Clock) -> Deadlines:
 
 
 def future(clock: Clock) -> asyncio.Future[Any]:
-    return cast("asyncio.Future[Any]", Answer(clock))
+    return cast("Any", Answer(clock))
 
 
 @given(
@@ -100,7 +97,7 @@ def test_each_call_without_a_reply_expires_in_time(calls: list[tuple[int, int, i
     for pause, limit, answered in calls:
         clock.run_until(clock.now + pause)
         one = Answer(clock)
-        entry = deadlines.add(cast("asyncio.Future[Any]", one), limit)
+        entry = deadlines.add(cast("Any", one), limit)
         made.append((one, limit, clock.now, answered))
         if answered is not None and answered < limit:
             clock.call_later(

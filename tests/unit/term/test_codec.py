@@ -149,8 +149,6 @@ LOOP.append({"x": LOOP})
         (2 ** (65_535 * 64), "integer of 524281 bytes"),
         (Pid(NODE, 2**32, 0, 0), "Pid has no Erlang form"),
         (Pid(Atom("x" * 256), 0, 0, 0), "Pid has no Erlang form"),
-        (Reference(NODE, 0, ()), "Reference has no Erlang form"),
-        (Reference(NODE, 0, (1,) * 6), "Reference has no Erlang form"),
         (Port(NODE, 2**64, 0), "Port"),
         (Export(NODE, NODE, -1), "arity of an Export"),
         (Fun(b"a\1"), "data of a Fun is no NEW_FUN_EXT"),
@@ -257,3 +255,9 @@ def test_term_maps_compare_keys_exactly() -> None:
         terms[2]
     with pytest.raises(ValueError, match="duplicate key"):
         TermMap([([1], 1), ([1], 2)])
+
+
+@pytest.mark.parametrize(("creation", "ids"), [(0, ()), (0, (1,) * 6), (0, (1 << 32,)), (-1, (1,))])
+def test_a_reference_without_an_erlang_form_can_not_be_made(creation: int, ids: tuple[int, ...]) -> None:
+    with pytest.raises(ValueError, match="1 to 5 ids of 32 bits"):
+        Reference(NODE, creation, ids)

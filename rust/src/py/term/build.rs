@@ -500,14 +500,6 @@ impl Builder for Objects<'_, '_> {
 
     fn reference(&mut self, node: Obj, parts: RawReference<'_>) -> Result<Obj, Fail> {
         let classes = self.codec.classes;
-        let words = parts.words.chunks_exact(4);
-        let mut ids = self.tuple_begin(words.len())?;
-        for word in words {
-            let word = u32::from_be_bytes([word[0], word[1], word[2], word[3]]);
-            let word = self.integer(word.into())?;
-            self.tuple_put(&mut ids, word);
-        }
-        let ids = self.tuple_end(ids)?;
         let etf = match parts.canonical {
             Some(raw) => self.binary(raw)?,
             None => {
@@ -522,7 +514,7 @@ impl Builder for Objects<'_, '_> {
                 self.binary(&raw)?
             }
         };
-        let fields = [&node, &ids, &etf];
+        let fields = [&node, &etf];
         self.instance(&classes.reference, &classes.reference_slots, fields)
     }
 

@@ -22,7 +22,7 @@ pub struct Classes {
     pub term_map: Class,
     pub pid_slots: [Slot; 5],       // node, id, serial, creation, _etf
     pub port_slots: [Slot; 3],      // node, id, creation
-    pub reference_slots: [Slot; 3], // node, ids, _etf
+    pub reference_slots: [Slot; 2], // node, _etf
     pub bit_slots: [Slot; 2],       // data, bits
     pub improper_slots: [Slot; 2],  // elements, tail
     pub export_slots: [Slot; 3],    // module, function, arity
@@ -64,7 +64,7 @@ impl Classes {
             atom,
             pid_slots: slots(py, &pid, ["node", "id", "serial", "creation", "_etf"])?,
             port_slots: slots(py, &port, ["node", "id", "creation"])?,
-            reference_slots: slots(py, &reference, ["node", "ids", "_etf"])?,
+            reference_slots: slots(py, &reference, ["node", "_etf"])?,
             bit_slots: slots(py, &bit_string, ["data", "bits"])?,
             improper_slots: slots(py, &improper, ["elements", "tail"])?,
             export_slots: slots(py, &export, ["module", "function", "arity"])?,

@@ -249,7 +249,7 @@ impl Encoder<'_, '_> {
         } else if kind == classes.pid.ptr {
             self.cached_encoding(object, &classes.pid_slots[4])
         } else if kind == classes.reference.ptr {
-            self.cached_encoding(object, &classes.reference_slots[2])
+            self.cached_encoding(object, &classes.reference_slots[1])
         } else if object == ffi::Py_None() {
             self.met |= met::CONSTANT;
             self.put_atom(self.codec.none_atom.as_bytes());

@@ -57,15 +57,10 @@ impl Codec {
                     parts.extend((0..n).map(|i| Obj::share(ffi::PyTuple_GetItem(object, i))));
                 }
             } else if kind == &raw mut ffi::PyDict_Type {
-                let pause_if_large = || {
-                    if ffi::PyDict_Size(object) > CUT {
-                        give_way(py);
-                    }
-                };
                 parts.extend(Obj::new(ffi::PyDict_Keys(object)));
-                pause_if_large();
+                give_way(py);
                 parts.extend(Obj::new(ffi::PyDict_Values(object)));
-                pause_if_large();
+                give_way(py);
             } else if kind == self.classes.improper.ptr {
                 parts.extend(Obj::new(self.classes.improper_slots[0].get(object)));
             } else if kind == self.classes.term_map.ptr {

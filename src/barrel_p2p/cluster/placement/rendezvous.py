@@ -43,7 +43,7 @@ def score(node: Atom, part: int) -> int:
 
 @lru_cache(maxsize=4096)
 def _scores(node: Atom) -> array[int]:
-    """The score of a node for each partition. They take 70 us to compute."""
+    """The score of a node for each partition."""
     return array("I", [score(node, part) for part in range(RING_SIZE)])
 
 

@@ -56,7 +56,7 @@ async def _ask(spawner: Spawner, node: Atom, module: str, function: str, args: l
         raise error.in_content() from None
     finally:
         spawner.abandon(request)
-        monitor = runtime.watching.get(request.ids)
+        monitor = runtime.watching.get(request._etf)
         if monitor is not None:
             runtime.end_monitor(monitor)
     if isinstance(reason, tuple) and len(reason) >= 3 and isinstance(reason[0], Reference) and reason[0] == result:

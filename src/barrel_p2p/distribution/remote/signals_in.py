@@ -20,7 +20,7 @@ from barrel_p2p.distribution.remote.spawner import Spawner
 from barrel_p2p.distribution.remote.trace_token import Propagation
 from barrel_p2p.errors import ChannelOverflow, ProtocolError
 from barrel_p2p.net.quic import NO_MESSAGE
-from barrel_p2p.process.call import ALIAS, GEN_CALL, SYSTEM
+from barrel_p2p.process.call import ALIAS, GEN_CALL, SYSTEM, RemoteCall
 from barrel_p2p.process.process import Process
 from barrel_p2p.process.signals import Genuine
 from barrel_p2p.shown import Shown, shown
@@ -126,10 +126,8 @@ class SignalsIn(PeerListener):
                         successors[to](message)
                     continue
                 if op == _ALIAS_SEND and type(to) is Reference:
-                    runtime.answered_by(source, to, message)
-                    process = runtime.deliver_alias(to, message)
-                    if process is not None and process.full:
-                        channel.wait_for_room(process)
+                    if not runtime.answered_by(source, to, message):
+                        _delivered(channel, runtime.deliver_alias(to, message))
                     continue
             if not end:
                 end = perf_counter() + MAX_BATCH_S
@@ -193,7 +191,7 @@ class SignalsIn(PeerListener):
         request = (GEN_CALL, (_theirs(channel, caller), ImproperList(_ALIAS, ref)), message)
         server = self._runtime.monitor_in(caller, to if type(to) is Pid else _name(to), ref, until_answer=True)
         if server is not None and server.name not in self._receivers:
-            server.put(request, channel.name)
+            server.put(RemoteCall(request), channel.name)
             _delivered(channel, server)
         elif type(to) is Pid:
             _delivered(channel, self._runtime.deliver(channel.name, to, request))

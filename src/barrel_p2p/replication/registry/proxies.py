@@ -51,17 +51,17 @@ class _Callers(dict[Monitor, None]):
     def __init__(self, runtime: Runtime) -> None:
         super().__init__()
         self._runtime = runtime
-        self.by_reference: dict[tuple[int, ...], Monitor] = {}
+        self.by_reference: dict[bytes, Monitor] = {}
         self.successors: dict[Monitor, Monitor] = {}
         self.when_done: Callable[[], None] | None = None  # called after the last call
 
     def __setitem__(self, caller: Monitor, _: None) -> None:
         super().__setitem__(caller, None)
-        self.by_reference[caller.ref.ids] = caller
+        self.by_reference[caller.ref._etf] = caller
 
     def pop(self, caller: Monitor, default: None = None) -> None:  # type: ignore[override]
         super().pop(caller, None)
-        self.by_reference.pop(caller.ref.ids, None)
+        self.by_reference.pop(caller.ref._etf, None)
         successor = self.successors.pop(caller, None)
         if successor is not None:
             self._runtime.end_monitor(successor)
@@ -108,7 +108,7 @@ class _Proxy:
         match message:
             case (Atom() as kind, (Pid(), _) as from_, _) if kind == GEN_CALL:
                 ref = call_reference(from_, reply_address(*from_))
-                return None if ref is None else self._callers.by_reference.get(ref.ids)
+                return None if ref is None else self._callers.by_reference.get(ref._etf)
         return None
 
     def _forward(self, message: Any, caller: Monitor | None, missed: tuple[Pid, ...]) -> None:
