@@ -180,7 +180,7 @@ class Options(MembershipOptions):
     message."""
     busy_wait_us: int = 50
     """How long to poll for more messages before the event loop sleeps. A near peer answers faster than the operating
-    system wakes a sleeping loop. A node soon stops polling if answers take so long that it costs CPU time. 0
+    system wakes a sleeping loop. A node soon stops polling if answers take more than half of this time. 0
     switches it off, like ``erl +sbwt none``."""
     offload_workers: int | None = None
     """Number of processes that run the functions of ``offload`` at the same time. None: as many as this node may use

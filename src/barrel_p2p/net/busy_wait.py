@@ -4,9 +4,10 @@ The kernel has to wake and schedule a sleeping process, whose caches are cold by
 takes most of a round trip (``docs/internals/data-plane.md``). After messages came, the loop therefore turns without
 sleeping, as the schedulers of the BEAM do (``erl +sbwt``).
 
-Busy waiting must not cost CPU time. ``Patience`` counts the time that the loop has looked in vain, and the sleeps that
-it has saved. The loop looks on for as long as answers take less time than a sleep costs. It soon stops with slow or far
-peers, with rare messages, on a slow machine, and while other programs need the core.
+By default, busy waiting costs no CPU time.
+``Patience`` counts the time that the loop has looked in vain, and the sleeps that it has saved. The loop looks on for
+as long as answers take less time than a sleep costs. It soon stops with slow or far peers, with rare messages, on a
+slow machine, and while other programs need the core.
 """
 
 from __future__ import annotations
@@ -16,9 +17,6 @@ import os
 from time import perf_counter  # the time of uvloop has milliseconds
 from typing import Final
 
-#: CPU time that one sleep costs, in seconds. On a virtual machine, code that takes 17 us took 35 us after a sleep. The
-#: kernel's own work comes on top.
-SLEEP: Final = 25e-6
 MOST_REST: Final = 256  # so that fewer than one arrival in a hundred causes a wait, and p99 doesn't suffer
 
 
@@ -30,7 +28,8 @@ class Patience:
     next two, then four, up to ``MOST_REST``.
 
     Args:
-        credit: Seconds to look before the first messages come. A wait never has more.
+        credit: Seconds to look before the first messages come. A wait never has more. A sleep is taken to cost
+            half of it. The default fits a virtual machine, where code that takes 17 us took 35 us after a sleep.
 
     Attributes:
         waits: Whether to look for more messages.
@@ -51,7 +50,7 @@ class Patience:
     def messages_came(self, now: float) -> None:
         if self.waits:
             if self._since is not None:
-                self._pay(now - self._since - SLEEP)
+                self._pay(now - self._since - self._credit / 2)
         elif self.rest:
             self.rest -= 1
         elif self._credit:

@@ -9,10 +9,11 @@ from typing import cast
 import pytest
 
 from barrel_p2p.net import busy_wait
-from barrel_p2p.net.busy_wait import MOST_REST, SLEEP, BusyWait, Patience
+from barrel_p2p.net.busy_wait import MOST_REST, BusyWait, Patience
 
 TURN = 2e-6  # seconds of one turn of the loop that finds nothing
 CREDIT = 50e-6
+SLEEP = CREDIT / 2
 
 
 class Peer:
@@ -51,6 +52,13 @@ def test_the_loop_looks_until_its_credit_is_used_up(peer: Peer) -> None:
 def test_it_never_sleeps_while_answers_come_faster_than_a_sleep_would_cost(peer: Peer) -> None:
     for _ in range(1000):
         peer.answer_after(SLEEP * 0.8)
+        assert peer.patience.waits
+
+
+def test_a_larger_credit_keeps_the_loop_awake_for_slower_answers(peer: Peer) -> None:
+    peer.patience = Patience(10 * CREDIT)
+    for _ in range(100):
+        peer.answer_after(2 * CREDIT)
         assert peer.patience.waits
 
 
