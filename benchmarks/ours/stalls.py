@@ -99,6 +99,19 @@ async def map_copy(node: Node, count: int) -> Turns:
     return turns
 
 
+async def map_repair(node: Node, count: int) -> Turns:
+    """A node with one key of its own joins, and anti-entropy brings it all others. Both nodes share the event loop."""
+    await node.maps.open("stalls").aupdate({f"key {number}": number for number in range(count)})
+    async with peer_of(node) as peer:
+        theirs = peer.maps.open("stalls")
+        await theirs.aupdate({"own": 1})
+        with Turns() as turns:
+            await peer.join(node.name)
+            while len(theirs) <= count:  # noqa: ASYNC110 a subscription would add work
+                await asyncio.sleep(0.01)
+    return turns
+
+
 async def many_services(node: Node, count: int) -> Turns:
     """A node hears of the services of others, 1,000 of each. Then all garbage is collected."""
     async with peer_of(node) as peer:
@@ -162,7 +175,7 @@ async def stop(node: Node, count: int) -> Turns:
 
 WORKS: dict[str, Callable[[Node, int], Awaitable[Turns]]] = {
     work.__name__: work
-    for work in (map_update, map_clear, map_copy, many_services, selective_receive, dead_services, stop)
+    for work in (map_update, map_clear, map_copy, map_repair, many_services, selective_receive, dead_services, stop)
 }
 
 

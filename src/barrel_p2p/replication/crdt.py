@@ -9,9 +9,11 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
-from typing import Any, Protocol
+from typing import Any, Final, Protocol
 
 from barrel_p2p.term.types import Atom
+
+FORGOTTEN_AT_ONCE: Final = 2000  # by one ``tidy``, which takes a few milliseconds. The next one then follows soon
 
 
 @dataclass(slots=True)

@@ -11,12 +11,17 @@ from struct import pack, unpack
 from typing import Any, Final
 
 MAX_COUNT: Final = 1024  # buckets
-VERSIONS_PER_MESSAGE: Final = 4096  # about: 32 KiB, and some 10 ms of work on either side
+VERSIONS_PER_MESSAGE: Final = 4096  # about: 32 KiB, and some 5 ms of work on either side
 
 
 def bucket_count(size: int) -> int:
     """The number of buckets for ``size`` parts: each has about eight."""
     return min(max(1 << (size >> 3).bit_length(), 16), MAX_COUNT)
+
+
+def is_too_coarse(count: int, size: int) -> bool:
+    """Whether one of ``count`` buckets has too many of ``size`` parts for a message, although there could be more."""
+    return count < MAX_COUNT and size // count > VERSIONS_PER_MESSAGE
 
 
 def write_numbers(numbers: list[int]) -> bytes:
@@ -49,17 +54,16 @@ def write_held(holding: Mapping[int, list[int]]) -> list[tuple[int, bytes]]:
     return [(bucket, write_numbers(versions)) for bucket, versions in holding.items()]
 
 
-def read_held(count: Any, parts: Any) -> dict[int, list[int]] | None:
-    """The versions by bucket, as ``write_held`` got them."""
+def read_held(count: Any, parts: Any) -> dict[int, bytes] | None:
+    """The versions by bucket. They stay packed, because they may have to wait for their turn."""
     if not _is_count(count) or parts.__class__ is not list or len(parts) > count:
         return None
-    held: dict[int, list[int]] = {}
+    held: dict[int, bytes] = {}
     for part in parts:
         if part.__class__ is not tuple or len(part) != 2:
             return None
         bucket, data = part
-        versions = read_numbers(data)
-        if versions is None or bucket.__class__ is not int or not 0 <= bucket < count:
+        if data.__class__ is not bytes or len(data) % 8 or bucket.__class__ is not int or not 0 <= bucket < count:
             return None
-        held[bucket] = versions
+        held[bucket] = data
     return held

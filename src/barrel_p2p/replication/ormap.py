@@ -3,7 +3,7 @@
 The Erlang library has the same map (``ormap``), and each merge has the same result. ``entry`` explains the rule. This
 class holds the whole state of one replica: live entries, tombstones, and for each bucket of keys the xor of the digests
 of its live entries. With these sums two replicas find out where they differ without sending everything. Every operation
-costs what it touches. Only ``collect``, which looks at all tombstones, and ``entries_in`` cost more.
+costs what it touches. Only ``collect``, which looks at all tombstones, costs more.
 
 Tombstones are not part of the sums. So two replicas that show their users the same map are equal, even if only one of
 them has collected a tombstone already. If a replica still has the key of a tombstone that it lacks, the sums differ and
@@ -12,19 +12,20 @@ it gets the tombstone. A collected tombstone doesn't let the removed value come 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container, Hashable, Iterable, Iterator, Mapping
+from collections import defaultdict
+from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping
 from functools import reduce
-from itertools import chain
+from itertools import chain, islice
 from operator import xor
 from typing import Any, Final, NamedTuple
 
 from msgspec import Struct, field
 
+from barrel_p2p.replication.crdt import FORGOTTEN_AT_ONCE
 from barrel_p2p.replication.entry import (
     BUCKET_SHIFT,
     BUCKETS,
     Entry,
-    bucket_shift,
     entry_digest,
     join,
     put_over,
@@ -37,7 +38,8 @@ from barrel_p2p.term.size import weigh
 from barrel_p2p.term.types import Atom
 
 MAX_BYTES: Final = 1 << 30  # not measured
-ENTRY_BYTES: Final = 200  # of an entry and its places in the tables, beside its key and value
+ENTRY_BYTES: Final = 240  # of an entry and its places in the tables, beside its key and value
+SAMPLE: Final = 2000  # tombstones that are sorted to find the oldest ones
 
 
 class Change(NamedTuple):
@@ -82,6 +84,7 @@ class ORMap:
     """
 
     __slots__ = (
+        "_buckets",
         "_bytes",
         "_bytes_of",
         "_dead",
@@ -110,6 +113,7 @@ class ORMap:
         self._bytes_of: dict[Atom, int] = {}  # of the live entries of each writer
         self._live: dict[Hashable, Entry] = {}
         self._dead: dict[Hashable, Entry] = {}
+        self._buckets: defaultdict[int, dict[Hashable, Entry]] = defaultdict(dict)  # with tombstones
         self._sums = [0] * BUCKETS
         self._root = 0
         self._max = max_entries
@@ -233,29 +237,33 @@ class ORMap:
         return merged
 
     def collect(self, before: int, stable: Callable[[Entry], int], hard: int) -> list[Entry]:
-        """Forget old tombstones, and return them.
+        """Forget up to ``FORGOTTEN_AT_ONCE`` old tombstones, and return them.
 
         Args:
             before: The horizon. Tombstones with smaller stamps are forgotten if they are stable.
             stable: Returns the stamp below which a tombstone is stable, see ``VersionVector.stable``.
             hard: The hard horizon. Tombstones with smaller stamps are forgotten in any case.
         """
-        old = [e for e in self._dead.values() if e.stamp < hard or (e.stamp < before and e.stamp < stable(e))]
+        due = (e for e in self._dead.values() if e.stamp < hard or (e.stamp < before and e.stamp < stable(e)))
+        old = list(islice(due, FORGOTTEN_AT_ONCE))
         for entry in old:
             del self._dead[entry.index]
+            del self._buckets[entry.hash >> BUCKET_SHIFT][entry.index]
             self._count(entry, -entry.size)
         return old
 
     def tombstone_stamp(self, count: int) -> int:
-        """The stamp below which the ``count`` oldest tombstones are."""
-        stamps = sorted(entry.stamp for entry in self._dead.values())
-        return stamps[min(count, len(stamps)) - 1] + 1 if stamps else 0
+        """The stamp below which about the ``count`` oldest tombstones are."""
+        step = len(self._dead) // SAMPLE + 1
+        stamps = sorted(entry.stamp for entry in islice(self._dead.values(), 0, None, step))
+        return stamps[min((count - 1) // step, len(stamps) - 1)] + 1 if stamps else 0
 
     def drop(self, index: Hashable) -> Change | None:
         """Forget a live entry without a tombstone. The copy of another replica may bring it back."""
         entry = self._live.pop(index, None)
         if entry is None:
             return None
+        del self._buckets[entry.hash >> BUCKET_SHIFT][index]
         self._count(entry, -entry.size)
         self._toggle(entry)
         return Change(entry, None)
@@ -266,6 +274,7 @@ class ORMap:
         if old is not None:
             self._count(old, -old.size)
         self._count(new, new.size)
+        self._buckets[new.hash >> BUCKET_SHIFT][new.index] = new
         if old is not None and old.node is not None:
             self._toggle(old)
             if new.node is None:
@@ -306,10 +315,15 @@ class ORMap:
         width = BUCKETS // count
         return [reduce(xor, self._sums[start : start + width]) for start in range(0, BUCKETS, width)]
 
-    def entries_in(self, buckets: Container[int], count: int) -> list[Entry]:
+    def entries_in(self, buckets: Iterable[int], count: int) -> list[Entry]:
         """The entries of some of ``count`` buckets, tombstones first."""
-        shift = bucket_shift(count)
-        return [entry for entry in self.entries() if entry.hash >> shift in buckets]
+        width = BUCKETS // count
+        found: list[Entry] = []
+        for bucket in buckets:
+            for part in range(bucket * width, (bucket + 1) * width):
+                if part in self._buckets:
+                    found += self._buckets[part].values()
+        return sorted(found, key=lambda entry: entry.node is not None)
 
 
 def size_of(key: Any, value: Any) -> int:

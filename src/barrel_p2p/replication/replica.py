@@ -48,11 +48,12 @@ from typing import Any, ClassVar, Final
 from msgspec import Struct
 
 from barrel_p2p.machine import StartTimer, TableMachine, TimerFired
-from barrel_p2p.replication.crdt import Applied, Comparable, Replicated
+from barrel_p2p.replication.crdt import FORGOTTEN_AT_ONCE, Applied, Comparable, Replicated
 from barrel_p2p.replication.digests import (
     MAX_COUNT,
     bucket_count,
     bucket_slices,
+    is_too_coarse,
     read_held,
     read_numbers,
     read_sums,
@@ -80,6 +81,7 @@ from barrel_p2p.term.types import Atom
 
 ANTI_ENTROPY_S: Final = 30.0  # as in the Erlang library: replica_anti_entropy_ms
 TIDY_S: Final = 5.0  # the Erlang library looks every second; an hour-old tombstone can wait
+TIDY_AGAIN_S: Final = 0.02  # while there is more to forget, which leaves most of the time to others
 TESTIMONY_S: Final = 300.0  # a twelfth of the time that a tombstone is kept, so that it crosses any network in time
 ROUND_S: Final = 10.0  # without an answer, until a round counts as lost; not measured
 ANTI_ENTROPY: Final = "anti_entropy"
@@ -199,8 +201,10 @@ class Replica(TableMachine[Event, Action]):
 
     def _timer_fired(self, event: TimerFired) -> None:
         if event.timer == TIDY:
-            self._follow_up(self._state.tidy(self._wall_ms))
-            self._out.append(StartTimer(TIDY, self._now + TIDY_S, relaxed=True))
+            applied = self._state.tidy(self._wall_ms)
+            self._follow_up(applied)
+            done = len(applied.forgotten) < FORGOTTEN_AT_ONCE
+            self._out.append(StartTimer(TIDY, self._now + (TIDY_S if done else TIDY_AGAIN_S), relaxed=done))
             return
         self._start_anti_entropy()
         if self._peers:
@@ -299,6 +303,12 @@ class Replica(TableMachine[Event, Action]):
             self._send_whole(peer)
             self._ask_again(peer, mine)
             return
+        if is_too_coarse(count, ours.size()):  # the peer has next to nothing, so whole copies cost less
+            if not mine.last:
+                self._send_whole(peer)
+            self._request_sync(peer)
+            self._ask_again(peer, mine)
+            return
         sums = zip(ours.sums(count), theirs, strict=True)
         differ = [bucket for bucket, (own, their) in enumerate(sums) if own != their]
         slices = bucket_slices(differ, ours.size() // count)
@@ -318,15 +328,22 @@ class Replica(TableMachine[Event, Action]):
 
     def _held(self, peer: Atom, ours: Comparable, number: Any, count: Any, parts: Any) -> None:
         held = read_held(count, parts)
-        if held is None:
+        if held is None or is_too_coarse(count, ours.size()):
             self._refuse("bad_digest")
-            return
-        # Not by the numbers themselves: a peer could choose some that make the dict slow.
-        theirs = {b"%d" % version: version for versions in held.values() for version in versions}
-        mine = ours.versions(held.keys(), count)
-        missing = [part for version, part in mine.items() if b"%d" % version not in theirs]
-        self._send(peer, self._syncs(ours.deltas(missing)))
-        self._answer(peer, "wanted", number, write_numbers([v for v in theirs.values() if v not in mine]))
+        else:
+            self._send(peer, self._differences(ours, number, count, held))
+
+    def _differences(self, ours: Comparable, number: Any, count: int, held: dict[int, bytes]) -> Iterator[Message]:
+        """The answers to ``held``, a few buckets at a time. We may have far more in these buckets than the peer."""
+        wanted = bytearray()
+        for buckets in bucket_slices(list(held), ours.size() // count):
+            # Not by the numbers themselves: a peer could choose some that make the dict slow.
+            theirs = {b"%d" % version: version for bucket in buckets for version in read_numbers(held[bucket]) or ()}
+            mine = ours.versions(set(buckets), count)
+            wanted += write_numbers([version for version in theirs.values() if version not in mine])
+            missing = [part for version, part in mine.items() if b"%d" % version not in theirs]
+            yield from self._syncs(ours.deltas(missing))
+        yield (Atom("wanted"), self._name, number, bytes(wanted))
 
     def _wanted(self, peer: Atom, ours: Comparable, number: Any, data: Any) -> None:
         mine = self._round(peer, number)

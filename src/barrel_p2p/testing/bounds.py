@@ -17,6 +17,7 @@ from barrel_p2p.overlay.hyparview.links import MAX_INSISTENT
 from barrel_p2p.overlay.hyparview.passive import MAX_BURIED
 from barrel_p2p.overlay.plumtree.machine import PlumtreeConfig
 from barrel_p2p.replication import send_queues, version_vector
+from barrel_p2p.replication.entry import BUCKETS
 from barrel_p2p.replication.leases.service import ERLANG_LEASES, NODE_LEASES
 from barrel_p2p.replication.maps.map import PREFIX
 from barrel_p2p.replication.registry import search
@@ -29,7 +30,7 @@ TIGHT: Final = Atom(f"{PREFIX}tight")  # a map that is soon full
 INSTANCES: Final = (SHARED, TIGHT, REGISTRY, NODE_LEASES, ERLANG_LEASES, CANDIDATES, REMINDERS)
 SHARED_ENTRIES: Final = 20_000
 TIGHT_ENTRIES: Final = 50
-MAX_NODES: Final = 256  # with a lease; a malicious member makes up more names
+MAX_NODES: Final = 128  # with a lease; a malicious member makes up more names
 MAX_SERVICES: Final = 5000
 MAX_BYTES: Final = 16 << 20  # of all services on one node
 SHARE: Final = "bytes of one node's services on another one"
@@ -83,6 +84,7 @@ def bounds_of_services() -> dict[str, int]:
         ("reminders", MAX_WORK),
     ):
         tables[f"{path}.map._live"] = tables[f"{path}.map._dead"] = most
+        tables[f"{path}.map._buckets"] = BUCKETS
     for state, most in (("registry", MAX_SERVICES), ("candidates", MAX_WORK)):
         tables[f"{state}._alive"] = 2 * MAX_NODES + 1
         tables[f"{state}._gone"] = MAX_GONE

@@ -12,7 +12,8 @@ import pytest
 from barrel_p2p.cluster.election.candidates import Candidates
 from barrel_p2p.cluster.reminders import alarms
 from barrel_p2p.machine import StartTimer, TimerFired
-from barrel_p2p.replication.crdt import Applied, Replicated
+from barrel_p2p.replication import digests
+from barrel_p2p.replication.crdt import FORGOTTEN_AT_ONCE, Applied, Replicated
 from barrel_p2p.replication.hlc import Clock, pack, to_term
 from barrel_p2p.replication.leases.erlang_leases import ErlangLeases, Heartbeat
 from barrel_p2p.replication.leases.lease_table import NodeAlive, NodeDead
@@ -299,6 +300,40 @@ def test_a_newcomer_gets_everything_in_parts_as_the_channel_drains(empty: Atom) 
     assert pair.words.count("full_sync") == parts and pair.drains == parts // MESSAGES_PER_TURN
     pair.anti_entropy(A)
     assert pair.words == ["agreed"]
+
+
+@pytest.mark.parametrize("large", [A, B])
+def test_no_step_digests_all_of_a_large_copy_that_meets_a_small_one(
+    large: Atom, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(digests, "VERSIONS_PER_MESSAGE", 64)
+    states = {name: filled(name, (0, 5000, name) if name == large else (5000, 5001, name)) for name in (A, B)}
+    versions = states[large].versions
+
+    def few_versions(buckets: Any, count: int) -> dict[int, Any]:
+        found = versions(buckets, count)
+        assert len(found) < 200
+        return found
+
+    monkeypatch.setattr(states[large], "versions", few_versions)
+    pair = Pair(states[A], states[B])
+    pair.connect()
+    pair.drive()
+    assert len(states[A].map) == len(states[B].map) == 5001
+    assert pair.tell(large, DirectReceived(C, (Atom("held"), C, 1, 1, [(0, b"")]))) == [], "one bucket for all keys"
+
+
+def test_many_tombstones_are_collected_in_steps_that_follow_each_other_quickly() -> None:
+    state = MapState(A, NOW, tombstone_ttl_ms=1000)
+    for key in range(2 * FORGOTTEN_AT_ONCE + 1):
+        state.write(Remove(key), NOW)
+    one, at, left = replica(A, state), 100.0, []
+    while at < 101:
+        timer = told(one, TimerFired("tidy"), at=at)[-1]
+        assert isinstance(timer, StartTimer)
+        at = timer.at
+        left.append(state.map.tombstones)
+    assert left == [FORGOTTEN_AT_ONCE + 1, 1, 0]
 
 
 def test_a_removal_reaches_who_compares_with_a_copy_of_tombstones_alone() -> None:
