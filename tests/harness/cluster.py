@@ -57,6 +57,8 @@ class Member:
     def signal(self, number: signal.Signals) -> None:
         assert self._process.pid is not None
         os.kill(self._process.pid, number)
+        if number == signal.SIGKILL:
+            self._process.join()  # it holds its port and its data directory until the kernel has ended it
 
     async def kill(self) -> None:
         self._process.kill()

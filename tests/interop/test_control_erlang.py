@@ -129,7 +129,7 @@ def test_the_reply_option_of_a_spawn(epmd: Epmd, tmp_path: Path, full: bool, mon
                     pong = net_adm:ping('{PY}'),
                     Reply = receive {{spawn_reply, R, Kind, What}} when is_atom(What) -> {{Kind, What}};
                                     {{spawn_reply, R, Kind, _}} -> Kind after 0 -> none end,
-                    receive {{from, P}} -> P ! stop after 0 -> ok end,
+                    receive {{from, P}} -> P ! stop after {0 if full else 5000} -> ok end,
                     pong = net_adm:ping('{PY}'),
                     Rest = (fun L() -> receive
                         {{'DOWN', R, _, _, normal}} -> [down | L()];
