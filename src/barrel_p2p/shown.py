@@ -85,7 +85,7 @@ class _Writer:
         enough = self._room + 1
         if kind is list:
             self._all("[", value, "]", depth)
-        elif kind is tuple:
+        elif kind.__repr__ is tuple.__repr__:
             self._all("(", value, ",)" if len(value) == 1 else ")", depth)
         elif kind is int:
             bits = value.bit_length()

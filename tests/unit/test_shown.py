@@ -10,6 +10,7 @@ from hypothesis import given
 from msgspec import Struct
 
 from barrel_p2p import Atom, Pid, RemoteError
+from barrel_p2p.process.call import RemoteCall
 from barrel_p2p.shown import Shown, printable, shown
 from barrel_p2p.term.maps import TermMap
 from barrel_p2p.term.types import BitString, ImproperList
@@ -68,6 +69,7 @@ def test_the_cost_is_that_of_the_limit() -> None:
         deep,
         values,
         tuple(values),
+        RemoteCall((bytes(5 << 20),)),
         {"k": values},
         Told(values),
         TermMap([([1], values)]),
