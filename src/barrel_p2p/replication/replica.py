@@ -41,11 +41,12 @@ Departures from the Erlang library, beside the digests:
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from itertools import islice
 from math import inf
 from random import Random
 from typing import Any, ClassVar, Final
 
-from msgspec import Struct
+from msgspec import Struct, field
 
 from barrel_p2p.machine import StartTimer, TableMachine, TimerFired
 from barrel_p2p.replication.crdt import FORGOTTEN_AT_ONCE, Applied, Comparable, Replicated
@@ -76,7 +77,7 @@ from barrel_p2p.replication.replica_events import (
     Started,
     WriteAsked,
 )
-from barrel_p2p.replication.send_queues import Message, SendQueues
+from barrel_p2p.replication.send_queues import MAX_QUEUED, Message, SendQueues
 from barrel_p2p.term.types import Atom
 
 ANTI_ENTROPY_S: Final = 30.0  # as in the Erlang library: replica_anti_entropy_ms
@@ -84,6 +85,7 @@ TIDY_S: Final = 5.0  # the Erlang library looks every second; an hour-old tombst
 TIDY_AGAIN_S: Final = 0.02  # while there is more to forget, which leaves most of the time to others
 TESTIMONY_S: Final = 300.0  # a twelfth of the time that a tombstone is kept, so that it crosses any network in time
 ROUND_S: Final = 10.0  # without an answer, until a round counts as lost; not measured
+HELD_AT_ONCE: Final = MAX_QUEUED // 4  # unanswered ``held`` messages; their answers must fit into the queues
 ANTI_ENTROPY: Final = "anti_entropy"
 TIDY: Final = "tidy"
 
@@ -100,7 +102,8 @@ class _Round(Struct):
     began: float  # or went on
     last: bool  # the question whether both are equal now
     fresh: bool = True  # nothing came back yet
-    unanswered: int = 0  # ``held`` messages without their ``wanted``
+    unanswered: int = 0  # ``held`` messages without their ``wanted``, with those in ``unsent``
+    unsent: Iterator[Message] = field(default_factory=lambda: iter(()))
 
 
 class Replica(TableMachine[Event, Action]):
@@ -314,7 +317,8 @@ class Replica(TableMachine[Event, Action]):
         slices = bucket_slices(differ, ours.size() // count)
         mine.unanswered = len(slices)
         if slices:
-            self._send(peer, self._holdings(ours, mine.number, count, slices))
+            mine.unsent = self._holdings(ours, mine.number, count, slices)
+            self._send(peer, islice(mine.unsent, HELD_AT_ONCE))
         else:
             self._ask_again(peer, mine)
 
@@ -358,7 +362,9 @@ class Replica(TableMachine[Event, Action]):
         if versions:
             here = ours.versions({ours.bucket_of(version, MAX_COUNT) for version in versions}, MAX_COUNT)
             self._send(peer, self._syncs(ours.deltas([here[version] for version in versions if version in here])))
-        if not mine.unanswered:
+        if mine.unanswered:
+            self._send(peer, islice(mine.unsent, 1))
+        else:
             self._ask_again(peer, mine)
 
     # --- rounds -------------------------------------------------------------------------------------------------------

@@ -323,6 +323,16 @@ def test_no_step_digests_all_of_a_large_copy_that_meets_a_small_one(
     assert pair.tell(large, DirectReceived(C, (Atom("held"), C, 1, 1, [(0, b"")]))) == [], "one bucket for all keys"
 
 
+def test_large_copies_that_differ_everywhere_are_equal_after_one_round(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(digests, "VERSIONS_PER_MESSAGE", 20)  # so that a round has many more messages than a queue
+    one, other = filled(A, (0, 3000, A)), filled(B, (3000, 6000, B))
+    pair = Pair(one, other)
+    pair.connect()
+    pair.drive()
+    assert len(one.map) == len(other.map) == 6000
+    assert pair.sides[A].refused == pair.sides[B].refused == {}
+
+
 def test_many_tombstones_are_collected_in_steps_that_follow_each_other_quickly() -> None:
     state = MapState(A, NOW, tombstone_ttl_ms=1000)
     for key in range(2 * FORGOTTEN_AT_ONCE + 1):
