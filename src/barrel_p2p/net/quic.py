@@ -232,7 +232,7 @@ class QuicTransport(Transport):
                 return
             resumed = False
             try:
-                resumed = _native.then_resume(self._handle, events)
+                resumed = self.deliver(self._handle, events)
             finally:
                 self._answer(resumed)
 

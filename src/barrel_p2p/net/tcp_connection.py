@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Any
 
-from barrel_p2p._native import Backlog, DistStream, then_resume
+from barrel_p2p._native import Backlog, DistStream
 from barrel_p2p.errors import NotConnected
 from barrel_p2p.net.connection import Batch, CloseKind, CloseReason, Connection, Handler
 from barrel_p2p.net.inbox import Inbox
@@ -186,7 +186,7 @@ class TcpConnection(Connection):
 
     def _readable(self) -> None:
         if self._native is not None:
-            if then_resume(self._deliver, self._native.receive()):
+            if self._transport.deliver(self._deliver, self._native.receive()):
                 self._flush()
         else:
             self._read_handshake()

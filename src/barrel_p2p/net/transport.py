@@ -10,6 +10,7 @@ import os
 from collections.abc import Callable
 from typing import Any, Final
 
+from barrel_p2p._native import then_resume
 from barrel_p2p.errors import ConfigError
 from barrel_p2p.net.busy_wait import BusyWait
 from barrel_p2p.net.connection import CloseReason, Connection
@@ -32,6 +33,13 @@ class Transport:
 
     def codec_for(self, exact_empty_str: bool) -> Codec:
         return self._exact_codec if exact_empty_str else self._codec
+
+    def deliver(self, handle: Callable[[Any], None], received: Any) -> bool:
+        """Call ``handle(received)``, and run the processes that it wakes. Return whether any have run."""
+        if hasattr(self.loop, "_nest_patched"):  # by nest_asyncio; a nested loop couldn't enter this reader again
+            handle(received)
+            return False
+        return then_resume(handle, received)
 
     def guard(self, connection: Connection, callback: Callable[..., None], *args: Any) -> None:
         """Call a handler. If it raises, only its connection ends."""
