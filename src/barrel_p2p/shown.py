@@ -15,6 +15,7 @@ from msgspec import Struct
 
 MAX_DEPTH: Final = 20  # levels that are shown; not measured
 MAX_BITS: Final = 2_000  # of an integer in decimal: Python can be configured to refuse more than 640 digits
+_TUPLE_REPR: Final[Any] = tuple.__repr__
 _STRUCT_REPR: Final[Any] = Struct.__repr__  # any other is the program's own
 
 
@@ -85,7 +86,7 @@ class _Writer:
         enough = self._room + 1
         if kind is list:
             self._all("[", value, "]", depth)
-        elif kind.__repr__ is tuple.__repr__:
+        elif kind.__repr__ is _TUPLE_REPR:
             self._all("(", value, ",)" if len(value) == 1 else ")", depth)
         elif kind is int:
             bits = value.bit_length()
