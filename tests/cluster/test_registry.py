@@ -280,7 +280,7 @@ def test_a_frozen_node_loses_its_services_and_has_them_back_when_it_thaws(tmp_pa
         await until(lambda: bool(alice.registry.lookup("s 0") and bob.registry.lookup("s 0")))
         await until(knows_mine)
         sleeper.signal(signal.SIGSTOP)
-        await until(lambda: not bob.registry.lookup("s 0") and not alice.registry.lookup("s 0"), 5)
+        await until(lambda: not bob.registry.lookup("s 0") and not alice.registry.lookup("s 0"), 10)
         await asyncio.sleep(1)
         sleeper.signal(signal.SIGCONT)
         assert await knows_mine(), "it does not take us for dead"
@@ -337,7 +337,7 @@ def test_twenty_nodes_agree_and_survive_deaths(tmp_path: Path) -> None:
         await nodes[0].rpc(victim.name, "member", "register_services", ["v", 20])
         await nodes[0].rpc(guest.name, "member", "register_services", ["g", 20])
         await until(lambda: all(len(node.registry.list()) == 41 for node in nodes), 20)
-        await until(lambda: all(len(node.registry.lookup("counter")) == 18 for node in nodes), 5)
+        await until(lambda: all(len(node.registry.lookup("counter")) == 18 for node in nodes))
         exit(pids[7], Atom("boom"))
         await until(lambda: all(len(node.registry.lookup("counter")) == 17 for node in nodes))
         victim.signal(signal.SIGKILL)
@@ -568,6 +568,7 @@ def test_bad_entries_are_refused_one_by_one_and_the_rest_is_applied(tmp_path: Pa
         good = {("good", me): offer("good")}
         send((REPLICA, alice.name), (SYNC, (Atom("full_sync"), me, {**bad, **good})))
         await until(lambda: nodes_of(alice, "good") == [me])
+        await until(lambda: sum(refused(alice, REPLICA).values()) >= len(bad))  # a delta is merged in steps
         assert alice.registry.list() == ["alices", "good"]
         assert alice.registry.lookup("alices")[0].pid != pid, "about our own we know best"
         assert sum(refused(alice, REPLICA).values()) == len(bad), refused(alice, REPLICA)

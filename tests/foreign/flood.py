@@ -50,7 +50,7 @@ class Flood:
         packets = [self._hello.initial(fresh_id()) for _ in range(min(count, PREPARED))]
         start = time.perf_counter()
         sent = 0
-        while sent < count and time.perf_counter() - start < 2 * seconds:
+        while sent < count and time.perf_counter() - start < seconds + 20:  # a busy machine sends more slowly
             due = min(count, int((time.perf_counter() - start) * rate) + 1, sent + 200)
             while sent < due:
                 self._send(self._sockets[sent % len(self._sockets)], packets[sent % len(packets)])

@@ -100,7 +100,8 @@ class Cluster:
 
     async def member(self, name: str, **options: Any) -> Member:
         """A node in an OS process of its own, killed when the test ends."""
-        member = Member(Atom(f"{name}@127.0.0.1"), self.options(name, **options))
+        # The first start waits for the fork server. Nodes on a blocked loop would be patient with dead peers.
+        member = await asyncio.to_thread(Member, Atom(f"{name}@127.0.0.1"), self.options(name, **options))
         self._stack.push_async_callback(member.kill)
         await member.ready()
         return member
