@@ -197,12 +197,12 @@ def test_services_of_a_former_life_are_gone_as_soon_as_the_restarted_node_is_met
         alice, bob = await cluster.neighbours("alice", "bob", lease_ms=60_000)
         victim = await cluster.member("victim", lease_ms=60_000, contact_nodes=[alice.name])
         former = await bob.rpc(victim.name, "member", "register_services", ["s", 1])
-        await until(lambda: nodes_of(bob, "s 0") == [victim.name])
+        await until(lambda: nodes_of(alice, "s 0") == nodes_of(bob, "s 0") == [victim.name])
         ref = monitor(await bob.registry.proxy("s 0"))
         await victim.kill()
         await until(lambda: victim.name not in bob.nodes())  # else bob takes the old connection for one to the new life
+        assert nodes_of(alice, "s 0") == nodes_of(bob, "s 0") == [victim.name], "nobody has removed it"
         again = await cluster.member("victim", lease_ms=60_000)  # it joins nobody, so that nobody hears of its services
-        assert nodes_of(alice, "s 0") == [victim.name], "nobody has removed it"
         await bob.connect(again.name)
         assert nodes_of(bob, "s 0") == []
         down = await receive(timeout=5)
