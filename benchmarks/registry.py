@@ -50,7 +50,7 @@ async def child(name: str, directory: str, seed: str, services: int) -> None:
         while await lines.readline():
             pid = spawn(_idle)
             for number in range(services):
-                node.registry.register(f"service {number}", pid, {"number": number})
+                node.registry.register(f"service {number}", pid)
                 if number % 50 == 0:
                     await asyncio.sleep(0)
             print(f"registered {time.time()}", flush=True)
@@ -199,7 +199,7 @@ async def alone(directory: str, services: int) -> dict[str, Any]:
         before = _rss()
         began = time.perf_counter()
         for number in range(services):
-            node.registry.register(f"service {number}", pid, {"number": number})
+            node.registry.register(f"service {number}", pid)
         took = time.perf_counter() - began
         grown = _rss() - before
         registry, found = node.registry, {"bytes_per_copied_entry": copied(registry_copy(node), services)}
