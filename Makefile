@@ -108,7 +108,7 @@ bench-one-core: setup erlang $(VENV)/.rivals  ## The same on one core, to see wh
 bench-quick: setup erlang  ## A short run beside the rivals that are installed, compared with the committed results as ratios
 	$(BIN)/python benchmarks/run.py --quick
 
-bench-curves: setup erlang $(VENV)/.rivals  ## How the figures move with more bytes, pairs, callers, peers (some 8 minutes)
+bench-curves: setup erlang $(VENV)/.rivals  ## How the figures move with more bytes, pairs, callers, peers (some 10 minutes)
 	$(BIN)/python benchmarks/curves.py
 
 $(VENV)/.rivals: pyproject.toml $(VENV)/.packages  # where they can't be had, the benchmark names them and goes on
