@@ -13,12 +13,13 @@ import builtins
 import code
 import contextlib
 import inspect
+import signal
 import sys
 import threading
 import traceback
 import types
 from collections.abc import Callable, Coroutine
-from concurrent.futures import Future
+from concurrent.futures import Future, wait
 from typing import Any, Final
 
 import barrel_p2p
@@ -44,6 +45,7 @@ BANNER: Final = """\
   await call(("counter", target), 1)
   node.registry.list()
 """
+LOOK_S: Final = 0.05  # between two looks for Ctrl-C, which feels immediate
 
 Run = Callable[[Coroutine[Any, Any, Any]], Any]
 
@@ -87,12 +89,19 @@ class Member:
             current.set(self._process)
             return await work
 
-        result = asyncio.run_coroutine_threadsafe(in_process(), self._loop)
+        # Ctrl-C is only noted, because a KeyboardInterrupt within the code of a future can break its lock.
+        signals: list[int] = []
+        former = signal.signal(signal.SIGINT, lambda number, _: signals.append(number))
         try:
+            result = asyncio.run_coroutine_threadsafe(in_process(), self._loop)
+            while not result.done() and not signals:
+                wait([result], LOOK_S)
+            if signals:
+                result.cancel()
+                raise KeyboardInterrupt
             return result.result()
-        except KeyboardInterrupt:
-            result.cancel()
-            raise
+        finally:
+            signal.signal(signal.SIGINT, former)
 
     def leave(self) -> None:
         self._loop.call_soon_threadsafe(self.left.set)
