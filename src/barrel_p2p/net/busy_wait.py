@@ -4,7 +4,7 @@ The kernel has to wake and schedule a sleeping process, whose caches are cold by
 takes most of a round trip (``docs/internals/data-plane.md``). After messages came, the loop therefore turns without
 sleeping, as the schedulers of the BEAM do (``erl +sbwt``).
 
-By default, busy waiting costs no CPU time.
+By default, busy waiting should cost no more CPU time than it saves.
 ``Patience`` counts the time that the loop has looked in vain, and the sleeps that it has saved. The loop looks on for
 as long as answers take less time than a sleep costs. It soon stops with slow or far peers, with rare messages, on a
 slow machine, and while other programs need the core.

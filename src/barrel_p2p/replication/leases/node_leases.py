@@ -179,7 +179,7 @@ class NodeLeases(LeaseTable):
         }
 
     def _passed_ms(self) -> int:
-        """What a tick would count now."""
+        """Return the time that a tick would count now."""
         return min(self._since_tick_ms(), self.max_tick_ms)
 
     def _beat(self, wall_ms: int) -> dict[Atom, Heartbeat]:
