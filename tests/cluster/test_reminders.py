@@ -48,6 +48,22 @@ def test_reminders_fire_where_a_process_listens(tmp_path: Path) -> None:
     run(story, tmp_path, limit=90)
 
 
+def test_of_two_writes_in_a_row_on_different_nodes_the_second_wins(tmp_path: Path) -> None:
+    """Without the overlay, neither node hears of the other's write. Only the clocks order them."""
+
+    async def story(cluster: Cluster) -> None:
+        alice, bob = await cluster.node("alice"), await cluster.node("bob")
+        for number in range(50):
+            await bob.reminders.remind_after(("cancelled", number), 3600)
+            await alice.reminders.cancel(("cancelled", number))
+            await bob.reminders.cancel(number)
+            await alice.reminders.remind_after(number, 3600)
+        await alice.join(bob.name)
+        await until(lambda: set(_reminders(alice)) == set(_reminders(bob)) == set(range(50)))
+
+    run(story, tmp_path)
+
+
 def _reminders(node: Node) -> list[object]:
     return list(node.reminders._state.map)
 

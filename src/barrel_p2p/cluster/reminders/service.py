@@ -24,7 +24,7 @@ from barrel_p2p.overlay.service import Overlay
 from barrel_p2p.process.current import current_process
 from barrel_p2p.process.subscribers import Subscribers
 from barrel_p2p.replication.entry import Entry, tombstone
-from barrel_p2p.replication.hlc import successor, to_term
+from barrel_p2p.replication.hlc import pack, successor, to_term
 from barrel_p2p.replication.map_state import Announce, Commit, MapFull, MapState, Put, Remove
 from barrel_p2p.replication.maps.disk import MapFile
 from barrel_p2p.replication.ormap import Change
@@ -42,6 +42,7 @@ EVENT: Final = Atom("barrel_p2p_reminder")
 FIRE: Final = Atom("fire")
 MAX_REMINDERS: Final = 200_000  # with those that have fired in the last hour; not measured
 MAX_BYTES: Final = 256 << 20  # of memory for them
+NEXT_MS_S: Final = 0.002  # a sleep that ends in a later millisecond, although uvloop rounds its clock
 MAX_PAYLOAD: Final = 1 << 16  # each travels through every node, and stays on its disk
 
 
@@ -173,6 +174,9 @@ class Reminders(PeerDriver):
         file.save(entry)
         self._commit(entry)
         await file.sync()
+        # Stamps of different nodes have no order within a millisecond. The caller's next write must win on any node.
+        if entry.stamp >= pack(wall_ms()):
+            await asyncio.sleep(NEXT_MS_S)
 
     def _commit(self, entry: Entry) -> None:
         self._replica.write(Commit(entry))
