@@ -3,14 +3,19 @@ much longer.
 
 Half of the tests run on the event loop of uvloop, always the same ones. ``TEST_LOOP=asyncio`` or ``=uvloop``
 chooses one loop for all. A test that fails shows its loop.
+
+``TEST_PAUSES=0.3`` stops each worker for 0.3 s at random moments. It finds tests that depend on the speed of a machine.
 """
 
 from __future__ import annotations
 
 import asyncio
 import gc
+import logging
 import os
 import signal
+import subprocess
+import sys
 import tempfile
 from collections.abc import Iterator
 from zlib import crc32
@@ -21,6 +26,7 @@ from hypothesis import HealthCheck, settings
 
 from barrel_p2p.log_limit import LIMIT
 from barrel_p2p.testing.memory import directory_in_memory
+from harness import pauses
 from harness.erlang import Epmd
 
 settings.register_profile(
@@ -46,6 +52,29 @@ def pytest_collection_finish() -> None:
     """Else each full garbage collection would walk over thousands of tests and their modules."""
     gc.collect()
     gc.freeze()
+
+
+@pytest.fixture(autouse=True, scope="session")
+def random_pauses() -> Iterator[None]:
+    if "TEST_PAUSES" not in os.environ:
+        yield
+        return
+    with subprocess.Popen([sys.executable, "-P", pauses.__file__, os.environ["TEST_PAUSES"]]) as pauser:
+        yield
+        pauser.send_signal(signal.SIGINT)
+
+
+@pytest.fixture(autouse=True)
+def no_lines_about_pauses() -> Iterator[None]:
+    """Many tests count log lines. A pause of the machine would add the warning about a blocked loop."""
+
+    def keep(record: logging.LogRecord) -> bool:
+        return "has blocked the event loop" not in str(record.msg)
+
+    logger = logging.getLogger("barrel_p2p.process")
+    logger.addFilter(keep)
+    yield
+    logger.removeFilter(keep)
 
 
 @pytest.fixture(autouse=True)
