@@ -35,6 +35,7 @@ class LeaseMember(Member):
     def start(self, cluster: Any, contact: str | None) -> None:
         super().start(cluster, contact)
         self.replicas: dict[str, ReplicaDriver] = {}
+        self._paused_until = self.clock.time()
         self.neighbours: list[Atom] = []
         self._listeners: list[Callable[[Any], None]] = []
         self._receivers: dict[Atom, Callable[[Any, Any], None]] = {}
@@ -58,8 +59,18 @@ class LeaseMember(Member):
     def wall_ms(self) -> int:
         return WALL_MS + self.cluster.clock.ms
 
+    def pause_leases(self, seconds: float) -> None:
+        """Delay the timers of the service, as a blocked event loop does."""
+        self._paused_until = self.clock.time() + seconds
+
     def _call_at(self, when: float, callback: Callable[[], None]) -> Any:
-        return self.clock.call_at(when, lambda: callback() if self.alive else None)
+        def fire() -> None:
+            if when < self._paused_until:
+                self._call_at(self._paused_until, callback)
+            elif self.alive:
+                callback()
+
+        return self.clock.call_at(when, fire)
 
     def _call_later(self, seconds: float, callback: Callable[[], None]) -> Any:
         return self._call_at(self.clock.time() + seconds, callback)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from barrel_p2p.overlay.hyparview.events import JoinRequested
+from barrel_p2p.replication.leases.lease_table import NodeDead
 from harness.simulated_leases import LeaseCluster
 
 SOON_MS = 500  # a connection and a few hops of up to 55 ms; a tick takes 1000
@@ -52,3 +53,16 @@ def test_distant_nodes_count_the_same_lease_as_neighbours(cluster: LeaseCluster)
     cluster.crash(cluster.members["n5@sim"])  # at most two seconds after its last heartbeat
     assert cluster.ms_until(lambda: cluster.deaths) >= 8000
     assert cluster.ms_until(cluster.agree) < 1000 + SOON_MS
+
+
+@pytest.mark.parametrize("runs_ms", [50, 3000])
+def test_a_node_that_pauses_again_and_again_still_notices_a_death(cluster: LeaseCluster, runs_ms: int) -> None:
+    """It is patient after each pause. It must not be patient with one node for ever."""
+    worker, victim = cluster.members["n3@sim"], cluster.members["n5@sim"]
+    heard: list[object] = []
+    worker.leases.watch(heard.append)
+    cluster.crash(victim)
+    for _ in range(12):
+        worker.pause_leases(6.0)
+        cluster.wait(6000 + runs_ms)
+    assert heard == [NodeDead(victim.name)]

@@ -65,7 +65,9 @@ class Leases:
         self._erlang_instance = replication.open(ERLANG_LEASES, self._erlang_leases, notify=self._changed)
         kernel.signals_in.deliver_to(HEARTBEATS, self._received)
         overlay.listen(self._membership_changed)
-        self._patient_until = self._ticked
+        self._ran = 0.0  # seconds up to the last tick, without pauses; the next two are times of this clock
+        self._patient_until = 0.0
+        self._reprieves: dict[Atom, float] = {}  # of nodes whose leases ended while this node was patient
         self._new_neighbour: asyncio.TimerHandle | None = None
         self._urgent: asyncio.TimerHandle | None = None
         self._next_urgent = self._ticked
@@ -180,7 +182,10 @@ class Leases:
     def _write_tick(self, *, beat: bool, broadcast: bool) -> None:
         now = self._loop.time()
         if self._paused(now):
-            self._patient_until = now + TTL_MS / 1000
+            self._ran += self._tick_s
+            self._patient_until = self._ran + TTL_MS / 1000
+        else:
+            self._ran += now - self._ticked
         elapsed_ms = self._since_tick_ms()
         self._ticked = now
         self._instance.write(Tick(elapsed_ms, beat and bool(self._replication.neighbours), broadcast))
@@ -246,10 +251,12 @@ class Leases:
             self._report_dead(node)
         elif isinstance(change, NodeRestarted):
             _call_all(self._restart_watchers, node)
-        elif not self.alive(node) and self._has_lease(node):
-            self._alive[node] = None
-            log.debug("%s has a lease", node, extra={"peer": node})
-            self._tell(change)
+        elif self._has_lease(node):
+            self._reprieves.pop(node, None)
+            if not self.alive(node):
+                self._alive[node] = None
+                log.debug("%s has a lease", node, extra={"peer": node})
+                self._tell(change)
 
     def _has_lease(self, node: Atom) -> bool:
         """Erlang nodes hear of a node of this library for a while after its death, and so do we."""
@@ -261,13 +268,12 @@ class Leases:
         """Report a node that has lost its lease.
 
         After a pause this waits for the next heartbeats: the leases of Erlang nodes end by the wall clock, also while
-        this node doesn't run.
+        this node doesn't run. Later pauses don't start the wait again, else a busy node would wait for ever.
         """
-        now = self._loop.time()
-        if now < self._patient_until or self._paused(now):
+        if node not in self._alive or self._has_lease(node) or self._paused(self._loop.time()):
             return
-        if node in self._alive and not self._has_lease(node):
-            del self._alive[node]
+        if self._ran >= self._reprieves.setdefault(node, self._patient_until):
+            del self._alive[node], self._reprieves[node]
             log.info("%s counts as dead: it has stopped, or its lease has ended", node, extra={"peer": node})
             self._tell(NodeDead(node))
 
