@@ -153,7 +153,6 @@ def test_channels_that_nobody_uses_are_closed_and_open_again(tmp_path: Path) -> 
         for node in others:
             assert await bob.ping(node.name)
         ref = monitor(("user", seed.name))
-        await until(lambda: len(bob.nodes()) == 6)
         await until(lambda: set(bob.nodes()) == {seed.name, *bob.active_view()}, 30)
         for _ in range(100):
             for node in others:

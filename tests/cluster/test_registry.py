@@ -225,8 +225,8 @@ def test_who_is_lost_or_does_not_answer_comes_last_until_it_is_back(tmp_path: Pa
             await bob.rpc(member.name, "member", "register_services", ["s", 1])
         await until(lambda: nodes_of(bob, "s 0") == [first.name, second.name])
         await first.kill()
-        while await bob.ping(first.name):
-            pass
+        for _ in range(2):  # the first ping may fail because ``global`` closes the channel, which is no loss
+            assert not await bob.ping(first.name)
         assert nodes_of(bob, "s 0") == [second.name, first.name], "its lease has not ended: it may live for others"
         service = await bob.registry.whereis("s 0")
         assert service is not None and service.node == second.name
@@ -234,8 +234,8 @@ def test_who_is_lost_or_does_not_answer_comes_last_until_it_is_back(tmp_path: Pa
         assert nodes_of(bob, "s 0") == [bob.name, second.name, first.name]
         bob.registry.unregister("s 0")
         await second.kill()
-        while await bob.ping(second.name):
-            pass
+        for _ in range(2):
+            assert not await bob.ping(second.name)
         assert nodes_of(bob, "s 0") == [first.name, second.name], "who failed last comes last"
         again = await cluster.member("a2", lease_ms=60_000, contact_nodes=[alice.name])
         assert await bob.ping(again.name)
@@ -546,6 +546,7 @@ def test_bad_entries_are_refused_one_by_one_and_the_rest_is_applied(tmp_path: Pa
         alice.registry.register("alices", spawn(idle))
         value, entry, me = Atom("value"), Atom("service_entry"), mallory.name
         pid = self_pid()
+        soon = wall_ms() + 10_000  # a stamp of this very millisecond may be below those that alice has seen
 
         def offer(name: Any, node: Any = me, meta: Any = None, stamp: Any = None) -> Any:
             return (value, (entry, name, pid, node, meta or {}), stamp or dot(node))
@@ -563,9 +564,9 @@ def test_bad_entries_are_refused_one_by_one_and_the_rest_is_applied(tmp_path: Pa
             ("k" * 10_000, me): offer("k" * 10_000),
             ("tomb", me): (Atom("tombstone"), (Atom("timestamp"), -1, 0)),
             ("shape", me): [1, 2],
-            ("alices", alice.name): offer("alices", alice.name, stamp=dot(alice.name)),
+            ("alices", alice.name): offer("alices", alice.name, stamp=dot(alice.name, soon)),
         }
-        good = {("good", me): offer("good")}
+        good = {("good", me): offer("good", stamp=dot(me, soon))}
         send((REPLICA, alice.name), (SYNC, (Atom("full_sync"), me, {**bad, **good})))
         await until(lambda: nodes_of(alice, "good") == [me])
         await until(lambda: sum(refused(alice, REPLICA).values()) >= len(bad))  # a delta is merged in steps

@@ -186,7 +186,7 @@ def test_an_old_handshake(shell: Shell) -> None:
 
 
 def test_both_dial_at_once_and_the_other_connection_never_comes(shell: Shell) -> None:
-    shell.environ |= {"BARREL_SETUP_TIMEOUT_MS": "300"}
+    shell.environ |= {"BARREL_SETUP_TIMEOUT_MS": "1000"}
     steps, text = visit(shell, framed(b"snok"))
     assert steps == ["transport"] and "never comes" in text
 

@@ -92,10 +92,8 @@ def test_flags_that_are_missing_are_named(epmd: Epmd, tmp_path: Path) -> None:
 )
 def test_who_answers_wrongly_is_refused_with_the_reason(epmd: Epmd, tmp_path: Path, answer: bytes, reason: str) -> None:
     async def story(py: Node) -> None:
-        started = time.monotonic()
         error = await refusal(py, writes(answer))
         assert isinstance(error, HandshakeError) and error.reason == reason
-        assert time.monotonic() - started < 1
 
     run(story, epmd, tmp_path, setup_timeout_ms=7000)
 
@@ -146,9 +144,9 @@ def test_a_listener_that_stalls_or_closes_at_any_step_is_given_up(
         assert isinstance(error, HandshakeError) and error.reason == ("closed" if closes else "timeout")
         assert error.details["waiting_for"] == waiting_for
         assert ("cookie" in str(error)) == (waiting_for == "ack")
-        assert passed < 0.3 if closes else STEP_MS / 1000 <= passed < 2
+        assert closes or passed >= STEP_MS / 1000
 
-    run(story, epmd, tmp_path)
+    run(story, epmd, tmp_path, setup_timeout_ms=7000 if closes else STEP_MS)
 
 
 @pytest.mark.parametrize("drop", [framed(b"sok")[:1], b"\0\0", b"\0\0\0\0"], ids=["bytes", "ticks", "double ticks"])

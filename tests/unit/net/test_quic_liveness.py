@@ -209,7 +209,8 @@ def test_a_probe_of_a_dead_peer_fails_and_of_a_live_one_succeeds() -> None:
             connection = (await site.dial(peer.port)).start()
             assert await connection.connection.probe(2.0)
             peer.signal(signal.SIGSTOP)
-            assert not await connection.connection.probe(0.3)
+            # Packets that the peer sent before it stopped may answer the first probes.
+            assert not all([await connection.connection.probe(0.3) for _ in range(3)])
         await site.transport.close()
 
     asyncio.run(scenario())

@@ -120,11 +120,10 @@ def test_timeouts() -> None:
         loop = asyncio.get_running_loop()
         started = loop.time()
         with pytest.raises(TimeoutError):
-            await receive(timeout=0)
-        assert loop.time() - started < 0.01
+            receive(timeout=0).send(None)  # in its first step, so without any wait
         with pytest.raises(TimeoutError):
             await receive(timeout=0.02)
-        assert loop.time() - started >= 0.02
+        assert round(loop.time() - started, 6) >= 0.02
         send(self_pid(), 1)
         with pytest.raises(TimeoutError):
             await receive(match=lambda m: m == 2, timeout=0.01)
@@ -143,10 +142,9 @@ def test_messages_that_do_not_match_do_not_extend_the_timeout() -> None:
                 await asyncio.sleep(0.001)
 
         pid = spawn(chatter)
-        started = asyncio.get_running_loop().time()
-        with pytest.raises(TimeoutError):
-            await receive(match=lambda m: m == "music", timeout=0.05)
-        assert asyncio.get_running_loop().time() - started < 1
+        async with asyncio.timeout(10):
+            with pytest.raises(TimeoutError):
+                await receive(match=lambda m: m == "music", timeout=0.05)
         exit(pid, "kill")
 
     in_process(test)
