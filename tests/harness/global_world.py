@@ -36,6 +36,7 @@ class Member:
         self.watching: dict[int, Pid] = {}
         self.calls: dict[int, Atom] = {}
         self.peers: dict[Atom, None] = {}  # as this node sees it
+        self.unheard_cuts: list[Atom] = []
         self.done: dict[int, bool] = {}
         self.told: list[Pid] = []  # processes here that heard of a conflict about their name
         self.asked = 0
@@ -88,6 +89,7 @@ class Member:
         self.feed(events.NodeUp(peer, python=True))
 
     def lost(self, peer: Atom) -> None:
+        self.unheard_cuts.remove(peer)
         if self.peers.pop(peer, self) is self:
             return
         for number, pid in list(self.watching.items()):
@@ -140,6 +142,8 @@ class Member:
 
     def _call(self, action: events.Call) -> None:
         self.calls[action.number] = action.node
+        if action.node in self.unheard_cuts:
+            return  # its monitor will fire, so it must not take the next link
         if self.world.reach(self, action.node):
             self.world.post(self.name, action.node, ("call", action.number, self.server, action.request))
         else:
@@ -308,6 +312,7 @@ class World:
     def cut(self, one: Atom, other: Atom) -> None:
         if self._links.pop(self._pair(one, other), None) is not None:
             for source, target in ((one, other), (other, one)):
+                self.members[target].unheard_cuts.append(source)
                 self._ordered(source, target, lambda s=source, t=target: self.members[t].lost(s))  # type: ignore[misc]
 
     def kill(self, name: str) -> None:

@@ -71,6 +71,20 @@ def links_are_cut(seed: int) -> World:
     return world
 
 
+def a_link_flaps(seed: int) -> World:
+    """A link comes and goes faster than messages travel, so that openings of former sessions arrive."""
+    world = World(seed, "ab")
+    one, other = world.members
+    for _ in range(world.rng.randrange(1, 5)):
+        for act in (world.connect, world.cut):
+            act(one, other)
+            world.run(world.delay())
+    world.connect(one, other)
+    world.run(min(100, 2000 * world.speed))
+    world.check_settled()
+    return world
+
+
 def nodes_die_and_stall(seed: int) -> World:
     """Nodes are killed, at worst while they hold the lock, and others stop for a while."""
     world = World(seed, "abcd")
@@ -100,7 +114,8 @@ def a_bounded_overlay(seed: int) -> World:
 
 
 STORIES: dict[str, Callable[[int], World]] = {
-    story.__name__: story for story in (a_cluster_forms, links_are_cut, nodes_die_and_stall, a_bounded_overlay)
+    story.__name__: story
+    for story in (a_cluster_forms, links_are_cut, a_link_flaps, nodes_die_and_stall, a_bounded_overlay)
 }
 
 
@@ -120,6 +135,8 @@ def test_nodes_that_join_agree_on_every_name(seed: int) -> None:
 
 @settings(max_examples=150, deadline=None)
 @given(seeds)
+@example(13289)  # a node leaves the reporter of a loss before its report arrives
+@example(16930754)  # two nodes lose each other while a third one introduces them to a newcomer
 def test_nodes_that_lose_each_other_form_partitions_that_agree(seed: int) -> None:
     tell("links_are_cut", seed)
 
@@ -135,6 +152,12 @@ def test_the_dead_and_the_stalled_hold_nobody_up_for_good(seed: int) -> None:
 @given(seeds)
 def test_without_a_mesh_neighbours_agree(seed: int) -> None:
     tell("a_bounded_overlay", seed)
+
+
+@settings(max_examples=150, deadline=None)
+@given(seeds)
+def test_two_nodes_do_not_cancel_each_others_sessions_for_ever(seed: int) -> None:
+    tell("a_link_flaps", seed)
 
 
 if __name__ == "__main__":

@@ -11,6 +11,7 @@ nodes of this library. Partitions still can't overlap: of two nodes that lose ea
 
 OTP's nodes believe every report that others pass on, so any member could part any two nodes. A node that is connected
 reports its losses here itself. So others are only believed about nodes that this one has just lost or left.
+A report may then miss a node, such as one that is just joining. So this node also reports the nodes that it leaves.
 
 A member may also lie about itself, or really disconnect from one node after the other. So after ``MAX_PARTINGS`` this
 node leaves the one that tells it to leave others.
@@ -62,7 +63,7 @@ class Partitions:
             del self._gone[next(iter(self._gone))]
 
     def lost(self, node: Atom) -> None:
-        """This node has lost a node of this library."""
+        """This node has lost or left a node of this library."""
         core = self._core
         if core.mesh:
             self._spread((Atom("lost_connection"), core.me, self._id, core.number(), node), node)
@@ -91,6 +92,8 @@ class Partitions:
         core.removing[other] = None
         self._leave(other)
         core.start(self._insist(other))
+        if other != source and core.connected.get(other, True):
+            self.lost(other)
 
     def _may_part(self, source: Atom) -> bool:
         """Whether to leave one more node on the word of ``source``."""

@@ -11,6 +11,9 @@ Both sides do the same. Tags tell one session from the next::
     new_nodes Ops, [peer and its Known]      ->   to the other nodes of our partition, then the lock is released
     in_sync                                  ->   to the other nodes of the peer's partition, once connected
 
+An acknowledgement of a former session is ignored, and a cancelled ``init_connect`` is not answered. Else two nodes
+could cancel each other's sessions for ever.
+
 A session with the lock ends after ``SESSION_SECONDS`` and begins again. A peer that stops in the middle thus blocks
 nobody for longer. OTP waits until the node is down.
 
@@ -109,6 +112,7 @@ class Sessions:
                 return  # it can't be told to begin again; ``SESSION_SECONDS`` or its end as a node ends this session
             self._send_cancel(node, message.tag)
             self._restart(node)
+            return  # the peer begins again with another tag
         session = self._sessions.get(node)
         if session is None:
             self._early[node] = message
@@ -122,6 +126,8 @@ class Sessions:
 
     def init_connect_ack(self, node: Atom, my_tag: Any, peer_tag: Any) -> None:
         session = self._sessions.get(node)
+        if session is not None and type(my_tag) is int and my_tag < session.my_tag:
+            return  # our newer ``init_connect`` is on its way. Another restart would outdate that one as well
         if session is None or not (_same(session.my_tag, my_tag) and _same(session.peer_tag, peer_tag)):
             self._send_cancel(node, peer_tag)
             self._restart(node)
