@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import logging
+import os
 import socket
 from pathlib import Path
 from typing import Any
@@ -175,5 +177,23 @@ def test_a_dialer_that_reads_nok_waits_and_dials_again(tmp_path: Path, monkeypat
             assert len(noks) == 1 and alice.nodes() == [bob.name]
             ends = alice.statistics().metrics["barrel_p2p.dist.handshakes"].series
             assert ends == {("outgoing", "yielded"): 1, ("outgoing", "ok"): 1}
+
+    run(story, tmp_path)
+
+
+def test_stopped_nodes_leave_no_socket_open(tmp_path: Path) -> None:
+    def sockets() -> set[str]:
+        gc.collect()  # the sockets that wake the watcher thread live as long as the objects of their node
+        links = {os.path.realpath(path) for path in Path("/proc/self/fd").iterdir()}
+        return {link for link in links if "socket:" in link}
+
+    async def start_and_stop(cluster: Cluster) -> None:
+        async with Node("alice@127.0.0.1", **cluster.options("alice")):
+            pass
+
+    async def story(cluster: Cluster) -> None:
+        before = sockets()
+        await asyncio.create_task(start_and_stop(cluster))
+        await until(lambda: sockets() <= before)
 
     run(story, tmp_path)

@@ -204,10 +204,9 @@ class MigrationServer(GenServer):
         self._migration = migration
         self._waiting: Counter[Atom] = Counter()
         self._shown: WeakKeyDictionary[Channel, str] = WeakKeyDictionary()  # our address, as the dialer last heard
-        self._watch = HostWatch(self._host_changed)
-
-    async def terminate(self, reason: Any) -> None:
-        self._watch.close()
+        watch, task = HostWatch(self._host_changed), asyncio.current_task()
+        assert task is not None
+        task.add_done_callback(lambda _: watch.close())  # an exit signal would not call ``terminate``
 
     def _host_changed(self) -> None:
         """Move the connections that we dialled. Only the peer can move the others, so let it know our new address."""
