@@ -71,9 +71,8 @@ chaos-entities: setup  ## Conversations on three nodes that join, stop and are k
 chaos-times: setup  ## How soon each kind of fault is noticed and healed, as a table (root only, some ten minutes)
 	PYTHONPATH=tests $(BIN)/python -m chaos.times
 
-fuzz: setup  ## Hostile bytes for some minutes: the property tests, then libFuzzer (FUZZ_SECONDS=300 for each target)
-	HYPOTHESIS_PROFILE=fuzz $(BIN)/python -m pytest --timeout=0 tests/property/test_hostile_bytes.py \
-	    tests/property/test_auth_properties.py tests/property/test_terms.py tests/property/test_dist_stream.py
+fuzz: setup  ## New random examples for all property tests, then libFuzzer (FUZZ_SECONDS=300 for each target)
+	HYPOTHESIS_PROFILE=fuzz $(BIN)/python -m pytest --timeout=0 -n auto -m hypothesis
 	$(BIN)/python rust/fuzz/run.py --seconds $(or $(FUZZ_SECONDS),300)
 
 fuzz-quick: setup  ## libFuzzer for some ten seconds a target, on the same inputs each time

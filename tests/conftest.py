@@ -32,7 +32,8 @@ from harness.erlang import Epmd
 settings.register_profile(
     "fuzz", max_examples=5_000, deadline=None, suppress_health_check=[HealthCheck.too_slow], print_blob=True
 )
-settings.register_profile("patient", deadline=None, suppress_health_check=[HealthCheck.too_slow])  # busy machines
+# The same examples in each run, so that a failure belongs to the change under test. ``make fuzz`` tries new ones.
+settings.register_profile("patient", deadline=None, derandomize=True, suppress_health_check=[HealthCheck.too_slow])
 settings.load_profile(os.environ.get("HYPOTHESIS_PROFILE", "patient"))
 
 
