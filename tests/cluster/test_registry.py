@@ -152,7 +152,7 @@ def test_a_node_that_joins_late_learns_everything(tmp_path: Path) -> None:
             bob.registry.unregister(f"service {number}")
         carol = await cluster.node("carol")
         await carol.join(alice.name)
-        await until(lambda: len(carol.registry.list()) == 250)
+        await until(lambda: set(carol.registry.list()) == {f"service {number}" for number in range(1, 500, 2)})
         assert nodes_of(carol, "service 1") == [bob.name] and nodes_of(carol, "service 2") == []
 
     run(story, tmp_path)
