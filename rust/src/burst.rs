@@ -2,7 +2,7 @@
 
 /// This many bytes are worth a flush of their own, so that the peer can begin while the sender goes on. Smaller bursts
 /// cost system calls. With larger ones the two sides take turns (docs/internals/data-plane.md).
-pub const BURST: usize = 16 << 10;
+pub const BURST: usize = 32 << 10;
 
 /// Whether the last `added` of `queued` bytes completed another burst.
 pub fn completes_burst(queued: usize, added: usize) -> bool {

@@ -22,6 +22,8 @@ pub struct Socket {
     connected_to: Option<SocketAddr>,
     /// The peer's address as QUIC knows it, if packets go to a relay.
     known_as: Option<SocketAddr>,
+    /// The address for which the kernel keeps a route, because the socket is connected to it.
+    routed_to: Option<SocketAddr>,
 }
 
 struct Blocked {
@@ -74,7 +76,10 @@ impl Socket {
         let _ = state.set_send_buffer_size(UdpSockRef::from(&io), buffer);
         // Without this, only the idle timeout finds a dead local peer.
         let _ = state.enable_transport_errors(UdpSockRef::from(&io));
+        #[cfg(target_os = "linux")]
+        drop_unused_details(&io);
         Ok(Self {
+            routed_to: io.peer_addr().ok(),
             io,
             state,
             blocked: VecDeque::new(),
@@ -170,7 +175,7 @@ impl Socket {
             src_ip: transmit.src_ip,
         };
         for attempt in 0..4 {
-            match self.state.try_send(UdpSockRef::from(&self.io), &packet) {
+            match self.write(&packet) {
                 Ok(()) => return true,
                 Err(e) if e.kind() == ErrorKind::WouldBlock => return false,
                 Err(e) if is_icmp(&e) => self.read_errors(),
@@ -184,6 +189,19 @@ impl Socket {
             }
         }
         true
+    }
+
+    /// Makes the cheapest system call that can send the packet.
+    fn write(&self, packet: &Transmit<'_>) -> io::Result<()> {
+        if packet.segment_size.is_some() || packet.src_ip.is_some() {
+            self.state.try_send(UdpSockRef::from(&self.io), packet)
+        } else if self.routed_to == Some(packet.destination) {
+            self.io.send(packet.contents).map(drop)
+        } else {
+            self.io
+                .send_to(packet.contents, packet.destination)
+                .map(drop)
+        }
     }
 
     /// The peers that the kernel called unreachable since the last call.
@@ -209,6 +227,19 @@ impl Socket {
         self.unreachable.sort_unstable();
         self.unreachable.dedup();
     }
+}
+
+/// quinn-udp asks for details of each datagram that nobody reads here. The kernel would take time to collect them.
+#[cfg(target_os = "linux")]
+fn drop_unused_details(io: &UdpSocket) {
+    let turn_off = |level, name| {
+        let off: libc::c_int = 0;
+        let size = mem::size_of_val(&off) as _;
+        // SAFETY: the pointer and the size are those of a live local. After a failure the details just keep coming.
+        unsafe { libc::setsockopt(io.as_raw_fd(), level, name, (&raw const off).cast(), size) };
+    };
+    turn_off(libc::SOL_SOCKET, libc::SO_TIMESTAMPNS);
+    turn_off(libc::IPPROTO_IP, libc::IP_RECVTOS);
 }
 
 fn is_icmp(error: &io::Error) -> bool {
