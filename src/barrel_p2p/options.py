@@ -178,9 +178,9 @@ class Options(MembershipOptions):
     send_hard_limit: int = 256 << 20
     """A channel with more unsent bytes is closed, because its senders never awaited. The default is twice the largest
     message."""
-    busy_wait_us: int = 50
-    """How long to poll for more messages before the event loop sleeps. A near peer answers faster than the operating
-    system wakes a sleeping loop. A node soon stops polling if answers take more than half of this time. 0
+    busy_wait_us: int = 250
+    """The longest time to poll for more messages before the event loop sleeps. Polling shortens round trips with near
+    peers, and costs CPU time. A node stops it if answers take more than twice as long as its own work on them. 0
     switches it off, like ``erl +sbwt none``."""
     offload_workers: int | None = None
     """Number of processes that run the functions of ``offload`` at the same time. None: as many as this node may use

@@ -4,39 +4,38 @@ The kernel has to wake and schedule a sleeping process, whose caches are cold by
 takes most of a round trip (``docs/internals/data-plane.md``). After messages came, the loop therefore turns without
 sleeping, as the schedulers of the BEAM do (``erl +sbwt``).
 
-By default, busy waiting should cost no more CPU time than it saves.
-``Patience`` counts the time that the loop has looked in vain, and the sleeps that it has saved. The loop looks on for
-as long as answers take less time than a sleep costs. It soon stops with slow or far peers, with rare messages, on a
-slow machine, and while other programs need the core.
+A near peer takes about as long for a message as this node does, on a slow machine as on a fast one. So ``Patience``
+compares the time that the loop has looked in vain with the time that it has worked. The loop soon stops looking with
+slow or far peers, with rare messages, and while other programs need the core.
 """
 
 from __future__ import annotations
 
 import asyncio
 import os
-from time import perf_counter  # the time of uvloop has milliseconds
+from time import perf_counter, thread_time  # the time of uvloop has milliseconds
 from typing import Final
 
+LOOK_PER_WORK: Final = 2.0  # a peer that has just slept takes up to twice as long as this node
 MOST_REST: Final = 256  # so that fewer than one arrival in a hundred causes a wait, and p99 doesn't suffer
 
 
 class Patience:
     """Decides whether to look for more messages. Times are monotonic seconds.
 
-    A wait begins with a credit. Looking takes from the credit, and messages that come add what a sleep costs. The wait
-    ends when the credit is used up. If the wait has cost more than it saved, the next arrival causes no wait, then the
-    next two, then four, up to ``MOST_REST``.
+    A wait begins with a credit. Looking takes from the credit, and the work on messages adds to it. The wait ends when
+    the credit is used up. If the wait has cost more than it earned, the next arrival causes no wait, then the next two,
+    then four, up to ``MOST_REST``.
 
     Args:
-        credit: Seconds to look before the first messages come. A wait never has more. A sleep is taken to cost
-            half of it. The default fits a virtual machine, where code that takes 17 us took 35 us after a sleep.
+        credit: Seconds to look before the first messages come. A wait never has more.
 
     Attributes:
         waits: Whether to look for more messages.
         rest: The number of arrivals that will cause no wait.
     """
 
-    __slots__ = ("_credit", "_gain", "_left", "_penalty", "_since", "rest", "waits")
+    __slots__ = ("_credit", "_gain", "_last", "_left", "_off_core", "_penalty", "rest", "waits")
 
     def __init__(self, credit: float) -> None:
         self.waits = False
@@ -45,23 +44,27 @@ class Patience:
         self._left = 0.0
         self._gain = 0.0  # of this wait
         self._penalty = 0
-        self._since: float | None = None  # None while messages are handled
+        self._last = 0.0  # when the loop looked, or had handled messages
+        self._off_core = 0.0  # the time in which the thread did not run, up to the last messages
 
-    def messages_came(self, now: float) -> None:
+    def messages_came(self, now: float, cpu: float) -> None:
+        """Messages have come and were handled. ``cpu`` is the CPU time of the thread. A rest ignores it."""
         if self.waits:
-            if self._since is not None:
-                self._pay(now - self._since - self._credit / 2)
+            work = now - self._last
+            earned = work * LOOK_PER_WORK
+            shares_core = now - cpu - self._off_core > work / 4
+            # A sleep costs little beside lengthy work.
+            self._pay(self._left if shares_core or earned > self._credit else -earned)
         elif self.rest:
             self.rest -= 1
-        elif self._credit:
+        else:
             self.waits, self._left, self._gain = True, self._credit, 0.0
-        self._since = None
+        self._last, self._off_core = now, now - cpu
 
     def nothing_came(self, now: float) -> None:
-        if self._since is None:
-            self._since = now
-        elif now - self._since >= self._left:
-            self._pay(now - self._since)
+        if self.waits:
+            self._pay(now - self._last)
+        self._last = now
 
     def _pay(self, cost: float) -> None:
         self._gain -= cost
@@ -81,29 +84,30 @@ class BusyWait:
             that core.
     """
 
-    __slots__ = ("_loop", "_next", "_patience")
+    __slots__ = ("_is_on", "_looks", "_loop", "_patience")
 
     def __init__(self, loop: asyncio.AbstractEventLoop, microseconds: int) -> None:
         self._loop = loop
-        self._patience = Patience(microseconds / 1e6 if _cores() > 1 else 0.0)
-        self._next: asyncio.Handle | None = None
+        self._patience = Patience(microseconds / 1e6)
+        self._is_on = microseconds > 0 and _cores() > 1
+        self._looks = False
 
     def messages_came(self) -> None:
-        """Look for the next messages after what is scheduled now, such as the processes that these ones woke."""
-        self._patience.messages_came(perf_counter())
-        if self._next is not None:
-            self._next.cancel()
-        elif not self._patience.waits:
+        """Look for the next messages."""
+        if not self._is_on:
             return
-        self._turn()
+        patience = self._patience
+        patience.messages_came(perf_counter(), 0.0 if patience.rest else thread_time())
+        if patience.waits and not self._looks:
+            self._looks = True
+            self._loop.call_soon(self._look)
 
     def _look(self) -> None:
-        self._patience.nothing_came(perf_counter())
-        self._turn()
-
-    def _turn(self) -> None:
         """Make the loop turn again during a wait: each turn looks at the sockets."""
-        self._next = self._loop.call_soon(self._look) if self._patience.waits else None
+        self._patience.nothing_came(perf_counter())
+        self._looks = self._patience.waits
+        if self._looks:
+            self._loop.call_soon(self._look)
 
 
 def _cores() -> int:

@@ -186,8 +186,11 @@ class TcpConnection(Connection):
 
     def _readable(self) -> None:
         if self._native is not None:
-            if self._transport.deliver(self._deliver, self._native.receive()):
+            received = self._native.receive()
+            if self._transport.deliver(self._deliver, received):
                 self._flush()
+            if received[0]:
+                self._transport.busy_wait.messages_came()
         else:
             self._read_handshake()
 
@@ -199,7 +202,6 @@ class TcpConnection(Connection):
         messages, end = received
         if messages:
             self._inbox.take(messages)
-            self._transport.busy_wait.messages_came()
         if end is not None:
             self._inbox.then(partial(self.end, *end))
 

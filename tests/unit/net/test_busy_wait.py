@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 from collections.abc import Callable
 from typing import cast
 
@@ -12,28 +13,28 @@ from barrel_p2p.net import busy_wait
 from barrel_p2p.net.busy_wait import MOST_REST, BusyWait, Patience
 
 TURN = 2e-6  # seconds of one turn of the loop that finds nothing
-CREDIT = 50e-6
-SLEEP = CREDIT / 2
+CREDIT = 250e-6
+WORK = 30e-6
 
 
 class Peer:
-    """Sends messages to a loop whose clock the test moves."""
+    """Sends messages to a loop whose clocks the test moves."""
 
     def __init__(self) -> None:
         self.now = 100.0
-        self.looked = 0.0  # seconds
+        self.looked = self.worked = 0.0  # seconds
         self.patience = Patience(CREDIT)
 
-    def answer_after(self, seconds: float) -> None:
+    def answer_after(self, seconds: float, *, work: float = WORK, preempted: float = 0.0) -> None:
         """Send messages, ``seconds`` after the loop has handled the ones before."""
         answer = self.now + seconds
         while self.patience.waits and self.now < answer:
-            self.patience.nothing_came(self.now)
             self.now += TURN
             self.looked += TURN
-        self.now = max(self.now, answer)
-        self.patience.messages_came(self.now)
-        self.now += 30e-6  # the loop handles them
+            self.patience.nothing_came(self.now)
+        self.now = max(self.now, answer) + preempted + work
+        self.worked += work
+        self.patience.messages_came(self.now, self.looked + self.worked)
 
 
 @pytest.fixture
@@ -46,51 +47,40 @@ def test_the_loop_looks_until_its_credit_is_used_up(peer: Peer) -> None:
     assert peer.patience.waits
     peer.answer_after(1.0)
     assert not peer.patience.waits
-    assert CREDIT <= peer.looked <= CREDIT + 3 * TURN
+    assert peer.looked == pytest.approx(CREDIT, abs=2 * TURN)
 
 
-def test_it_never_sleeps_while_answers_come_faster_than_a_sleep_would_cost(peer: Peer) -> None:
+@pytest.mark.parametrize("work", [8e-6, 90e-6], ids=["fast machine", "slow machine"])
+def test_it_never_sleeps_while_the_peer_is_about_as_fast_as_this_node(peer: Peer, work: float) -> None:
     for _ in range(1000):
-        peer.answer_after(SLEEP * 0.8)
-        assert peer.patience.waits
-
-
-def test_a_larger_credit_keeps_the_loop_awake_for_slower_answers(peer: Peer) -> None:
-    peer.patience = Patience(10 * CREDIT)
-    for _ in range(100):
-        peer.answer_after(2 * CREDIT)
+        peer.answer_after(1.5 * work, work=work)
         assert peer.patience.waits
 
 
 def test_a_pause_after_many_quick_answers_costs_no_rest(peer: Peer) -> None:
     for _ in range(100):
-        peer.answer_after(SLEEP / 2)
+        peer.answer_after(WORK)
     peer.answer_after(1.0)  # the wait ends, and the late answer begins another one
     assert peer.patience.waits
 
 
-@pytest.mark.parametrize("seconds", [SLEEP * 1.6, CREDIT * 2, 1.0], ids=["slow", "too slow", "rare"])
-def test_slow_answers_cost_next_to_nothing(peer: Peer, seconds: float) -> None:
+@pytest.mark.parametrize(
+    ("seconds", "work", "preempted"),
+    [(4 * WORK, WORK, 0), (2 * CREDIT, WORK, 0), (1.0, WORK, 0), (WORK, CREDIT, 0), (WORK, WORK, WORK)],
+    ids=["slow", "too slow", "rare", "lengthy work", "the peer runs on our core"],
+)
+def test_looking_costs_little_where_it_does_not_pay(peer: Peer, seconds: float, work: float, preempted: float) -> None:
     arrivals = 20 * MOST_REST
     for _ in range(arrivals):
-        peer.answer_after(seconds)
-    assert peer.looked / arrivals < SLEEP / 20
-
-
-def test_an_answer_that_took_long_counts_as_slow_even_if_the_loop_did_not_look_meanwhile(peer: Peer) -> None:
-    """On a busy core, the kernel interrupts the loop in its first look, and the peer answers then."""
-    patience = peer.patience
-    patience.messages_came(0.0)
-    patience.nothing_came(0.0)
-    patience.messages_came(2 * CREDIT + SLEEP)
-    assert not patience.waits and patience.rest == 1
+        peer.answer_after(seconds, work=work, preempted=preempted)
+    assert peer.looked / arrivals < WORK / 10
 
 
 def test_quick_answers_are_found_again_after_slow_ones(peer: Peer) -> None:
     for _ in range(20 * MOST_REST):
         peer.answer_after(1.0)
     for _ in range(2 * MOST_REST):
-        peer.answer_after(SLEEP / 2)
+        peer.answer_after(WORK)
     assert peer.patience.waits
 
 
@@ -123,6 +113,8 @@ def busy_wait_of(loop: Turns, microseconds: int = 50) -> BusyWait:
 
 def test_the_loop_turns_until_the_wait_ends(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(busy_wait, "_cores", lambda: 2)
+    for clock in ("perf_counter", "thread_time"):
+        monkeypatch.setattr(busy_wait, clock, itertools.count(0.0, TURN).__next__)
     loop = Turns()
     wait = busy_wait_of(loop)
     wait.messages_came()
