@@ -26,6 +26,7 @@ from barrel_p2p.replication.maps.map import PREFIX
 from barrel_p2p.replication.registry.service import REGISTRY
 from barrel_p2p.replication.registry.state import Register, RegistryState
 from barrel_p2p.replication.service import REPLICA, wall_ms
+from barrel_p2p.term.codec import decode, encode
 
 COOKIE = "bench-cookie"
 
@@ -114,18 +115,24 @@ async def map_repair(node: Node, count: int) -> Turns:
 
 async def many_services(node: Node, count: int) -> Turns:
     """A node hears of the services of others, 1,000 of each. Then all garbage is collected."""
+    deltas = {}  # encoded, so that the collector finds nothing of the other nodes
+    for first in range(0, count, 1000):
+        owner = Atom(f"owner{first}@127.0.0.1")
+        state = RegistryState(owner, wall_ms())
+        for number in range(first, min(first + 1000, count)):
+            [delta] = state.write(Register(f"service {number}", Pid(owner, number, 0, 1)), wall_ms()).broadcast
+            deltas[number] = encode(delta)
+        await asyncio.sleep(0)
+    gc.collect()
     async with peer_of(node) as peer:
         with Turns() as turns:
-            for first in range(0, count, 1000):
-                owner = Atom(f"owner{first}@127.0.0.1")
-                state = RegistryState(owner, wall_ms())
-                for number in range(first, min(first + 1000, count)):
-                    [delta] = state.write(Register(f"service {number}", Pid(owner, number, 0, 1)), wall_ms()).broadcast
-                    send((REGISTRY, node.name), (REPLICA, (Atom("full_sync"), peer.name, delta)))
-                    if number % 20 == 0:
-                        await asyncio.sleep(0)
-                while not node.registry.lookup(f"service {number}"):  # noqa: ASYNC110 the last one to arrive
-                    await asyncio.sleep(0.01)
+            for number in range(count):
+                send((REGISTRY, node.name), (REPLICA, (Atom("full_sync"), peer.name, decode(deltas.pop(number)))))
+                if number % 20 == 0:
+                    await asyncio.sleep(0)
+                if number % 1000 == 999 or not deltas:
+                    while not node.registry.lookup(f"service {number}"):  # noqa: ASYNC110 the last one to arrive
+                        await asyncio.sleep(0.01)
             gc.collect()
     return turns
 

@@ -38,6 +38,7 @@ __all__ = [
     "give_way",
     "jenkins_mix",
     "then_resume",
+    "untrack",
 ]
 
 @final
@@ -210,6 +211,7 @@ class Waiter:
     def __await__(self) -> Generator[Any]: ...
     def __next__(self) -> Self: ...
 
+def untrack(container: object, /) -> None: ...
 def then_resume(deliver: Callable[[Any], object], argument: Any, /) -> bool: ...
 
 @final

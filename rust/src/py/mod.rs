@@ -1,5 +1,6 @@
 //! The border to Python: the module `barrel_p2p._native`.
 
+mod collector;
 mod errors;
 mod jenkins;
 mod kept;
@@ -21,6 +22,7 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_class::<term::Codec>()?;
     module.add_function(wrap_pyfunction!(term::pace::give_way, module)?)?;
     module.add_function(wrap_pyfunction!(jenkins::jenkins_mix, module)?)?;
+    module.add_function(wrap_pyfunction!(collector::untrack, module)?)?;
     module.add_class::<message::Backlog>()?;
     module.add_class::<message::NoMessage>()?;
     module.add("NO_MESSAGE", message::no_message(py)?)?;

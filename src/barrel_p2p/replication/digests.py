@@ -11,7 +11,7 @@ from struct import pack, unpack
 from typing import Any, Final
 
 MAX_COUNT: Final = 1024  # buckets
-VERSIONS_PER_MESSAGE: Final = 4096  # about: 32 KiB, and some 10 ms of work on either side
+VERSIONS_PER_MESSAGE: Final = 2048  # about: 16 KiB, and some 5 ms of work on either side
 
 
 def bucket_count(size: int) -> int:

@@ -102,6 +102,7 @@ class _Round(Struct):
     began: float  # or went on
     last: bool  # the question whether both are equal now
     fresh: bool = True  # nothing came back yet
+    widest: int = 0  # the part of ``MAX_COUNT`` buckets that one ``held`` covers, and so one ``wanted``
     unanswered: int = 0  # ``held`` messages without their ``wanted``, with those in ``unsent``
     unsent: Iterator[Message] = field(default_factory=lambda: iter(()))
 
@@ -317,6 +318,7 @@ class Replica(TableMachine[Event, Action]):
         slices = bucket_slices(differ, ours.size() // count)
         mine.unanswered = len(slices)
         if slices:
+            mine.widest = len(slices[0]) * MAX_COUNT // count
             mine.unsent = self._holdings(ours, mine.number, count, slices)
             self._send(peer, islice(mine.unsent, HELD_AT_ONCE))
         else:
@@ -354,13 +356,14 @@ class Replica(TableMachine[Event, Action]):
         if mine is None or mine.unanswered <= 0:
             return
         versions = read_numbers(data)
-        if versions is None:
+        buckets = {ours.bucket_of(version, MAX_COUNT) for version in versions or ()}
+        if versions is None or len(buckets) > mine.widest:
             self._refuse("bad_digest")
             return
         mine.unanswered -= 1
         mine.began = self._now
         if versions:
-            here = ours.versions({ours.bucket_of(version, MAX_COUNT) for version in versions}, MAX_COUNT)
+            here = ours.versions(buckets, MAX_COUNT)
             self._send(peer, self._syncs(ours.deltas([here[version] for version in versions if version in here])))
         if mine.unanswered:
             self._send(peer, islice(mine.unsent, 1))

@@ -10,6 +10,7 @@ from typing import Any, Final
 
 from barrel_p2p._native import Codec as Codec
 from barrel_p2p._native import give_way as give_way
+from barrel_p2p._native import untrack as untrack
 from barrel_p2p.term import maps
 
 _codec: Final = Codec()  # for the functions of this module; each node has a codec of its own

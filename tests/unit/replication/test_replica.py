@@ -323,6 +323,19 @@ def test_no_step_digests_all_of_a_large_copy_that_meets_a_small_one(
     assert pair.tell(large, DirectReceived(C, (Atom("held"), C, 1, 1, [(0, b"")]))) == [], "one bucket for all keys"
 
 
+def test_a_peer_cannot_want_more_buckets_than_it_was_told_of() -> None:
+    """Else a message of 8 KiB would make the replica digest its whole copy in one step."""
+    pair = Pair(filled(A, (0, 5001, C)), filled(B, (0, 5000, C)))
+    pair.connect()
+    while "wanted" not in pair.words:
+        pair.tell(*pair.queue.popleft())
+    name, event = pair.queue.pop()
+    assert isinstance(event, DirectReceived)
+    everywhere = digests.write_numbers([bucket << 54 for bucket in range(digests.MAX_COUNT)])
+    pair.tell(name, DirectReceived(event.peer, (*event.message[:3], everywhere)))
+    assert pair.sides[name].refused == {"bad_digest": 1}
+
+
 def test_large_copies_that_differ_everywhere_are_equal_after_one_round(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(digests, "VERSIONS_PER_MESSAGE", 20)  # so that a round has many more messages than a queue
     one, other = filled(A, (0, 3000, A)), filled(B, (3000, 6000, B))

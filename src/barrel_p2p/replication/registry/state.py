@@ -38,7 +38,7 @@ from barrel_p2p.replication.leases.lease_table import NodeAlive, NodeDead
 from barrel_p2p.replication.map_state import MapFull, MapState, Put, Remove
 from barrel_p2p.replication.ormap import Change
 from barrel_p2p.replication.wire import Rules, delta_parts, delta_slices
-from barrel_p2p.term.codec import encode
+from barrel_p2p.term.codec import encode, untrack
 from barrel_p2p.term.keys import is_same, term_key
 from barrel_p2p.term.size import fits
 from barrel_p2p.term.types import Atom, Pid
@@ -373,6 +373,9 @@ class RegistryState:
             if new is not None and new.node is not None:
                 self._nodes_of.setdefault(index, {})[node] = new
                 self._services_of.setdefault(node, {})[index] = new
+                # None of these is in a cycle. With 100,000 services, the collector would walk over them for 0.2 s.
+                for container in (self._nodes_of, self._nodes_of[index], self._services_of[node], new.value):
+                    untrack(container)
                 if node not in self._alive and node not in self._hidden:
                     self._awaited.setdefault(node, wall_ms + PATIENCE_MS)
                 old = change.old.value if change.old is not None else None

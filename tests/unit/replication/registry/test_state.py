@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import json
 import tracemalloc
 from typing import Any
@@ -339,3 +340,15 @@ def test_a_large_delta_is_cut_without_a_copy_and_each_slice_has_the_reason() -> 
     parts = list(slices or ())
     assert all(reason.items() <= part.items() for part in parts)
     assert [key for part in parts for key in part if key != REASON_KEY] == list(ended)
+
+
+def test_services_give_the_garbage_collector_next_to_no_work() -> None:
+    mine, theirs = registry(A), registry(B)
+    deltas = [encode(theirs.write(Register(f"service {n}", pid(B)), NOW).broadcast[0]) for n in range(1000)]
+    gc.collect()
+    before = len(gc.get_objects())
+    for delta in deltas:
+        mine.merge(decode(delta), NOW)
+    gc.collect()
+    # Python 3.14 tracks every dict, also the metadata of a service and the buckets of the map.
+    assert len(mine) == 1000 and len(gc.get_objects()) - before < (2100 if gc.is_tracked({}) else 100)
