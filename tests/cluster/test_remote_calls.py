@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from pathlib import Path
 from typing import Any
 
@@ -15,16 +16,20 @@ from barrel_p2p import (
     NodeDown,
     RemoteError,
     call,
+    exit,
+    monitor,
     process_flag,
     receive,
     reply,
+    self_pid,
     send,
     spawn,
     spawn_link,
     spawn_monitor,
 )
+from barrel_p2p.distribution.control import Op
 from harness.cluster import Cluster, run
-from harness.waiting import until
+from harness.waiting import LIMIT, until
 
 pytestmark = pytest.mark.usefixtures("carrier")
 
@@ -60,6 +65,42 @@ def test_the_monitor_of_a_call_ends_whoever_answers(tmp_path: Path) -> None:
             await call(server, pid, 0.05, node=alice)
         await until(lambda: not process.monitored_by)
         assert not alice.runtime.watching and not alice.runtime.aliases
+
+    run(story, tmp_path)
+
+
+def test_only_the_node_of_the_server_can_give_a_short_answer_and_only_once(tmp_path: Path) -> None:
+    async def story(cluster: Cluster) -> None:
+        bob, carol, alice = [await cluster.node(name) for name in ("bob", "carol", "alice")]
+        server = await Forwarder.start(node=bob)
+        assert await alice.ping(bob.name)
+        watch = monitor(server)
+        calling = asyncio.create_task(call(server, self_pid(), LIMIT))
+        _, tag = await receive(timeout=LIMIT)
+        for node, ref, text in (
+            (carol, tag.tail, "of another node"),
+            (bob, watch, "to a monitor"),
+            (bob, tag.tail, "right"),
+            (bob, tag.tail, "again"),
+        ):
+            node.kernel.connections.to(alice.name).send(None, (int(Op.ANSWER), ref), text)
+            assert await node.ping(alice.name)
+        assert await calling == "right"
+        exit(server, "kill")
+        assert await receive(timeout=LIMIT) == ("DOWN", watch, "process", server, "killed")
+
+    run(story, tmp_path)
+
+
+def test_answered_calls_neither_keep_a_channel_open_nor_leave_anything_behind(tmp_path: Path) -> None:
+    async def story(cluster: Cluster) -> None:
+        idle = {"dist_gc_sweep_period_ms": 100, "dist_gc_min_age_ms": 300}
+        _, bob = await cluster.neighbours("carol", "bob", **idle)  # only members of an overlay close channels
+        alice = await cluster.node("alice")
+        await bob.connect(alice.name)
+        assert await call(await Forwarder.start(node=bob), "here") == "from bob"
+        await until(lambda: bob.name not in alice.nodes())
+        await until(lambda: bob.name not in alice.runtime.peers and alice.name not in bob.runtime.peers)
 
     run(story, tmp_path)
 

@@ -38,7 +38,7 @@ def check_empty(runtime: Runtime) -> None:
     assert runtime.names == {}
     assert runtime.aliases == {}
     assert runtime.watching == {}
-    assert runtime.peers == {}
+    assert not any(map(runtime.is_bound_to, runtime.peers))
     assert runtime.timers == {}
     assert runtime.supervisors == {}
 
@@ -141,11 +141,11 @@ class FakeRemote:
         if isinstance(to, Pid):
             self.network.push(self.name, to.node, "deliver", self.name, to, message)
         elif isinstance(to, Reference):
-            self.network.push(self.name, to.node, "answered_by", self.name, to, message)
             self.network.push(self.name, to.node, "deliver_alias", to, message)
-            self.network.runtimes[self.name].answered(to, message)
         else:
             self.network.push(self.name, to[1], "deliver_name", self.name, to[0], message)
+
+    send_to_pid = send
 
     def takes_calls(self, node: Atom) -> bool:
         return self.network.calls
@@ -155,6 +155,9 @@ class FakeRemote:
         node, what = (target.node, target) if isinstance(target, Pid) else (target[1], target[0])
         self.network.push(self.name, node, "monitor_in", watcher, what, ref, until_answer=True)
         self.send(sender, target, (GEN_CALL, (watcher, ImproperList((ALIAS,), ref)), request))
+
+    def answer(self, sender: Process | None, ref: Reference, reply: Any) -> None:
+        self.network.push(self.name, ref.node, "answer_in", self.name, ref, reply)
 
     def link(self, local: Pid, remote: Pid) -> None:
         self.network.push(self.name, remote.node, "link_in", local, remote)

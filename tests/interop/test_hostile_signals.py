@@ -24,6 +24,8 @@ from barrel_p2p import (
     log_limit,
     monitor,
     receive,
+    register,
+    self_pid,
     send,
     spawn,
     spawn_link,
@@ -74,6 +76,20 @@ def signal(eve: Peer, *control: Any) -> None:
 
 def ref(number: int) -> Reference:
     return Reference(EVE, 5, (number & 0x3FFFF, number >> 18, 9))
+
+
+def test_equal_bytes_in_a_row_are_not_one_receiver_if_the_atom_cache_changes(epmd: Epmd, tmp_path: Path) -> None:
+    async def attack(alice: Node, eve: Peer) -> None:
+        register("me", self_pid())
+        control = b"h\4a\6" + Codec().encode(ME)[1:] + b"w\0R\0"  # REG_SEND to the first atom of the header
+        frames = [
+            b"\x83D\1\x08\0\2" + name + control + b"a%c" % number
+            for number, name in enumerate([b"me", b"no", b"me", b"me"])
+        ]
+        eve.writer.write(b"".join(len(frame).to_bytes(4, "big") + frame for frame in frames))
+        assert [await receive(timeout=10) for _ in range(3)] == [0, 2, 3]
+
+    run(epmd, tmp_path, attack)
 
 
 # --- links and monitors -----------------------------------------------------------------------------------------------

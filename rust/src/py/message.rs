@@ -167,8 +167,9 @@ fn decode_batch<'py>(
     in_background: bool,
 ) -> PyResult<(Bound<'py, PyList>, Option<String>)> {
     let list = PyList::empty(py);
+    let mut last = None;
     for raw in batch {
-        match decode(py, codec, &raw, in_background) {
+        match decode(py, codec, raw, &mut last, in_background) {
             Ok(message) => list.append(message)?,
             Err(e) if e.is_instance_of::<PyValueError>(py) => {
                 let text = format!("message that can't be decoded: {}", e.value(py));
@@ -184,29 +185,52 @@ fn decode_batch<'py>(
     Ok((list, None))
 }
 
+/// The control term of the previous message. A sender mostly has several messages in a row for one receiver. They
+/// share one object, so that Python looks up the receiver only once.
+struct LastControl<'py> {
+    term: Bound<'py, PyAny>,
+    raw: RawMessage,
+    end: usize,
+}
+
+impl LastControl<'_> {
+    /// Equal bytes are an equal term, unless they can refer to something outside of the body.
+    fn begins(&self, raw: &RawMessage) -> bool {
+        let stands_alone = |raw: &RawMessage| raw.atoms.is_empty() && raw.apart.is_none();
+        stands_alone(raw)
+            && stands_alone(&self.raw)
+            && raw.tagged == self.raw.tagged
+            && raw.body.starts_with(&self.raw.body[..self.end])
+    }
+}
+
 fn decode<'py>(
     py: Python<'py>,
     codec: &Codec,
-    raw: &RawMessage,
+    raw: RawMessage,
+    last: &mut Option<LastControl<'py>>,
     in_background: bool,
 ) -> PyResult<Bound<'py, PyTuple>> {
     let (body, atoms) = (&raw.body, &raw.atoms);
     let apart = raw.apart.as_deref();
     let mut room = Room::for_bytes(raw.size(), in_background);
-    let start = version_byte(py, raw, 0)?;
+    let start = version_byte(py, &raw, 0)?;
     let source = Source {
         data: body,
         atoms,
         apart,
     };
-    let (control, at) = codec.decode_term(py, source, start, Role::Control, &mut room)?;
+    let (control, at) = match last.take() {
+        Some(last) if last.begins(&raw) => (last.term, last.end),
+        _ => codec.decode_term(py, source, start, Role::Control, &mut room)?,
+    };
     // Python reads the first item of control messages without a check.
     if !control.cast::<PyTuple>().is_ok_and(|c| !c.is_empty()) {
         let text = "a control message that is no tuple, or an empty one";
         return Err(error(py, "DecodeError", text.to_owned()));
     }
     let message = if at < body.len() {
-        let start = version_byte(py, raw, at)?;
+        let start = version_byte(py, &raw, at)?;
         let (message, end) = codec.decode_term(py, source, start, Role::Bare, &mut room)?;
         if end != body.len() {
             let rest = body.len() - end;
@@ -219,6 +243,11 @@ fn decode<'py>(
     };
     let pair = PyTuple::new(py, [&control, &message])?;
     codec.relieve_collector(&pair, [&control, &message]);
+    *last = Some(LastControl {
+        term: control,
+        raw,
+        end: at,
+    });
     Ok(pair)
 }
 

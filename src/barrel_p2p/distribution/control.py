@@ -54,6 +54,7 @@ class Op(IntEnum):
     UNLINK_ID_ACK = 36
     ALTACT_SIG_SEND = 37  # only with the flag ALTACT_SIG (OTP 28), which we don't have
     CALL = 1000  # ours, between nodes of this library: see ``Remote.call``
+    ANSWER = 1001  # likewise, see ``Remote.answer``
 
 
 # Flags of a SPAWN_REPLY: the new process is linked to the requester, or monitored by it.
@@ -165,6 +166,7 @@ _FIELDS: dict[Op, tuple[tuple[tuple[str, _Check], ...], bool]] = {
     Op.UNLINK_ID: (_UNLINKING, False),
     Op.UNLINK_ID_ACK: (_UNLINKING, False),
     Op.CALL: ((("from", _pid), ("to", _process), ("ref", _ref)), True),
+    Op.ANSWER: ((("ref", _ref),), True),
     Op.ALTACT_SIG_SEND: ((("flags", _altact_flags), ("from", _pid), ("to", _any)), True),
 }
 
@@ -185,6 +187,14 @@ def _usual(fields: tuple[tuple[str, _Check], ...]) -> frozenset[tuple[type, ...]
 
 
 _SHAPES = {int(op): (op, fields, payload, _usual(fields)) for op, (fields, payload) in _FIELDS.items()}
+
+
+def is_usual_call(control: tuple[Any, ...]) -> bool:
+    """Whether the fields of a CALL have the usual types. This is a shortcut for ``check``."""
+    if len(control) != 4:
+        return False
+    _, caller, to, ref = control
+    return type(caller) is Pid and type(ref) is Reference and (type(to) is Atom or type(to) is Pid)
 
 
 def reg_send(sender: Pid, name: Atom) -> tuple[int, Pid, Atom, Atom]:

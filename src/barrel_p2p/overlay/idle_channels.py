@@ -124,7 +124,7 @@ class IdleChannels(PeerDriver):
         seen = self._look(peer, channel)
         return (
             self._loop.time() - seen.since >= seconds
-            and peer not in self._runtime.peers
+            and not self._runtime.is_bound_to(peer)
             and not self._needed(peer)
             and channel.connection.queued == 0
             and channel.connection.streams == 0

@@ -91,7 +91,7 @@ def send(to: Any, message: Any, node: Any = None) -> None:
                 target.waiter = None
                 waiter.set_result(None)
         elif runtime.remote is not None:
-            runtime.remote.send(process, to, message)
+            runtime.remote.send_to_pid(process, to, message)
     else:
         runtime.send_here(process, to, message)
 

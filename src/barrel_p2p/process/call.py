@@ -30,6 +30,7 @@ SYSTEM: Final = Atom("system")
 ALIAS: Final = Atom("alias")
 INFINITY: Final = Atom("infinity")
 _ALIAS: Final = (ALIAS,)
+_new: Final = object.__new__
 MOST_MISSED: Final = 16  # processes of one name that a call tries. Each is dead, so the registry is far behind
 WORTH_COUNTING: Final = 0.01  # seconds that finding a process took; calls with equal timeouts share a timer
 FINISH_STEP: Final = 0.005  # seconds between two looks whether calls have ended; short beside the stop of a node
@@ -86,7 +87,9 @@ async def gen_call(
     if timeout is not None and not isinstance(timeout, (float, int)):
         raise TypeError(f"timeout must be seconds or None, not {timeout!r}")
     target: Pid | NameOnNode | None
-    if isinstance(to, ServerName):
+    if type(to) is Pid:
+        target = to
+    elif type(to) is not tuple and isinstance(to, ServerName):  # an ``isinstance`` that fails is slow
         began = runtime.loop.time()
         target = await to.whereis(runtime, missed, timeout)
         waited = runtime.loop.time() - began
@@ -96,7 +99,7 @@ async def gen_call(
         target = find_server(to, runtime)
     if target is None:
         raise _unknown(to, _call_location(to, request, timeout))
-    if type(target) is Pid and caller is not None and target == caller.pid and asyncio.current_task() is caller.task:
+    if type(target) is Pid and caller is not None and target.id == caller.pid.id and _is_running(caller, target):
         text = "a process can't call itself: it would wait for ever"
         raise CallError(Atom("calling_self"), text, call=_call_location(to, request, timeout))
     pid = runtime.pid if caller is None else caller.pid
@@ -110,14 +113,14 @@ async def gen_call(
         caller.begin_selective_receive()  # it takes no message before the reply is here
     try:
         remote = runtime.remote
-        node = target.node if isinstance(target, Pid) else target[1]
+        node = target[1] if isinstance(target, tuple) else target.node
         if kind is GEN_CALL and remote is not None and node != runtime.name and remote.takes_calls(node):
             monitor = Monitor(ref, pid, future, None, target, node, True)
             runtime.call_remote(caller, monitor, request)
         else:
             monitor = runtime.monitor(pid, future, target, ref)
             if not future.done():
-                message = (kind, (pid, ImproperList(_ALIAS, ref)), request)
+                message = (kind, (pid, alias_tag(ref)), request)
                 if monitor.target is None and remote is not None:  # the server is on another node
                     try:
                         remote.send(caller, target, message)
@@ -130,7 +133,7 @@ async def gen_call(
         await future
     finally:
         runtime.aliases.pop(ref._etf, None)
-        if monitor is not None:
+        if monitor is not None and (monitor.target is not None or ref._etf in runtime.watching):
             runtime.end_monitor(monitor)
         if limit is not None:
             deadline = runtime.deadlines.remove(future, limit)
@@ -150,6 +153,11 @@ async def gen_call(
     if type(answer) is Refused:
         raise Refused(answer.reason, call=_call_location(to, request, timeout))
     return answer
+
+
+def _is_running(process: Process, pid: Pid) -> bool:
+    """Whether ``pid`` is that of the process, and its own task runs this code."""
+    return pid == process.pid and asyncio.current_task() is process.task
 
 
 def cast(to: Any, request: Any, *, node: Any = None) -> None:
@@ -194,6 +202,13 @@ def reply(from_: Any, value: Any, *, node: Any = None) -> None:
         raise error.in_content() from None
 
 
+def alias_tag(ref: Reference) -> ImproperList:
+    """``[alias|Ref]``. Each call needs one, so this skips the checks of the constructor."""
+    tag = _new(ImproperList)
+    tag.elements, tag.tail = _ALIAS, ref  # type: ignore[misc]
+    return tag
+
+
 def reply_address(to: Any, tag: Any) -> Any:
     """The address for a reply. OTP's callers give an alias in the tag: ``[alias|Ref]`` or ``[[alias|Ref]|...]``."""
     if type(tag) is ImproperList and type(tag.elements[0]) is ImproperList:
@@ -233,7 +248,7 @@ async def stop(to: Any, reason: Any = "normal", timeout: float | None = None, *,
     monitor = runtime.monitor(pid, ended, target, runtime.reference())
     try:
         if not ended.done():
-            tag = ImproperList(_ALIAS, runtime.reference())  # an inactive alias: the ``ok`` isn't needed
+            tag = alias_tag(runtime.reference())  # an inactive alias: the ``ok`` isn't needed
             runtime.send(None, target, (SYSTEM, (pid, tag), (Atom("terminate"), reason)))
         async with asyncio.timeout(timeout):
             why = await ended
@@ -301,8 +316,6 @@ def _unknown(to: Any, location: Any) -> NoProc:
 
 def find_server(to: Any, runtime: Runtime) -> Pid | NameOnNode | None:
     """The address to monitor a server at and to send to. ``None`` if nobody has the name."""
-    if isinstance(to, Pid):
-        return to
     if isinstance(to, tuple) and len(to) == 2:
         name, node = to
         if isinstance(name, str) and isinstance(node, str):
@@ -312,6 +325,8 @@ def find_server(to: Any, runtime: Runtime) -> Pid | NameOnNode | None:
     if isinstance(to, str):
         process = runtime.find_name(to)
         return None if process is None else process.pid
+    if isinstance(to, Pid):
+        return to
     if isinstance(to, Process):
         return to.pid
     if isinstance(to, ServerName):

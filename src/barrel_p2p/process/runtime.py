@@ -109,7 +109,10 @@ class Runtime(Signals):
     def find(self, pid: Pid) -> Process | None:
         """The process with that pid, or ``None`` if it is dead or not of this node."""
         process = self.processes.get(pid.id)
-        return process if process is not None and (process.pid is pid or process.pid == pid) else None
+        if process is None or process.pid is pid:
+            return process
+        is_same = pid.serial == process.pid.serial and pid.creation == self.creation and pid.node == self.name
+        return process if is_same else None
 
     def group_leader_of(self, process: Process | None) -> Pid:
         """The group leader of a process. ``None`` stands for code outside of any process."""
@@ -228,8 +231,8 @@ class Runtime(Signals):
         elif type(to) is Reference:
             if to.node == self.name:
                 self.deliver_alias(to, message)
-            elif self.remote is not None:
-                self.remote.send(sender, to, message)
+            elif not (is_answer(message) and self.answer_remote(sender, to, message[1])):
+                self._send_remote(sender, to, message)
         elif isinstance(to, (str, ServerName)):
             gate = self._send_to_name(sender, to, message)
         elif isinstance(to, tuple) and len(to) == 2 and isinstance(to[0], str) and isinstance(to[1], str):

@@ -181,7 +181,11 @@ class ServerLoop:
             message = await self._next()
             if type(message) is RemoteCall:
                 _, from_, request = message
-                self._answer(request, from_[1].tail, from_[1], await self._callback("handle_call", request, from_))
+                result = await self._callback("handle_call", request, from_)
+                process, tag = self.process, from_[1]
+                is_value = result is not NOREPLY and type(result) is not Reply and type(result) is not Stop
+                if not (is_value and process.runtime.answer_remote(process, tag.tail, result)):
+                    self._answer(request, tag.tail, tag, result)
                 continue
             kind = message[0] if (type(message) is tuple and message) or type(message) is Genuine else None
             if type(kind) is not Atom:

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections import defaultdict
 from collections.abc import Awaitable, Callable
 from functools import lru_cache
 from typing import Any, Final, Protocol
@@ -16,7 +17,7 @@ from typing import Any, Final, Protocol
 from msgspec import Struct, field
 
 from barrel_p2p._native import Waiter
-from barrel_p2p.errors import BarrelError
+from barrel_p2p.errors import BarrelError, EncodeError
 from barrel_p2p.process.process import DEAD, EXITING, RUNNING, Process
 from barrel_p2p.process.reasons import DOWN, EXIT, KILL, KILLED, NOCONNECTION, NOPROC, NORMAL, PROCESS
 from barrel_p2p.term.types import Atom, Pid, Reference
@@ -38,6 +39,9 @@ class Remote(Protocol):
 
     def send(self, sender: Process | None, to: Pid | Reference | tuple[Atom, Atom], message: Any) -> None:
         """Send to a pid, an alias or a ``(name, node)``. May suspend ``sender`` on the channel's gate."""
+
+    def send_to_pid(self, sender: Process, to: Pid, message: Any) -> None:
+        """Do the same as ``send`` in fewer steps. Most messages go this way."""
 
     def link(self, local: Pid, remote: Pid) -> None:
         """``local`` links itself to ``remote``."""
@@ -66,6 +70,9 @@ class Remote(Protocol):
 
         The monitor ends on both nodes when the node of the server answers, so that no DEMONITOR is needed.
         """
+
+    def answer(self, sender: Process | None, ref: Reference, reply: Any) -> None:
+        """Send the reply to a ``call`` of another node, without the tag."""
 
     def down(self, target: Pid | Atom, watcher: Pid, ref: Reference, reason: Any) -> None:
         """A local process has ended. ``target`` is what ``watcher`` monitored: its pid or its registered name."""
@@ -149,7 +156,7 @@ class Signals:
     remote: Remote | None
 
     def __init__(self) -> None:
-        self.peers: dict[Atom, Peer] = {}
+        self.peers: defaultdict[Atom, Peer] = defaultdict(Peer)
         self.watching: dict[bytes, Monitor] = {}  # our monitors on processes of other nodes, by reference
         self.protected: dict[Pid, None] = {}  # the node's own processes: no other node can end them
 
@@ -159,21 +166,23 @@ class Signals:
     def find_name(self, name: str) -> Process | None:
         raise NotImplementedError
 
-    def _peer(self, node: Atom) -> Peer:
-        peer = self.peers.get(node)
-        if peer is None:
-            peer = self.peers[node] = Peer()
-        return peer
-
     def count_links_and_monitors(self, node: Atom) -> int:
         """How many links and monitors the processes of ``node`` have with ours."""
         peer = self.peers.get(node)
         return 0 if peer is None else len(peer.links) + len(peer.watched)
 
-    def _drop_if_empty(self, node: Atom, peer: Peer) -> None:
-        """Delete the index of a node when it is empty, so that nodes that come and go leave nothing behind."""
-        if not (peer.links or peer.watching or peer.watched) and self.peers.get(node) is peer:
-            del self.peers[node]
+    def is_bound_to(self, node: Atom) -> bool:
+        """Whether there is any link or monitor between ``node`` and this node."""
+        peer = self.peers.get(node)
+        return peer is not None and bool(peer.links or peer.watching or peer.watched)
+
+    def forget_if_unbound(self, node: Atom) -> None:
+        """Delete the index of a node when it is empty, so that nodes that come and go leave nothing behind.
+
+        An answered call leaves the index for the next call, until the channel closes.
+        """
+        if not self.is_bound_to(node):
+            self.peers.pop(node, None)
 
     # --- exit signals -----------------------------------------------------------------------------------------------
 
@@ -266,7 +275,7 @@ class Signals:
         if process is None:
             return False
         _record_link(process, remote)
-        self._peer(remote.node).links[process, remote] = None
+        self.peers[remote.node].links[process, remote] = None
         return True
 
     def link_in(self, remote: Pid, local: Pid) -> None:
@@ -303,7 +312,7 @@ class Signals:
         if peer is None or (process, remote) not in peer.links:
             return False
         del peer.links[process, remote]
-        self._drop_if_empty(remote.node, peer)
+        self.forget_if_unbound(remote.node)
         return True
 
     # --- monitors ---------------------------------------------------------------------------------------------------
@@ -339,26 +348,30 @@ class Signals:
             self._forget_watching(monitor)  # the server's node has got nothing
             raise
 
-    def answered_by(self, node: Atom, ref: Reference, message: Any) -> bool:
-        """Try to take a node's message to an alias as the answer to our ``Remote.call``, whose monitor then ends."""
-        monitor = self.watching.get(ref._etf)
-        if monitor is None or not (monitor.until_answer and monitor.node == node and is_answer(message)):
-            return False
-        self._forget_watching(monitor)
-        monitor.sink.set_result(message[1])  # type: ignore[union-attr]
-        return True
+    def answer_in(self, node: Atom, ref: Reference, reply: Any) -> None:
+        """ANSWER received: our call to ``node`` has its reply, and its monitor ends. A late answer is dropped."""
+        key = ref._etf
+        monitor = self.watching.get(key)
+        if monitor is not None and monitor.until_answer and monitor.node == node:
+            del self.watching[key], self.peers[node].watching[key]
+            monitor.sink.set_result(reply)  # type: ignore[union-attr]
 
-    def answered(self, ref: Reference, message: Any) -> None:
-        """We have sent a message to an alias. If it is the answer to a call, the monitor of that call ends."""
+    def answer_remote(self, sender: Process | None, ref: Reference, reply: Any) -> bool:
+        """Answer a ``Remote.call`` of another node, and end its monitor.
+
+        The result is false if no such call waits here, or if the reply is no term. Send ``{Tag, Reply}`` then.
+        """
         peer = self.peers.get(ref.node)
-        if peer is None or (monitor := peer.watched.get(ref._etf)) is None:
-            return
-        if monitor.until_answer and is_answer(message):
-            del peer.watched[ref._etf]
-            if not peer.watched:
-                self._drop_if_empty(ref.node, peer)
-            if monitor.target is not None and monitor.target.monitored_by:
-                monitor.target.monitored_by.pop(monitor, None)
+        if peer is None or (monitor := peer.watched.get(ref._etf)) is None or not monitor.until_answer:
+            return False
+        try:
+            self.remote.answer(sender, ref, reply)  # type: ignore[union-attr]
+        except EncodeError:
+            return False
+        peer.watched.pop(ref._etf, None)
+        if monitor.target is not None and monitor.target.monitored_by:
+            monitor.target.monitored_by.pop(monitor, None)
+        return True
 
     def expect_down(self, node: Atom, watcher: Pid, sink: Sink, ref: Reference) -> Monitor:
         """Record a monitor on a process that ``node`` will be asked to spawn.
@@ -373,7 +386,7 @@ class Signals:
 
     def _watch_remote(self, monitor: Monitor) -> None:
         key = monitor.ref._etf
-        self.watching[key] = self._peer(monitor.node).watching[key] = monitor
+        self.watching[key] = self.peers[monitor.node].watching[key] = monitor
 
     def demonitor(self, process: Process, ref: Reference) -> bool:
         """Remove a monitor that ``process`` has set. The result is false if it doesn't exist or has fired."""
@@ -397,12 +410,12 @@ class Signals:
         self, watcher: Pid, target: Pid | Atom, ref: Reference, until_answer: bool = False
     ) -> Process | None:
         """MONITOR or CALL (``until_answer``) received, by pid or by registered name. Returns the monitored process."""
-        process = self.find(target) if isinstance(target, Pid) else self.find_name(target)
+        process = self.find_name(target) if isinstance(target, Atom) else self.find(target)
         if process is None:
             if self.remote is not None:
                 self.remote.missing(target, watcher, ref)
             return None
-        watched = self._peer(watcher.node).watched
+        watched = self.peers[watcher.node].watched
         if ref._etf not in watched:
             monitor = Monitor(ref, watcher, None, process, target, self.name, until_answer, until_answer)
             watched[ref._etf] = monitor
@@ -432,7 +445,7 @@ class Signals:
         peer = self.peers[monitor.node]
         del peer.watching[key]
         if not peer.watching:
-            self._drop_if_empty(monitor.node, peer)
+            self.forget_if_unbound(monitor.node)
         return True
 
     def _forget_watched(self, watcher: Pid, ref: Reference) -> Monitor | None:
@@ -440,7 +453,7 @@ class Signals:
         if peer is None:
             return None
         monitor = peer.watched.pop(ref._etf, None)
-        self._drop_if_empty(watcher.node, peer)
+        self.forget_if_unbound(watcher.node)
         return monitor
 
     # --- deaths -----------------------------------------------------------------------------------------------------

@@ -15,12 +15,12 @@ from typing import Any
 from barrel_p2p.distribution.channel import Batch, Channel, Control
 from barrel_p2p.distribution.connect.arbiter_events import DownReason
 from barrel_p2p.distribution.connect.connections import PeerListener
-from barrel_p2p.distribution.control import Op, check, reg_send
+from barrel_p2p.distribution.control import Op, check, is_usual_call, reg_send
 from barrel_p2p.distribution.remote.spawner import Spawner
 from barrel_p2p.distribution.remote.trace_token import Propagation
 from barrel_p2p.errors import ChannelOverflow, ProtocolError
 from barrel_p2p.net.quic import NO_MESSAGE
-from barrel_p2p.process.call import ALIAS, GEN_CALL, SYSTEM, RemoteCall
+from barrel_p2p.process.call import GEN_CALL, SYSTEM, RemoteCall, alias_tag
 from barrel_p2p.process.process import Process
 from barrel_p2p.process.signals import Genuine
 from barrel_p2p.shown import Shown, shown
@@ -30,7 +30,8 @@ log = logging.getLogger("barrel_p2p.dispatch")
 
 _TO_PID = (int(Op.SEND_SENDER), int(Op.SEND))
 _ALIAS_SEND = int(Op.ALIAS_SEND)
-_ALIAS = (ALIAS,)
+_CALL = int(Op.CALL)
+_ANSWER = int(Op.ANSWER)
 
 #: Links with the processes of one peer, together with its monitors on ours. They take 80 MB, and half a second to fire
 #: all at once. Chosen because no peer has as many processes worth watching here.
@@ -83,6 +84,7 @@ class SignalsIn(PeerListener):
             Op.SPAWN_REPLY: spawner.reply_in,
             Op.SPAWN_REPLY_TT: spawner.reply_in,
             Op.CALL: self._call,
+            Op.ANSWER: lambda channel, control, reply: self._runtime.answer_in(channel.name, control[1], reply),
         }
 
     def deliver_to(self, name: Atom, receiver: Receiver | None) -> None:
@@ -97,50 +99,46 @@ class SignalsIn(PeerListener):
             self._receivers[name] = receiver
 
     def received(self, channel: Channel, batch: Batch) -> None:
-        """Deliver a batch. This loop is the hot path of a node, so it handles sends to pids itself."""
+        """Deliver a batch. This loop is the hot path of a node, so it handles sends to pids and answers itself."""
         runtime = self._runtime
-        processes, successors, creation = runtime.processes, runtime.successors, runtime.creation
         source = channel.name
         channel.received_messages += len(batch)
         end = 0.0
         if channel.is_admin:
             batch = [(control, _by_admin(message)) for control, message in batch]
         messages = iter(batch)
+        known = process = None  # a control message and its receiver; equal ones in a row are one object
         for control, message in messages:
-            if len(control) == 3 and message is not NO_MESSAGE:
-                op, _, to = control
-                if op in _TO_PID and type(to) is Pid:
-                    if (
-                        type(message) is tuple
-                        and len(message) == 2
-                        and type(message[0]) is ImproperList
-                        and runtime.deliver_reply(message)
-                    ):
+            if control is not known:
+                known, process = control, None
+                op = control[0]
+                if op in _TO_PID:
+                    if len(control) == 3 and type(control[2]) is Pid:
+                        process = runtime.find(control[2])
+                elif type(control[-1]) is Reference and message is not NO_MESSAGE:
+                    if op == _ANSWER and len(control) == 2:
+                        runtime.answer_in(source, control[1], message)
                         continue
-                    process = processes.get(to.id)
-                    if process is not None and to.serial == process.pid.serial and to.creation == creation:
-                        process.put(message, source)
-                        if process.bounded and process.full:
-                            channel.wait_for_room(process)
-                    elif successors and to in successors:
-                        successors[to](message)
-                    continue
-                if op == _ALIAS_SEND and type(to) is Reference:
-                    if not runtime.answered_by(source, to, message):
-                        _delivered(channel, runtime.deliver_alias(to, message))
-                    continue
+                    if op == _ALIAS_SEND and len(control) == 3:
+                        self._alias_send(channel, control, message)
+                        continue
+            if process is not None and message is not NO_MESSAGE:
+                is_reply = runtime.aliases and _has_tag(message) and runtime.deliver_reply(message)
+                if not is_reply and process.put(message, source) is not None:
+                    channel.wait_for_room(process)
+                continue
             if not end:
                 end = perf_counter() + MAX_BATCH_S
             elif perf_counter() > end:
                 channel.put_back([(control, message), *messages])
                 return
             try:
-                op = check(control, has_payload=message is not NO_MESSAGE)
-                handler = self._handlers.get(control[0])
-                if op is None or handler is None:
-                    self._skip(channel, control[0])
+                if control[0] == _CALL and message is not NO_MESSAGE and is_usual_call(control):
+                    self._call(channel, control, message)
+                elif check(control, has_payload=message is not NO_MESSAGE) and control[0] in self._handlers:
+                    self._handlers[control[0]](channel, control, message)
                 else:
-                    handler(channel, control, message)
+                    self._skip(channel, control[0])
             except ChannelOverflow:
                 return  # the peer asks and doesn't read the answers; the channel is closed, and the log says so
             except ProtocolError as error:
@@ -164,8 +162,7 @@ class SignalsIn(PeerListener):
         )
 
     def _send(self, channel: Channel, control: Control, message: Any) -> None:
-        is_reply = type(message) is tuple and len(message) == 2 and type(message[0]) is ImproperList
-        if not (is_reply and self._runtime.deliver_reply(message)):
+        if not (_has_tag(message) and self._runtime.deliver_reply(message)):
             _delivered(channel, self._runtime.deliver(channel.name, control[2], message))
 
     def _reg_send(self, channel: Channel, control: Control, message: Any) -> None:
@@ -188,11 +185,11 @@ class SignalsIn(PeerListener):
         """Take a monitor and a request in one. A server can't tell the request from that of an Erlang node."""
         self._check_bonds(channel)
         _, caller, to, ref = control
-        request = (GEN_CALL, (_theirs(channel, caller), ImproperList(_ALIAS, ref)), message)
-        server = self._runtime.monitor_in(caller, to if type(to) is Pid else _name(to), ref, until_answer=True)
+        request = (GEN_CALL, (_theirs(channel, caller), alias_tag(ref)), message)
+        server = self._runtime.monitor_in(caller, to if type(to) is Pid else _name(to), ref, True)
         if server is not None and server.name not in self._receivers:
-            server.put(RemoteCall(request), channel.name)
-            _delivered(channel, server)
+            if server.put(RemoteCall(request), channel.name) is not None:
+                channel.wait_for_room(server)
         elif type(to) is Pid:
             _delivered(channel, self._runtime.deliver(channel.name, to, request))
         else:
@@ -265,13 +262,20 @@ class SignalsIn(PeerListener):
 
         A settled channel had none. Those that exist now wait for the next connection.
         """
-        if not channel.settled:
+        if channel.settled:
+            self._runtime.forget_if_unbound(channel.name)
+        else:
             self._spawner.node_lost(channel.name)
             self._runtime.connection_lost(channel.name)
 
     def peer_unreachable(self, peer: Atom) -> None:
         self._spawner.node_lost(peer)
         self._runtime.connection_lost(peer, missed=True)
+
+
+def _has_tag(message: Any) -> bool:
+    """Whether a message to a pid may be the reply to a call."""
+    return type(message) is tuple and len(message) == 2 and type(message[0]) is ImproperList
 
 
 def _delivered(channel: Channel, process: Process | None) -> None:

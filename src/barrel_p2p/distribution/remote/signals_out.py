@@ -28,6 +28,7 @@ _ALIAS_SEND = int(Op.ALIAS_SEND)
 _MONITOR_P = int(Op.MONITOR_P)
 _DEMONITOR_P = int(Op.DEMONITOR_P)
 _CALL = int(Op.CALL)
+_ANSWER = int(Op.ANSWER)
 
 CALLS_AT_ONCE: Final = 16  # calls and answers that leave together; with 8, a single caller got slower
 
@@ -36,7 +37,6 @@ class SignalsOut:
     """The implementation of ``process.signals.Remote``."""
 
     def __init__(self, connections: Connections, spawner: Spawner, propagation: Propagation) -> None:
-        self._runtime = spawner.runtime
         self._up = connections.up
         self._to = connections.to
         self.away = connections.away
@@ -64,8 +64,14 @@ class SignalsOut:
             control = self._propagation.outgoing(way, control)
         way.send(sender, control, message)
         if type(to) is Reference:
-            self._runtime.answered(to, message)
             self._pass_on(way)
+
+    def send_to_pid(self, sender: Process, to: Pid, message: Any) -> None:
+        channel = self._up(to.node)
+        if channel is None or self._propagation.headers is not None:
+            self.send(sender, to, message)
+        else:
+            channel.send(sender, (_SEND_SENDER, sender.pid, to), message)
 
     def takes_calls(self, node: Atom) -> bool:
         channel = self._up(node)
@@ -75,6 +81,11 @@ class SignalsOut:
         target = monitor.reported_as
         way = self._up(monitor.node) or self._to(monitor.node)
         way.send(sender, (_CALL, monitor.watcher, target[0] if type(target) is tuple else target, monitor.ref), request)
+        self._pass_on(way)
+
+    def answer(self, sender: Process | None, ref: Reference, reply: Any) -> None:
+        way = self._up(ref.node) or self._to(ref.node)
+        way.send(sender, (_ANSWER, ref), reply)
         self._pass_on(way)
 
     def _pass_on(self, way: Channel | Pending) -> None:
