@@ -14,7 +14,7 @@ from collections.abc import Hashable, Mapping
 from hashlib import blake2b
 from typing import Any, Final
 
-from barrel_p2p.term.codec import Codec
+from barrel_p2p.term.codec import Codec, untrack
 from barrel_p2p.term.types import Atom
 
 _codec: Final = Codec(max_bytes=(1 << 32) - 1)  # takes whatever a channel lets in
@@ -45,7 +45,9 @@ def term_key(term: Any) -> Hashable:
         return data[5:]
     if tag in (_SMALL_ATOM, _ATOM):
         return Atom(data[2 if tag == _SMALL_ATOM else 3 :].decode())
-    return (data,)
+    key = (data,)
+    untrack(key)  # else the garbage collector would walk over each table that gets such a key
+    return key
 
 
 def key_hash(key: Hashable) -> int:

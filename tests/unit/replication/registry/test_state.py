@@ -349,6 +349,6 @@ def test_services_give_the_garbage_collector_next_to_no_work() -> None:
     before = len(gc.get_objects())
     for delta in deltas:
         mine.merge(decode(delta), NOW)
-    gc.collect()
+    gc.collect(1)  # a full collection would hide the tables of the map, until their next change
     # Python 3.14 tracks every dict, also the metadata of a service and the buckets of the map.
     assert len(mine) == 1000 and len(gc.get_objects()) - before < (2100 if gc.is_tracked({}) else 100)
