@@ -7,12 +7,14 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable
+from itertools import pairwise
 
+import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from barrel_p2p.global_names.wire import METHODS
-from barrel_p2p.term.types import Pid
+from barrel_p2p.term.types import Atom, Pid
 from harness.global_world import World
 
 seeds = st.integers(0, 2**32 - 1)
@@ -135,10 +137,27 @@ def test_nodes_that_join_agree_on_every_name(seed: int) -> None:
 
 @settings(max_examples=150, deadline=None)
 @given(seeds)
-@example(13289)  # a node leaves the reporter of a loss before its report arrives
-@example(16930754)  # two nodes lose each other while a third one introduces them to a newcomer
 def test_nodes_that_lose_each_other_form_partitions_that_agree(seed: int) -> None:
     tell("links_are_cut", seed)
+
+
+@pytest.mark.xfail(strict=True, raises=AssertionError, reason="a known limit, see docs/internals/decisions.md")
+@pytest.mark.parametrize("seed", [13289, 16930754], ids=["it has left the reporter", "it is just joining"])
+def test_a_node_that_misses_the_report_of_a_loss_chooses_a_side(seed: int) -> None:
+    tell("links_are_cut", seed)
+
+
+def test_a_lie_to_each_node_does_not_dissolve_the_cluster() -> None:
+    """It would if nodes reported as their own loss what a liar made them leave."""
+    world = World(1, "abcdefgh")
+    liar, *others = world.members
+    for other in others:
+        world.connect(liar, other)
+        world.run(30)
+    for number, (victim, hearer) in enumerate(pairwise(others)):
+        world.post(liar, hearer, ("tell", (Atom("lost_connection"), liar, 1, number, victim)))
+        world.run(20)
+    assert min(len(world.members[other].peers) for other in others) == len(others) - 2
 
 
 @settings(max_examples=150, deadline=None)

@@ -7,11 +7,11 @@ So the cluster falls into parts in which all nodes are connected.
 There are three departures. OTP's nodes report every node that they lose. The others then leave both, the lost node and
 the one that reports. A living Erlang node reports the loss of this node itself, and everybody notices the loss of a
 dead one. A report of ours would only make the others leave a healthy Erlang node. So this node only reports the loss of
-nodes of this library. Partitions still can't overlap: of two nodes that lose each other, at least one reports it.
+nodes of this library. That is enough: of two nodes that lose each other, at least one reports it.
 
 OTP's nodes believe every report that others pass on, so any member could part any two nodes. A node that is connected
 reports its losses here itself. So others are only believed about nodes that this one has just lost or left.
-A report may then miss a node, such as one that is just joining. So this node also reports the nodes that it leaves.
+In rare cases a node then misses a report, and partitions do overlap.
 
 A member may also lie about itself, or really disconnect from one node after the other. So after ``MAX_PARTINGS`` this
 node leaves the one that tells it to leave others.
@@ -63,7 +63,7 @@ class Partitions:
             del self._gone[next(iter(self._gone))]
 
     def lost(self, node: Atom) -> None:
-        """This node has lost or left a node of this library."""
+        """This node has lost a node of this library."""
         core = self._core
         if core.mesh:
             self._spread((Atom("lost_connection"), core.me, self._id, core.number(), node), node)
@@ -92,8 +92,6 @@ class Partitions:
         core.removing[other] = None
         self._leave(other)
         core.start(self._insist(other))
-        if other != source and core.connected.get(other, True):
-            self.lost(other)
 
     def _may_part(self, source: Atom) -> bool:
         """Whether to leave one more node on the word of ``source``."""
