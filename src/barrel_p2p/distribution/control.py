@@ -190,8 +190,8 @@ _SHAPES = {int(op): (op, fields, payload, _usual(fields)) for op, (fields, paylo
 
 
 def is_usual_call(control: tuple[Any, ...]) -> bool:
-    """Whether the fields of a CALL have the usual types. This is a shortcut for ``check``."""
-    if len(control) != 4:
+    """Whether this is a CALL whose fields have the usual types. This is a shortcut for ``check``."""
+    if control[0] != _CALL or len(control) != 4 or type(control[0]) is not int:
         return False
     _, caller, to, ref = control
     return type(caller) is Pid and type(ref) is Reference and (type(to) is Atom or type(to) is Pid)
@@ -220,6 +220,7 @@ _TRACED = {
     int(Op.SPAWN_REQUEST): int(Op.SPAWN_REQUEST_TT),
 }
 _UNTRACED = {traced: plain for plain, traced in _TRACED.items()}
+_CALL = int(Op.CALL)
 _REG_SEND = int(Op.REG_SEND)
 _UNUSED = Atom("")  # the field was for a cookie
 

@@ -30,7 +30,6 @@ log = logging.getLogger("barrel_p2p.dispatch")
 
 _TO_PID = (int(Op.SEND_SENDER), int(Op.SEND))
 _ALIAS_SEND = int(Op.ALIAS_SEND)
-_CALL = int(Op.CALL)
 _ANSWER = int(Op.ANSWER)
 
 #: Links with the processes of one peer, together with its monitors on ours. They take 80 MB, and half a second to fire
@@ -133,7 +132,7 @@ class SignalsIn(PeerListener):
                 channel.put_back([(control, message), *messages])
                 return
             try:
-                if control[0] == _CALL and message is not NO_MESSAGE and is_usual_call(control):
+                if is_usual_call(control) and message is not NO_MESSAGE:
                     self._call(channel, control, message)
                 elif check(control, has_payload=message is not NO_MESSAGE) and control[0] in self._handlers:
                     self._handlers[control[0]](channel, control, message)
