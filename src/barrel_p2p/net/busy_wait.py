@@ -82,11 +82,15 @@ class BusyWait:
         loop: The event loop that must not sleep.
         microseconds: The credit of a wait; 0 turns waiting off. A single core turns it off too, since the peer needs
             that core.
+
+    Attributes:
+        has_sent: The transport has sent messages since the last ones came. A node that only receives awaits no answer.
     """
 
-    __slots__ = ("_is_on", "_looks", "_loop", "_patience")
+    __slots__ = ("_is_on", "_looks", "_loop", "_patience", "has_sent")
 
     def __init__(self, loop: asyncio.AbstractEventLoop, microseconds: int) -> None:
+        self.has_sent = False
         self._loop = loop
         self._patience = Patience(microseconds / 1e6)
         self._is_on = microseconds > 0 and _cores() > 1
@@ -94,8 +98,9 @@ class BusyWait:
 
     def messages_came(self) -> None:
         """Look for the next messages."""
-        if not self._is_on:
+        if not (self._is_on and self.has_sent):
             return
+        self.has_sent = False
         patience = self._patience
         patience.messages_came(perf_counter(), 0.0 if patience.rest else thread_time())
         if patience.waits and not self._looks:

@@ -284,7 +284,9 @@ class QuicTransport(Transport):
     def _flush(self) -> None:
         if self._endpoint is None:
             return
-        delay = self._endpoint.flush()
+        sent, delay = self._endpoint.flush()
+        if sent:
+            self.busy_wait.has_sent = True
         if delay is not None:  # the endpoint needs its timer earlier than before
             if self._timer is not None:
                 self._timer.cancel()

@@ -262,6 +262,7 @@ class TcpConnection(Connection):
 
         ``at_once``: so much is queued that the peer can start to work on it.
         """
+        self._transport.busy_wait.has_sent = True
         if at_once:
             self._flush()
         else:

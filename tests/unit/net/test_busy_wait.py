@@ -117,8 +117,9 @@ def test_the_loop_turns_until_the_wait_ends(monkeypatch: pytest.MonkeyPatch) -> 
         monkeypatch.setattr(busy_wait, clock, itertools.count(0.0, TURN).__next__)
     loop = Turns()
     wait = busy_wait_of(loop)
-    wait.messages_came()
-    wait.messages_came()
+    for _ in range(2):
+        wait.has_sent = True
+        wait.messages_came()
     turns = 0
     while loop.ready:
         loop.turn()
@@ -127,11 +128,17 @@ def test_the_loop_turns_until_the_wait_ends(monkeypatch: pytest.MonkeyPatch) -> 
     assert turns > 1
 
 
-@pytest.mark.parametrize(("cores", "microseconds"), [(1, 50), (2, 0)])
-def test_on_one_core_or_when_it_is_switched_off_the_loop_sleeps_at_once(
-    monkeypatch: pytest.MonkeyPatch, cores: int, microseconds: int
+@pytest.mark.parametrize(
+    ("cores", "microseconds", "has_sent"),
+    [(1, 50, True), (2, 0, True), (2, 50, False)],
+    ids=["on one core", "if it is switched off", "if the node only receives"],
+)
+def test_the_loop_sleeps_at_once(
+    monkeypatch: pytest.MonkeyPatch, cores: int, microseconds: int, has_sent: bool
 ) -> None:
     monkeypatch.setattr(busy_wait, "_cores", lambda: cores)
     loop = Turns()
-    busy_wait_of(loop, microseconds).messages_came()
+    wait = busy_wait_of(loop, microseconds)
+    wait.has_sent = has_sent
+    wait.messages_came()
     assert not loop.ready

@@ -201,15 +201,18 @@ impl QuicEndpoint {
         self.report(py, events)
     }
 
-    /// Writes everything queued. Returns the seconds until `drive` is needed, if that is earlier than returned before.
-    fn flush(&self, py: Python<'_>) -> PyResult<Option<f64>> {
+    /// Writes everything queued. Returns whether there were new messages, and the seconds until `drive` is needed, if
+    /// that is earlier than returned before.
+    fn flush(&self, py: Python<'_>) -> PyResult<(bool, Option<f64>)> {
         self.handle.shared.visit();
         let dirty = self.handle.shared.begin_flush();
         self.handle.with_core(py, |core| {
             let now = Instant::now();
+            let sent = !dirty.is_empty();
             core.flush(now, dirty);
             let next = core.rearm(now);
-            next.map(|next| next.saturating_duration_since(now).as_secs_f64())
+            let delay = next.map(|next| next.saturating_duration_since(now).as_secs_f64());
+            (sent, delay)
         })
     }
 
