@@ -12,13 +12,14 @@ from harness.beside_erlang import PY, run
 from harness.erlang import Epmd, Erlang
 
 ON = "net_kernel:monitor_nodes(true, #{node_type => all, nodedown_reason => true})."
+NO_MESH = ("-connect_all", "false")  # else ``global`` would connect and disconnect the three nodes as well
 TOLD = "(fun() -> receive {W, '%s', Info} -> {W, lists:sort(maps:to_list(Info))} after 10000 -> none end end)()."
 
 
 @pytest.mark.parametrize("kind", ["visible", "hidden"])
 def test_it_tells_what_otp_tells(epmd: Epmd, tmp_path: Path, kind: str) -> None:
     async def story(node: Node, erlang: Erlang) -> None:
-        with Erlang(epmd, "other", *(["-hidden"] if kind == "hidden" else [])) as other:
+        with Erlang(epmd, "other", *NO_MESH, *(["-hidden"] if kind == "hidden" else [])) as other:
             assert await erlang.ask(ON) == "ok"
             node.monitor_nodes(node_type="all", nodedown_reason=True)
 
@@ -44,4 +45,4 @@ def test_it_tells_what_otp_tells(epmd: Epmd, tmp_path: Path, kind: str) -> None:
             other.signal(signal.SIGKILL)
             await both_tell("nodedown", "connection_closed")
 
-    run(story, epmd, tmp_path, published=True)
+    run(story, epmd, tmp_path, *NO_MESH, published=True)

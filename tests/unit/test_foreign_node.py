@@ -78,11 +78,11 @@ def test_wrong_cookie_forged_signature_and_refusal_are_told() -> None:
             ("forge_digest", True, "bad reply"),
         ):
             setattr(erl.behaviour, attribute, value)
-            erl.behaviour.timeout = 0.3
-            with pytest.raises((ForeignError, TimeoutError)):
-                await erl.dial(PEER, peer.address)
+            dialing = asyncio.create_task(erl.dial(PEER, peer.address))
             with pytest.raises(ForeignError, match=text):
                 await peer.accepted()
+            with pytest.raises((ForeignError, TimeoutError)):
+                await asyncio.wait_for(dialing, 0.3)
             setattr(erl.behaviour, attribute, type(value)())
         peer.behaviour.reject = "untrusted_key"
         with pytest.raises(ForeignError, match=r"FAIL untrusted_key|ended"):
