@@ -27,7 +27,7 @@ from barrel_p2p.global_names.machine import GlobalNames
 from barrel_p2p.global_names.resolve import Resolver
 from barrel_p2p.machine import Driver
 from barrel_p2p.process.api import process_flag
-from barrel_p2p.process.call import ALIAS, GEN_CALL, GEN_CAST, reply_address
+from barrel_p2p.process.call import GEN_CALL, GEN_CAST, alias_tag, reply_address
 from barrel_p2p.process.current import current_process
 from barrel_p2p.process.gen_server import GenServer
 from barrel_p2p.process.process import BoundedProcess, Process
@@ -246,7 +246,7 @@ class GlobalDriver(Driver, PeerListener):
                 if self._in_reach(node):
                     ref = self._runtime.alias(self._process, reply=True)
                     self._monitor(number, (SERVER, node), ref)
-                    from_ = (self._process.pid, ImproperList((ALIAS,), ref))
+                    from_ = (self._process.pid, alias_tag(ref))
                     send(None, (SERVER, node), (GEN_CALL, from_, request))
                 else:
                     self.tell(events.Down(number))

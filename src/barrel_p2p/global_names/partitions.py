@@ -7,7 +7,7 @@ So the cluster falls into parts in which all nodes are connected.
 There are three departures. OTP's nodes report every node that they lose. The others then leave both, the lost node and
 the one that reports. A living Erlang node reports the loss of this node itself, and everybody notices the loss of a
 dead one. A report of ours would only make the others leave a healthy Erlang node. So this node only reports the loss of
-nodes of this library. That is enough: of two nodes that lose each other, at least one reports it.
+nodes of this library. At least one of two nodes that lose each other still reports it.
 
 OTP's nodes believe every report that others pass on, so any member could part any two nodes. A node that is connected
 reports its losses here itself. So others are only believed about nodes that this one has just lost or left.

@@ -13,14 +13,14 @@ from functools import partial
 from typing import Any, Final
 
 from barrel_p2p.errors import CallTimeout, EncodeError, Refused
-from barrel_p2p.process.call import ALIAS, GEN_CALL, address_text, call_error, find_server
+from barrel_p2p.process.call import GEN_CALL, address_text, alias_tag, call_error, find_server
 from barrel_p2p.process.current import caller_in, runtime_of
 from barrel_p2p.process.deadlines import EXPIRED
 from barrel_p2p.process.names import ServerName
 from barrel_p2p.process.reasons import NOPROC, TIMEOUT
 from barrel_p2p.process.runtime import Runtime
 from barrel_p2p.process.signals import Down, Monitor
-from barrel_p2p.term.types import Atom, ImproperList
+from barrel_p2p.term.types import Atom
 
 _LOCATION: Final = (Atom("gen_server"), Atom("send_request"))
 
@@ -95,7 +95,7 @@ def send_request(to: Any, request: Any, *, node: Any = None) -> Request:
     future.add_done_callback(partial(_release, runtime, monitor))
     if not future.done():
         try:
-            runtime.send(caller, target, (GEN_CALL, (pid, ImproperList((ALIAS,), ref)), request))
+            runtime.send(caller, target, (GEN_CALL, (pid, alias_tag(ref)), request))
         except EncodeError as error:
             sent.abandon()
             raise error.in_content() from None
