@@ -22,15 +22,15 @@ $(VENV)/.packages: pyproject.toml
 	@touch $@
 
 $(VENV)/.built: $(VENV)/.packages $(RUST)
-	@echo "building the Rust extension (one to three minutes the first time)"
+	@echo "building the Rust extension (two to four minutes the first time)"
 	@rm -f $(VENV)/.optimized
 	@$(BIN)/maturin develop --profile quick --locked > $(VENV)/build.log 2>&1 || { cat $(VENV)/build.log; exit 1; }
 	@touch $@
 
-optimized: $(VENV)/.optimized  ## Build the extension as fast as that of a wheel, with a profile (some four minutes)
+optimized: $(VENV)/.optimized  ## Build the extension as fast as that of a wheel, with a profile (some five minutes)
 
 $(VENV)/.optimized: $(VENV)/.packages $(RUST) .ci/train.py
-	@echo "building the Rust extension with profile-guided optimization (some four minutes)"
+	@echo "building the Rust extension with profile-guided optimization (some five minutes)"
 	@rm -f $(VENV)/.built
 	@! command -v rustup > /dev/null || rustup -q component add llvm-tools
 	@$(BIN)/maturin develop --pgo --locked > $(VENV)/build.log 2>&1 || { cat $(VENV)/build.log; exit 1; }
@@ -57,7 +57,7 @@ lint: setup  ## ruff, mypy --strict, stubtest, rustfmt, clippy
 	$(BIN)/mypy
 	$(BIN)/python -m mypy.stubtest barrel_p2p._native --mypy-config-file pyproject.toml
 	cargo fmt --check --manifest-path rust/Cargo.toml
-	cargo clippy --locked --release --all-targets --manifest-path rust/Cargo.toml -- -D warnings
+	cargo clippy --locked --profile quick --all-targets --manifest-path rust/Cargo.toml -- -D warnings
 	cargo fmt --check --manifest-path rust/fuzz/Cargo.toml
 	cargo clippy --locked --release --manifest-path rust/fuzz/Cargo.toml -- -D warnings
 

@@ -6,7 +6,9 @@ import re
 import runpy
 import subprocess
 import sys
+from pathlib import Path
 
+from barrel_p2p import _native
 from harness.paths import ROOT
 
 HOME = "https://git.example/shop/barrel"
@@ -28,3 +30,10 @@ def test_the_training_of_an_optimized_build_runs() -> None:
     """No other check builds with it, because that takes minutes."""
     done = subprocess.run([sys.executable, ROOT / ".ci" / "train.py", "8"], capture_output=True, text=True)
     assert (done.returncode, done.stderr) == (0, "")
+
+
+def test_the_extension_gathers_no_entropy_from_jitter() -> None:
+    """That would block the event loop when the first node starts. Cargo must have found ``.cargo/config.toml``."""
+    symbols = Path(_native.__file__).read_bytes()
+    assert b"aws_lc" in symbols
+    assert b"jent_" not in symbols

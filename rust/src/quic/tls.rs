@@ -3,7 +3,7 @@
 use quinn_proto::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::Resumption;
-use rustls::crypto::ring as provider;
+use rustls::crypto::aws_lc_rs as provider;
 use rustls::crypto::{verify_tls13_signature, CryptoProvider};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::server::NoServerSessionStorage;
@@ -49,14 +49,10 @@ pub fn client(alpn: &[u8]) -> Result<Arc<QuicClientConfig>, String> {
         .map_err(text)
 }
 
-/// The algorithms of ring. AES-128-GCM and x25519 come first: Erlang's QUIC offers no others.
+/// AES-128-GCM and x25519 come first: Erlang's QUIC offers no others.
 ///
 /// P-384 is left out, because it takes milliseconds of computing. Servers of rustls prefer it to x25519, whatever the
-/// order of the groups.
-///
-/// rustls advises against ring because ring has no post-quantum algorithms. Erlang's QUIC has none either, and
-/// `Cargo.toml` says why we use ring.
-#[allow(deprecated)]
+/// order of the groups. ML-KEM is left out, because its key doesn't fit into the first packet.
 fn crypto() -> Arc<CryptoProvider> {
     Arc::new(CryptoProvider {
         cipher_suites: vec![

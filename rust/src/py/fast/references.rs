@@ -3,10 +3,10 @@
 use super::records::Reference;
 use super::slots::Any;
 use super::Fast;
+use aws_lc_rs::rand::{SecureRandom, SystemRandom};
 use pyo3::exceptions::PyOSError;
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
-use ring::rand::{SecureRandom, SystemRandom};
 use std::sync::Mutex;
 
 /// Of the three words of a reference. Older nodes keep only 18 bits of the first word.

@@ -122,9 +122,9 @@ impl Configs {
 }
 
 fn endpoint(reset_key: &[u8]) -> Result<EndpointConfig, String> {
-    let reset_key = ring::hmac::Key::new(ring::hmac::HMAC_SHA256, reset_key);
+    let reset_key = aws_lc_rs::hmac::Key::new(aws_lc_rs::hmac::HMAC_SHA256, reset_key);
     // Connection ids must be recognized after a restart, too. Otherwise stale packets get no stateless reset.
-    let cid_key = ring::hmac::sign(&reset_key, b"connection ids");
+    let cid_key = aws_lc_rs::hmac::sign(&reset_key, b"connection ids");
     let cid_key = cid_key.as_ref()[..8]
         .try_into()
         .map(u64::from_be_bytes)
@@ -138,11 +138,11 @@ fn endpoint(reset_key: &[u8]) -> Result<EndpointConfig, String> {
     Ok(config)
 }
 
-fn token_key() -> Result<ring::hkdf::Prk, String> {
+fn token_key() -> Result<aws_lc_rs::hkdf::Prk, String> {
     let mut secret = [0; 32];
-    ring::rand::SecureRandom::fill(&ring::rand::SystemRandom::new(), &mut secret)
+    aws_lc_rs::rand::SecureRandom::fill(&aws_lc_rs::rand::SystemRandom::new(), &mut secret)
         .map_err(|_| "the system gives no random bytes".to_owned())?;
-    Ok(ring::hkdf::Salt::new(ring::hkdf::HKDF_SHA256, &[]).extract(&secret))
+    Ok(aws_lc_rs::hkdf::Salt::new(aws_lc_rs::hkdf::HKDF_SHA256, &[]).extract(&secret))
 }
 
 /// Configurations that accept connections, and the one that takes none.
