@@ -52,3 +52,15 @@ def test_what_a_program_does_not_use_is_not_loaded(program: str, heavy: set[str]
     loaded = set(done.stdout.partition("loaded:")[2].split())
     assert "barrel_p2p" in loaded
     assert loaded & heavy == set()
+
+
+def test_a_command_hides_its_imports_from_the_collector_and_reads_no_source() -> None:
+    """Both make it start sooner. Only ``--help`` needs the source, which describes the options."""
+    code = (
+        "import gc, inspect\n"
+        "del inspect.getsource\n"
+        "from barrel_p2p.cli.main import main\n"
+        "print(main(), gc.isenabled(), gc.get_freeze_count() > 10_000)"
+    )
+    done = subprocess.run([sys.executable, "-c", code, "ping"], capture_output=True, text=True, check=True)
+    assert done.stdout == "2 True True\n"

@@ -35,6 +35,7 @@ class Parser(argparse.ArgumentParser):
             formatter_class=_Formatter,
             allow_abbrev=False,
         )
+        self._undescribed: list[tuple[argparse.Action, Setting]] = []
 
     def add_settings(self, wanted: Callable[[str], bool], **texts: str) -> None:
         """Add ``--config`` and the node's options that ``wanted`` picks by name; ``texts`` replaces some help texts."""
@@ -42,17 +43,25 @@ class Parser(argparse.ArgumentParser):
         group.add_argument("--config", metavar="FILE", help="Read options from this TOML file (BARREL_CONFIG).")
         for setting in SETTINGS:
             if wanted(setting.name):
-                self._add_setting(group, setting, texts.get(setting.name) or _help(setting))
+                self._add_setting(group, setting, texts.get(setting.name))
 
-    def _add_setting(self, group: Any, setting: Setting, text: str) -> None:
+    def _add_setting(self, group: Any, setting: Setting, text: str | None) -> None:
         details: dict[str, Any] = {"dest": _SETTING + setting.name, "help": text}
         if setting.kind.is_flag:
-            group.add_argument(setting.argument, action="store_const", const=["true"], **details)
+            added = group.add_argument(setting.argument, action="store_const", const=["true"], **details)
             no = setting.argument.replace("--", "--no-", 1)
             group.add_argument(no, action="store_const", const=["false"], dest=details["dest"], help=argparse.SUPPRESS)
         else:
             action = "append" if setting.kind.is_many else _Once
-            group.add_argument(setting.argument, action=action, metavar=setting.kind.metavar, **details)
+            added = group.add_argument(setting.argument, action=action, metavar=setting.kind.metavar, **details)
+        if text is None:
+            self._undescribed.append((added, setting))
+
+    def format_help(self) -> str:
+        """Describe the settings only now, because that would add a tenth to the time of each command."""
+        for action, setting in self._undescribed:
+            action.help = _help(setting)
+        return super().format_help()
 
     def read(self, words: list[str]) -> argparse.Namespace:
         """Parse ``words``. Options may stand between the other words. Raises Usage."""

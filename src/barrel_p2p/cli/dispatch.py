@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 import sys
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from importlib import import_module
 
 from barrel_p2p import AuthError, BarrelError, ConfigError, HandshakeError, NodeDown, NotConnected
@@ -14,11 +14,17 @@ from barrel_p2p.node.config import nearest
 from barrel_p2p.shown import printable
 
 
-def run(words: list[str], modules: Mapping[str, str]) -> int:
-    """Run the command that ``words`` begin with, and return its exit status. ``modules`` has the module of each."""
+def run(words: list[str], modules: Mapping[str, str], *, imported: Callable[[], None]) -> int:
+    """Run the command that ``words`` begin with, and return its exit status.
+
+    Args:
+        modules: The module of each command.
+        imported: Called when the command's module is loaded.
+    """
     try:
         name, rest = _command(words, modules)
         module = import_module(f"barrel_p2p.cli.{modules[name]}")
+        imported()
         parser: Parser = module.parser(name)
         status: int = module.run(parser.read(rest))
         return status

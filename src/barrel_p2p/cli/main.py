@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import io
 import sys
 from collections.abc import Sequence
@@ -62,11 +63,20 @@ def main(argv: Sequence[str] | None = None) -> int:
         if words[0] == "--version":
             print(f"barrel {__version__}")
             return OK
+        if argv is None:  # else a program has called us, and the collector is its business
+            gc.disable()
         from barrel_p2p.cli.dispatch import run  # with most of the library, which the help doesn't need
 
-        return run(words, {name: module for name, (_, module) in COMMANDS.items()})
+        modules = {name: module for name, (_, module) in COMMANDS.items()}
+        return run(words, modules, imported=_spare_collector if argv is None else lambda: None)
     except KeyboardInterrupt:
         return 130  # what a shell expects of a program that Ctrl-C ended
     except BrokenPipeError:
         sys.stderr.close()  # the reader of our output is gone; nobody is left to complain to
         return FAILED
+
+
+def _spare_collector() -> None:
+    """Hide the imported modules from the garbage collector. Its walks over them took a fifth of a command's time."""
+    gc.freeze()
+    gc.enable()

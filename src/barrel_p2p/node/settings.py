@@ -9,7 +9,7 @@ import re
 import textwrap
 from collections.abc import Callable, Mapping
 from dataclasses import MISSING, Field, dataclass, fields, replace
-from functools import reduce
+from functools import cache, reduce
 from itertools import pairwise
 from operator import or_
 from pathlib import Path
@@ -49,12 +49,18 @@ class Kind:
 
 @dataclass(frozen=True, slots=True)
 class Setting:
-    """One option. The description has ``rst quotes`` around code."""
+    """One option, which is a field of the dataclass ``owner``."""
 
     name: str
     kind: Kind
     default: Any
-    description: str
+    owner: type
+
+    @property
+    def description(self) -> str:
+        """The text under the field, with ``rst quotes`` around code. The first use reads the source, which is slow."""
+        texts = map(_texts_under_fields, reversed(self.owner.__mro__[:-1]))
+        return next((found[self.name] for found in texts if self.name in found), "")
 
     @property
     def argument(self) -> str:
@@ -77,12 +83,11 @@ class Setting:
 def settings_of(cls: type) -> tuple[Setting, ...]:
     """The settings of a dataclass, its own fields first. Functions are left out, because only Python can set them."""
     hints = get_type_hints(cls)
-    described = {name: text for one in cls.__mro__[:-1] for name, text in _texts_under_fields(one).items()}
     found = []
     for field in sorted(fields(cls), key=lambda field: field.name not in cls.__annotations__):
         kind = _kind(hints[field.name])
         if kind is not None:
-            found.append(Setting(field.name, kind, _default(field), described.get(field.name, "")))
+            found.append(Setting(field.name, kind, _default(field), cls))
     return tuple(found)
 
 
@@ -92,6 +97,7 @@ def _default(field: Field[Any]) -> Any:
     return field.default_factory() if field.default_factory is not MISSING else None
 
 
+@cache
 def _texts_under_fields(cls: type) -> dict[str, str]:
     """The string literals that follow the fields in the source. Empty if there is no source."""
     try:
