@@ -52,9 +52,10 @@ os.environ["ERL_AFLAGS"] = "+sbwt none +sbwtdcpu none +sbwtdio none"
 
 
 def pytest_collection_finish() -> None:
-    """Else each full garbage collection would walk over thousands of tests and their modules."""
+    """Tame the garbage collector. Each full collection would walk over thousands of tests and their modules."""
     gc.collect()
     gc.freeze()
+    gc.set_threshold(20_000, 20, 50)
 
 
 @pytest.fixture(autouse=True, scope="session")

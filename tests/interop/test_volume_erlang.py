@@ -10,7 +10,7 @@ from typing import Any
 from barrel_p2p import Atom, Node, receive, self_pid, send, spawn
 from barrel_p2p.term.codec import Codec
 from barrel_p2p.term.maps import TermMap, exact_key
-from harness.beside_erlang import PY, run
+from harness.beside_erlang import PY, load, run
 from harness.erlang import Epmd, Erlang
 from harness.terms import as_erlang_has_it, many_terms
 
@@ -18,10 +18,7 @@ MESSAGES = 1_000_000
 
 
 async def flood_python(erlang: Erlang) -> None:
-    await erlang.ask(
-        f"""spawn(fun() -> (fun L(N) when N < {MESSAGES} -> {{test, '{PY}'}} ! {{N, payload}}, L(N + 1);
-            L(_) -> ok end)(0) end)."""
-    )
+    await erlang.ask(f"spawn(volume, flood, [{{test, '{PY}'}}, {MESSAGES}]).")
 
 
 async def take_all() -> Any:
@@ -38,11 +35,7 @@ async def take_all() -> Any:
 
 
 async def flood_erlang(erlang: Erlang) -> None:
-    await erlang.ask(
-        f"""register(sink, spawn(fun() ->
-              L = fun L({MESSAGES}) -> ok; L(N) -> receive {{N, _}} -> L(N + 1); Other -> {{N, Other}} end end,
-              {{test, '{PY}'}} ! {{sink, L(0)}} end))."""
-    )
+    await erlang.ask(f"register(sink, spawn(volume, sink, [{{test, '{PY}'}}, {MESSAGES}])).")
 
     async def flood() -> None:
         sink = (Atom("sink"), Atom(erlang.name))
@@ -56,6 +49,7 @@ async def flood_erlang(erlang: Erlang) -> None:
 
 def test_a_million_messages_each_way_at_once_and_in_order(epmd: Epmd, tmp_path: Path) -> None:
     async def story(node: Node, erlang: Erlang) -> None:
+        await load(erlang, "volume")
         await flood_erlang(erlang)
         await flood_python(erlang)
         others = await take_all() or [await receive()]

@@ -14,6 +14,7 @@ from typing import Any, Final
 MARGIN: Final = 64  # entries by which a table may be larger than before, because of messages that are under way
 NAMED: Final = 8  # a table of so few named objects, such as the replicas, has a path for each of them
 DEPTH: Final = 8
+_TABLES: Final = (dict, list, set, deque)
 _VALUES: Final = ("barrel_p2p.term", "barrel_p2p.replication.entry")
 
 
@@ -69,32 +70,29 @@ def tables(roots: Mapping[str, Any]) -> Iterator[tuple[str, int]]:
         if id(value) in seen or depth > DEPTH:
             continue
         seen.add(id(value))
-        if isinstance(value, (dict, list, set, deque)):
+        if isinstance(value, _TABLES):
             yield path, len(value)
             todo += [(f"{path}{step}", item, depth + 1) for step, item in _items(value)]
-        elif _is_ours(value):
+        elif _may_have_tables(value.__class__):
             todo += [(f"{path}.{name}", item, depth + 1) for name, item in _attributes(value)]
 
 
-def _items(table: Any) -> Iterator[tuple[str, Any]]:
+def _items(table: Any) -> list[tuple[str, Any]]:
     """The items of a table that may contain other tables, with their part of the path."""
-    if not isinstance(table, dict):
-        yield from (("[]", item) for item in table if isinstance(item, (dict, list, set, deque)) or _is_ours(item))
-        return
-    named = len(table) <= NAMED and all(isinstance(key, str) and "@" not in key for key in table)
-    for key, item in table.items():
-        if isinstance(item, (dict, list, set, deque)) or _is_ours(item):
-            yield (f"[{key}]" if named else "[]"), item
-
-
-def _is_ours(value: Any) -> bool:
-    """Whether it is a mutable object of this library. Messages and entries are immutable, and have no tables."""
-    kind: Any = type(value)
-    return _is_mutable_class(kind)
+    items = table.values() if isinstance(table, dict) else table
+    kinds = set(filter(_may_have_tables, set(map(type, items))))
+    if not kinds:  # as in most large tables
+        return []
+    if items is not table and len(table) <= NAMED and all(isinstance(key, str) and "@" not in key for key in table):
+        return [(f"[{key}]", item) for key, item in table.items() if type(item) in kinds]
+    return [("[]", item) for item in items if type(item) in kinds]
 
 
 @functools.cache
-def _is_mutable_class(kind: type) -> bool:
+def _may_have_tables(kind: type) -> bool:
+    """Whether it is a table, or a mutable class of this library. Messages and entries are immutable, and have none."""
+    if issubclass(kind, _TABLES):
+        return True
     config = getattr(kind, "__struct_config__", None) or getattr(kind, "__dataclass_params__", None)
     frozen = getattr(config, "frozen", False) or issubclass(kind, tuple)
     return kind.__module__.startswith("barrel_p2p.") and not frozen and not kind.__module__.startswith(_VALUES)
@@ -103,5 +101,6 @@ def _is_mutable_class(kind: type) -> bool:
 def _attributes(value: Any) -> Iterator[tuple[str, Any]]:
     names = [name for kind in type(value).__mro__ for name in getattr(kind, "__slots__", ())]
     for name in {**dict.fromkeys(names), **getattr(value, "__dict__", {})}:
-        if hasattr(value, name):
-            yield name, getattr(value, name)
+        item: Any = getattr(value, name, None)
+        if _may_have_tables(item.__class__):
+            yield name, item
