@@ -286,7 +286,8 @@ def test_a_process_that_returns_ends_like_one_that_exits(tmp_path: Path) -> None
         for process in (rust, python):
             send(process.pid, "end")
         await until(lambda: not node.runtime.find(rust.pid) and not node.runtime.find(python.pid))
-        assert {slot for slot in Process.__slots__ if getattr(rust, slot) != getattr(python, slot)} == {"pid"}
+        different = {slot for slot in Process.__slots__ if getattr(rust, slot) != getattr(python, slot)}
+        assert different == {"coro", "pid"}
 
     run(story, tmp_path)
 

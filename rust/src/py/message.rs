@@ -43,22 +43,20 @@ impl<'a, 'py> FromPyObject<'a, 'py> for Payload<'a, 'py> {
     }
 }
 
-/// Appends the control term and the message to `out`. Returns where the control term ends. If `tagged`, a version byte
-/// stands between them. If `may_part`, the content of a long binary is returned, too, and is missing in `out`.
+/// Appends a message behind its control term. Returns where the control term ends. If `tagged`, a version byte stands
+/// between them. If `may_part`, the content of a long binary is returned, too, and is missing in `out`.
 pub fn encode(
     codec: &Codec,
-    control: &Bound<'_, PyAny>,
     message: Payload<'_, '_>,
     tagged: bool,
-    mut atoms: Option<&mut SendCache>,
+    atoms: Option<&mut SendCache>,
     may_part: bool,
     out: &mut Vec<u8>,
 ) -> PyResult<(usize, Option<Apart>)> {
-    let py = control.py();
     let mut apart = None;
-    codec.encode_term(py, control, out, atoms.as_deref_mut())?;
     let end = out.len();
     if let Payload::Term(message) = message {
+        let py = message.py();
         if !message.is(no_message(py)?) {
             if tagged {
                 out.push(crate::etf::VERSION);

@@ -1,56 +1,43 @@
-//! `StepRunner`, for process/steps.py: the steps of a process to which nothing unusual happens.
+//! `StepRunner`, the base class of `Process`: the steps in which nothing unusual happens.
 
-use super::fast::{attempt, records::Process};
+use super::fast::records::Process;
+use super::fast::slots::{call, constant, Any};
+use super::fast::{attempt, Fast};
 use crate::step_clock;
+use pyo3::exceptions::PyTypeError;
 use pyo3::intern;
 use pyo3::prelude::*;
 use pyo3::types::iterator::{PyIterator, PySendResult};
-use pyo3::{PyTraverseError, PyVisit};
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use pyo3::types::PyTuple;
 use std::time::Duration;
 
-/// Runs the coroutine of a process. A task of asyncio calls `__next__` for each step.
+/// Lets a task of asyncio take a process for a coroutine. The task calls `__next__` for each step.
 ///
-/// That takes neither a frame of Python nor, at the end of the coroutine, a `StopIteration`. The subclass has methods for
-/// all else: `_attend`, `_returned`, `_ended` and `_blocked`.
+/// That takes neither a frame of Python nor, at the end of the coroutine, a `StopIteration`. `Steps` of
+/// process/steps.py does all that is unusual. The class must have no fields, because `spawn` copies only slots.
 #[pyclass(frozen, subclass, module = "barrel_p2p._native")]
-pub struct StepRunner {
-    #[pyo3(get)]
-    process: Py<PyAny>,
-    #[pyo3(get)]
-    coro: Py<PyAny>,
-    has_begun: AtomicBool,
-}
+pub struct StepRunner;
 
 #[pymethods]
 impl StepRunner {
     #[new]
-    fn new(process: Py<PyAny>, coro: Py<PyAny>) -> Self {
-        Self {
-            process,
-            coro,
-            has_begun: AtomicBool::new(false),
-        }
+    #[pyo3(signature = (*_arguments))]
+    fn new(_arguments: &Bound<'_, PyTuple>) -> Self {
+        Self
     }
 
-    fn __iter__(slf: Py<Self>) -> Py<Self> {
-        slf
-    }
-
-    fn __next__<'py>(slf: &Bound<'py, Self>) -> PyResult<Option<Bound<'py, PyAny>>> {
+    fn __next__<'py>(slf: &Bound<'py, Self>) -> PyResult<Option<Any<'py>>> {
         let py = slf.py();
-        let StepRunner { process, coro, .. } = slf.get();
-        slf.get().begin(py)?;
-        let process = Process::of(process.bind(py).clone())?;
+        let process = begun(slf)?;
         if process.attention().is_true() {
-            return slf
-                .call_method1(intern!(py, "_attend"), (py.None(),))
+            return steps(slf)?
+                .call_method1(intern!(py, "attend"), (py.None(),))
                 .map(Some);
         }
+        let coro = process.coro().get();
         step_clock::start();
         // SAFETY: `send` works with every object that has the method `send`.
-        let result =
-            unsafe { coro.bind(py).cast_unchecked::<PyIterator>() }.send(py.None().bind(py));
+        let result = unsafe { coro.cast_unchecked::<PyIterator>() }.send(py.None().bind(py));
         if let Some(took) = step_clock::check() {
             report(slf, took)?;
         }
@@ -59,41 +46,66 @@ impl StepRunner {
             Ok(PySendResult::Return(_)) if attempt(|| process.finish())?.is_some() => {
                 return Ok(None)
             }
-            Ok(PySendResult::Return(_)) => slf.call_method0(intern!(py, "_returned"))?,
-            Err(error) => slf.call_method1(intern!(py, "_ended"), (error.into_value(py),))?,
+            Ok(PySendResult::Return(_)) => steps(slf)?.call_method0(intern!(py, "returned"))?,
+            Err(error) => {
+                steps(slf)?.call_method1(intern!(py, "ended"), (error.into_value(py),))?
+            }
         };
         Ok(None)
     }
 
-    /// Makes the process the current one before the first step. The task has made its context only then.
-    fn begin(&self, py: Python<'_>) -> PyResult<()> {
-        if !self.has_begun.load(Relaxed) {
-            self.has_begun.store(true, Relaxed);
-            Process::of(self.process.bind(py).clone())?.become_current()?;
-        }
-        Ok(())
+    /// Does the same as `__next__`, for tasks that aren't written in C.
+    #[pyo3(signature = (_value, /))]
+    fn send<'py>(slf: &Bound<'py, Self>, _value: &Any<'py>) -> PyResult<Any<'py>> {
+        slf.call_method0(intern!(slf.py(), "__next__"))
+    }
+
+    #[pyo3(signature = (error, /))]
+    fn throw<'py>(slf: &Bound<'py, Self>, error: &Any<'py>) -> PyResult<Any<'py>> {
+        begun(slf)?;
+        steps(slf)?.call_method1(intern!(slf.py(), "throw"), (error,))
+    }
+
+    /// The loop was closed while the process was running.
+    fn close(slf: &Bound<'_, Self>) -> PyResult<()> {
+        slf.getattr("coro")?.call_method0("close").map(drop)
+    }
+
+    fn __await__(&self) -> PyResult<()> {
+        Err(PyTypeError::new_err("only its task runs a process"))
     }
 
     /// A server begins a callback. One step may run many of them, and each is timed alone.
     #[pyo3(signature = (handler, /))]
-    fn enter<'py>(slf: &Bound<'py, Self>, handler: Bound<'py, PyAny>) -> PyResult<()> {
+    fn enter<'py>(slf: &Bound<'py, Self>, handler: Any<'py>) -> PyResult<()> {
         if let Some(took) = step_clock::lap() {
             report(slf, took)?;
         }
-        Process::of(slf.get().process.bind(slf.py()).clone())?
-            .handler()
-            .set(handler);
+        Process::of(slf.clone().into_any())?.handler().set(handler);
         Ok(())
     }
+}
 
-    fn __traverse__(&self, visit: PyVisit<'_>) -> Result<(), PyTraverseError> {
-        visit.call(&self.process)?;
-        visit.call(&self.coro)
+/// Makes the process the current one before its first step. The task has made its context only then.
+#[inline]
+fn begun<'py>(slf: &Bound<'py, StepRunner>) -> Fast<Process<'py>> {
+    let process = Process::of(slf.clone().into_any())?;
+    if !process.has_begun().is_true() {
+        process.has_begun().put(true)?;
+        process.become_current()?;
     }
+    Ok(process)
+}
+
+fn steps<'py>(slf: &Bound<'py, StepRunner>) -> Fast<Any<'py>> {
+    call(
+        constant!(slf.py(), "barrel_p2p.process.steps:steps_of"),
+        [slf.as_any()],
+    )
 }
 
 #[cold]
 fn report(slf: &Bound<'_, StepRunner>, took: Duration) -> PyResult<()> {
-    slf.call_method1(intern!(slf.py(), "_blocked"), (took.as_secs_f64(),))?;
+    steps(slf)?.call_method1(intern!(slf.py(), "blocked"), (took.as_secs_f64(),))?;
     Ok(())
 }

@@ -259,18 +259,12 @@ impl DistStream {
         let Writing { cache, body, .. } = writing;
         let may_part = self.limits.fragments;
         let encoded = if self.limits.header() {
-            encode(
-                codec,
-                control,
-                message,
-                false,
-                cache.as_mut(),
-                may_part,
-                body,
-            )?
+            codec.encode_term(control.py(), control, body, cache.as_mut())?;
+            encode(codec, message, false, cache.as_mut(), may_part, body)?
         } else {
             frame::begin(body, false);
-            encode(codec, control, message, true, None, false, body)?
+            codec.encode_term(control.py(), control, body, None)?;
+            encode(codec, message, true, None, false, body)?
         };
         if !self.limits.fragments && body.len() > MAX_WHOLE {
             let text = "the message is larger than the 4 GiB that one frame can hold";

@@ -22,7 +22,6 @@ from barrel_p2p.node.statistics import PeerStatistics
 from barrel_p2p.process.current import current
 from barrel_p2p.process.process import Process
 from barrel_p2p.process.reasons import OURS
-from barrel_p2p.process.runtime import Block
 from barrel_p2p.replication.registry.state import Service
 from barrel_p2p.shown import name_text
 from barrel_p2p.term.types import Atom
@@ -171,7 +170,7 @@ def _is_ours(process: Process) -> bool:
     """Whether the process belongs to the library itself. A label shows that it runs code of the user."""
     if process.pid in process.runtime.protected or process.label == PROGRAM:
         return True
-    code = getattr(getattr(process.steps, "coro", None), "cr_code", None)
+    code = getattr(process.coro, "cr_code", None)
     return process.label is None and code is not None and code.co_filename.startswith(OURS)
 
 
@@ -188,9 +187,9 @@ def _called(process: Process) -> str:
             return f"stream {tag.decode(errors='replace')} of {node}"
         case label:
             return str(label)
-    runs: Any = process.steps
-    if isinstance(runs, Block):  # the user's own task, which may run any coroutine
-        runs = process.task.get_coro() if process.task is not None else None
+    runs = process.coro
+    if runs is None and process.task is not None:  # a block in the user's own task, which may run any coroutine
+        runs = process.task.get_coro()
     return str(getattr(runs, "__qualname__", "")).rpartition("<locals>.")[2] or "block"
 
 

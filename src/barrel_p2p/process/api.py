@@ -16,6 +16,7 @@ from barrel_p2p.process.current import caller_in, current, current_process, runt
 from barrel_p2p.process.names import ServerName
 from barrel_p2p.process.process import EXITING, RUNNING, Process
 from barrel_p2p.process.reasons import DOWN, KILLED, NORMAL, as_reason, is_signal
+from barrel_p2p.process.steps import steps_of
 from barrel_p2p.term import types as _types
 from barrel_p2p.term.types import Atom, Pid, Reference
 
@@ -302,9 +303,9 @@ def exit(*args: Any) -> None:
     runtime = process.runtime
     if pid == process.pid and process.status == RUNNING and process.task is _task_here():
         hard = reason == "kill" and isinstance(reason, Atom)
-        if (hard or not process.trap_exit) and process.steps is not None:
+        if hard or not process.trap_exit:
             runtime.begin_exit(process, KILLED if hard else reason)
-            raise process.steps.unwind_here()
+            raise steps_of(process).unwind_here()
     if pid.node == runtime.name:
         target = runtime.find(pid)
         if target is not None:

@@ -1,7 +1,8 @@
 """A process: a pid, a mailbox, its links and monitors, and the asyncio task that runs it.
 
 ``Process`` is the runtime's own record. Users hold pids. A node may have many thousands of idle processes, so the
-record is small: it has slots, and it creates its dictionaries on first use.
+record is small: it has slots, and it creates its dictionaries on first use. The record is also the coroutine of its
+task, see ``steps.py``.
 """
 
 from __future__ import annotations
@@ -10,9 +11,10 @@ import asyncio
 from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Final, cast
 
-from barrel_p2p._native import Waiter
+from barrel_p2p._native import StepRunner, Waiter
 from barrel_p2p.errors import EncodeError
 from barrel_p2p.term.size import weigh
 from barrel_p2p.term.types import Atom, Pid
@@ -20,7 +22,7 @@ from barrel_p2p.term.types import Atom, Pid
 if TYPE_CHECKING:
     from barrel_p2p.process.runtime import Block, Runtime
     from barrel_p2p.process.signals import Monitor
-    from barrel_p2p.process.steps import Interruption, Steps
+    from barrel_p2p.process.steps import Steps
 
 RUNNING: Final = 0
 EXITING: Final = 1  # the exit reason is fixed, and the coroutine is unwinding
@@ -37,17 +39,18 @@ MAX_BYTES: Final = 64 << 20
 NO_MAILBOX: Final = cast("deque[Any]", ())
 
 
-class Process:
+class Process(StepRunner):
     __slots__ = (
         "aliases",
         "attention",
         "bounded",
+        "coro",
         "ended_by",
         "exit_reason",
         "gates",
         "group_leader",
         "handler",
-        "interruption",
+        "has_begun",
         "label",
         "links",
         "mailbox",
@@ -73,6 +76,14 @@ class Process:
     #: The value of ``reductions`` after each wait.
     budget: int = REDUCTIONS
 
+    # The task takes the process for its coroutine. Debuggers and the task's repr read these attributes.
+    __name__ = property(attrgetter("coro.__qualname__"))
+    cr_await = property(attrgetter("coro.cr_await"))
+    cr_code = property(attrgetter("coro.cr_code"))
+    cr_frame = property(attrgetter("coro.cr_frame"))
+    cr_running = property(attrgetter("coro.cr_running"))
+    cr_suspended = property(attrgetter("coro.cr_suspended"))
+
     def __init__(self, runtime: Runtime, pid: Pid) -> None:
         self.runtime: Final = runtime
         self.pid: Final = pid
@@ -89,8 +100,9 @@ class Process:
         self.ended_by: Process | Pid | str | None = None
         self.trap_exit = False
         self.task: asyncio.Task[Any] | None = None
-        self.steps: Steps | Block | None = None  # interrupts the process; a ``Block`` runs in the user's own task
-        self.interruption: Interruption | None = None
+        self.coro: Any = None  # None in a ``Block``, which runs in the user's own task
+        self.has_begun = False
+        self.steps: Steps | Block | None = None  # interrupts the process; ``steps_of`` makes it on first use
         self.handler: Callable[..., Any] | None = None  # the latest callback of a server, or the main of a program
         self.links: dict[Pid, None] | None = None
         self.monitors: dict[bytes, Monitor] | None = None  # those that this process has set

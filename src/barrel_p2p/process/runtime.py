@@ -24,7 +24,6 @@ from barrel_p2p.process.names import Resolver, ServerName
 from barrel_p2p.process.process import DEAD, EXITING, RUNNING, BoundedProcess, Process
 from barrel_p2p.process.reasons import KILL, NOPROC, NORMAL, SHUTDOWN, reason_of
 from barrel_p2p.process.signals import Remote, Signals, is_answer, name_on_node
-from barrel_p2p.process.steps import Steps
 from barrel_p2p.reason_text import reason_text
 from barrel_p2p.shown import Shown
 from barrel_p2p.term.types import Atom, Pid, Reference
@@ -58,6 +57,7 @@ class Runtime(Signals):
     __slots__ = (
         "_last_id",
         "_last_serial",
+        "_max_id",
         "_newborn",
         "_task_options",
         "aliases",
@@ -115,6 +115,7 @@ class Runtime(Signals):
         self.deadlines: Final = Deadlines(self.loop)
         #: The thread that runs the event loop.
         self.thread = get_ident()
+        self._max_id: Final = MAX_ID  # a slot, for the fast path
         self._last_id = self._last_serial = 0  # of a pid
         #: Creates a reference. It is random, because anybody who knows the reference of a call could answer the call.
         self.reference: Final = ReferenceMaker(Reference(self.name, creation, (0, 0, 0)))
@@ -127,7 +128,7 @@ class Runtime(Signals):
         """A pid whose id no living process has."""
         while True:
             self._last_id += 1
-            if self._last_id > MAX_ID:
+            if self._last_id > self._max_id:
                 self._last_id = 1
                 self._last_serial = (self._last_serial + 1) & MAX_SERIAL
             if self._last_id not in self.processes:
@@ -355,13 +356,13 @@ class Runtime(Signals):
             raise
         if trap_exit:
             process.trap_exit = True
-        process.steps = Steps(process, coro)
+        process.coro = coro
         if link_to is not None:
             self._link_spawned(process, link_to)
         if monitor_by is not None:
             self._monitor_spawned(process, *monitor_by)
         # A plain task, not one of the loop's factory: an eager task would run before the spawner continues.
-        process.task = asyncio.Task(process.steps, **self._task_options)  # type: ignore[arg-type]
+        process.task = asyncio.Task(process, **self._task_options)  # type: ignore[arg-type]
         return process
 
     def _new_process(self, max_mailbox: int | None, when_full: str, name: str | None) -> Process:
@@ -466,7 +467,7 @@ class Runtime(Signals):
             while step := [ids.popleft() for _ in range(min(ENDED_AT_ONCE, len(ids)))]:
                 for id in step:
                     process = self.processes.get(id)
-                    if process is None or id in spared or process is mine or type(process.steps) is not Steps:
+                    if process is None or id in spared or process is mine or process.coro is None:
                         continue
                     signal = KILL if now >= deadline and process not in supervisors else reason
                     if told.get(id) is not signal:

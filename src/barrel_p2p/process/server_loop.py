@@ -31,7 +31,6 @@ from barrel_p2p.process.reasons import (
 from barrel_p2p.process.results import IGNORE, NOREPLY, Reply, Stop
 from barrel_p2p.process.runtime import Runtime
 from barrel_p2p.process.signals import Genuine, Monitor
-from barrel_p2p.process.steps import Steps
 from barrel_p2p.process.system import forget_suspender, handle_system
 from barrel_p2p.reason_text import ReasonText, reason_text
 from barrel_p2p.shown import Shown
@@ -295,9 +294,8 @@ class ServerLoop:
     async def _callback(self, callback: str, *arguments: Any) -> Any:
         """Call a callback. An exception becomes a ``Stop`` with its exit reason, and is logged if it is a fault."""
         function = getattr(self.server, callback)
-        steps = self.process.steps
-        if isinstance(steps, Steps):
-            steps.enter(function)
+        if self.process.coro is not None:
+            self.process.enter(function)
         try:
             return await function(*arguments)
         except (Stop, Refused) as result:

@@ -21,6 +21,7 @@ from barrel_p2p.errors import BarrelError, EncodeError
 from barrel_p2p.process.deadlines import Entry
 from barrel_p2p.process.process import DEAD, EXITING, RUNNING, Process
 from barrel_p2p.process.reasons import DOWN, EXIT, KILL, KILLED, NOCONNECTION, NOPROC, NORMAL, PROCESS
+from barrel_p2p.process.steps import steps_of
 from barrel_p2p.term.types import Atom, Pid, Reference
 
 logger = logging.getLogger("barrel_p2p.process")
@@ -224,8 +225,7 @@ class Signals:
             process.ended_by = sender
         elif process.status == DEAD or not hard:
             return
-        if process.steps is not None:
-            process.steps.unwind(hard=hard)
+        steps_of(process).unwind(hard=hard)
 
     def begin_exit(self, process: Process, reason: Any) -> None:
         """Fix the exit reason. The caller must also interrupt the process."""

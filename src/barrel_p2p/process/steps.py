@@ -1,8 +1,8 @@
-"""Runs a process: ``Steps`` is between the asyncio task and the user's coroutine.
+"""Runs a process. The process itself stands between the asyncio task and the user's coroutine.
 
-The task calls ``StepRunner.__next__`` for every step. It is written in Rust. The first step makes the process the
-current one of the task. Nearly always, a step only tests one attribute and resumes the coroutine. The attribute,
-``attention``, marks two exceptions:
+The task calls ``StepRunner.__next__`` of the process for every step. It is written in Rust. The first step makes the
+process the current one of the task. Nearly always, a step only tests one attribute and resumes the coroutine. ``Steps``
+does all else. The attribute, ``attention``, marks two exceptions:
 
 - The process is suspended. A gate holds it, so the step waits for the gate first, whatever the coroutine waits for.
 - The process is exiting. An exit signal has fixed the exit reason and cancelled the task, which also cancels what the
@@ -13,8 +13,8 @@ Catching the ``CancelledError`` doesn't keep the process alive. ``Steps`` has a 
 unwinds keeps the error alive, and code that has swallowed it doesn't. A coroutine gets the error again at every await
 point if it swallowed the error, used up its time, or was killed. After ``TRIES`` errors it is abandoned.
 
-``Steps`` is an object, not a wrapping coroutine, for three reasons. It needs less memory. A step needs no frame of its
-own. And a coroutine that has not started would skip its own ``try``, so it would miss an exit before its first step.
+A wrapping coroutine would need more memory, and a frame in each step. It would also miss an exit before its first
+step, because a coroutine that has not started skips its own ``try``.
 """
 
 from __future__ import annotations
@@ -24,7 +24,6 @@ import logging
 import weakref
 from typing import TYPE_CHECKING, Any, ClassVar, Final
 
-from barrel_p2p._native import StepRunner
 from barrel_p2p.errors import Exit
 from barrel_p2p.process.process import DEAD, EXITING, RUNNING
 from barrel_p2p.process.reasons import KILLED, NORMAL, UNWINDING, reason_of, user_traceback
@@ -32,6 +31,7 @@ from barrel_p2p.reason_text import ReasonText
 
 if TYPE_CHECKING:
     from barrel_p2p.process.process import Process
+    from barrel_p2p.process.runtime import Block
 
 logger = logging.getLogger("barrel_p2p.process")
 
@@ -41,60 +41,44 @@ TRIES: Final = 10
 HARD_GRACE: Final = 1.0
 
 
-class Interruption:
-    """State that most processes never need, so it is created when an error or an exit signal interrupts one."""
-
-    __slots__ = ("grace", "hard", "pending", "thrown")
-
-    def __init__(self) -> None:
-        self.pending: BaseException | None = None  # thrown into the coroutine when no gate holds the process any more
-        self.thrown: weakref.ref[BaseException] | None = None
-        self.hard = False
-        self.grace: asyncio.TimerHandle | None = None
-
-    def swallowed(self) -> bool:
-        """Whether the coroutine has stopped unwinding, or has had no exit error yet."""
-        return self.thrown is None or self.thrown() is None
+def steps_of(process: Process) -> Steps | Block:
+    """The object that interrupts a process. Most processes never need one, so it is made on first use."""
+    steps = process.steps
+    if steps is None:
+        steps = Steps(process)
+        if process.status != DEAD:  # else nothing would break the cycle
+            process.steps = steps
+    return steps
 
 
-class Steps(StepRunner):
-    """Drives the coroutine of one process. The task takes it for a coroutine."""
+class Steps:
+    """The unusual steps of one process."""
 
-    __slots__ = ()
-
-    process: Process
+    __slots__ = ("_grace", "_hard", "_pending", "_thrown", "coro", "process")
 
     #: Coroutines that swallow even GeneratorExit. They are kept, because Python would report each that is collected.
     stubborn: ClassVar[list[Any]] = []
 
-    # --- what the task calls ----------------------------------------------------------------------------------------
+    def __init__(self, process: Process) -> None:
+        self.process: Final = process
+        self.coro: Final = process.coro
+        self._pending: BaseException | None = None  # thrown into the coroutine when no gate holds the process any more
+        self._thrown: weakref.ref[BaseException] | None = None
+        self._hard = False
+        self._grace: asyncio.TimerHandle | None = None
 
-    def send(self, value: None) -> Any:
-        """Do the same as ``__next__``, for tasks that aren't written in C."""
-        return next(self)
+    # --- what the process calls -------------------------------------------------------------------------------------
 
-    def throw(self, error: BaseException, *_: Any) -> Any:
-        self.begin()
+    def throw(self, error: BaseException) -> Any:
         if self.process.attention:
-            return self._attend(error)
+            return self.attend(error)
         try:
             return self.coro.throw(error)
         except BaseException as raised:
-            self._ended(raised)
+            self.ended(raised)
         raise StopIteration
 
-    def close(self) -> None:
-        """The loop was closed while the process was running."""
-        self.coro.close()
-
-    def __await__(self) -> Any:
-        raise TypeError("the steps of a process are driven by its task")
-
-    def __getattr__(self, name: str) -> Any:
-        # asyncio's repr and stack printing, and debuggers, look at the frame and the name of a task's coroutine
-        return getattr(self.coro, name)
-
-    def _blocked(self, seconds: float) -> None:
+    def blocked(self, seconds: float) -> None:
         function: Any = self.process.handler or self.coro
         code = getattr(function, "__code__", None) or getattr(function, "cr_code", None)
         where = "" if code is None else f" ({code.co_filename}:{code.co_firstlineno})"
@@ -113,29 +97,23 @@ class Steps(StepRunner):
     def unwind_here(self) -> BaseException:
         """The error to raise in a process that has sent an exit signal to itself."""
         error = asyncio.CancelledError(self.process.exit_reason)
-        self._expect_end(self.process.exit_reason is KILLED).thrown = weakref.ref(error)
+        self._expect_end(self.process.exit_reason is KILLED)
+        self._thrown = weakref.ref(error)
         return error
 
-    def _expect_end(self, hard: bool) -> Interruption:
-        interruption = self._unusual()
-        interruption.hard = interruption.hard or hard
-        if interruption.grace is not None:
-            interruption.grace.cancel()
+    def _expect_end(self, hard: bool) -> None:
+        self._hard = self._hard or hard
+        if self._grace is not None:
+            self._grace.cancel()
         runtime = self.process.runtime
-        seconds = HARD_GRACE if interruption.hard else runtime.exit_grace
-        interruption.grace = runtime.loop.call_later(seconds, self._expired)
-        return interruption
-
-    def _unusual(self) -> Interruption:
-        if self.process.interruption is None:
-            self.process.interruption = Interruption()
-        return self.process.interruption
+        seconds = HARD_GRACE if self._hard else runtime.exit_grace
+        self._grace = runtime.loop.call_later(seconds, self._expired)
 
     def _expired(self) -> None:
         process = self.process
         if process.status != EXITING:
             return
-        if not self._unusual().hard:
+        if not self._hard:
             self.unwind(hard=True)
             return
         # It waits for something that ignores cancellation. Its links and monitors must fire nevertheless.
@@ -146,22 +124,21 @@ class Steps(StepRunner):
 
     # --- the uncommon steps -----------------------------------------------------------------------------------------
 
-    def _attend(self, error: BaseException | None) -> Any:
+    def attend(self, error: BaseException | None) -> Any:
         process = self.process
         if process.status >= EXITING:
             return self._unwind(error)
         if error is not None:
-            self._unusual().pending = error
+            self._pending = error
         if process.gates and not isinstance(error, asyncio.CancelledError):
             hold = next(iter(process.gates)).future()
             return next(iter(hold.__await__()))
         process.attention = bool(process.gates)
-        if process.interruption is not None:
-            error, process.interruption.pending = process.interruption.pending, None
+        error, self._pending = self._pending, None
         try:
             return self.coro.send(None) if error is None else self.coro.throw(error)
         except BaseException as raised:
-            self._ended(raised)
+            self.ended(raised)
         raise StopIteration
 
     def _unwind(self, error: BaseException | None) -> Any:
@@ -169,20 +146,19 @@ class Steps(StepRunner):
         if process.status == DEAD:
             self._close()
             raise StopIteration
-        interruption = self._unusual()
         for _ in range(TRIES):
             try:
-                if interruption.hard or interruption.swallowed():
-                    awaited = self._interrupt(interruption)
+                if self._hard or self._swallowed():
+                    awaited = self._interrupt()
                 elif error is not None:
                     awaited = self.coro.throw(error)
                 else:
                     awaited = self.coro.send(None)
             except BaseException as raised:
-                self._ended(raised)
+                self.ended(raised)
                 raise StopIteration from None
             error = None
-            if not interruption.hard and not interruption.swallowed():
+            if not self._hard and not self._swallowed():
                 return awaited
             _discard(awaited)
         logger.error(
@@ -194,9 +170,13 @@ class Steps(StepRunner):
         self._close()
         raise StopIteration
 
-    def _interrupt(self, interruption: Interruption) -> Any:
+    def _swallowed(self) -> bool:
+        """Whether the coroutine has stopped unwinding, or has had no exit error yet."""
+        return self._thrown is None or self._thrown() is None
+
+    def _interrupt(self) -> Any:
         error = asyncio.CancelledError(self.process.exit_reason)
-        interruption.thrown = weakref.ref(error)
+        self._thrown = weakref.ref(error)
         try:
             return self.coro.throw(error)
         finally:
@@ -204,14 +184,14 @@ class Steps(StepRunner):
 
     # --- the end ----------------------------------------------------------------------------------------------------
 
-    def _returned(self) -> None:
+    def returned(self) -> None:
         process = self.process
         if process.status == RUNNING:
             process.runtime.finish(process, NORMAL)
         else:  # a signal reached it in this very step
             self._finish(process.exit_reason)
 
-    def _ended(self, error: BaseException) -> None:
+    def ended(self, error: BaseException) -> None:
         """Finish the process after its coroutine returned or raised. Raise only what the event loop must see."""
         process = self.process
         if process.status != EXITING:
@@ -230,11 +210,10 @@ class Steps(StepRunner):
             raise error
 
     def _finish(self, reason: Any) -> None:
-        process = self.process
-        if process.interruption is not None and process.interruption.grace is not None:
-            process.interruption.grace.cancel()
-            process.interruption.grace = None
-        process.runtime.finish(process, reason)
+        if self._grace is not None:
+            self._grace.cancel()
+            self._grace = None
+        self.process.runtime.finish(self.process, reason)
 
     def _close(self) -> None:
         try:

@@ -15,8 +15,9 @@ from __future__ import annotations
 import functools
 from collections.abc import Callable
 from struct import pack, unpack
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, final
 
+from barrel_p2p._native import uncollected
 from barrel_p2p.shown import printable
 
 #: The implementation of ``Pid.send``. The process layer sets it, because terms must not import that layer.
@@ -39,6 +40,8 @@ class Atom(str):
         return f"Atom({str.__repr__(self)})"
 
 
+@final
+@uncollected
 class Pid:
     """The address of a process.
 
@@ -117,6 +120,8 @@ class Port:
         return (Port, (self.node, self.id, self.creation))
 
 
+@final
+@uncollected
 class Reference:
     """A unique value, such as ``monitor`` returns.
 

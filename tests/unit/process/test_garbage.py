@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import gc
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Any
 
 import pytest
@@ -58,5 +58,24 @@ def test_an_ended_process_needs_no_collector(kind: str, how: str) -> None:
             await asyncio.sleep(0)
         assert gc.collect() < COUNT
         exit(server, "kill")
+
+    in_process(test)
+
+
+@pytest.mark.usefixtures("no_collections")
+def test_a_spawn_gives_the_collector_one_object_more_than_a_task() -> None:
+    """Each further object starts collections sooner. With two more, spawns were a seventh slower."""
+    count = 2_000  # far more than Python's free lists hold
+
+    async def objects_of(start: Callable[[], object]) -> int:
+        gc.collect()
+        kept = [start() for _ in range(count)]
+        objects = gc.get_count()[0]
+        await asyncio.sleep(0)
+        return round(objects / len(kept))
+
+    async def test() -> None:
+        of_task = await objects_of(lambda: asyncio.Task(asyncio.sleep(0)))
+        assert await objects_of(lambda: spawn(asyncio.sleep, 0)) == of_task + 1
 
     in_process(test)

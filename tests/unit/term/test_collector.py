@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import gc
+import pickle
+import sys
 import weakref
 
 import pytest
 
+from barrel_p2p._native import uncollected
 from barrel_p2p.term.codec import decode, encode
-from barrel_p2p.term.types import Atom, Pid
+from barrel_p2p.term.types import Atom, Pid, Reference
 
 
 @pytest.mark.parametrize(
@@ -43,3 +46,30 @@ def test_a_cycle_through_a_decoded_tuple_is_collected() -> None:
     del back, mark
     gc.collect()
     assert gone() is None
+
+
+@pytest.mark.parametrize("term", [Pid(Atom("a@b"), 1, 0, 4), Reference(Atom("a@b"), 4, (1, 2, 3))], ids=repr)
+def test_pids_and_references_keep_no_container_tracked(term: object) -> None:
+    pair = (term, 1)
+    gc.collect(0)
+    assert not gc.is_tracked(pair)
+    assert pickle.loads(pickle.dumps(term)) == term
+    assert type(term).__doc__
+
+
+def test_an_uncollected_object_releases_its_slots_and_its_class() -> None:
+    node = Atom("a@b")
+    before = sys.getrefcount(node), sys.getrefcount(Pid)
+    pids = [Pid(node, 1, 0, 4), Pid.__new__(Pid)]  # with one and with five empty slots
+    assert sys.getrefcount(node) > before[0]
+    del pids
+    after = sys.getrefcount(node), sys.getrefcount(Pid)
+    assert after == before
+
+
+@pytest.mark.parametrize(
+    ("bases", "slots"), [((), ("a", "__dict__")), ((), ("a", "__weakref__")), ((Atom,), ()), ((int,), ())]
+)
+def test_a_class_with_more_than_slots_keeps_the_collector(bases: tuple[type, ...], slots: tuple[str, ...]) -> None:
+    with pytest.raises(TypeError, match="has more than slots"):
+        uncollected(type("Other", bases, {"__slots__": slots}))

@@ -7,11 +7,12 @@ use super::records::{
 };
 use super::slots::{call_method, constant, Any};
 use super::{attempt, require, Fast, Miss};
+use crate::etf::tag::{SMALL_INTEGER, SMALL_TUPLE};
 use crate::py::message::{no_message, Payload};
 use crate::py::quic;
 use pyo3::intern;
 use pyo3::prelude::*;
-use pyo3::types::{PyInt, PyList, PyTuple};
+use pyo3::types::{PyBytes, PyInt, PyList, PyTuple};
 
 /// The operations of control messages, as in `distribution/control.py`.
 pub mod op {
@@ -35,8 +36,7 @@ pub fn send<'py>(to: Any<'py>, message: &Any<'py>) -> PyResult<bool> {
         let node = to.node().get();
         if !runtime.name().is(&node) {
             if let Some(channel) = attempt(|| runtime.channel_to(&node))? {
-                let control = (op::SEND_SENDER, sender.pid().get(), &*to).into_pyobject(py)?;
-                return channel.send(&sender, &control, message);
+                return channel.send_to(&sender, &to, message);
             }
         }
         runtime.find(&to)?.put(message)
@@ -191,18 +191,54 @@ impl<'py> Runtime<'py> {
 impl<'py> Channel<'py> {
     /// `Channel.send`.
     pub fn send(&self, sender: &Process<'py>, control: &Any<'py>, message: &Any<'py>) -> Fast<()> {
-        let py = self.py();
-        let connection = self.connection().get();
-        let queued = if QuicConnection::is_class_of(&connection)? {
-            let native = QuicConnection::of(connection)?._native().get();
-            let native: &Bound<quic::connection::QuicConnection> =
-                native.cast_exact().map_err(PyErr::from)?;
-            native
+        let queued = match self.quic()? {
+            Some(quic) => quic
                 .get()
-                .send(control, Payload::Term(message.as_borrowed()))?
-        } else {
-            call_method(&connection, intern!(py, "send"), [control, message])?.extract()?
+                .send(control, Payload::Term(message.as_borrowed()))?,
+            None => {
+                let send = intern!(self.py(), "send");
+                call_method(&self.connection().get(), send, [control, message])?.extract()?
+            }
         };
+        self.count(sender, queued)
+    }
+
+    /// `Channel.send` with SEND_SENDER. Pids that were sent before have their encoding, and need no tuple.
+    fn send_to(&self, sender: &Process<'py>, to: &Pid<'py>, message: &Any<'py>) -> Fast<()> {
+        let from = Pid::of(sender.pid().get())?;
+        let (own, other) = (from._etf().get(), to._etf().get());
+        let (Some(quic), Ok(own), Ok(other)) = (
+            self.quic()?,
+            own.cast_exact::<PyBytes>(),
+            other.cast_exact::<PyBytes>(),
+        ) else {
+            let control = (op::SEND_SENDER, &*from, &**to).into_pyobject(self.py())?;
+            return self.send(sender, &control, message);
+        };
+        let message = Payload::Term(message.as_borrowed());
+        let queued = quic.get().queue(self.py(), message, |_, out| {
+            out.extend_from_slice(&[SMALL_TUPLE, 3, SMALL_INTEGER, op::SEND_SENDER as u8]);
+            out.extend_from_slice(own.as_bytes());
+            out.extend_from_slice(other.as_bytes());
+            Ok(())
+        })?;
+        self.count(sender, queued)
+    }
+
+    #[inline]
+    fn quic(&self) -> Fast<Option<Bound<'py, quic::connection::QuicConnection>>> {
+        let connection = self.connection().get();
+        if !QuicConnection::is_class_of(&connection)? {
+            return Ok(None);
+        }
+        let native = QuicConnection::of(connection)?._native().get();
+        Ok(Some(native.cast_into_exact().map_err(PyErr::from)?))
+    }
+
+    /// Counts a message that was sent, and slows its sender down if too many bytes are queued.
+    #[inline]
+    fn count(&self, sender: &Process<'py>, queued: usize) -> Fast<()> {
+        let py = self.py();
         self.sent_messages().add(1)?;
         if queued > self._high_water().number()? {
             self.call_method1(intern!(py, "_busy"), (&**sender, queued))?;

@@ -39,16 +39,11 @@ pub fn spawn<'py>(
             .processes()
             .dict()?
             .set_item(pid.id().get(), &*process)?;
-
-        let steps = call(
-            constant!(py, "barrel_p2p.process.steps:Steps"),
-            [&process, &coroutine],
-        )?;
-        process.steps().set(steps.clone());
+        process.coro().set(coroutine);
         // nest_asyncio replaces the class
         let task = constant!(py, "asyncio").getattr(intern!(py, "Task"))?;
         let options = runtime._task_options().dict()?;
-        process.task().set(task.call((steps,), Some(&options))?);
+        process.task().set(task.call((&*process,), Some(&options))?);
         Ok(pid.clone())
     })
 }
@@ -62,7 +57,7 @@ pub fn begin_wait(process: Any<'_>) -> PyResult<Option<Bound<'_, Waiter>>> {
         let process = Process::of(process)?;
         let waiter = process.runtime_of_this_thread()?.new_waiter()?;
         require(process.waiter().is_none() && !process.bounded().is_true())?;
-        require(process.mailbox().is_empty()?)?;
+        require(process.has_no_messages()?)?;
         let budget = constant!(py, "barrel_p2p.process.process:REDUCTIONS");
         process.reductions().set(budget.clone());
         process.wakes().add(1)?;
@@ -88,6 +83,12 @@ impl<'py> Process<'py> {
         let runtime = Runtime::of(self.runtime().get())?;
         require(runtime.thread().number()? == this_thread())?;
         Ok(runtime)
+    }
+
+    #[inline]
+    fn has_no_messages(&self) -> Fast<bool> {
+        let never_had_any = constant!(self.py(), "barrel_p2p.process.process:NO_MAILBOX");
+        Ok(self.mailbox().is(never_had_any) || self.mailbox().is_empty()?)
     }
 
     /// `Process.put`, if the mailbox has no bound.
@@ -126,7 +127,7 @@ impl<'py> Process<'py> {
             self.monitors(),
             self.monitored_by(),
         ];
-        require(ties.iter().all(|tie| tie.is_none()) && self.mailbox().is_empty()?)?;
+        require(ties.iter().all(|tie| tie.is_none()) && self.has_no_messages()?)?;
         let supervised = runtime.supervisors().dict()?;
         require(supervised.is_empty() || !supervised.contains(&*pid)?)?;
 
@@ -166,8 +167,7 @@ impl<'py> Runtime<'py> {
     /// `Runtime._new_pid`, which is called if the next id can't be used.
     fn new_pid(&self) -> Fast<Pid<'py>> {
         let py = self.py();
-        let most = constant!(py, "barrel_p2p.process.runtime").getattr(intern!(py, "MAX_ID"))?;
-        let is_valid = self._last_id().add(1)? <= most.extract()?;
+        let is_valid = self._last_id().add(1)? <= self._max_id().number()?;
         let id = self._last_id().get();
         if !is_valid || self.processes().dict()?.contains(&id)? {
             return Pid::of(call_method(self, intern!(py, "_new_pid"), [])?);
@@ -177,7 +177,6 @@ impl<'py> Runtime<'py> {
         pid.id().set(id);
         pid.serial().set(self._last_serial().get());
         pid.creation().set(self.creation().get());
-        pid.untrack();
         Ok(pid)
     }
 }

@@ -4,7 +4,7 @@ use super::slots::{record, Any, Instance, Layout, Slot};
 use super::Fast;
 use pyo3::prelude::*;
 
-record!(Pid in "term.types": node, id, serial, creation);
+record!(Pid in "term.types": node, id, serial, creation, _etf);
 record!(Reference in "term.types": node, _etf);
 record!(ImproperList in "term.types": elements, tail);
 
@@ -15,11 +15,11 @@ record!(Turns in "net.inbox": quick);
 record!(BusyWait in "net.busy_wait": _is_on);
 
 record!(Process in "process.process":
-    aliases, attention, bounded, exit_reason, gates, group_leader, handler, links, mailbox, monitored_by, monitors,
-    name, pid, reductions, runtime, status, steps, task, waiter, wakes);
+    aliases, attention, bounded, coro, exit_reason, gates, group_leader, handler, has_begun, links, mailbox,
+    monitored_by, monitors, name, pid, reductions, runtime, status, steps, task, waiter, wakes);
 record!(Runtime in "process.runtime":
-    _last_id, _last_serial, _newborn, _task_options, aliases, creation, deadlines, r#loop, name, names, peers,
-    processes, reference, remote, supervisors, thread, watching);
+    _last_id, _last_serial, _max_id, _newborn, _task_options, aliases, creation, deadlines, r#loop, name, names,
+    peers, processes, reference, remote, supervisors, thread, watching);
 record!(Monitor in "process.signals":
     r#ref, watcher, sink, target, reported_as, node, until_answer, is_call, missed, limit);
 record!(Peer in "process.signals": links, watching, watched);

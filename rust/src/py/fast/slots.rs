@@ -4,6 +4,7 @@
 //! the `__slots__` of a class in place, as the interpreter does. Their positions come from the class itself.
 
 use super::{Fast, Miss};
+use crate::py::collector;
 use pyo3::exceptions::{PyImportError, PyTypeError};
 use pyo3::prelude::*;
 use pyo3::sync::PyOnceLock;
@@ -72,17 +73,12 @@ fn slots_of(class: &Bound<'_, PyType>) -> PyResult<Vec<(String, isize)>> {
     let mut slots = Vec::new();
     for base in class.mro() {
         let base = base.cast_into::<PyType>()?;
-        // SAFETY: the members of a class are NULL, or an array whose last entry has no name.
+        // SAFETY: the class is alive, and so are the names of its slots.
         unsafe {
-            let mut next: *const ffi::PyMemberDef =
-                ffi::PyType_GetSlot(base.as_type_ptr(), ffi::Py_tp_members).cast();
-            while let Some(member) = next.as_ref().filter(|member| !member.name.is_null()) {
-                if member.type_code == ffi::Py_T_OBJECT_EX {
-                    let name = CStr::from_ptr(member.name).to_string_lossy();
-                    slots.push((name.into_owned(), member.offset));
-                }
-                next = next.add(1);
-            }
+            slots.extend(collector::slots_of(base.as_type_ptr()).map(|slot| {
+                let name = CStr::from_ptr(slot.name).to_string_lossy();
+                (name.into_owned(), slot.offset)
+            }));
         }
     }
     Ok(slots)
@@ -103,13 +99,6 @@ impl<'py, const N: usize> Instance<'py, N> {
     #[inline]
     pub fn slot(&self, index: usize) -> Slot<'_, 'py> {
         self.at(self.layout.named[index])
-    }
-
-    /// Hides the object from the cycle collector. It must never be part of a cycle.
-    #[inline]
-    pub fn untrack(&self) {
-        // SAFETY: a class with slots has garbage collection, and frees an object whether it is tracked or not.
-        unsafe { ffi::PyObject_GC_UnTrack(self.object.as_ptr().cast()) }
     }
 
     /// A new object with the same values in all slots.
@@ -342,11 +331,6 @@ macro_rules! record {
                     layout(py)?.blank(py).map(Self)
                 }
 
-                #[inline]
-                pub fn untrack(&self) {
-                    self.0.untrack()
-                }
-
                 pub fn copy(&self) -> Fast<Self> {
                     self.0.copy().map(Self)
                 }
@@ -373,7 +357,8 @@ macro_rules! record {
 macro_rules! constant {
     ($py:expr, $name:literal) => {{
         static OBJECT: pyo3::sync::PyOnceLock<Py<PyAny>> = pyo3::sync::PyOnceLock::new();
-        super::slots::once($py, &OBJECT, || super::slots::resolve($py, $name))?.bind($py)
+        use $crate::py::fast::slots::{once, resolve};
+        once($py, &OBJECT, || resolve($py, $name))?.bind($py)
     }};
 }
 
@@ -411,4 +396,5 @@ pub fn resolve(py: Python<'_>, name: &str) -> PyResult<Py<PyAny>> {
         .unbind())
 }
 
-pub(super) use {constant, record};
+pub(crate) use constant;
+pub(super) use record;

@@ -175,55 +175,9 @@ impl QuicConnection {
     #[pyo3(signature = (control, message=Payload::Missing))]
     pub fn send(&self, control: &Bound<'_, PyAny>, message: Payload<'_, '_>) -> PyResult<usize> {
         let py = control.py();
-        let channel = self.channel();
-        let form = match channel.state() {
-            State::Open(form) => form,
-            State::Closed => return Ok(0),
-            State::Opening => {
-                return Err(error(py, "NotConnected", "send before start_dist"));
-            }
-        };
-        let mut buffer = channel.borrow();
-        let start = frame::begin(&mut buffer, form.header);
-        let codec = self.codecs.of(py, channel.id);
-        let result = encode(
-            codec.get(),
-            control,
-            message,
-            !form.header,
-            None,
-            !form.split,
-            &mut buffer,
-        );
-        let (control_end, apart) = match result {
-            Ok(encoded) => encoded,
-            Err(e) => {
-                buffer.truncate(start);
-                channel.give_back(buffer, 0, None);
-                return Err(e);
-            }
-        };
-        let size = apart.as_ref().map_or(0, Apart::size);
-        if !frame::finish(&mut buffer, start, size) {
-            buffer.truncate(start);
-            channel.give_back(buffer, 0, None);
-            return Err(error(py, "EncodeError", "the message is larger than 4 GiB"));
-        }
-        if form.split {
-            frame::split(&mut buffer, start, control_end, channel.next_sequence());
-        }
-        let added = buffer.len() - start + size;
-        let (queued, burst) = channel.give_back(buffer, added, apart);
-        let first = !channel.dirty.swap(true, Ordering::AcqRel)
-            && self.handle.shared.mark_dirty(channel.id);
-        if burst {
-            self.handle.wake.call1(py, (true,))?;
-            return Ok(channel.queued());
-        }
-        if first {
-            self.handle.wake.call0(py)?;
-        }
-        Ok(queued)
+        self.queue(py, message, |codec, out| {
+            codec.encode_term(py, control, out, None)
+        })
     }
 
     /// Stops delivering messages. Flow control then stalls the peer.
@@ -304,6 +258,65 @@ impl QuicConnection {
 }
 
 impl QuicConnection {
+    /// `send`, for a caller that encodes the control message itself.
+    pub fn queue(
+        &self,
+        py: Python<'_>,
+        message: Payload<'_, '_>,
+        write_control: impl FnOnce(&Codec, &mut Vec<u8>) -> PyResult<()>,
+    ) -> PyResult<usize> {
+        let channel = self.channel();
+        let form = match channel.state() {
+            State::Open(form) => form,
+            State::Closed => return Ok(0),
+            State::Opening => {
+                return Err(error(py, "NotConnected", "send before start_dist"));
+            }
+        };
+        let mut buffer = channel.borrow();
+        let start = frame::begin(&mut buffer, form.header);
+        let codec = self.codecs.of(py, channel.id);
+        let result = write_control(codec.get(), &mut buffer).and_then(|()| {
+            encode(
+                codec.get(),
+                message,
+                !form.header,
+                None,
+                !form.split,
+                &mut buffer,
+            )
+        });
+        let (control_end, apart) = match result {
+            Ok(encoded) => encoded,
+            Err(e) => {
+                buffer.truncate(start);
+                channel.give_back(buffer, 0, None);
+                return Err(e);
+            }
+        };
+        let size = apart.as_ref().map_or(0, Apart::size);
+        if !frame::finish(&mut buffer, start, size) {
+            buffer.truncate(start);
+            channel.give_back(buffer, 0, None);
+            return Err(error(py, "EncodeError", "the message is larger than 4 GiB"));
+        }
+        if form.split {
+            frame::split(&mut buffer, start, control_end, channel.next_sequence());
+        }
+        let added = buffer.len() - start + size;
+        let (queued, burst) = channel.give_back(buffer, added, apart);
+        let first = !channel.dirty.swap(true, Ordering::AcqRel)
+            && self.handle.shared.mark_dirty(channel.id);
+        if burst {
+            self.handle.wake.call1(py, (true,))?;
+            return Ok(channel.queued());
+        }
+        if first {
+            self.handle.wake.call0(py)?;
+        }
+        Ok(queued)
+    }
+
     fn channel(&self) -> &Channel {
         &self.link.channel
     }

@@ -309,7 +309,8 @@ impl<'a, 'py> Objects<'a, 'py> {
             slot.set(&object, value)?;
             plain = plain && self.is_plain(value);
         }
-        if plain {
+        // The collector doesn't know pids and references at all.
+        if plain && !object.is_plain() {
             object.untrack();
         }
         Ok(object)

@@ -1,0 +1,77 @@
+"""A process is the coroutine of its task. asyncio and debuggers must see the user's function through it."""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+from typing import Any
+
+import pytest
+
+from barrel_p2p import exit, is_alive, receive, self_pid, send, spawn
+from barrel_p2p.process.current import current_process
+from harness.processes import in_process
+
+
+async def waits() -> None:
+    await receive()
+
+
+def task_of(pid: Any) -> Any:
+    return current_process().runtime.find(pid).task
+
+
+def test_the_task_shows_the_function_and_where_it_waits() -> None:
+    async def test() -> None:
+        task = task_of(spawn(waits))
+        assert inspect.getcoroutinestate(task.get_coro()) == inspect.CORO_CREATED
+        await asyncio.sleep(0)
+        assert inspect.getcoroutinestate(task.get_coro()) == inspect.CORO_SUSPENDED
+        assert f"waits() running at {__file__}" in repr(task)
+        assert [frame.f_code for frame in task.get_stack()] == [waits.__code__]
+        assert task.get_coro().cr_await.cr_code is receive.__code__
+
+    in_process(test)
+
+
+def test_a_task_that_is_written_in_python_runs_a_process(monkeypatch: pytest.MonkeyPatch) -> None:
+    """nest_asyncio installs that class."""
+
+    async def answers(to: Any) -> None:
+        send(to, self_pid())
+        await receive()
+
+    async def test() -> None:
+        monkeypatch.setattr(asyncio, "Task", asyncio.tasks._PyTask)
+        returns, killed = spawn(answers, self_pid()), spawn(answers, self_pid())
+        tasks = [task_of(returns), task_of(killed)]
+        assert type(tasks[0]) is asyncio.tasks._PyTask
+        assert [await receive(), await receive()] == [returns, killed]
+        send(returns, "end")
+        exit(killed, "kill")
+        await asyncio.wait(tasks)
+        assert not is_alive(returns) and not is_alive(killed)
+
+    in_process(test)
+
+
+def test_a_process_that_is_cancelled_before_its_first_step_is_the_current_one() -> None:
+    class Watchful:
+        """Unlike a coroutine of Python, it sees an error that comes before its first step."""
+
+        def throw(self, error: BaseException) -> None:
+            seen.append(self_pid())
+            raise error
+
+        send = close = __await__ = throw
+
+    seen: list[Any] = []
+
+    async def test() -> None:
+        pid = spawn(Watchful())
+        task = task_of(pid)
+        task.cancel()
+        await asyncio.wait([task])
+        assert seen == [pid]
+
+    in_process(test)
