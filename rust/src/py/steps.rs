@@ -1,7 +1,7 @@
 //! `StepRunner`, the base class of `Process`: the steps in which nothing unusual happens.
 
 use super::fast::records::Process;
-use super::fast::slots::{call, constant, Any};
+use super::fast::slots::{call_method, Any};
 use super::fast::{attempt, Fast};
 use crate::step_clock;
 use pyo3::exceptions::PyTypeError;
@@ -75,6 +75,12 @@ impl StepRunner {
         Err(PyTypeError::new_err("only its task runs a process"))
     }
 
+    /// Tools name a task by this. A class statement can't give the attribute to instances.
+    #[getter(__qualname__)]
+    fn qualified_name<'py>(slf: &Bound<'py, Self>) -> PyResult<Any<'py>> {
+        slf.getattr("coro")?.getattr("__qualname__")
+    }
+
     /// A server begins a callback. One step may run many of them, and each is timed alone.
     #[pyo3(signature = (handler, /))]
     fn enter<'py>(slf: &Bound<'py, Self>, handler: Any<'py>) -> PyResult<()> {
@@ -98,10 +104,8 @@ fn begun<'py>(slf: &Bound<'py, StepRunner>) -> Fast<Process<'py>> {
 }
 
 fn steps<'py>(slf: &Bound<'py, StepRunner>) -> Fast<Any<'py>> {
-    call(
-        constant!(slf.py(), "barrel_p2p.process.steps:steps_of"),
-        [slf.as_any()],
-    )
+    let runtime = Process::of(slf.clone().into_any())?.runtime().get();
+    call_method(&runtime, intern!(slf.py(), "steps_of"), [slf.as_any()])
 }
 
 #[cold]

@@ -9,7 +9,7 @@ use pyo3::exceptions::asyncio::CancelledError;
 use pyo3::exceptions::PyRuntimeError;
 use pyo3::prelude::*;
 use pyo3::types::PyDict;
-use pyo3::{intern, PyTraverseError, PyVisit};
+use pyo3::{intern, PyTraverseError, PyTypeInfo, PyVisit};
 use std::cell::RefCell;
 
 type Woken = Vec<(Py<Waiter>, Task)>;
@@ -86,7 +86,9 @@ pub struct Waiter {
 impl Waiter {
     #[new]
     #[pyo3(signature = (event_loop, /))]
-    pub fn new(event_loop: Py<PyAny>) -> Self {
+    pub fn new(py: Python<'_>, event_loop: Py<PyAny>) -> Self {
+        // PyO3 imports the class on first use, and aborts if the interpreter is shutting down by then.
+        CancelledError::type_object_raw(py);
         Self {
             event_loop,
             task: None,

@@ -16,7 +16,6 @@ from barrel_p2p.process.current import caller_in, current, current_process, runt
 from barrel_p2p.process.names import ServerName
 from barrel_p2p.process.process import EXITING, RUNNING, Process
 from barrel_p2p.process.reasons import DOWN, KILLED, NORMAL, as_reason, is_signal
-from barrel_p2p.process.steps import steps_of
 from barrel_p2p.term import types as _types
 from barrel_p2p.term.types import Atom, Pid, Reference
 
@@ -305,7 +304,7 @@ def exit(*args: Any) -> None:
         hard = reason == "kill" and isinstance(reason, Atom)
         if hard or not process.trap_exit:
             runtime.begin_exit(process, KILLED if hard else reason)
-            raise steps_of(process).unwind_here()
+            raise runtime.steps_of(process).unwind_here()
     if pid.node == runtime.name:
         target = runtime.find(pid)
         if target is not None:

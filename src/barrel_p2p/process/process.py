@@ -77,10 +77,11 @@ class Process(StepRunner):
     budget: int = REDUCTIONS
 
     # The task takes the process for its coroutine. Debuggers and the task's repr read these attributes.
-    __name__ = property(attrgetter("coro.__qualname__"))
+    __name__ = property(attrgetter("coro.__name__"))
     cr_await = property(attrgetter("coro.cr_await"))
     cr_code = property(attrgetter("coro.cr_code"))
     cr_frame = property(attrgetter("coro.cr_frame"))
+    cr_origin = property(attrgetter("coro.cr_origin"))
     cr_running = property(attrgetter("coro.cr_running"))
     cr_suspended = property(attrgetter("coro.cr_suspended"))
 
@@ -102,7 +103,7 @@ class Process(StepRunner):
         self.task: asyncio.Task[Any] | None = None
         self.coro: Any = None  # None in a ``Block``, which runs in the user's own task
         self.has_begun = False
-        self.steps: Steps | Block | None = None  # interrupts the process; ``steps_of`` makes it on first use
+        self.steps: Steps | Block | None = None  # interrupts the process; see ``Signals.steps_of``
         self.handler: Callable[..., Any] | None = None  # the latest callback of a server, or the main of a program
         self.links: dict[Pid, None] | None = None
         self.monitors: dict[bytes, Monitor] | None = None  # those that this process has set

@@ -12,7 +12,7 @@ import logging
 from collections import defaultdict
 from collections.abc import Awaitable, Callable
 from functools import lru_cache
-from typing import Any, Final, Protocol
+from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from msgspec import Struct, field
 
@@ -21,8 +21,11 @@ from barrel_p2p.errors import BarrelError, EncodeError
 from barrel_p2p.process.deadlines import Entry
 from barrel_p2p.process.process import DEAD, EXITING, RUNNING, Process
 from barrel_p2p.process.reasons import DOWN, EXIT, KILL, KILLED, NOCONNECTION, NOPROC, NORMAL, PROCESS
-from barrel_p2p.process.steps import steps_of
+from barrel_p2p.process.steps import Steps
 from barrel_p2p.term.types import Atom, Pid, Reference
+
+if TYPE_CHECKING:
+    from barrel_p2p.process.runtime import Block
 
 logger = logging.getLogger("barrel_p2p.process")
 
@@ -225,7 +228,16 @@ class Signals:
             process.ended_by = sender
         elif process.status == DEAD or not hard:
             return
-        steps_of(process).unwind(hard=hard)
+        self.steps_of(process).unwind(hard=hard)
+
+    def steps_of(self, process: Process) -> Steps | Block:
+        """The object that interrupts a process. Most processes never need one, so it is made on first use."""
+        steps = process.steps
+        if steps is None:
+            steps = Steps(process)
+            if process.status != DEAD:  # else nothing would break the cycle
+                process.steps = steps
+        return steps
 
     def begin_exit(self, process: Process, reason: Any) -> None:
         """Fix the exit reason. The caller must also interrupt the process."""

@@ -31,7 +31,6 @@ from barrel_p2p.reason_text import ReasonText
 
 if TYPE_CHECKING:
     from barrel_p2p.process.process import Process
-    from barrel_p2p.process.runtime import Block
 
 logger = logging.getLogger("barrel_p2p.process")
 
@@ -39,16 +38,6 @@ logger = logging.getLogger("barrel_p2p.process")
 TRIES: Final = 10
 #: Seconds for a killed process to reach its next await point. Then it counts as dead. Not measured.
 HARD_GRACE: Final = 1.0
-
-
-def steps_of(process: Process) -> Steps | Block:
-    """The object that interrupts a process. Most processes never need one, so it is made on first use."""
-    steps = process.steps
-    if steps is None:
-        steps = Steps(process)
-        if process.status != DEAD:  # else nothing would break the cycle
-            process.steps = steps
-    return steps
 
 
 class Steps:

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import inspect
+import subprocess
+import sys
 from typing import Any
 
 import pytest
@@ -27,6 +29,7 @@ def test_the_task_shows_the_function_and_where_it_waits() -> None:
         assert inspect.getcoroutinestate(task.get_coro()) == inspect.CORO_CREATED
         await asyncio.sleep(0)
         assert inspect.getcoroutinestate(task.get_coro()) == inspect.CORO_SUSPENDED
+        assert task.get_coro().__qualname__ == task.get_coro().__name__ == "waits"
         assert f"waits() running at {__file__}" in repr(task)
         assert [frame.f_code for frame in task.get_stack()] == [waits.__code__]
         assert task.get_coro().cr_await.cr_code is receive.__code__
@@ -75,3 +78,43 @@ def test_a_process_that_is_cancelled_before_its_first_step_is_the_current_one() 
         assert seen == [pid]
 
     in_process(test)
+
+
+AT_THE_END = """
+import asyncio
+from barrel_p2p import receive, spawn
+from barrel_p2p.process.runtime import Runtime
+from barrel_p2p.term.types import Atom
+
+async def works():
+    try:
+        await receive()
+    finally:
+        print("cleaned up")
+
+async def start():
+    runtime = Runtime(Atom("a@b"), 1)
+    with runtime.block():
+        task = runtime.find(spawn(works)).task
+        await asyncio.sleep(0)
+        return task
+
+class Program:
+    def __init__(self):
+        self.loop = asyncio.new_event_loop()
+        self.task = self.loop.run_until_complete(start())
+
+    def __del__(self):
+        self.task.cancel()
+        self.task.add_done_callback(lambda task: self.loop.stop())
+        self.loop.run_forever()
+        print(self.task.cancelled())
+
+program = Program()
+"""
+
+
+def test_a_process_unwinds_while_the_interpreter_shuts_down() -> None:
+    """Nothing can be imported then, and the extension has not met an unusual step before."""
+    done = subprocess.run([sys.executable, "-c", AT_THE_END], capture_output=True, text=True, check=True)
+    assert done.stdout == "cleaned up\nTrue\n", done.stderr

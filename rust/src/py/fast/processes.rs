@@ -160,7 +160,7 @@ impl<'py> Runtime<'py> {
     pub fn new_waiter(&self) -> Fast<Bound<'py, Waiter>> {
         Ok(Bound::new(
             self.py(),
-            Waiter::new(self.r#loop().get().unbind()),
+            Waiter::new(self.py(), self.r#loop().get().unbind()),
         )?)
     }
 
