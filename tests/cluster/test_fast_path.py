@@ -319,3 +319,16 @@ def test_a_finalizer_may_end_a_monitor_in_the_middle_of_a_call(tmp_path: Path) -
         run(story, tmp_path)
     finally:
         gc.set_threshold(*thresholds)
+
+
+def test_the_largest_number_of_the_machine_is_a_valid_limit(tmp_path: Path) -> None:
+    """The interpreter returns that number for an error, too."""
+
+    async def story(cluster: Cluster) -> None:
+        bob = await cluster.node("bob")
+        alice = await cluster.node("alice", send_high_water=2**64 - 1, send_hard_limit=2**65)
+        await alice.connect(bob.name)
+        server = await Server.start(node=bob)
+        assert [await call(server, number) for number in (1, 2)] == [1, 2]
+
+    run(story, tmp_path)

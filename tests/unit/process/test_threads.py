@@ -88,6 +88,7 @@ def test_a_thread_casts_and_replies() -> None:
     async def story() -> None:
         server = await Slow.start()
         await asyncio.to_thread(cast, server, 5)
+        await asyncio.sleep(0)  # Python 3.14 may return from a quick thread without a turn of the event loop
         assert await call(server, "total") == 5
 
     run(story)
