@@ -40,6 +40,7 @@ class Sizes:
     peers: int = 100  # of one node; two fifths of it where each is an OS process of its own
     quiet_s: float = 10.0  # of the idle node
     batch: int = 100
+    repeats: int = 9  # samples of a ``BRIEF`` work in one round
     patience: float = 60.0  # seconds that one work may take; a slow machine needs a third
 
     def part(self, share: float, share_big: float) -> Sizes:
@@ -60,7 +61,7 @@ FULL: Final = Sizes()
 # A tenth: enough to see that everything runs and the order of magnitude, not enough to publish.
 QUICK: Final = replace(
     FULL,
-    messages=30_000, rounds=500, calls_1=500, calls_50=3_000, big_messages=20, setups=10,
+    messages=30_000, rounds=500, calls_1=500, calls_50=3_000, big_messages=20, setups=10, repeats=1,
     local_messages=30_000, local_rounds=5_000, spawns=5_000, idle=5_000, small_terms=10_000, big_terms=30,
     stream_mib=64, peers=25, quiet_s=2.0, patience=20.0,
 )  # fmt: skip
@@ -68,7 +69,7 @@ QUICK: Final = replace(
 # Only to see that the programs run: the figures say nothing.
 TINY: Final = replace(
     FULL,
-    messages=2_000, rounds=50, calls_1=50, calls_50=500, big_messages=4, setups=2,
+    messages=2_000, rounds=50, calls_1=50, calls_50=500, big_messages=4, setups=2, repeats=1,
     local_messages=2_000, local_rounds=200, spawns=500, idle=500, small_terms=150, big_terms=15,
     stream_mib=4, peers=15, quiet_s=0.1, patience=60.0,
 )  # fmt: skip
@@ -160,6 +161,10 @@ TARGETS: Final = (
     Target("etf_maps1000_enc_us", "ours_native", "pickle", 1.0),
     Target("etf_maps1000_dec_us", "ours_native", "pickle", 1.0),
 )
+
+#: Works whose sample takes a moment, with the systems that their target compares. The speed of a shared
+#: machine changes by a third from one such sample to the next, so these systems take turns several times in a round.
+BRIEF: Final = {"message_1mib": ("ours_quic", "otp_tcp"), "spawn": ("ours_local", "asyncio_bare")}
 
 PAIR_WORKS: Final = ("oneway_1", "oneway_10", "pingpong", "call_1", "call_50", "message_1mib", "setup")
 LOCAL_WORKS: Final = ("local_flood", "local_pingpong", "spawn", "idle")
