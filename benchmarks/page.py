@@ -66,7 +66,7 @@ def _on_one_core(document: dict[str, Any] | None) -> list[str]:
         return []
     about = (
         "Here the two nodes of a pair share one core with the benchmark. "
-        "That shows what a slow or a busy machine does to the ratios."
+        "The table shows the ratios on a slow or a busy machine."
     )
     return ["## On one core", about, *_conditions(document), _targets(document)]
 

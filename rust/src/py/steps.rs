@@ -30,7 +30,7 @@ impl StepRunner {
         let py = slf.py();
         let process = begun(slf)?;
         if process.attention().is_true() {
-            return steps(slf)?
+            return steps(&process)?
                 .call_method1(intern!(py, "attend"), (py.None(),))
                 .map(Some);
         }
@@ -39,16 +39,18 @@ impl StepRunner {
         // SAFETY: `send` works with every object that has the method `send`.
         let result = unsafe { coro.cast_unchecked::<PyIterator>() }.send(py.None().bind(py));
         if let Some(took) = step_clock::check() {
-            report(slf, took)?;
+            report(&process, took)?;
         }
         match result {
             Ok(PySendResult::Next(awaited)) => return Ok(Some(awaited)),
             Ok(PySendResult::Return(_)) if attempt(|| process.finish())?.is_some() => {
                 return Ok(None)
             }
-            Ok(PySendResult::Return(_)) => steps(slf)?.call_method0(intern!(py, "returned"))?,
+            Ok(PySendResult::Return(_)) => {
+                steps(&process)?.call_method0(intern!(py, "returned"))?
+            }
             Err(error) => {
-                steps(slf)?.call_method1(intern!(py, "ended"), (error.into_value(py),))?
+                steps(&process)?.call_method1(intern!(py, "ended"), (error.into_value(py),))?
             }
         };
         Ok(None)
@@ -62,8 +64,7 @@ impl StepRunner {
 
     #[pyo3(signature = (error, /))]
     fn throw<'py>(slf: &Bound<'py, Self>, error: &Any<'py>) -> PyResult<Any<'py>> {
-        begun(slf)?;
-        steps(slf)?.call_method1(intern!(slf.py(), "throw"), (error,))
+        steps(&begun(slf)?)?.call_method1(intern!(slf.py(), "throw"), (error,))
     }
 
     /// The loop was closed while the process was running.
@@ -84,10 +85,11 @@ impl StepRunner {
     /// A server begins a callback. One step may run many of them, and each is timed alone.
     #[pyo3(signature = (handler, /))]
     fn enter<'py>(slf: &Bound<'py, Self>, handler: Any<'py>) -> PyResult<()> {
+        let process = Process::of(slf.clone().into_any())?;
         if let Some(took) = step_clock::lap() {
-            report(slf, took)?;
+            report(&process, took)?;
         }
-        Process::of(slf.clone().into_any())?.handler().set(handler);
+        process.handler().set(handler);
         Ok(())
     }
 }
@@ -103,13 +105,13 @@ fn begun<'py>(slf: &Bound<'py, StepRunner>) -> Fast<Process<'py>> {
     Ok(process)
 }
 
-fn steps<'py>(slf: &Bound<'py, StepRunner>) -> Fast<Any<'py>> {
-    let runtime = Process::of(slf.clone().into_any())?.runtime().get();
-    call_method(&runtime, intern!(slf.py(), "steps_of"), [slf.as_any()])
+fn steps<'py>(process: &Process<'py>) -> Fast<Any<'py>> {
+    let steps_of = intern!(process.py(), "steps_of");
+    call_method(&process.runtime().get(), steps_of, [process])
 }
 
 #[cold]
-fn report(slf: &Bound<'_, StepRunner>, took: Duration) -> PyResult<()> {
-    steps(slf)?.call_method1(intern!(slf.py(), "blocked"), (took.as_secs_f64(),))?;
+fn report(process: &Process<'_>, took: Duration) -> PyResult<()> {
+    steps(process)?.call_method1(intern!(process.py(), "blocked"), (took.as_secs_f64(),))?;
     Ok(())
 }

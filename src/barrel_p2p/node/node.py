@@ -351,7 +351,7 @@ class Node:
 
     @property
     def recent_events(self) -> RecentEvents:
-        """What has happened in the cluster of late. Internal to the library."""
+        """The recent events of the cluster. Internal to the library."""
         return self._made(self._recent_events)
 
     @property

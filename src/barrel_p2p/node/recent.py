@@ -1,4 +1,4 @@
-"""What has happened in the cluster of late, for people who look at it: nodes and services that came and went."""
+"""The recent events of the cluster, for observers: nodes and services that came and went."""
 
 from __future__ import annotations
 

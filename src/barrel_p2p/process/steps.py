@@ -43,14 +43,13 @@ HARD_GRACE: Final = 1.0
 class Steps:
     """The unusual steps of one process."""
 
-    __slots__ = ("_grace", "_hard", "_pending", "_thrown", "coro", "process")
+    __slots__ = ("_grace", "_hard", "_pending", "_thrown", "process")
 
     #: Coroutines that swallow even GeneratorExit. They are kept, because Python would report each that is collected.
     stubborn: ClassVar[list[Any]] = []
 
     def __init__(self, process: Process) -> None:
         self.process: Final = process
-        self.coro: Final = process.coro
         self._pending: BaseException | None = None  # thrown into the coroutine when no gate holds the process any more
         self._thrown: weakref.ref[BaseException] | None = None
         self._hard = False
@@ -62,13 +61,13 @@ class Steps:
         if self.process.attention:
             return self.attend(error)
         try:
-            return self.coro.throw(error)
+            return self.process.coro.throw(error)
         except BaseException as raised:
             self.ended(raised)
         raise StopIteration
 
     def blocked(self, seconds: float) -> None:
-        function: Any = self.process.handler or self.coro
+        function: Any = self.process.handler or self.process.coro
         code = getattr(function, "__code__", None) or getattr(function, "cr_code", None)
         where = "" if code is None else f" ({code.co_filename}:{code.co_firstlineno})"
         text = "%s%s of %s has blocked the event loop for %.1f s: run slow code by `await offload(...)`"
@@ -125,7 +124,7 @@ class Steps:
         process.attention = bool(process.gates)
         error, self._pending = self._pending, None
         try:
-            return self.coro.send(None) if error is None else self.coro.throw(error)
+            return process.coro.send(None) if error is None else process.coro.throw(error)
         except BaseException as raised:
             self.ended(raised)
         raise StopIteration
@@ -140,9 +139,9 @@ class Steps:
                 if self._hard or self._swallowed():
                     awaited = self._interrupt()
                 elif error is not None:
-                    awaited = self.coro.throw(error)
+                    awaited = process.coro.throw(error)
                 else:
-                    awaited = self.coro.send(None)
+                    awaited = process.coro.send(None)
             except BaseException as raised:
                 self.ended(raised)
                 raise StopIteration from None
@@ -167,7 +166,7 @@ class Steps:
         error = asyncio.CancelledError(self.process.exit_reason)
         self._thrown = weakref.ref(error)
         try:
-            return self.coro.throw(error)
+            return self.process.coro.throw(error)
         finally:
             del error  # only the coroutine may keep it alive
 
@@ -206,9 +205,9 @@ class Steps:
 
     def _close(self) -> None:
         try:
-            self.coro.close()
+            self.process.coro.close()
         except BaseException:  # it ignored GeneratorExit, or its cleanup failed, and the process has ended already
-            Steps.stubborn.append(self.coro)
+            Steps.stubborn.append(self.process.coro)
 
 
 def _discard(awaited: Any) -> None:

@@ -11,7 +11,7 @@ use std::sync::Mutex;
 
 /// Of the three words of a reference. Older nodes keep only 18 bits of the first word.
 const RANDOM_BYTES: usize = 10;
-/// References for which one system call gets the random bytes.
+/// References whose random bytes are fetched at once.
 const STOCK: usize = 200;
 
 /// Each call returns a reference like `model`, whose last 80 bits are random.

@@ -357,8 +357,7 @@ macro_rules! record {
 macro_rules! constant {
     ($py:expr, $name:literal) => {{
         static OBJECT: pyo3::sync::PyOnceLock<Py<PyAny>> = pyo3::sync::PyOnceLock::new();
-        use $crate::py::fast::slots::{once, resolve};
-        once($py, &OBJECT, || resolve($py, $name))?.bind($py)
+        super::slots::once($py, &OBJECT, || super::slots::resolve($py, $name))?.bind($py)
     }};
 }
 
@@ -396,5 +395,4 @@ pub fn resolve(py: Python<'_>, name: &str) -> PyResult<Py<PyAny>> {
         .unbind())
 }
 
-pub(crate) use constant;
-pub(super) use record;
+pub(super) use {constant, record};

@@ -1,8 +1,8 @@
 """One replicated map on one node: a mapping whose reads are local and whose writes reach every node that opened it.
 
 ``replication.map_state`` holds the state that merges. Reads look straight into its dict of live entries, whose keys are
-the ``term_key`` of the user's keys. That is cheap for the usual types: bytes or an Atom is its own ``term_key``, and a
-str has its UTF-8 bytes.
+the ``term_key`` of the user's keys. The key is cheap for the usual types. Bytes and atoms are their own ``term_key``,
+and a str has its UTF-8 bytes.
 """
 
 from __future__ import annotations
@@ -158,7 +158,7 @@ class ReplicatedMap(MutableMapping[Any, Any]):
         self._write(Remove(self._copy(key)))
 
     def discard(self, key: Any) -> None:
-        """Remove a key, even if it has no value here. That also removes a value on its way from another node."""
+        """Remove a key, even if it has no value here. A value on its way from another node is removed, too."""
         self._write(Remove(self._copy(key)))
 
     def popitem(self) -> tuple[Any, Any]:
@@ -171,7 +171,7 @@ class ReplicatedMap(MutableMapping[Any, Any]):
         return pair
 
     def update(self, *others: Any, **more: Any) -> None:
-        """Set many keys, as ``dict.update`` does. That is faster than one by one, because the disk gets them at once.
+        """Set many keys, as ``dict.update`` does. The disk gets them at once, which is faster than one by one.
 
         Raises:
             ValueError: The map has no room, or refuses a key or a value. The keys before that one are set.
