@@ -50,7 +50,6 @@ def test_a_conversation_is_measured_on_both_sides_and_stays_counted_when_it_ends
             assert 0 < series(alice, "channel.round_trip")[bob.name,] < 5
         else:
             assert not series(alice, "dist.auth.attempts") and not series(alice, "channel.round_trip")
-        await until(lambda: series(alice, "loop.lag"))  # bytes are read every two seconds
         before = series(alice, "channel.messages"), series(alice, "channel.bytes")
         alice.disconnect(bob.name)
         await until(lambda: not alice.nodes())
@@ -59,6 +58,20 @@ def test_a_conversation_is_measured_on_both_sides_and_stays_counted_when_it_ends
         await call(("echo", bob.name), "again")
         assert series(alice, "channel.messages")[bob.name, "sent"] > before[0][bob.name, "sent"]
         assert series(alice, "channel.bytes")[bob.name, "received"] > 100_000
+
+    run(story, tmp_path)
+
+
+def test_the_last_bytes_of_a_lost_connection_are_counted(tmp_path: Path) -> None:
+    async def story(cluster: Cluster) -> None:
+        bob = await cluster.node("bob")
+        alice = await cluster.node("alice")
+        await Echo.start(name="echo", node=bob)
+        await call(("echo", bob.name), b"x" * 100_000)
+        bob.disconnect(alice.name)
+        await until(lambda: not alice.nodes())
+        assert series(alice, "channel.bytes")[bob.name, "sent"] > 100_000
+        assert series(bob, "channel.bytes")[alice.name, "sent"] > 100_000
 
     run(story, tmp_path)
 

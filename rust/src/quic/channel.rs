@@ -1,11 +1,12 @@
 //! The send buffer of a connection. `send` fills it, and the endpoint empties it.
 
+use super::connection::Stats;
 use crate::burst::completes_burst;
 use crate::etf::Apart;
 use bytes::Bytes;
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicU8, AtomicUsize, Ordering};
-use std::sync::{Mutex, MutexGuard};
+use std::sync::{Mutex, MutexGuard, OnceLock};
 
 const OPENING: u8 = 0;
 const OPEN: u8 = 1;
@@ -30,6 +31,8 @@ pub struct Channel {
     congested: AtomicBool,
     /// The endpoint knows that there is something to flush.
     pub dirty: AtomicBool,
+    /// The counters of the connection, once it is gone.
+    pub last_stats: OnceLock<Stats>,
 }
 
 #[derive(Default)]
@@ -69,6 +72,7 @@ impl Channel {
             sequence: AtomicU64::new(1),
             congested: AtomicBool::new(false),
             dirty: AtomicBool::new(false),
+            last_stats: OnceLock::new(),
         }
     }
 

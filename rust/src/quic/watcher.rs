@@ -225,12 +225,16 @@ pub fn start(shared: &Arc<Shared>, interval: Duration) -> io::Result<()> {
 fn watch(shared: &Shared, interval: Duration) {
     let mut seen = shared.visits.load(Ordering::SeqCst);
     let mut pause = interval;
+    // After a long sleep, the loop probably had only one thing to do. Waiting for a second quiet pause costs a waking.
+    let mut rested = false;
     while shared.pause(pause) {
         let visits = shared.visits.load(Ordering::SeqCst);
         let busy = visits - seen > QUIET || (visits == seen && shared.stand_in());
-        if visits == seen && !busy && pause == interval {
-            shared.sleep(seen);
+        let began = Instant::now();
+        if (visits == seen || rested) && !busy && pause == interval {
+            shared.sleep(visits);
         }
+        rested = began.elapsed() >= interval;
         seen = visits;
         pause = if busy { BUSY } else { pause * 2 }.min(interval);
     }

@@ -71,7 +71,6 @@ class Channel:
         "_hard_limit",
         "_high_water",
         "_owner",
-        "_transport_stats",
         "calls",
         "close_kind",
         "connection",
@@ -128,7 +127,6 @@ class Channel:
         self._hard_limit = options.send_hard_limit
         self._busy_since: float | None = None
         self._busy_time = 0.0
-        self._transport_stats: dict[str, int] = {}
 
     def send(self, sender: Process | None, control: Control, message: Any = NO_MESSAGE) -> None:
         """Queue one message. Raises EncodeError, before anything is queued, when it has no exact form."""
@@ -164,11 +162,6 @@ class Channel:
     def busy_time(self) -> float:
         """For how many seconds the channel was busy in total."""
         return self._busy_time + (0.0 if self._busy_since is None else time.monotonic() - self._busy_since)
-
-    def transport_stats(self) -> dict[str, int]:
-        """The counters of the connection. Once it is closed, they are those of the last call."""
-        self._transport_stats = self.connection.stats() or self._transport_stats
-        return self._transport_stats
 
     def _busy(self, sender: Process | None, queued: int) -> None:
         if queued > self._hard_limit:

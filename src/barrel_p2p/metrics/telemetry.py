@@ -85,8 +85,6 @@ class Telemetry:
         self.loop: asyncio.AbstractEventLoop | None = None
         #: The last measured delay of the event loop, in seconds.
         self.lag = 0.0
-        #: Functions that are called every ``BEAT`` seconds.
-        self.each_beat: list[Callable[[], None]] = []
 
     # --- writing ------------------------------------------------------------------------------------------------------
 
@@ -175,8 +173,6 @@ class Telemetry:
     def _look(self, loop: asyncio.AbstractEventLoop, due: float) -> None:
         self.lag = max(0.0, loop.time() - due)
         self.record(LOOP_LAG, self.lag)
-        for action in self.each_beat:
-            action()
         self._look_at(next_beat(loop.time() + BEAT / 2), loop)
 
 

@@ -118,7 +118,7 @@ class Connection(Protocol):
         """Return whether the peer gives a sign of life within ``timeout`` seconds."""
 
     def stats(self) -> dict[str, int]:
-        """Return counters such as ``bytes_sent`` and ``bytes_received``. Empty for a closed connection."""
+        """Return counters such as ``bytes_sent`` and ``bytes_received``. A closed connection keeps them."""
 
     def close(self, code: int, reason: str) -> None:
         """Close the connection and drop its send queue, without calling ``handler.closed``. Idempotent."""

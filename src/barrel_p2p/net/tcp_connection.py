@@ -34,6 +34,7 @@ class TcpConnection(Connection):
         "_handler",
         "_high_water",
         "_inbox",
+        "_last_stats",
         "_native",
         "_paused",
         "_silence_timer",
@@ -57,6 +58,7 @@ class TcpConnection(Connection):
         self._fd = sock.fileno()
         self._transport = transport
         self._native: DistStream | None = None
+        self._last_stats: dict[str, int] = {}
         self._handler: Handler | None = None
         self._high_water = high_water
         self._tick_time_ms = tick_time_ms
@@ -155,7 +157,7 @@ class TcpConnection(Connection):
 
     def stats(self) -> dict[str, int]:
         """Return ``bytes_sent`` and ``bytes_received`` since the handshake."""
-        return self._native.stats() if self._native is not None else {}
+        return self._native.stats() if self._native is not None else self._last_stats
 
     def excuse(self) -> None:
         """Don't count this connection among the failed handshakes of its host."""
@@ -175,6 +177,7 @@ class TcpConnection(Connection):
         self._transport.forget(self)
         native, self._native = self._native, None  # it closes the descriptor
         if native is not None:
+            self._last_stats = native.stats()
             native.close()
         sock, self._socket = self._socket, None
         if sock is not None:

@@ -38,7 +38,6 @@ class Readings(PeerListener):
         self._connections = connections = kernel.connections
         self._past: dict[str, _Counts] = {}  # of closed channels, by peer
         connections.listen(self)
-        kernel.telemetry.each_beat.append(self._look)
         carrier, processes = kernel.carrier, kernel.runtime.processes
         gossip = overlay.gossip
 
@@ -96,17 +95,13 @@ class Readings(PeerListener):
 
     def _transport(self, what: str, unit: float) -> Iterable[_Number]:
         for peer, channel in self._connections.channels.items():
-            number = channel.transport_stats().get(what)
+            number = channel.connection.stats().get(what)
             if number is not None:
                 yield (peer,), number * unit
 
-    def _look(self) -> None:
-        for channel in self._connections.channels.values():
-            channel.transport_stats()
-
 
 def _counts(channel: Channel) -> _Counts:
-    transport = channel.transport_stats()
+    transport = channel.connection.stats()
     return {
         (i.MESSAGES, ("sent",)): channel.sent_messages,
         (i.MESSAGES, ("received",)): channel.received_messages,

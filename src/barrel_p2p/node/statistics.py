@@ -72,7 +72,7 @@ class PeerStatistics:
 
     @classmethod
     def of(cls, channel: Channel) -> PeerStatistics:
-        transport = channel.transport_stats()
+        transport = channel.connection.stats()
         round_trip = transport.get("rtt_us")
         return cls(
             channel.sent_messages,

@@ -210,7 +210,7 @@ def test_send_before_start_dist_is_an_error_and_after_the_end_nothing() -> None:
             assert await dialer.end() == CloseReason("application", 7, "enough")
             assert dialer.connection.closed
             assert dialer.connection.send(CONTROL, 1) == 0
-            assert dialer.connection.stats() == {} or dialer.connection.queued == 0
+            assert dialer.connection.queued == 0
             assert acceptor.reason is None  # who closes is not told
 
     asyncio.run(scenario())

@@ -68,6 +68,35 @@ def test_idle_peers_on_one_host_exchange_no_packets_where_the_kernel_reports_the
     asyncio.run(scenario())
 
 
+def test_the_first_messages_after_a_silence_are_acknowledged_without_a_timer() -> None:
+    """An idle node would have to wake again for each. The turns of the loop take far less than the timer's 25 ms."""
+
+    async def scenario() -> None:
+        async with pair() as (dialer, acceptor):
+            dialer.start()
+            acceptor.start()
+            await asyncio.sleep(0.1)  # for the last packets of the handshake
+            await until(lambda: not any(side.connection.stats()["in_flight"] for side in (dialer, acceptor)))
+            await asyncio.sleep(1.05)
+            for number in range(2):  # the dialer's silence ends with an acknowledgement, before the answer comes
+                for sender in (dialer, acceptor):
+                    sender.connection.send(CONTROL, number)
+                    for _ in range(10):
+                        await asyncio.sleep(0)
+                    assert sender.connection.stats()["in_flight"] == 0
+
+    asyncio.run(scenario())
+
+
+def test_the_counters_of_a_connection_outlive_it() -> None:
+    async def scenario() -> None:
+        async with pair() as (dialer, _):
+            sent = dialer.connection.stats()["bytes_sent"]
+        assert dialer.connection.stats()["bytes_sent"] > sent
+
+    asyncio.run(scenario())
+
+
 def test_a_peer_that_moves_is_still_watched() -> None:
     async def scenario() -> None:
         site = await Site().listen()

@@ -8,13 +8,12 @@ use crate::py::errors::{error, os_error};
 use crate::py::message::{encode, Payload};
 use crate::py::term::Codec;
 use crate::quic::channel::{Channel, State};
-use crate::quic::congestion::Observed;
 use crate::quic::connection::Connection;
 use crate::quic::core::MoveError;
 use crate::quic::reason::CloseReason;
 use crate::quic::Link;
 use pyo3::prelude::*;
-use pyo3::types::PyDict;
+use pyo3::types::{IntoPyDict, PyDict};
 use quinn_proto::Dir;
 use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
@@ -220,40 +219,11 @@ impl QuicConnection {
         Ok(frames.unwrap_or(0))
     }
 
-    /// Counters of this connection. Empty once it is gone.
+    /// Counters of this connection, also after its end.
     fn stats<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyDict>> {
-        let dict = PyDict::new(py);
-        let id = self.id();
-        let stats = self.handle.with_core(py, |core| {
-            core.connection(id).map(|c| {
-                let seen = Observed::look(c.quic.congestion_state());
-                let counters = (c.user.counters, c.user.open_streams(), c.path.moves);
-                (c.quic.stats(), c.unwritten(), seen, counters)
-            })
-        })?;
-        if let Some((stats, unwritten, seen, (refusals, streams, moves))) = stats {
-            let latest = seen.latest_rtt.unwrap_or(stats.path.rtt);
-            dict.set_item("latest_rtt_us", latest.as_micros() as u64)?;
-            dict.set_item("min_rtt_us", stats.path.min_rtt.as_micros() as u64)?;
-            dict.set_item("in_flight", seen.in_flight)?;
-            dict.set_item("migrations", moves)?;
-            dict.set_item("streams", streams)?;
-            dict.set_item("streams_refused", refusals.refused)?;
-            dict.set_item("preambles_crowded", refusals.crowded)?;
-            dict.set_item("preambles_unfinished", refusals.unfinished)?;
-            dict.set_item("rtt_us", stats.path.rtt.as_micros() as u64)?;
-            dict.set_item("cwnd", stats.path.cwnd)?;
-            dict.set_item("mtu", stats.path.current_mtu)?;
-            dict.set_item("packets_sent", stats.path.sent_packets)?;
-            dict.set_item("packets_lost", stats.path.lost_packets)?;
-            dict.set_item("congestion_events", stats.path.congestion_events)?;
-            dict.set_item("datagrams_sent", stats.udp_tx.datagrams)?;
-            dict.set_item("datagrams_received", stats.udp_rx.datagrams)?;
-            dict.set_item("bytes_sent", stats.udp_tx.bytes)?;
-            dict.set_item("bytes_received", stats.udp_rx.bytes)?;
-            dict.set_item("queued", self.queued() + unwritten)?;
-        }
-        Ok(dict)
+        let stats = self.ask(py, |connection| connection.stats())?;
+        let stats = stats.or_else(|| self.channel().last_stats.get().cloned());
+        stats.unwrap_or_default().into_py_dict(py)
     }
 }
 

@@ -6,8 +6,11 @@
 mod messages;
 mod path;
 mod read;
+mod stats;
 mod timers;
 mod write;
+
+pub use stats::Stats;
 
 use super::channel::{Channel, Form};
 use super::options::{varint, Options, Place};
@@ -53,6 +56,8 @@ pub struct Connection {
     pub suspicion: Option<Suspicion>,
     /// When the last packet came.
     heard: Instant,
+    /// Acknowledgements that will leave without a delay: see `end_silence`.
+    quick_acks: u8,
     events: VecDeque<Event>,
     lost: Option<CloseReason>,
     /// Streams with something to read.
@@ -158,6 +163,7 @@ impl Connection {
             timer: None,
             suspicion: None,
             heard: Instant::now(),
+            quick_acks: 0,
             events: VecDeque::new(),
             lost: None,
             readable: VecDeque::new(),

@@ -11,6 +11,8 @@ use std::time::{Duration, Instant};
 const PROBE_INTERVAL: Duration = Duration::from_millis(50);
 /// After this long without a packet, a connection is idle.
 const SILENCE: Duration = Duration::from_secs(1);
+/// Enough for what a neighbour sends at one beat: heartbeats, shuffles and digests.
+const QUICK_ACKS: u8 = 4;
 /// How long quinn delays an acknowledgement, in the hope for data that it can share a packet with.
 const ACK_DELAY: Duration = Duration::from_millis(25);
 
@@ -44,13 +46,16 @@ impl Connection {
         }
     }
 
-    /// Acknowledges the first message after a silence with the next flush. An idle node would otherwise have to wake again
+    /// Acknowledges the first messages after a silence with the next flush. An idle node would otherwise have to wake again
     /// for that, and seldom has data to send by then.
     pub fn end_silence(&mut self, now: Instant) {
-        let silence = now.saturating_duration_since(std::mem::replace(&mut self.heard, now));
+        if now.saturating_duration_since(std::mem::replace(&mut self.heard, now)) >= SILENCE {
+            self.quick_acks = QUICK_ACKS;
+        }
         let ack = now + ACK_DELAY;
         // No other timer of quinn ends then or earlier, so none ends too early.
-        if silence >= SILENCE && self.quic.poll_timeout() == Some(ack) {
+        if self.quick_acks > 0 && self.quic.poll_timeout() == Some(ack) {
+            self.quick_acks -= 1;
             self.quic.handle_timeout(ack);
         }
     }

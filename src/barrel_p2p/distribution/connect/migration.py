@@ -92,9 +92,9 @@ class PathStats:
     @classmethod
     def of(cls, channel: Channel) -> PathStats:
         connection = quic(channel)
-        stats = connection.stats()
-        if not stats:
+        if connection.closed:
             raise NotConnected(f"the connection to {channel.name} has just ended")
+        stats = connection.stats()
         return cls(
             smoothed_rtt_ms=stats["rtt_us"] / 1000,
             latest_rtt_ms=stats["latest_rtt_us"] / 1000,
