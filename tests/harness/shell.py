@@ -11,6 +11,8 @@ from pathlib import Path
 from types import TracebackType
 from typing import Self
 
+from harness import preloaded
+
 BARREL = [sys.executable, "-m", "barrel_p2p.cli"]
 
 
@@ -25,18 +27,25 @@ class Shell:
 
     def run(self, *words: str, status: int = 0, command: list[str] = BARREL, **environ: str) -> str:
         """Run a command to its end and check its status. Returns what it printed on both outputs."""
+        if command is BARREL and not any(name.startswith("PYTHON") for name in environ):
+            got, text = preloaded.run(words, self.directory, self.environ | environ)
+        else:
+            got, text = self._run_new_interpreter([*command, *words], self.environ | environ)
+        assert got == status, f"status {got} of {words}:\n{text}"
+        assert "Traceback" not in text, text
+        return text
+
+    def _run_new_interpreter(self, command: list[str], environ: dict[str, str]) -> tuple[int, str]:
         done = subprocess.run(
-            [*command, *words],
+            command,
             cwd=self.directory,
-            env=self.environ | environ,
+            env=environ,
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
             text=True,
             timeout=60,
         )
-        assert done.returncode == status, f"status {done.returncode} of {words}:\n{done.stdout}"
-        assert "Traceback" not in done.stdout, done.stdout
-        return done.stdout
+        return done.returncode, done.stdout
 
     def start(self, *words: str, command: list[str] = BARREL, until: str = "  data ") -> dict[str, str]:
         """Start a node. Returns its start-up lines by their first word."""

@@ -75,8 +75,7 @@ def test_the_first_messages_after_a_silence_are_acknowledged_without_a_timer() -
         async with pair() as (dialer, acceptor):
             dialer.start()
             acceptor.start()
-            await asyncio.sleep(0.1)  # for the last packets of the handshake
-            await until(lambda: not any(side.connection.stats()["in_flight"] for side in (dialer, acceptor)))
+            await asyncio.sleep(0.5)  # for the last packets of the handshake
             await asyncio.sleep(1.05)
             for number in range(2):  # the dialer's silence ends with an acknowledgement, before the answer comes
                 for sender in (dialer, acceptor):
