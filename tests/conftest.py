@@ -51,11 +51,16 @@ if memory := directory_in_memory():
 os.environ["ERL_AFLAGS"] = "+sbwt none +sbwtdcpu none +sbwtdio none"
 
 
-def pytest_collection_finish() -> None:
+def pytest_collection() -> None:
     """Tame the garbage collector. Each full collection would walk over thousands of tests and their modules."""
+    gc.disable()
+
+
+def pytest_collection_finish() -> None:
     gc.collect()
     gc.freeze()
     gc.set_threshold(20_000, 20, 50)
+    gc.enable()
 
 
 @pytest.fixture(autouse=True, scope="session")
