@@ -40,7 +40,7 @@ class Sizes:
     peers: int = 100  # of one node; two fifths of it where each is an OS process of its own
     quiet_s: float = 10.0  # of the idle node
     batch: int = 100
-    repeats: int = 9  # samples of a ``BRIEF`` work in one round
+    repeats: int = 9  # samples in one round, see ``repeated``
     patience: float = 60.0  # seconds that one work may take; a slow machine needs a third
 
     def part(self, share: float, share_big: float) -> Sizes:
@@ -162,13 +162,21 @@ TARGETS: Final = (
     Target("etf_maps1000_dec_us", "ours_native", "pickle", 1.0),
 )
 
-#: Works whose sample takes a moment, with the systems that their target compares. The speed of a shared
-#: machine changes by a third from one such sample to the next, so these systems take turns several times in a round.
-BRIEF: Final = {"message_1mib": ("ours_quic", "otp_tcp"), "spawn": ("ours_local", "asyncio_bare")}
+#: Works that are not repeated: their sample takes many seconds, or measures memory.
+ONCE: Final = ("stream", "peers", "idle")
 
 PAIR_WORKS: Final = ("oneway_1", "oneway_10", "pingpong", "call_1", "call_50", "message_1mib", "setup")
 LOCAL_WORKS: Final = ("local_flood", "local_pingpong", "spawn", "idle")
 CODEC_WORKS: Final = ("etf_small", "etf_maps1000")
+
+
+def repeated(work: str) -> set[str]:
+    """The systems that take turns at a work several times in a round: those that its targets compare.
+
+    The speed of a shared machine changes by a third from one sample to the next.
+    """
+    targets = [target for target in TARGETS if work not in ONCE and ROWS[target.row] in WORKS[work]]
+    return {name for target in targets for name in (target.system, target.rival) if name}
 
 
 def warm_up(count: int) -> int:

@@ -22,7 +22,7 @@ sys.path.insert(0, str(Path(__file__).parent))
 
 import event_loop
 import page
-from plan import BRIEF, FULL, QUICK, TINY, WORKS, Sizes
+from plan import FULL, QUICK, TINY, WORKS, Sizes, repeated
 from report import Results, as_json, beside_published, machine, matches, table, write_json
 from systems import FAULTS, Session, System, bare, codec, otp, ours, rivals
 from systems.sessions import Sessions
@@ -112,7 +112,7 @@ def _together(works: list[str], systems: list[System], sizes: Sizes, results: Re
         sessions: Sessions[Session] = Sessions(Path(folder))
         try:
             for work in works:
-                again = [system for system in systems if system.name in BRIEF.get(work, ())]
+                again = [system for system in systems if system.name in repeated(work)]
                 for system in systems + again * (sizes.repeats - 1):
                     if work in system.works:
                         _sample(work, system, sessions, sizes, results)

@@ -74,3 +74,9 @@ def test_a_rival_that_hangs_costs_only_its_row() -> None:
     command = [sys.executable, "-c", ONE_ROUND, HANGS]
     done = subprocess.run(command, cwd=BENCHMARKS, capture_output=True, text=True, check=True)
     assert done.stdout == "{('call_1', 'rival'): [3.0]} 1\n"
+
+
+def test_both_sides_of_a_target_get_the_same_number_of_samples() -> None:
+    program = "from plan import repeated; print(*sorted(repeated('pingpong')), len(repeated('peers')))"
+    done = subprocess.run([sys.executable, "-c", program], cwd=BENCHMARKS, capture_output=True, text=True, check=True)
+    assert done.stdout == "loop_echo otp_tls ours_quic 0\n"
