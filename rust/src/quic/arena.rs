@@ -16,8 +16,8 @@ const BUFFER: usize = 65_536;
 pub const BUFFERS: usize = 8;
 /// Shorter datagrams would waste most of a buffer.
 const LONG: usize = BUFFER / 2;
-/// Lent buffers that are kept for reuse: two messages of 1 MiB. Others are freed.
-const KEPT: usize = 32;
+/// Lent buffers that are kept for reuse: a whole `local_window`, and two messages of 1 MiB. Others are freed.
+const KEPT: usize = 64;
 
 /// The buffers of an endpoint, shared by all its sockets.
 pub struct Arena {

@@ -123,9 +123,9 @@ options! {
     socket_buffer = 4 << 20;
     /// UDP payload for peers on this host: what loopback takes whole. Erlang's stack advertises 1452 and gets that.
     local_mtu = 64_000;
-    /// Bytes in flight to a peer on this host, but at most a quarter of the socket's buffer. A loop that stalls takes
+    /// Bytes in flight to a peer on this host, but at most half of the socket's buffer. A loop that stalls takes
     /// this much in each turn.
-    local_window = 1 << 20;
+    local_window = 2 << 20;
     /// How often the watcher checks an idle event loop. 0: no watcher.
     watcher_ms = 50;
 }
@@ -173,7 +173,7 @@ impl Options {
             let size = self.local_mtu.clamp(1200, 65_000) as u16;
             config.initial_mtu(size);
             mtu.upper_bound(size.max(1452));
-            let window = self.local_window.min(socket_buffer as u64 / 4);
+            let window = self.local_window.min(socket_buffer as u64 / 2);
             config.congestion_controller_factory(Observed::factory(LocalWindow {
                 max: window.max(4 * u64::from(size)),
             }));

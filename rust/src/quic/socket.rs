@@ -1,4 +1,4 @@
-//! One UDP socket: batches in (recvmmsg, GRO), batches out (GSO), and the kernel's reports of unreachable ports.
+//! One UDP socket: batches in (recvmmsg, GRO), batches out (GSO, sendmmsg), and the kernel's reports of unreachable ports.
 
 use super::arena::Arena;
 use quinn_udp::{Transmit, UdpSockRef, UdpSocketState};
@@ -15,7 +15,7 @@ pub struct Socket {
     io: UdpSocket,
     state: UdpSocketState,
     /// Packets that the kernel had no room for.
-    blocked: VecDeque<Blocked>,
+    blocked: VecDeque<Packet>,
     /// Peers that the kernel called unreachable since `take_unreachable`.
     unreachable: Vec<SocketAddr>,
     /// Where all packets go, if there is only one such address. A socket of our own is connected to it.
@@ -26,9 +26,9 @@ pub struct Socket {
     routed_to: Option<SocketAddr>,
 }
 
-struct Blocked {
-    transmit: quinn_proto::Transmit,
-    data: Vec<u8>,
+pub struct Packet {
+    pub transmit: quinn_proto::Transmit,
+    pub data: Vec<u8>,
 }
 
 impl Socket {
@@ -144,8 +144,60 @@ impl Socket {
     pub fn send(&mut self, transmit: quinn_proto::Transmit, data: &[u8]) {
         if !self.blocked.is_empty() || !self.try_send(&transmit, data) {
             let data = data.to_vec();
-            self.blocked.push_back(Blocked { transmit, data });
+            self.blocked.push_back(Packet { transmit, data });
         }
+    }
+
+    /// Sends all `packets`, if possible with one system call. Their buffers go into `spare`.
+    pub fn send_all(&mut self, packets: &mut Vec<Packet>, spare: &mut Vec<Vec<u8>>) {
+        let sent = self.write_many(packets);
+        for (i, Packet { transmit, data }) in packets.drain(..).enumerate() {
+            if i >= sent {
+                self.send(transmit, &data); // it deals with a full buffer and with errors
+            }
+            spare.push(data);
+        }
+    }
+
+    /// Returns how many of the first packets the kernel took. It gets only packets that need no control message.
+    #[cfg(target_os = "linux")]
+    fn write_many(&self, packets: &[Packet]) -> usize {
+        let Some(first) = packets.first().filter(|_| self.blocked.is_empty()) else {
+            return 0;
+        };
+        let peer = first.transmit.destination;
+        let to = self.next_hop(peer);
+        let address = (self.routed_to != Some(to)).then(|| socket2::SockAddr::from(to));
+        let plain = packets.iter().take_while(|Packet { transmit: t, .. }| {
+            t.destination == peer && t.segment_size.is_none() && t.src_ip.is_none()
+        });
+        let mut vectors: Vec<_> = plain.map(|packet| io::IoSlice::new(&packet.data)).collect();
+        let header = |vector: &mut io::IoSlice<'_>| {
+            // SAFETY: this is a C struct of integers and pointers, for which all zeroes is a valid value.
+            let mut header: libc::mmsghdr = unsafe { mem::zeroed() };
+            header.msg_hdr.msg_iov = std::ptr::from_mut(vector).cast();
+            header.msg_hdr.msg_iovlen = 1;
+            if let Some(address) = &address {
+                header.msg_hdr.msg_name = address.as_ptr().cast_mut().cast();
+                header.msg_hdr.msg_namelen = address.len();
+            }
+            header
+        };
+        let mut headers: Vec<_> = vectors.iter_mut().map(header).collect();
+        // SAFETY: the headers point to `vectors` and `address`, which outlive the call. An `IoSlice` is an `iovec`.
+        let sent =
+            unsafe { libc::sendmmsg(self.fd(), headers.as_mut_ptr(), headers.len() as _, 0) };
+        usize::try_from(sent).unwrap_or(0)
+    }
+
+    #[cfg(not(target_os = "linux"))]
+    fn write_many(&self, _packets: &[Packet]) -> usize {
+        0
+    }
+
+    /// Where a packet for `peer` goes: to the relay, if there is one.
+    fn next_hop(&self, peer: SocketAddr) -> SocketAddr {
+        self.known_as.and(self.connected_to).unwrap_or(peer)
     }
 
     /// Whether packets wait for room in the kernel.
@@ -165,10 +217,7 @@ impl Socket {
     /// False if the kernel has no room. Any other failure is a lost packet, which QUIC repairs.
     fn try_send(&mut self, transmit: &quinn_proto::Transmit, data: &[u8]) -> bool {
         let mut packet = Transmit {
-            destination: match (self.known_as, self.connected_to) {
-                (Some(_), Some(to)) => to,
-                _ => transmit.destination,
-            },
+            destination: self.next_hop(transmit.destination),
             ecn: None,
             contents: data,
             segment_size: transmit.segment_size,
@@ -326,5 +375,72 @@ fn socket_address(storage: &libc::sockaddr_storage) -> Option<SocketAddr> {
             Some((ip, u16::from_be(v6.sin6_port)).into())
         }
         _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::time::Duration;
+
+    fn listener() -> (UdpSocket, SocketAddr) {
+        let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
+        socket
+            .set_read_timeout(Some(Duration::from_secs(20)))
+            .unwrap();
+        let address = socket.local_addr().unwrap();
+        (socket, address)
+    }
+
+    fn packet(byte: u8, destination: SocketAddr, src_ip: Option<IpAddr>) -> Packet {
+        let data = vec![byte; 100];
+        let transmit = quinn_proto::Transmit {
+            destination,
+            ecn: None,
+            size: data.len(),
+            segment_size: None,
+            src_ip,
+        };
+        Packet { transmit, data }
+    }
+
+    /// The first byte of the next datagram, and the address that it came from.
+    fn next(socket: &UdpSocket) -> (u8, IpAddr) {
+        let mut data = [0; 200];
+        let (size, from) = socket.recv_from(&mut data).unwrap();
+        assert_eq!(size, 100);
+        (data[0], from.ip())
+    }
+
+    #[test]
+    fn each_packet_of_a_batch_arrives_once_with_its_own_addresses() {
+        let ((one, at_one), (two, at_two)) = (listener(), listener());
+        let (usual, other) = (at_one.ip(), IpAddr::from([127, 0, 0, 2]));
+        let mut socket = Socket::bind("0.0.0.0:0".parse().unwrap(), 1 << 20).unwrap();
+        let mut spare = Vec::new();
+        let mut send = |mut packets| socket.send_all(&mut packets, &mut spare);
+        send(vec![
+            packet(1, at_one, None),
+            packet(2, at_one, None),
+            packet(3, at_two, None),
+        ]);
+        send(vec![
+            packet(4, at_one, None),
+            packet(5, at_one, Some(other)),
+            packet(6, at_one, None),
+        ]);
+        let expected = [(1, usual), (2, usual), (4, usual), (5, other), (6, usual)];
+        assert_eq!(expected.map(|_| next(&one)), expected);
+        assert_eq!(next(&two), (3, usual));
+        assert_eq!(spare.len(), 6);
+    }
+
+    #[test]
+    fn a_batch_goes_through_the_relay() {
+        let ((relay, at_relay), (_peer, at_peer)) = (listener(), listener());
+        let mut socket = Socket::dial(None, at_relay, at_peer, 1 << 20).unwrap();
+        let mut packets = vec![packet(1, at_peer, None), packet(2, at_peer, None)];
+        socket.send_all(&mut packets, &mut Vec::new());
+        assert_eq!([next(&relay).0, next(&relay).0], [1, 2]);
     }
 }

@@ -14,7 +14,7 @@ pub struct MessageStream {
     rest: Bytes,
     blocked: bool,
     /// Bytes of messages that QUIC holds.
-    held: Meter,
+    pub held: Meter,
 }
 
 impl MessageStream {

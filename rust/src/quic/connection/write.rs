@@ -24,6 +24,13 @@ impl Connection {
         chunks.map(Bytes::len).sum::<usize>() + self.user.queued()
     }
 
+    /// Bytes of messages that QUIC has taken, and the peer has not acknowledged.
+    pub fn unacknowledged(&self) -> usize {
+        self.messages
+            .as_ref()
+            .map_or(0, |stream| stream.held.level())
+    }
+
     pub fn reset(&mut self, stream: u64, code: u64) {
         self.outgoing.remove(&stream);
         if let Some(id) = self.sendable(stream) {

@@ -4,8 +4,14 @@ use super::endpoint::Endpoint;
 use super::{guarded, Core};
 use crate::quic::connection::Connection;
 use crate::quic::options::Options;
-use crate::quic::socket::MAX_SEND;
+use crate::quic::socket::{Packet, MAX_SEND};
 use std::time::Instant;
+
+/// Long packets that share a system call. The receiver then wakes and acknowledges less often.
+const BATCH: usize = 8;
+/// Unacknowledged bytes of messages from which packets leave in batches. With less, the receiver would wait for the batch
+/// with nothing to do. Both numbers are measured, see docs/internals/data-plane.md.
+const BULK: usize = BATCH * MAX_SEND;
 
 impl Core {
     /// Writes everything queued, as far as QUIC and the kernel take it.
@@ -34,7 +40,8 @@ impl Core {
         let fd = connection.fd;
         if let Some(endpoint) = self.endpoints.get_mut(&fd).filter(|_| connection.unflushed) {
             guarded(connection, |connection| {
-                transmit(connection, endpoint, &mut self.packet, now, &self.options);
+                let (packet, spare) = (&mut self.packet, &mut self.spare_packets);
+                transmit(connection, endpoint, packet, spare, now, &self.options);
             });
             if endpoint.socket.is_blocked() {
                 self.blocked.insert(fd);
@@ -52,6 +59,7 @@ fn transmit(
     connection: &mut Connection,
     endpoint: &mut Endpoint,
     packet: &mut Vec<u8>,
+    spare: &mut Vec<Vec<u8>>,
     now: Instant,
     options: &Options,
 ) {
@@ -59,6 +67,8 @@ fn transmit(
     loop {
         connection.write_streams(options);
         let mut sent = false;
+        let bulk = connection.unacknowledged() >= BULK;
+        let mut batch = Vec::new();
         while !endpoint.socket.is_blocked() {
             let mtu = usize::from(connection.quic.current_mtu());
             let segments = match connection.path.first_datagram {
@@ -69,10 +79,22 @@ fn transmit(
             let Some(transmit) = connection.quic.poll_transmit(now, segments, packet) else {
                 break;
             };
-            if connection.may_send() {
-                endpoint.socket.send(transmit, &packet[..]);
-                sent = true;
+            if !connection.may_send() {
+                continue;
             }
+            sent = true;
+            if bulk && segments == 1 {
+                let data = std::mem::replace(packet, spare.pop().unwrap_or_default());
+                batch.push(Packet { transmit, data });
+                if batch.len() == BATCH {
+                    endpoint.socket.send_all(&mut batch, spare);
+                }
+            } else {
+                endpoint.socket.send(transmit, &packet[..]);
+            }
+        }
+        if bulk {
+            endpoint.socket.send_all(&mut batch, spare);
         }
         exchange(connection, &mut endpoint.quinn);
         connection.poll(now, options);

@@ -59,6 +59,8 @@ pub struct Core {
     armed: Option<Instant>,
     arena: Arena,
     packet: Vec<u8>,
+    /// Buffers for a batch of packets. There are none before the first batch.
+    spare_packets: Vec<Vec<u8>>,
 }
 
 impl Core {
@@ -97,6 +99,7 @@ impl Core {
             armed: None,
             arena: Arena::default(),
             packet: Vec::with_capacity(MAX_SEND + 2048),
+            spare_packets: Vec::new(),
         })
     }
 
