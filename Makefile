@@ -108,7 +108,7 @@ $(VENV)/.docs $(VENV)/.wheel: $(VENV)/.%: pyproject.toml $(VENV)/.packages
 	@$(BIN)/python -m pip install --quiet --disable-pip-version-check -r $(VENV)/$*.txt
 	@touch $@
 
-bench: optimized erlang $(VENV)/.rivals  ## The whole benchmark beside its rivals (some 12 minutes); writes benchmarks/results
+bench: optimized erlang $(VENV)/.rivals  ## The whole benchmark beside its rivals (some 20 minutes); writes benchmarks/results
 	$(BIN)/python benchmarks/run.py
 
 bench-one-core: optimized erlang $(VENV)/.rivals  ## The same on one core, to see what a slow machine does to the ratios

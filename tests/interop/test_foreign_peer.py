@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 import pytest
+from aioquic.quic.packet import QuicTransportParameters
 
 from barrel_p2p import Atom, Node, NodeDown, NoProc, call, link, monitor, process_flag, receive, self_pid, send, spawn
 from foreign import ERLANG_FLAGS, FRAGMENTS, NO_MESSAGE, ForeignNode, Link
@@ -32,6 +34,22 @@ def test_messages_both_ways_small_and_large(tmp_path: Path, dialer: str, flags: 
             assert await receive(timeout=20) == message
 
     run(story, tmp_path, dialer, behaviour={"flags": flags})
+
+
+@DIRECTIONS
+def test_a_peer_with_short_packets_gets_one_mib_at_a_time(
+    tmp_path: Path, dialer: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """More would only wait in its socket, and delay all other packets. aioquic has no option for Erlang's size."""
+    parameters = partial(QuicTransportParameters, max_udp_payload_size=1452)
+    monkeypatch.setattr("aioquic.quic.connection.QuicTransportParameters", parameters)
+
+    async def story(alice: Node, erl: ForeignNode, channel: Link) -> None:
+        send(erl.pid(), bytes(2 << 20))
+        [peer] = alice.statistics().peers.values()
+        assert 0.9 < peer.queued_bytes / (1 << 20) < 1.1
+
+    run(story, tmp_path, dialer)
 
 
 @DIRECTIONS

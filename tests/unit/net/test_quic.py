@@ -151,16 +151,20 @@ def test_a_path_that_drops_doubles_and_reorders(seed: int) -> None:
 
 @pytest.mark.parametrize(("listen", "dial"), [("::1", "::1"), ("::", "::1"), ("::", "127.0.0.1"), ("0.0.0.0", "")])
 def test_other_addresses(listen: str, dial: str) -> None:
+    """Long messages leave in batches, by another system call than short ones."""
+    messages = [1, LONG * 20]
+
     async def scenario() -> None:
         right = await Site().listen(host=listen)
         left = Site()
         connection = await left.transport.dial(dial or "127.0.0.1", right.address[1], timeout=2)
         dialer = Recorder(connection).start()
         acceptor = (await right.accepted.get()).start()
-        dialer.connection.send(CONTROL, 1)
-        acceptor.connection.send(CONTROL, 2)
-        await until(lambda: acceptor.received)
-        await until(lambda: dialer.received)
+        for message in messages:
+            dialer.connection.send(CONTROL, message)
+            acceptor.connection.send(CONTROL, message)
+        await until(lambda: len(dialer.received) == len(acceptor.received) == len(messages))
+        assert dialer.received == acceptor.received == [(CONTROL, message) for message in messages]
         await right.transport.close()
         await left.transport.close()
 

@@ -49,14 +49,26 @@ impl Connection {
             return;
         }
         self.write_handshake();
+        let window = self.message_window(options);
         if let Some(messages) = &mut self.messages {
-            let window = options.send_window as usize;
             if messages.write(&mut self.quic, &self.channel, window, &mut self.lost) {
                 self.events.push_back(Event::Writable { id: self.id() });
             }
         }
         self.user
             .pump(&mut self.quic, self.same_host, options, &mut self.events);
+    }
+
+    /// Bytes of messages that QUIC may hold. The Erlang library takes only short packets, and reads them slowly. On this
+    /// host, a whole `local_window` of them would only wait in its socket.
+    fn message_window(&self, options: &Options) -> usize {
+        let slow = self.same_host && u64::from(self.quic.current_mtu()) < options.local_mtu / 2;
+        let most = if slow {
+            options.local_window / 2
+        } else {
+            u64::MAX
+        };
+        options.send_window.min(most) as usize
     }
 
     fn write_handshake(&mut self) {
