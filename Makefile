@@ -48,7 +48,7 @@ test-slow-path: setup erlang  ## The tests of processes and calls with the fast 
 	    $(patsubst %,tests/cluster/%.py,distribution/test_messages distribution/test_remote_calls registry/test_calls_by_name process/test_requests distribution/test_deaths distribution/test_backpressure) \
 	    tests/interop/test_servers_erlang.py
 
-test-newest: setup  ## Tests with the newest Erlang, Elixir and Python of conda-forge (needs micromamba; BARREL_NEWEST=.cache/newest)
+test-newest: setup  ## Tests with the newest Erlang, Elixir and Python of conda-forge (needs micromamba; TEST_NEWEST=.cache/newest)
 	.ci/newest install
 	.ci/newest erlang -n $(or $(WORKERS),4) --dist worksteal \
 	    $(filter-out %netsplit_erlang.py %volume_erlang.py,$(wildcard tests/interop/test_*_erlang.py)) tests/interop/test_elixir.py tests/interop/test_twins.py
@@ -92,10 +92,10 @@ sim: setup  ## Simulated clusters of the protocol machines, faults included: the
 	$(BIN)/barrel sim --all
 
 sim-states: setup  ## Saved states on simulated hosts with random faults (SEEDS=2000: some 25 minutes of CPU time)
-	BARREL_SEEDS=$(or $(SEEDS),2000) $(BIN)/python -m pytest -n auto tests/simulation/test_histories.py
+	TEST_SEEDS=$(or $(SEEDS),2000) $(BIN)/python -m pytest -n auto tests/simulation/test_histories.py
 
 kill-maps: setup  ## Kill all nodes with SIGKILL fifty times in the middle of acknowledged puts (some ten minutes)
-	BARREL_KILLS=50 $(BIN)/python -m pytest --timeout 1200 tests/cluster/maps/test_maps_kept.py -k "survive_kill_9 or killed_in_mid_write"
+	TEST_KILLS=50 $(BIN)/python -m pytest --timeout 1200 tests/cluster/maps/test_maps_kept.py -k "survive_kill_9 or killed_in_mid_write"
 
 chaos: setup  ## Break real nodes as a seed says, and check what they went through (root only; SEED=7 NODES=5 MINUTES=1)
 	PYTHONPATH=tests $(BIN)/python -m chaos.run $(if $(SEED),--seed $(SEED)) $(if $(NODES),--nodes $(NODES)) \
@@ -109,7 +109,7 @@ chaos-times: setup  ## How soon each kind of fault is noticed and healed, as a t
 	PYTHONPATH=tests $(BIN)/python -m chaos.times
 
 pubsub-million: setup  ## A million published messages to three hosts, of which one pauses (root only)
-	BARREL_PUBSUB_MESSAGES=1000000 $(BIN)/python -m pytest tests/guarantees/test_pubsub.py -k long_stream
+	TEST_PUBSUB_MESSAGES=1000000 $(BIN)/python -m pytest tests/guarantees/test_pubsub.py -k long_stream
 
 fuzz: setup  ## New random examples for all property tests, then libFuzzer (FUZZ_SECONDS=300 for each target)
 	HYPOTHESIS_PROFILE=fuzz $(BIN)/python -m pytest --timeout=0 -n auto -m hypothesis

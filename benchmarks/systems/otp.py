@@ -21,7 +21,7 @@ from systems.pair import Pair
 from systems.star import StarSession
 
 SOURCE: Final = Path(__file__).parent.parent / "erlang" / "bench_peer.erl"
-CONDA: Final = Path(os.environ.get("BARREL_NEWEST") or Path(__file__).parents[2] / ".cache" / "newest")  # .ci/newest
+CONDA: Final = Path(os.environ.get("TEST_NEWEST") or Path(__file__).parents[2] / ".cache" / "newest")  # .ci/newest
 COOKIE: Final = "bench-cookie"
 
 

@@ -46,7 +46,7 @@ async def test_messages_arrive_once_and_in_order_while_the_network_loses_packets
 @pytest.mark.machines(4)
 async def test_three_subscribers_get_a_long_stream_although_one_pauses(site):
     """``make pubsub-million`` runs this with a million messages."""
-    count = int(os.environ.get("BARREL_PUBSUB_MESSAGES", "40000"))
+    count = int(os.environ.get("TEST_PUBSUB_MESSAGES", "40000"))
     publisher, *subscribers = await site.cluster(4)
     await each(subscribers, program.count_topic)
     await until(lambda: all(host.heard["subscribed"] for host in subscribers))

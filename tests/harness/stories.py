@@ -1,4 +1,4 @@
-"""Tests that run in a simulated world. ``BARREL_FIRST_SEED=7`` gives them another world."""
+"""Tests that run in a simulated world. ``TEST_FIRST_SEED=7`` gives them another world."""
 
 import os
 
@@ -9,6 +9,6 @@ def story(function):
     """Make a test of ``async def function(world)``."""
 
     def test():
-        World(int(os.environ.get("BARREL_FIRST_SEED", "1"))).play(function)
+        World(int(os.environ.get("TEST_FIRST_SEED", "1"))).play(function)
 
     return test

@@ -1,6 +1,6 @@
 """A replicated map through a partition of ten minutes: copies converge, no write is lost, nothing removed comes back.
 
-``BARREL_SEEDS=100`` runs more seeds. The name of a test has its seed.
+``TEST_SEEDS=100`` runs more seeds. The name of a test has its seed.
 """
 
 import asyncio
@@ -12,7 +12,7 @@ from barrel_p2p import Atom
 from barrel_p2p.replication.map_state import HARD_HORIZONS
 from harness.crashes import crash, lossy_world, reunited, running, split, start_all
 
-SEEDS = int(os.environ.get("BARREL_SEEDS", "2"))
+SEEDS = int(os.environ.get("TEST_SEEDS", "2"))
 KEYS = [*range(12), 1.0, True, "k", Atom("k"), (1, [2.0])]
 TTL_S = 60
 PARTED = 600

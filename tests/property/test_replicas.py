@@ -22,7 +22,7 @@ KINDS: dict[str, dict[str, Any]] = {
     "three, calm": {"nodes": 3, "lossy": 0, "doubled": 0, "steps": 200},
     "three, hardly connected": {"nodes": 3, "lossy": 70, "steps": 200},
 }
-SEEDS = int(os.environ.get("BARREL_SEEDS", "20"))
+SEEDS = int(os.environ.get("TEST_SEEDS", "20"))
 
 
 def play(kind: str, seed: int) -> World:

@@ -1,6 +1,6 @@
 """The overlay recovers from crashes, restarts, leaves, partitions, slow nodes and wrong clocks.
 
-``BARREL_SEEDS=1000`` runs many more schedules of the chaos.
+``TEST_SEEDS=1000`` runs many more schedules of the chaos.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from barrel_p2p.testing import Scenario, checkers, run
 from barrel_p2p.testing.cluster import Cluster
 from barrel_p2p.testing.scenario import JoinPlan, Network
 
-SEEDS = int(os.environ.get("BARREL_SEEDS", "10"))  # about a second each
+SEEDS = int(os.environ.get("TEST_SEEDS", "10"))  # about a second each
 
 
 @pytest.mark.parametrize("seed", range(SEEDS))

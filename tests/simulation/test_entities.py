@@ -1,6 +1,6 @@
 """Entities of simulated hosts that die, stop, freeze and lose each other, while clients add lines to them.
 
-``BARREL_SEEDS=1000`` runs many more of them, and ``BARREL_FIRST_SEED=1000`` others.
+``TEST_SEEDS=1000`` runs many more of them, and ``TEST_FIRST_SEED=1000`` others.
 """
 
 import asyncio
@@ -14,8 +14,8 @@ from barrel_p2p import BarrelError, CallTimeout, GenServer, call, entity
 from barrel_p2p.testing.scenario import Clocks, Network
 from barrel_p2p.testing.world import Host, World
 
-FIRST = int(os.environ.get("BARREL_FIRST_SEED", "1"))
-SEEDS = range(FIRST, FIRST + int(os.environ.get("BARREL_SEEDS", "1")))
+FIRST = int(os.environ.get("TEST_FIRST_SEED", "1"))
+SEEDS = range(FIRST, FIRST + int(os.environ.get("TEST_SEEDS", "1")))
 
 KIND = "conversation"
 LEASE = 2.0

@@ -6,8 +6,8 @@ import pytest
 
 from harness.storage.histories import problems
 
-FIRST = int(os.environ.get("BARREL_FIRST_SEED", "1"))
-SEEDS = range(FIRST, FIRST + int(os.environ.get("BARREL_SEEDS", "50")))
+FIRST = int(os.environ.get("TEST_FIRST_SEED", "1"))
+SEEDS = range(FIRST, FIRST + int(os.environ.get("TEST_SEEDS", "50")))
 
 
 @pytest.mark.parametrize("seed", SEEDS)

@@ -1,6 +1,6 @@
 """Reminders on nodes that stop, fail and come back.
 
-``BARREL_SEEDS=50`` runs more random stories, and ``BARREL_FIRST_SEED=1000`` others.
+``TEST_SEEDS=50`` runs more random stories, and ``TEST_FIRST_SEED=1000`` others.
 """
 
 import asyncio
@@ -17,8 +17,8 @@ from barrel_p2p.cluster.reminders.mailboxes import SPARE
 from barrel_p2p.testing.world import World
 from harness.stories import story
 
-FIRST = int(os.environ.get("BARREL_FIRST_SEED", "0"))
-SEEDS = range(FIRST, FIRST + int(os.environ.get("BARREL_SEEDS", "1")))
+FIRST = int(os.environ.get("TEST_FIRST_SEED", "0"))
+SEEDS = range(FIRST, FIRST + int(os.environ.get("TEST_SEEDS", "1")))
 KEYS = [f"invoice {number}" for number in range(12)]
 DAY = 86_400
 

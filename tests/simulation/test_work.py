@@ -1,6 +1,6 @@
 """Elections and reminders of real nodes that crash and split.
 
-``BARREL_SEEDS=1000`` runs many more of them, and ``BARREL_FIRST_SEED=1000`` others.
+``TEST_SEEDS=1000`` runs many more of them, and ``TEST_FIRST_SEED=1000`` others.
 """
 
 import asyncio
@@ -12,8 +12,8 @@ import pytest
 from barrel_p2p import receive, spawn
 from harness.crashes import crash, lossy_world, reunited, running, split, start_all
 
-FIRST = int(os.environ.get("BARREL_FIRST_SEED", "0"))
-SEEDS = range(FIRST, FIRST + int(os.environ.get("BARREL_SEEDS", "1")))
+FIRST = int(os.environ.get("TEST_FIRST_SEED", "0"))
+SEEDS = range(FIRST, FIRST + int(os.environ.get("TEST_SEEDS", "1")))
 NODES = 7
 QUORUMS = {"plain": None, "voted": 4}
 PARTED = 70  # seconds; connections end after a minute

@@ -1,6 +1,6 @@
 """The released commits, built from this repository's history. ``python tests/upgrade/releases.py`` builds them all.
 
-The builds are kept in ``.cache/releases``, or in the directory that ``BARREL_RELEASES`` names.
+The builds are kept in ``.cache/releases``, or in the directory that ``TEST_RELEASES`` names.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from pathlib import Path
 COMMITS = ("66c94ce", "88e6931")
 
 ROOT = Path(__file__).resolve().parents[2]
-CACHE = Path(os.environ.get("BARREL_RELEASES") or ROOT / ".cache" / "releases").resolve()
+CACHE = Path(os.environ.get("TEST_RELEASES") or ROOT / ".cache" / "releases").resolve()
 
 
 class BuildError(Exception):

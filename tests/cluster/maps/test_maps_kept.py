@@ -24,7 +24,7 @@ from harness.names import NAMES, STATES, TEXTS, nth
 from harness.waiting import until
 
 #: How often a member is killed; ``make kill-maps`` sets 50.
-KILLS = int(os.environ.get("BARREL_KILLS", "3"))
+KILLS = int(os.environ.get("TEST_KILLS", "3"))
 KEYS = 300
 
 

@@ -1,4 +1,4 @@
-"""Real nodes that start together, alone, or again. ``BARREL_COLD_STARTS=50`` asks for more cold starts."""
+"""Real nodes that start together, alone, or again. ``TEST_COLD_STARTS=50`` asks for more cold starts."""
 
 import asyncio
 import os
@@ -26,7 +26,7 @@ def pod(tmp_path):
         yield lambda name, **options: Node(name, data_dir=tmp_path / name, **usual | options)
 
 
-@pytest.mark.parametrize("_", range(int(os.environ.get("BARREL_COLD_STARTS", "2"))))
+@pytest.mark.parametrize("_", range(int(os.environ.get("TEST_COLD_STARTS", "2"))))
 async def test_six_nodes_are_one_cluster_before_any_is_ready(pod, monkeypatch, _):
     monkeypatch.setattr(machine, "GRACE", 60.0)  # a busy machine must not make a contact look dead
 
