@@ -1,7 +1,5 @@
-"""A chat. Each room is an entity, and each open page is a process in a web worker."""
-
+# A chat. Each room is an entity, and each open page is a process in a web worker.
 import asyncio
-from contextlib import asynccontextmanager
 from pathlib import Path
 
 from fastapi import FastAPI, WebSocket, responses
@@ -28,18 +26,8 @@ class Room(Entity):
         return self.lines
 
 
-async def main(node):
-    node.entities.register(Room)
-    await receive()
-
-
-@asynccontextmanager
-async def cluster(app):
-    async with client(**load()) as app.state.node:
-        yield
-
-
-app = FastAPI(lifespan=cluster)
+node = client(**load())
+app = FastAPI(lifespan=node.lifespan())
 app.get("/")(lambda: responses.FileResponse(Path(__file__).with_name("chat.html")))
 
 
@@ -52,7 +40,7 @@ async def chat(socket: WebSocket, room: str, user: str):
             lines = news if isinstance(news := await receive(), list) else lines  # else somebody came or left
 
     await socket.accept()
-    async with (node := app.state.node).process(max_mailbox=1000, when_full="exit"), asyncio.TaskGroup() as tasks:
+    async with node.process(max_mailbox=1000, when_full="exit"), asyncio.TaskGroup() as tasks:
         node.pubsub.subscribe(room)
         node.groups.join((room, user))
         node.groups.monitor_scope()

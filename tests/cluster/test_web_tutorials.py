@@ -80,7 +80,7 @@ def programs(tmp_path: Path) -> Iterator[Programs]:
 @pytest.mark.parametrize(("name", "most"), [("agents", 60), ("chat", 50)])
 def test_an_example_is_short(name: str, most: int) -> None:
     lines = [line for file in (ROOT / "examples" / name).glob("*.py") for line in file.read_text().splitlines()]
-    assert 0 < len(list(filter(None, lines))) <= most
+    assert 0 < len(lines) <= most
 
 
 def test_an_agent_streams_through_an_update_and_wakes_after_a_restart(programs: Programs) -> None:
@@ -135,7 +135,7 @@ def test_the_chat_goes_on_in_a_browser_while_the_node_of_its_room_is_killed(prog
     from playwright.sync_api import expect, sync_playwright
 
     for name in NODES:
-        programs.start(name, "chat", "barrel_p2p.cli", "start", f"{name}@127.0.0.1", "--app", "chat:main")
+        programs.start(name, "chat", "barrel_p2p.cli", "start", f"{name}@127.0.0.1", "--app", "chat:Room")
     block_until(lambda: all("is up" in programs.log(name) for name in NODES), 90)
     programs.start("web", "chat", "uvicorn", "chat:app", "--port", "0", "--workers", "2")
     home = programs.owner("room", "tea")

@@ -25,6 +25,7 @@ class Cart(Entity):
 
     @method
     async def add(self, item: str) -> int:
+        assert_type(self.node, Node)
         return len(self.items)
 
     @method(concurrent=True)

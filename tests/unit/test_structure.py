@@ -42,10 +42,13 @@ FLOORS = [
 ]
 FLOOR = {room: floor for floor, rooms in enumerate(FLOORS) for room in rooms}
 PURE_TYPES = "process"  # may import in a circle where only a type checker looks
+#: ``Entity.node`` gives users the whole node, so its annotation has to look up.
+UPWARD_TYPES = {PACKAGE / "entities" / "entity.py"}
 
 
 def imports(path: Path, *, types: bool) -> Iterator[str]:
     """The modules that a file imports, with those for type checkers only if ``types`` is set."""
+    types = types and path not in UPWARD_TYPES
     tree = ast.parse(path.read_text())
     skipped: set[ast.AST] = set()
     for node in ast.walk(tree):

@@ -13,7 +13,7 @@ from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import Any
 
-from barrel_p2p import Atom, Exit, Node, export_observer
+from barrel_p2p import Atom, Entity, Exit, Node, export_observer, receive
 from barrel_p2p.cli import logs
 from barrel_p2p.cli.arguments import Parser, given
 from barrel_p2p.cli.exits import FAILED, OK, Usage
@@ -29,6 +29,8 @@ Run a node until Ctrl-C or SIGTERM.
 With --app module:function it also runs your `async def function(node)` as a process of the node. The module is searched
 in the working directory and among the installed packages. The node stops when the function ends. The exit status is 0,
 the number that the function returns, or 1 if it crashes.
+
+With --app module:Class the node hosts that subclass of Entity.
 """
 EXAMPLES = (
     "barrel start bob@127.0.0.1",
@@ -94,10 +96,21 @@ def _find_app(path: str, source: str) -> App:
         ]
         hint = nearest(function_name, known) if known else ", nor any async function"
         raise Usage(f"{source}: module {module_name} has no {function_name!r}{hint}")
+    if isinstance(function, type) and issubclass(function, Entity):
+        return _hosting(function)
     if not inspect.iscoroutinefunction(function):
         raise Usage(f"{source}: {path} must be an `async def {function_name}(node)`, not {function!r:.60}")
     found: App = function
     return found
+
+
+def _hosting(kind: type[Entity]) -> App:
+    async def host(node: Node) -> None:
+        node.entities.register(kind)
+        while True:
+            await receive()
+
+    return host
 
 
 def _guarded(app: App) -> Main[int]:

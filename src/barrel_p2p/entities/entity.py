@@ -12,6 +12,9 @@ from barrel_p2p.process.handles import handle_class
 from barrel_p2p.process.method_calls import no_such_method
 from barrel_p2p.process.names import entity
 
+if TYPE_CHECKING:
+    from barrel_p2p.node.node import Node
+
 KeyType = TypeVar("KeyType", contravariant=True)
 Class = TypeVar("Class", covariant=True)
 
@@ -48,7 +51,9 @@ class Entity(GenServer):
     kind: ClassVar[str]
 
     @classmethod
-    def ref(cls: type[_Keyed[KeyType, Class]], key: KeyType, node: Any = None, *, timeout: float | None = 5.0) -> Class:
+    def ref(
+        cls: type[_Keyed[KeyType, Class]], key: KeyType, node: Node | None = None, *, timeout: float | None = 5.0
+    ) -> Class:
         """Return a handle for the entity of a key. Its first call starts the entity.
 
         >>> await Cart.ref("ann").add("tea")
@@ -70,9 +75,10 @@ class Entity(GenServer):
         return self._running().key.term
 
     @cached_property
-    def node(self) -> Any:
+    def node(self) -> Node:
         """The ``Node`` that runs this entity."""
-        return self._running().process.runtime.node
+        node: Node = self._running().process.runtime.node
+        return node
 
     async def handle_call(self, request: Any, from_: Any) -> Any:
         """Handle a call that names no marked method. By default it is refused."""

@@ -40,7 +40,7 @@ class CommandOptions:
     """The node's name, for ``barrel start`` without NAME."""
     app: str | None = None
     """``module:function`` that ``barrel start`` runs as a process of the node: ``async def function(node)``. The node
-    ends with it."""
+    ends with it. Or ``module:Class``, a subclass of ``Entity`` that the node hosts."""
     log_level: Literal["debug", "info", "warning", "error"] = "info"
     """The least important log lines that ``barrel start`` shows. Other commands show none unless ``--log-level`` is
     given."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
-from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, contextmanager
 from pathlib import Path
 from types import ModuleType, TracebackType
 from typing import TYPE_CHECKING, Any, Unpack
@@ -21,6 +21,7 @@ from barrel_p2p.distribution.node_monitors import How, NodeType
 from barrel_p2p.distribution.remote.exports import Exports
 from barrel_p2p.distribution.remote.trace_token import Propagation
 from barrel_p2p.entities.api import Entities
+from barrel_p2p.entities.entity import Entity
 from barrel_p2p.errors import ConfigError
 from barrel_p2p.global_names.api import Global
 from barrel_p2p.groups.api import Groups
@@ -187,6 +188,30 @@ class Node:
         if self._serves and self._process == os.getpid():
             self._serves = False
             await self._services.drain()
+
+    def lifespan(self, *kinds: type[Entity]) -> Callable[[object], AbstractAsyncContextManager[None]]:
+        """Return a lifespan for FastAPI or Starlette, which runs this node as long as the web server.
+
+        ::
+
+            node = barrel_p2p.client(cookie="secret")
+            app = FastAPI(lifespan=node.lifespan())
+
+        Args:
+            kinds: Subclasses of ``Entity`` that the node hosts, with the defaults of ``node.entities.register``.
+        """
+        for kind in kinds:
+            if not (isinstance(kind, type) and issubclass(kind, Entity)):
+                raise TypeError(f"{kind!r:.80} is no subclass of Entity. Write FastAPI(lifespan=node.lifespan())")
+
+        @asynccontextmanager
+        async def running(app: object) -> AsyncIterator[None]:
+            async with self:
+                for kind in kinds:
+                    self.entities.register(kind)
+                yield
+
+        return running
 
     @asynccontextmanager
     async def process(self, *, max_mailbox: int | None = None, when_full: str = "wait") -> AsyncIterator[Pid]:
