@@ -34,7 +34,8 @@ def test_the_table_is_that_of_the_code() -> None:
 
 def test_every_logger_is_in_the_table_of_loggers() -> None:
     used = {name for file in SOURCE.rglob("*.py") for name in re.findall(r'getLogger\("([\w.]+)"\)', file.read_text())}
-    assert set(re.findall(r"^\| `(barrel_p2p\.\w+)` \|", PAGE.read_text(), re.MULTILINE)) == used
+    cells = re.findall(r"^\|([^|]*)\|", PAGE.read_text().partition("\n## Logs\n")[2], re.MULTILINE)
+    assert sorted(re.findall(r"`([\w.]+)`", "".join(cells))) == sorted(used)
 
 
 def test_fields_of_log_lines_have_few_names() -> None:
