@@ -136,7 +136,7 @@ async def main() -> int:
             failed = False
     if failed:
         return 1
-    print(f"\nAll {steps} steps happened, in {time.monotonic() - started:.1f} s. Next: docs/tutorials/first-cluster.md")
+    print(f"\nAll {steps} steps happened, in {time.monotonic() - started:.1f} s. Next: docs/tutorials/web-service.md")
     return 0
 
 
