@@ -10,7 +10,8 @@ from guarantees.sentences import documented, of_page, split
 #: Warnings, advice and definitions. No behaviour of the library could contradict them.
 NO_PROMISE = {
     "election": [
-        "If the operating system stops a process or a host sleeps, its code goes on later as if nothing had happened.",
+        "If the operating system stops a process or a machine sleeps, "
+        "its code goes on later as if nothing had happened.",
         "Use the fence token.",
         "If voters lose their data_dir, tokens grow only if the clocks are past the last one.",
         "The library doesn't know how many nodes you run. With quorum=3 and six nodes, two processes can lead.",
