@@ -149,7 +149,7 @@ nav:
       - Congestion control: internals/congestion.md
       - The fast path: internals/fast-path.md
       - The codec: internals/codec.md
-      - How soon faults are noticed: internals/faults.md
+      - Faults on real nodes: internals/faults.md
       - The simulator: internals/simulator.md
       - Fuzzing: internals/fuzzing.md
       - Replicated state: internals/crdt.md

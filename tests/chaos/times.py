@@ -1,4 +1,4 @@
-"""How soon faults are noticed and healed: ``make chaos-times`` prints the table of ``docs/internals/faults.md``.
+"""How soon faults are noticed and healed: ``make chaos-times`` prints a table.
 
 One fault at a time hits an otherwise healthy cluster of four nodes, which send each other messages all the time.
 """
