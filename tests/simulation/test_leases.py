@@ -9,6 +9,7 @@ from barrel_p2p.membership.service import Membership
 from barrel_p2p.testing.scenario import Network
 from barrel_p2p.testing.world import World
 from harness.crashes import running
+from harness.stories import story
 
 NODES = 14
 OPTIONS = {"active_size": 4, "net_ticktime_ms": 3000}  # some nodes are three hops apart, and dead links end soon
@@ -123,3 +124,26 @@ def test_a_node_that_pauses_again_and_again_still_notices_a_death(runs):
         assert heard == [NodeDead(victim.name)]
 
     World(network=Network()).play(story)
+
+
+@story
+async def test_a_new_node_never_shows_what_a_dead_node_has_left(world):
+    def offer(node):
+        node.registry.register("db")
+        node.groups.join("workers")
+        node.election.lead("feed")
+
+    def shown(host):
+        return [host.node.registry.lookup("db"), host.node.groups.members("workers"), host.node.election.leader("feed")]
+
+    seed = await world.start("seed")
+    victim = await world.start("victim", offer, contact_nodes=[seed.name])
+    await world.until(lambda: victim.node.election.is_leader("feed") and all(shown(seed)))
+    victim.power_off()
+    await world.until(lambda: not any(shown(seed)))
+    new = await world.start("new", contact_nodes=[seed.name])
+    for _ in range(100):
+        await asyncio.sleep(0.05)
+        assert not any(shown(new))
+    await victim.start()
+    await world.until(lambda: all(shown(new)), within=5)

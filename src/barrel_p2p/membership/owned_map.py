@@ -10,8 +10,10 @@ last start, and gets a tombstone.
 
 **Dead nodes.** When the lease of a node ends, its entries are hidden. They stay, and are shown again as soon as the
 node is back. After ``KEEP_DEAD_MS`` the entries are dropped, and refused until the node is back. It is then asked for
-them. A node that never had a lease has ``GRACE_MS`` to get one. Leaving a view changes nothing here, while the Erlang
-library then drops the entries of the node.
+them. Leaving a view changes nothing here, while the Erlang library then drops the entries of the node.
+
+Entries may come from a node that has no lease here. If the first one is fresh, it may have overtaken the lease, and the
+node has ``GRACE_MS`` to get one. Otherwise the node probably died before this one joined, and is hidden at once.
 
 Erlang nodes keep the entries of a dead node for good. So they get our entries and those of living nodes only. If there
 are Erlang nodes, one Python node also *reaps* the entries of a dead Python node: it removes them everywhere. If the
@@ -28,7 +30,7 @@ from msgspec import Struct
 from barrel_p2p.membership.lease_table import NodeAlive, NodeDead
 from barrel_p2p.replication.crdt import Applied
 from barrel_p2p.replication.entry import Entry
-from barrel_p2p.replication.hlc import Clock
+from barrel_p2p.replication.hlc import Clock, pack
 from barrel_p2p.replication.map_state import MapState, Put, Remove
 from barrel_p2p.replication.ormap import Change
 from barrel_p2p.replication.wire import Rules, delta_parts
@@ -37,6 +39,7 @@ from barrel_p2p.term.keys import is_same, term_key
 from barrel_p2p.term.types import Atom
 
 GRACE_MS: Final = 20_000  # ten heartbeats of an Erlang node; not measured
+FRESH_MS: Final = 5_000  # the age of such an entry: two heartbeats of an Erlang node, and half of the default lease
 KEEP_DEAD_MS: Final = 3_600_000  # longer than most partitions and restarts
 MAX_GONE: Final = 4096  # dead nodes whose entries were dropped; then the first is forgotten
 MAX_ENTRIES: Final = 200_000  # of all nodes, with tombstones: 20 times the largest cluster we know of
@@ -231,13 +234,13 @@ class OwnedMap:
             index = term_key(name)
             new = change.new
             if new is not None and new.node is not None:
+                if node != self._node and not self._alive(node) and node not in self._hidden:
+                    self._await_lease(node, new.stamp, wall_ms)
                 self._nodes_of.setdefault(index, {})[node] = new
                 self._entries_of.setdefault(node, {})[index] = new
                 # None of these is in a cycle. With 100,000 entries, the collector would walk over them for 0.2 s.
                 for container in (self._nodes_of, self._nodes_of[index], self._entries_of[node], new.value):
                     untrack(container)
-                if node != self._node and not self._alive(node) and node not in self._hidden:
-                    self._awaited.setdefault(node, wall_ms + GRACE_MS)
                 old = change.old.value if change.old is not None else None
                 if node not in self._hidden and not is_same(old, new.value):
                     told.append(EntryChanged(name, node, "shown"))
@@ -246,6 +249,13 @@ class OwnedMap:
                 if node not in self._hidden:
                     told.append(EntryChanged(name, node, "removed"))
         return told
+
+    def _await_lease(self, node: Atom, stamp: int, wall_ms: int) -> None:
+        """An entry of a node without a lease is about to be indexed."""
+        if node in self._awaited or node in self._entries_of or stamp >= pack(wall_ms - FRESH_MS):
+            self._awaited.setdefault(node, wall_ms + GRACE_MS)
+        else:
+            self._hidden[node] = wall_ms
 
     def _unindex(self, index: Hashable, node: Atom) -> None:
         tables: Any = ((self._nodes_of, index, node), (self._entries_of, node, index))

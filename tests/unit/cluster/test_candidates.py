@@ -38,7 +38,8 @@ class Node:
     def __init__(self, name: Atom, election: Any) -> None:
         self.name = name
         self.election = election
-        self.state = Candidates(name, NOW, clock=Clock())
+        self.met: set[Atom] = set()
+        self.state = Candidates(name, NOW, clock=Clock(), alive=self.met.__contains__)
 
     def write(self, operation: Any, wall_ms: int = NOW) -> Applied:
         return self.state.write(operation, wall_ms)
@@ -49,6 +50,7 @@ class Node:
 
     def hear(self, other: Node, wall_ms: int = NOW) -> list[Any]:
         """Merge the copy of another node. Returns what happens to our candidate."""
+        self.met.add(other.name)
         changes = list(self.write(NodeAlive(other.name), wall_ms).changes)
         for part in other.state.snapshot(wall_ms, python=False):
             changes += self.state.merge(decode(encode(part)), wall_ms).changes

@@ -12,7 +12,7 @@ import pytest
 from barrel_p2p.errors import NameTaken
 from barrel_p2p.membership import owned_map
 from barrel_p2p.membership.lease_table import NodeAlive, NodeDead
-from barrel_p2p.membership.owned_map import GRACE_MS, KEEP_DEAD_MS, MAX_OVERRULED, Reap
+from barrel_p2p.membership.owned_map import FRESH_MS, GRACE_MS, KEEP_DEAD_MS, MAX_OVERRULED, Reap
 from barrel_p2p.registry.state import (
     MAX_REASON,
     REASON_KEY,
@@ -274,6 +274,11 @@ def test_a_node_that_never_shows_a_lease_is_not_believed_for_long(here: Registry
     assert here.tidy(NOW + GRACE_MS - 1).changes == []
     assert here.tidy(NOW + GRACE_MS).changes == [ServiceDown(DB, B, NODEDOWN)]
     assert [found.node for found in here.lookup(DB)] == [C]
+
+
+def test_an_old_service_is_not_shown_before_the_lease_of_its_node(here: RegistryState) -> None:
+    assert here.merge(registered(B, now=NOW - FRESH_MS - 1), NOW).changes == [] == here.lookup(DB)
+    assert here.write(NodeAlive(B), NOW).changes == [ServiceRegistered(DB, B)]
 
 
 def test_erlang_nodes_hear_of_the_living_only() -> None:

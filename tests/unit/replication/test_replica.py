@@ -549,7 +549,7 @@ def test_leases_are_pulled_whole() -> None:
 
 
 def test_a_registry_asks_a_node_that_came_back_from_the_dead() -> None:
-    pair = Pair(RegistryState(A, NOW), RegistryState(B, NOW))
+    pair = Pair(RegistryState(A, NOW, alive=lambda node: node == B), RegistryState(B, NOW))
     pair.tell(B, WriteAsked(Register("db", Pid(B, 1, 0, 1))))
     pair.connect()
     pair.drive()
