@@ -214,7 +214,7 @@ class NotConnected(BarrelError):
 
     - ``unknown_address``: no discovery method knows the address of the node.
     - ``no_answer``: the node didn't answer.
-    - ``unreachable``: the host refused the connection, because nobody listens there.
+    - ``unreachable``: the machine refused the connection, because nobody listens there.
     - ``transport``: QUIC or TLS failed. ``code`` is the QUIC error code.
     - ``busy``: too many other nodes were connecting to the node, for half a minute.
     - ``misbehaved``: the node violated the protocol, so this node avoids it for a while.

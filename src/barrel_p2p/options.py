@@ -62,7 +62,7 @@ class MembershipOptions:
 
     contact_nodes: tuple[str, ...] = ()
     """Nodes through which this node joins the cluster while it has no neighbour, such as ``seed@10.0.0.1``.
-    ``dns:seed@HOST`` means a node at each address of HOST. ``srv:seed@_barrel-p2p._udp.HOST`` means a node for each
+    ``dns:seed@NAME`` means a node at each address of NAME. ``srv:seed@_barrel-p2p._udp.NAME`` means a node for each
     service record, and needs the ``dns`` extra."""
     contact_retry_ms: int = 5_000
     """Pause between attempts to join through ``contact_nodes``. It grows to twelve times this value."""
@@ -119,15 +119,15 @@ class Options(MembershipOptions):
     ``cacertfile``."""
     tls_server_name: str | None = None
     """Name that the certificate of each dialled node must have, if all nodes share a certificate. OTP's
-    ``server_name_indication``. None: the host in the name of that node."""
+    ``server_name_indication``. None: the address in the name of that node."""
     listen_host: str | None = None
-    """Address to bind. None: the host in the node's name if that is an IP address, else 0.0.0.0, the Erlang library's
+    """Address to bind. None: the IP address in the node's name. For a DNS name it is 0.0.0.0, the Erlang library's
     default."""
     listen_port: int = 0
     """Port to bind: a UDP port over QUIC, else a TCP port. 0 takes a free port, the default of OTP and of
     the Erlang library."""
     epmd_port: int | None = None
-    """TCP port of epmd on this host and on other hosts, for ``inet_tcp`` and ``inet_tls``. None: ``ERL_EPMD_PORT``, or
+    """TCP port of epmd on all machines, for ``inet_tcp`` and ``inet_tls``. None: ``ERL_EPMD_PORT``, or
     4369 as in OTP."""
     start_epmd: bool = False
     """Start epmd if it doesn't run, for ``inet_tcp`` and ``inet_tls``. ``erl`` does so, but a library should not start
@@ -136,7 +136,7 @@ class Options(MembershipOptions):
     """Directory for keys, pins, the certificate and saved data, such as the states of entities. None: ``data/<name>``
     in the working directory."""
     discovery_dir: str | Path | None = Path("data/discovery")
-    """Directory in which the nodes of one host publish their ports. The default is the Erlang library's. Set None
+    """Directory in which the nodes of one machine publish their ports. The default is the Erlang library's. Set None
     to switch this off."""
     peers: Mapping[str, Address] = field(default_factory=dict)
     """Static addresses by node name. They come before all other ways to find a node."""
@@ -145,7 +145,7 @@ class Options(MembershipOptions):
     ``(host, port)``, or None for an unknown node. It may be async. Not used over TCP, where epmd knows the
     nodes."""
     dns_srv: bool = False
-    """Look up the DNS record ``_barrel-p2p._udp.HOST`` of a node's host, which also contains the port. Needs the
+    """Look up the DNS record ``_barrel-p2p._udp.NAME`` for a node's DNS name, which also contains the port. Needs the
     ``dns`` extra."""
     ready_file: str | Path | None = None
     """File that exists while the node is healthy and has joined its contacts, for probes of containers. Its time is
@@ -164,7 +164,7 @@ class Options(MembershipOptions):
     good one."""
     cookie_file: str | Path | None = None
     """File to read the cookie from, such as Erlang's ``~/.erlang.cookie``. Only its owner may have access to it. The
-    arguments of a command are visible to all users of the host, and a file is not."""
+    arguments of a command are visible to all users of the machine, and a file is not."""
     cluster_secret: str | None = field(default=None, repr=False)
     """Secret from which each node derives its own key and the keys of all members. A replaced container keeps its key,
     and nobody needs pins. All other keys must be pinned, as in ``strict`` mode. At least 32 characters; ``barrel
@@ -176,12 +176,12 @@ class Options(MembershipOptions):
     """``tofu`` (trust on first use) pins the first key that a node presents. ``strict`` accepts only keys that were
     pinned before. A pin never changes silently."""
     cookie_only_nodes: tuple[str, ...] = ()
-    """Nodes that may skip the key exchange, as patterns ``name@host``. Each half may be ``*``. A node whose key is
+    """Nodes that may skip the key exchange, as patterns ``name@address``. Each half may be ``*``. A node whose key is
     pinned must prove it all the same. Refused with the default cookie."""
     admin_nodes: tuple[str, ...] = ()
-    """Nodes that may inspect and control the processes of this node, as patterns ``name@host``. Each half may be ``*``.
-    They may read the state of a server and suspend it (``sys``), redirect output (``group_leader``), and choose the
-    names of the processes that they start. They may also read, delete and restore the saved states of entities.
+    """Nodes that may inspect and control the processes of this node, as patterns ``name@address``. Each half may be
+    ``*``. They may read the state of a server and suspend it (``sys``), redirect output (``group_leader``), and choose
+    the names of the processes that they start. They may also read, delete and restore the saved states of entities.
     ``*@*`` allows this to all members, as Erlang does."""
     auth_timestamp_window_ms: int = 30_000
     """Two clocks may differ by twice this value. The default is the Erlang library's."""
@@ -198,12 +198,12 @@ class Options(MembershipOptions):
     member. No over TCP, because the cluster's ``global`` has to agree with every visible node."""
     send_high_water: int = 1 << 20
     """A channel with more unsent bytes is busy: its senders wait at their next await point. The default is a few
-    milliseconds of traffic on one host."""
+    milliseconds of traffic on one machine."""
     send_hard_limit: int = 256 << 20
     """A channel with more unsent bytes is closed, because its senders never awaited. A large message that made
     the channel busy doesn't count. The default is twice the largest message."""
     congestion_control: Literal["loss_tolerant", "cubic"] = "loss_tolerant"
-    """How this node adapts its sending rate to other hosts, over QUIC. ``cubic`` slows down at every lost packet.
+    """How this node adapts its sending rate to other machines, over QUIC. ``cubic`` slows down at every lost packet.
     ``loss_tolerant`` does so only if round trips have grown, or if more than 5 % of the packets are lost. The default
     is far faster on long links that lose packets."""
     busy_wait_us: int = 250

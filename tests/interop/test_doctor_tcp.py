@@ -132,7 +132,7 @@ def test_a_name_that_is_not_allowed_there(epmd: Epmd, shell: Shell) -> None:
 
 def test_a_name_in_use(erlang: Erlang, shell: Shell) -> None:
     text = shell.run("doctor", ERL, "--as", ERL, status=2)
-    assert "epmd on this host already knows a node erl; choose another name" in text
+    assert "epmd on this machine already knows a node erl; choose another name" in text
 
 
 def test_a_node_that_is_stopped(epmd: Epmd, shell: Shell) -> None:

@@ -175,7 +175,7 @@ class Exchange(ByteMachine[Authenticated]):
     def _step(self, frame: Frame | Bad, now: float, wall_ms: int) -> None:
         if isinstance(frame, Bad):
             fault = {
-                "bad_name": "Its name must have the form name@host.",
+                "bad_name": "Its name must have the form name@address.",
                 "unsupported_version": "Upgrade the older one of the two nodes.",
             }.get(frame.reason, self._STRANGER)
             self._fail(frame.reason, f"{self._who} sent {frame.detail}. {fault}")

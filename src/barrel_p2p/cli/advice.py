@@ -42,7 +42,7 @@ TABLE: dict[str, Advice] = {
     "no_answer": Advice(
         "transport",
         BETWEEN,
-        "Check that the host is up, that the address is right, and that no firewall drops UDP to this port.",
+        "Check that the machine is up, that the address is right, and that no firewall drops UDP to this port.",
     ),
     "alpn": Advice("transport", BETWEEN, "Another QUIC program answers at this address. Correct the port."),
     "transport": Advice(
@@ -131,7 +131,7 @@ TABLE: dict[str, Advice] = {
         "Correct the address (in peers, the discovery directory or DNS), or connect to {answered}.",
     ),
     "own_name": Advice("name", EITHER, "Both nodes have the same name. Rename one of them."),
-    "bad_name": Advice("name", EITHER, "A node name is name@host, with letters, digits, '_', '.' and '-'."),
+    "bad_name": Advice("name", EITHER, "A node name is name@address, with letters, digits, '_', '.' and '-'."),
     "not_allowed": Advice(
         "name",
         THERE + ", or our name is in use there",
@@ -172,19 +172,19 @@ TCP_TABLE: dict[str, Advice] = {
     "unknown_host": Advice(
         "address",
         HERE,
-        "Correct the host in the node's name, or make it resolve on this machine (DNS, /etc/hosts).",
+        "Correct the address in the node's name, or make it resolve on this machine (DNS, /etc/hosts).",
     ),
     "no_own_epmd": Advice(
         "epmd",
         HERE,
-        "This command connects as a node, and a node needs the epmd of its own host. Start epmd, or add --start-epmd. "
-        "If epmd listens on another port than 4369, pass it with ERL_EPMD_PORT or --epmd-port.",
+        "This command connects as a node, and a node needs the epmd of its own machine. Start epmd, or add "
+        "--start-epmd. If epmd listens on another port than 4369, pass it with ERL_EPMD_PORT or --epmd-port.",
         ("epmd -daemon",),
     ),
     "no_epmd_there": Advice(
         "epmd",
         THERE + ", or the network",
-        "Run `epmd -names` on that host. epmd starts with the first node (erl -name, erl -sname). Check that a "
+        "Run `epmd -names` on that machine. epmd starts with the first node (erl -name, erl -sname). Check that a "
         "firewall lets TCP to epmd's port through. If that port is not 4369, pass it:",
         (_DOCTOR_TCP + " --epmd-port PORT",),
     ),
@@ -204,14 +204,14 @@ TCP_TABLE: dict[str, Advice] = {
     "unreachable": Advice(
         "transport",
         THERE + ", or the port is old",
-        "If epmd gave the port, the node listens on another address of its host (inet_dist_use_interface), or has "
+        "If epmd gave the port, the node listens on another address of its machine (inet_dist_use_interface), or has "
         "just stopped. If --peers gave it, correct it, or leave it out to ask epmd.",
         (_DOCTOR_TCP,),
     ),
     "no_answer": Advice(
         "transport",
         BETWEEN,
-        "Check that the host is up, and that no firewall drops TCP to this port. A node listens on any free port "
+        "Check that the machine is up, and that no firewall drops TCP to this port. A node listens on any free port "
         "unless inet_dist_listen_min and inet_dist_listen_max limit the choice.",
     ),
     # --- the handshake

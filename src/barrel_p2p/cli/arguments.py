@@ -73,7 +73,7 @@ class Parser(argparse.ArgumentParser):
         strays = [word for word in names if isinstance(word, str) and not is_node_name(word)] + unknown[:1]
         if any(_may_be_secret(word, words) for word in strays) and not "".join(unknown[:1]).startswith("--"):
             raise Usage(
-                f"{self.prog} can't use one word, which is {HIDDEN}. A node's name has the form name@host, "
+                f"{self.prog} can't use one word, which is {HIDDEN}. A node's name has the form name@address, "
                 "and a secret with spaces needs quotes"
             )
         if unknown:

@@ -39,10 +39,10 @@ def parser(name: str) -> Parser:
     add_arguments(made)
     made.add_argument("--port", type=int, help=f"port of the page ({PORT}, or a free one if that is in use)")
     made.add_argument(
-        "--host", metavar="ADDRESS", default="127.0.0.1", help="listen at this address (127.0.0.1: this host only)"
+        "--host", metavar="ADDRESS", default="127.0.0.1", help="listen at this address (127.0.0.1: this machine only)"
     )
     made.add_argument(
-        "--allow-host", metavar="NAME", action="append", default=[], help="serve the page under this host name as well"
+        "--allow-host", metavar="NAME", action="append", default=[], help="serve the page under this DNS name as well"
     )
     made.add_argument("--no-browser", action="store_true", help="print the address, and open no browser")
     return made

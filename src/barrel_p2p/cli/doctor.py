@@ -130,7 +130,7 @@ class Examination:
         notes = []
         if self._is_guess(port):
             notes.append(
-                f"The port {port} is a guess: no place of discovery lists {self.target}, only its host is known. "
+                f"The port {port} is a guess: no place of discovery lists {self.target}, only its address is known. "
                 "Run this command in the directory where the node was started, or add --discovery-dir or --peers."
             )
         if not last:

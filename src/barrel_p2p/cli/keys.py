@@ -23,7 +23,7 @@ TEXTS = {
     "keys list": "List the pinned keys of other nodes: name, fingerprint and public key in hexadecimal.",
     "keys pin": "Trust a public key for a node. KEY is the line `public` that `barrel keys show` prints for that node.",
     "keys unpin": "Remove the pinned key of a node. In trust mode tofu, the next key that the node presents is pinned.",
-    "keys export": "Print the pins as `barrel keys pin` commands, to run on another host. With NODE, also print the "
+    "keys export": "Print the pins as `barrel keys pin` commands, to run on another machine. With NODE, also print the "
     "key of the node that owns DIR.",
     "keys rotate": "Replace the key of the stopped node that owns DIR. The old key endorses the new one and is kept "
     "as a backup. In a running node, call node.rotate_identity().",
@@ -84,7 +84,7 @@ def run(arguments: argparse.Namespace) -> int:
 def _show(directory: Path | None) -> int:
     identity = KeyStore(_keys(directory)).load_or_create()
     if directory is None:
-        print(f"name         {alive_name(identity.public_key)}@<address of this host>")
+        print(f"name         {alive_name(identity.public_key)}@<address of this machine>")
     print(f"fingerprint  {identity.fingerprint}")
     print(f"hex          SHA256:{fingerprint_hex(identity.public_key)}  (the fingerprint as Erlang nodes log it)")
     print(f"words        {fingerprint_words(identity.public_key)}")

@@ -65,7 +65,7 @@ def run(arguments: argparse.Namespace) -> int:
         if found[secret].source == argument:
             file = f"{argument}-file or " if f"{secret}_file" in Options.__dataclass_fields__ else ""
             log.warning(
-                "other users of this host can see the argument %s: use %sBARREL_%s", argument, file, secret.upper()
+                "other users of this machine can see the argument %s: use %sBARREL_%s", argument, file, secret.upper()
             )
     return _serve(node, options, command, app)
 

@@ -44,8 +44,8 @@ class ClockWatch:
         self._offset_ms = offset_ms
         if abs(moved_ms) > JUMP_MS:
             log.warning(
-                "the clock of this host moved %s by %s: it was set, or the host slept. Nodes whose clocks differ by "
-                "more than a minute refuse each other: see that it is right, and that NTP keeps it so",
+                "the clock of this machine moved %s by %s: it was set, or the machine slept. Nodes whose clocks differ "
+                "by more than a minute refuse each other: see that it is right, and that NTP keeps it so",
                 "ahead" if moved_ms > 0 else "back",
                 _span(abs(moved_ms)),
             )
@@ -56,9 +56,9 @@ class ClockWatch:
             self._ahead = True
             until = f"{datetime.fromtimestamp((wall_ms + ahead_ms - MAX_AHEAD_MS) / 1000, UTC):%Y-%m-%d %H:%M}"
             log.error(
-                "the stamps of %s are %s ahead of this host's clock, which was wrong before or is wrong now: until %s "
-                "UTC other nodes refuse what is written here to maps and the registry. If the clock is right now, stop "
-                "the node, delete the files in maps/ of its data_dir, and start it: its maps come back from the "
+                "the stamps of %s are %s ahead of this machine's clock, which was wrong before or is wrong now: until "
+                "%s UTC other nodes refuse what is written here to maps and the registry. If the clock is right now, "
+                "stop the node, delete the files in maps/ of its data_dir, and start it: its maps come back from the "
                 "other nodes, without what was written here while the clock was wrong",
                 self._name,
                 _span(ahead_ms),

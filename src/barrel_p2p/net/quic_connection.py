@@ -247,7 +247,7 @@ class QuicConnection(Connection):
         try:
             self._transport.watch(self._native.migrate(to, fd))
         except OSError as error:
-            raise MigrationError(f"this host has no route to the peer, or no free socket: {error}") from None
+            raise MigrationError(f"this machine has no route to the peer, or no free socket: {error}") from None
         self._moved = self._transport.loop.create_future()
         try:
             async with asyncio.timeout(timeout):

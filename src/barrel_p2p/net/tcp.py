@@ -35,8 +35,8 @@ BACKLOG = 128  # connections that wait to be accepted; OTP's
 ACCEPTS_PER_TURN = 32  # not measured; chosen so that a flood of connections doesn't block the event loop
 TURNED_AWAY = {
     "refused_load": "too many other handshakes were not over",
-    "refused_address": "too many handshakes from their hosts had failed",
-    "gave_way": "their hosts had the most unfinished handshakes, and others came",
+    "refused_address": "too many handshakes from their addresses had failed",
+    "gave_way": "their addresses had the most unfinished handshakes, and others came",
 }
 NO_DESCRIPTOR_PAUSE = 1.0  # seconds; not measured; chosen to give the process time to close some descriptors
 

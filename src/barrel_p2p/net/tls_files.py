@@ -77,7 +77,7 @@ def _fault_of(own: x509.Certificate) -> str | None:
     if now > own.not_valid_after_utc:
         return f"expired at {own.not_valid_after_utc}: renew it"
     if now < own.not_valid_before_utc:
-        return f"is valid only from {own.not_valid_before_utc}: check the clock of this host"
+        return f"is valid only from {own.not_valid_before_utc}: check the clock of this machine"
     if own.version is x509.Version.v1:
         return "has the version 1 of X.509: make one with a subjectAltName"
     if any(isinstance(one.value, x509.BasicConstraints) and one.value.ca for one in own.extensions):

@@ -80,7 +80,7 @@ def listen_ip(host: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address:
     try:
         return ipaddress.ip_address(host)
     except ValueError:
-        text = f"listen_host must be an IP address of this host, not {host!r}"
+        text = f"listen_host must be an IP address of this machine, not {host!r}"
         raise ConfigError(text, "listen_host") from None
 
 
@@ -92,7 +92,7 @@ def cannot_bind(protocol: str, host: str, port: int, error: OSError) -> ConfigEr
     elif error.errno == errno.EACCES:
         text = f"this user may not bind {where}: choose a listen_port of 1024 or more"
     elif error.errno == errno.EADDRNOTAVAIL:
-        text = f"can't bind {where}: this host does not have the address {host}; choose one that it has, or 0.0.0.0"
+        text = f"can't bind {where}: this machine does not have the address {host}; choose one that it has, or 0.0.0.0"
     else:
         text = f"can't bind {where}: {os.strerror(error.errno) if error.errno else error}"
     return ConfigError(text, "listen_port")

@@ -71,7 +71,7 @@ class Node:
     block ends. All its processes then exit with reason ``shutdown``.
 
     Args:
-        name: ``name@host``. The host is the IP address or host name at which other nodes find this one.
+        name: ``name@address``. The address is the IP address or DNS name at which others find this node.
         options: Keyword arguments such as ``listen_port``, ``data_dir`` and ``cookie``: the fields of
             ``barrel_p2p.options.Options``.
 
@@ -476,7 +476,7 @@ class Node:
 
         ::
 
-            await node.migrate_peer("bob@127.0.0.1")   # for example after the address of this host has changed
+            await node.migrate_peer("bob@127.0.0.1")   # for example after the address of this machine has changed
 
         Messages, links, monitors and streams continue. Other connections don't move. The option ``on_address`` is asked
         for the address again. If the peer made the connection, it is asked to move it.
@@ -489,7 +489,7 @@ class Node:
             MigrationTimeout: Nothing came on the new path in time. The old path is in use again.
             MigrationDisabled: The peer doesn't allow connections to move.
             NotDialer: The peer made the connection, and is no node of this library that could be asked.
-            MigrationError: This host has no route to the peer, or no free socket.
+            MigrationError: This machine has no route to the peer, or no free socket.
             NotSupported: The carrier is not QUIC.
         """
         peer = validate_node_name(name)

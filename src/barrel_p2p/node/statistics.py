@@ -22,7 +22,7 @@ class PeerInfo:
 
     Attributes:
         name: Its node name.
-        address: Its host and port.
+        address: Its IP address and port.
         public_key: Its Ed25519 key, whose possession it proved. None over TCP, or if it skipped the exchange.
         first_contact: Whether its key was not pinned before this connection.
         clock_offset_ms: How far its clock is ahead of ours, including the time that the message took. None if it told

@@ -79,7 +79,7 @@ def validate_node_pattern(pattern: str) -> str:
         if is_node_name(("x" if alive == "*" else alive) + at + ("x" if host == "*" else host)):
             return pattern
     raise ConfigError(
-        f"{_shown(pattern)} is no node pattern: write name@host, *@host, name@* or *@* (a half is literal or "
+        f"{_shown(pattern)} is no node pattern: write name@address, *@address, name@* or *@* (a half is literal or "
         "a single *)"
     )
 
@@ -100,7 +100,7 @@ def _shown(name: object) -> str:
 
 
 def _fault(name: str) -> str:
-    example = "a node name is name@host, such as alice@127.0.0.1"
+    example = "a node name is name@address, such as alice@127.0.0.1"
     if not name:
         return f"it is empty; {example}"
     if len(name) > MAX_NAME:
@@ -113,11 +113,11 @@ def _fault(name: str) -> str:
     if not alive:
         return f"nothing stands before the '@'; {example}"
     if not host:
-        return f"no host stands after the '@'; {example}"
+        return f"no address stands after the '@'; {example}"
     if re.fullmatch("[^:]+:[0-9]+", host):
-        return "a name has no port. Leave it out, and give the address in the option peers, as name@host=host:port"
+        return "a name has no port. Leave it out, and give the address in the option peers, as NODE=ADDRESS:PORT"
     if ":" in host:
-        return "IPv6 addresses can't stand in a node name; use a host name that resolves to it"
+        return "IPv6 addresses can't stand in a node name; use a DNS name that resolves to it"
     bad = sorted({c for c in name if not re.fullmatch("[A-Za-z0-9_.@-]", c)})
     if bad:
         return f"{', '.join(map(repr, bad[:5]))} not allowed; use letters, digits, '_', '.' and '-'"

@@ -31,7 +31,7 @@ def app(node: Node, *, hosts: Sequence[str] = ()) -> App:
 
     Args:
         node: The page shows it and the observable nodes of its cluster.
-        hosts: The host name or names in the URLs of the page, such as ``"ops.example.com"``. IP addresses and
+        hosts: The DNS name or names in the URLs of the page, such as ``"ops.example.com"``. IP addresses and
             ``localhost`` are always allowed. This keeps other websites from reading the page by DNS rebinding.
 
     Raises:

@@ -106,7 +106,7 @@ class Guard:
         if self._allows(host) or scope["path"].endswith(PROBES):
             await self._app(scope, receive, send_with_headers)
         else:
-            text = f"unknown host {host!r}: allow it with web.app(node, hosts=[...]), or use the IP address\n"
+            text = f"unknown DNS name {host!r}: allow it with web.app(node, hosts=[...]), or use the IP address\n"
             await PlainTextResponse(text, 421)(scope, receive, send_with_headers)
 
     def _allows(self, host: str) -> bool:

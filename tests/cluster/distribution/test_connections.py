@@ -30,7 +30,7 @@ async def test_nodes_connect_ping_disconnect(alice: Node, bob: Member) -> None:
     assert await alice.ping(bob.name), "a disconnected node can be reached again"
     assert not await alice.ping("nobody@127.0.0.1")
     for address in ("127.0.0.1:9100", ("127.0.0.1", "9100"), ("127.0.0.1", 0)):
-        with pytest.raises(ConfigError, match="must be a host and a port such as"):
+        with pytest.raises(ConfigError, match="must be a pair such as"):
             await alice.connect("nobody@127.0.0.1", address)  # type: ignore[arg-type]
 
 
@@ -162,7 +162,7 @@ async def test_a_kept_connection_waits_for_the_node_and_comes_back(
 
 
 async def test_bad_options_say_what_to_do(cluster: Cluster) -> None:
-    with pytest.raises(ConfigError, match="name@host"):
+    with pytest.raises(ConfigError, match="name@address"):
         Node("alice")
     with pytest.raises(ConfigError, match="listen_port"):
         Node("alice@127.0.0.1", listen_prt=1)

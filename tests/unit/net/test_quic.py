@@ -304,7 +304,7 @@ async def test_setups_that_cannot_work_say_what_to_do() -> None:
     with pytest.raises(ConfigError, match=r"in use.*choose another listen_port") as in_use:
         await Site().listen(site.address[1])
     assert in_use.value.option == "listen_port"
-    with pytest.raises(ConfigError, match=r"this host does not have the address 192\.0\.2\.1"):
+    with pytest.raises(ConfigError, match=r"this machine does not have the address 192\.0\.2\.1"):
         await Site().transport.listen("192.0.2.1", 0)
     with pytest.raises(ConfigError, match="must be an IP address"):
         await Site().transport.listen("localhost", 0)

@@ -18,10 +18,10 @@ def test_a_good_name_becomes_an_atom() -> None:
     ("name", "hint"),
     [
         ("alice", "did you mean alice@127.0.0.1?"),
-        ("", "name@host, such as alice@127.0.0.1"),
+        ("", "name@address, such as alice@127.0.0.1"),
         ("a@b@c", "2 '@'"),
         ("@host", "before the '@'"),
-        ("alice@", "no host"),
+        ("alice@", "no address"),
         ("alice@[::1]", "IPv6"),
         ("älice@host", "'ä'"),
         ("al ice@host", "' '"),

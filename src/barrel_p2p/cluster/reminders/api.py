@@ -105,7 +105,7 @@ class Reminders:
         Args:
             key: Any term but references, ports and funs, up to 4 KiB.
             at: A ``datetime``, or seconds since 1970 as ``time.time()``. A ``datetime`` without a time zone is in that
-                of this host. A time in the past means now.
+                of this machine. A time in the past means now.
             payload: Any term up to 64 KiB.
 
         Raises:

@@ -122,7 +122,7 @@ class TcpCarrier(Carrier):
             kinds = ("short", "long") if is_long_name(self._name) else ("long", "short")
             raise NotConnected(
                 f"{name} is a {kinds[0]} name and {self._name} a {kinds[1]} one: as in Erlang such nodes don't talk. "
-                "Give both a host with dots (-name) or both one without (-sname)",
+                "Give both an address with dots (-name) or both one without (-sname)",
                 "name_form",
             )
         known = self._addresses.get(name) or self._options.peers.get(name)

@@ -471,7 +471,7 @@ class HandshakeAcceptor(_Handshake):
             creation = max(int.from_bytes(self._fresh[8:], "big"), FIRST_CREATION)
             message = Name(message.flags, creation, f"{self._fresh[:8].hex()}@{message.name}")
         if not is_node_name(message.name):
-            self._refuse("bad_name", f"A peer calls itself {message.name[:80]!r}. Its name must be name@host.")
+            self._refuse("bad_name", f"A peer calls itself {message.name[:80]!r}. Its name must be name@address.")
         elif message.name == self._config.name:
             self._refuse("own_name", f"A peer has the same name as this node, {message.name}. Give it another name.")
         elif self.peer is not None and message.name != self.peer:

@@ -70,7 +70,7 @@ class PathStats:
         lost_packets: Packets that count as lost, since the connection was made.
         sent_packets: Packets sent since the connection was made.
         mtu: Size of the largest UDP payload that is sent, in bytes.
-        local_address: Our end. The host is 0.0.0.0 if the socket is bound to all addresses.
+        local_address: Our end. The IP address is 0.0.0.0 if the socket is bound to all addresses.
         peer_address: The peer's end as this side sees it. Behind a NAT or a relay, it is the address of that.
         migrations: How often either end changed its address.
         streams: Open user streams, of both sides.
@@ -199,7 +199,7 @@ class Migration:
 
 
 class MigrationServer(GenServer):
-    """Moves connections when this host gets another address, and for the peers that we dialled.
+    """Moves connections when this machine gets another address, and for the peers that we dialled.
 
     Its registered name is ``barrel_p2p_paths``.
     """
@@ -234,7 +234,7 @@ class MigrationServer(GenServer):
         try:
             await self._migration.move(channel, FOLLOW_SECONDS)
         except (MigrationError, NotConnected, OSError) as error:
-            log.warning("the connection to %s did not follow the new address of this host: %s", channel.name, error)
+            log.warning("the connection to %s did not follow the new address of this machine: %s", channel.name, error)
 
     async def handle_call(self, request: Any, from_: Any) -> Any:
         match request:

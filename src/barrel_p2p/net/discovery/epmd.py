@@ -191,7 +191,8 @@ class Registration:
                     raise NotConnected(f"no epmd, but another program answers at {self._where}: {head!r}", "no_epmd")
                 if head[1] != 0:
                     raise ConfigError(
-                        f"epmd on this host already knows a node {self._alive}; choose another name, or stop that node"
+                        f"epmd on this machine already knows a node {self._alive}; choose another name, "
+                        "or stop that node"
                     )
                 creation = int.from_bytes(await reader.readexactly(4 if head[0] == _ALIVE2_X_RESP else 2), "big")
             except asyncio.IncompleteReadError:

@@ -135,7 +135,7 @@ class Discovery:
                 found |= {(address, port): None for address in addresses}
             text = f"says {', '.join(f'{host}:{port}' for host, port in entries[:3])}"
             if not found:
-                text += f", but the host name {entries[0][0]} does not resolve"
+                text += f", but the DNS name {entries[0][0]} does not resolve"
             yield Answer(place, text, tuple(found)[:MAX_ADDRESSES])
 
     async def _all_resolved(self, entries: Sequence[Address]) -> list[list[str]]:
@@ -235,7 +235,7 @@ async def addresses_of(host: str, port: int, resolve: Resolver) -> list[Address]
     """Return the IP addresses of a host, each with ``port``. Raises NotConnected if there are none."""
     found = await resolved(host, resolve)
     if not found:
-        raise NotConnected(f"the host name {host} does not resolve", "unknown_address")
+        raise NotConnected(f"the DNS name {host} does not resolve", "unknown_address")
     return [(address, port) for address in found[:MAX_ADDRESSES]]
 
 
@@ -251,4 +251,4 @@ def checked_address(name: str, entry: object) -> Address:
     match entry:
         case (str(host), int(port)) if host and 0 < port < 65536:
             return host, port
-    raise ConfigError(f"the address of {name} must be a host and a port such as ('10.0.0.2', 9100), not {entry!r:.60}")
+    raise ConfigError(f"the address of {name} must be a pair such as ('10.0.0.2', 9100), not {entry!r:.60}")

@@ -205,7 +205,7 @@ def test_a_function_that_fails_hangs_or_answers_nonsense_is_named(monkeypatch: p
     for backend, text in (
         (hangs, "gave no answer"),
         (fails, "KeyError"),
-        (lambda name: ["10.0.0.1"], "must be a host and a port"),
+        (lambda name: ["10.0.0.1"], "must be a pair"),
     ):
         with pytest.raises(NotConnected, match=f"the discover function.*{text}"):
             asyncio.run(Discovery(backend=backend, resolve=resolve).lookup("x@nowhere.test"))  # type: ignore[arg-type]
