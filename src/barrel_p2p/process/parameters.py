@@ -16,7 +16,10 @@ from numbers import Integral, Real
 from types import NoneType, SimpleNamespace, UnionType
 from typing import Any, Final, Union, get_args, get_origin, get_type_hints
 
+from msgspec import Struct
+
 from barrel_p2p.support.shown import shown
+from barrel_p2p.term.models import is_model
 
 MOST_SHAPES: Final = 64  # that a method remembers; callers use a few
 
@@ -102,6 +105,9 @@ def _admitted(annotation: Any) -> tuple[type, ...]:
     origin = get_origin(annotation) or annotation
     if origin in (Union, UnionType):
         return tuple(admitted for member in get_args(annotation) for admitted in _admitted(member))
-    if isinstance(origin, type) and (dataclasses.is_dataclass(origin) or issubclass(origin, enum.Enum)):
-        return (origin,)
+    if isinstance(origin, type):
+        if dataclasses.is_dataclass(origin) or issubclass(origin, (enum.Enum, Struct)):
+            return (origin,)
+        if is_model(origin):  # ``Page[int]`` is a subclass of ``Page``, and a ``Page`` may stand for it
+            return (getattr(origin, "__pydantic_generic_metadata__", {}).get("origin") or origin,)
     return _ADMITS.get(origin, (object,))
