@@ -186,6 +186,40 @@ async def test_a_full_mailbox_slows_the_publisher(world):
 
 
 @story
+async def test_a_full_mailbox_holds_up_nobody_after_its_process_has_unsubscribed(world):
+    alice, bob = await world.cluster(2, **SMALL)
+
+    async def busy():
+        bob.node.pubsub.subscribe("prices")
+        await asyncio.sleep(10)
+        bob.node.pubsub.unsubscribe("prices")
+        await asyncio.sleep(1000)
+
+    await bob.run(spawn, busy, max_mailbox=10)
+    got = listen(bob, "prices")
+    await asyncio.sleep(1)
+    alice.run(publish, alice, range(500), 1000)
+    await asyncio.sleep(5)
+    assert len(got) < 500
+    await world.until(lambda: len(got) == 500)
+
+
+@story
+async def test_publishers_that_wait_lose_nothing_if_the_nodes_of_many_topics_are_stuck(world):
+    alice, free, *stuck = await world.cluster(7, send_high_water=500_000, send_hard_limit=2_000_000)
+    got = [listen(host, host.name) for host in (free, *stuck)]
+    await asyncio.sleep(1)
+    for host in stuck:
+        host.block(10)
+        alice.run(publish, alice, range(100), 10_000, (host.name,))
+    await asyncio.sleep(1)
+    await alice.run(publish, alice, range(100), 10_000, (free.name,))
+    assert not any(got[1:]) and held_bytes(alice) < 2_000_000
+    await asyncio.sleep(20)
+    assert not dropped(alice) and all(labels(one) == list(range(100)) for one in got)
+
+
+@story
 async def test_a_publisher_that_never_waits_keeps_its_limit_and_counts_what_it_drops(world):
     alice, bob, carol = await world.cluster(3, **SMALL)
     stuck, healthy = listen(bob, "prices"), listen(carol, "prices")

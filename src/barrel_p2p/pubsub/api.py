@@ -9,7 +9,7 @@ from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.errors import ConfigError
 from barrel_p2p.groups.api import Groups
 from barrel_p2p.process.current import caller_in
-from barrel_p2p.process.process import Gate
+from barrel_p2p.process.process import Gate, Process
 from barrel_p2p.pubsub.exported import ExportedTopics
 from barrel_p2p.pubsub.phoenix import PhoenixPubSub
 from barrel_p2p.pubsub.topics import Topics, topic_key
@@ -21,6 +21,8 @@ class Transport(Protocol):
     """Carries messages to other nodes."""
 
     def topic_changed(self, topic: bytes, subscribed: bool) -> None: ...
+
+    def unsubscribed(self, process: Process) -> None: ...
 
     def publish(self, topic: bytes, message: Any) -> bool:
         """Return whether so much was published that other tasks should get a turn."""
@@ -125,3 +127,6 @@ class PubSub(Topics):
 
     def _topic_changed(self, key: bytes, *, subscribed: bool) -> None:
         self._transport.topic_changed(key, subscribed)
+
+    def _unsubscribed(self, process: Process) -> None:
+        self._transport.unsubscribed(process)

@@ -34,6 +34,7 @@ class Held(Struct, gc=False, eq=False):
     size: int
     tick: int
     holders: int = 0
+    present_holders: int = 0  # readers that publishers wait for
 
 
 class History:

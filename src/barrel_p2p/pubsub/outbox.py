@@ -10,6 +10,9 @@ broadcast that names its readers: a topic with more than ``MAX_DIRECT`` readers,
 
 A new interest puts the matching chunks of the ``History`` into the queue. The reader sorts out those from before its
 subscription. An absent reader slows nobody, and its queue is only as long as the history.
+
+Readers of different topics share no chunks, so their queues together could fill the memory although each is short. If
+they take half of it, each reader gets an equal share of another quarter. Publishers that wait therefore lose nothing.
 """
 
 from __future__ import annotations
@@ -129,6 +132,7 @@ class Outbox(TableMachine[Event, Action]):
         self._is_connected = is_connected
         self.history = History()
         self.progress = 0
+        self._awaited = 0  # bytes of the chunks that present readers hold
         self._readers: dict[Run, _Reader] = {}
         self._routes: dict[bytes, list[_Reader]] = {}
         self._in_tree: dict[_Reader, None] = {}  # their next frame is a broadcast
@@ -151,7 +155,7 @@ class Outbox(TableMachine[Event, Action]):
         for chunk in event.chunks:
             held = self.history.add(chunk)
             for reader in self._readers_of(held.key):
-                self.history.hold(held)
+                self._hold(reader, held)
                 reader.waiting.append(held)
                 reader.bytes += held.size
                 touched[reader] = None
@@ -179,6 +183,8 @@ class Outbox(TableMachine[Event, Action]):
             self._requeue(reader, old)
         if reader.present != event.present:
             reader.present = event.present
+            for held in (*reader.flying, *reader.waiting):
+                self._await(held, 1 if reader.present else -1)
             reader.silent, reader.dialled, reader.unreachable = 0, False, False
             self._rewind(reader)
         if reader.congested:
@@ -214,7 +220,7 @@ class Outbox(TableMachine[Event, Action]):
         for queue in (reader.flying, reader.waiting):
             while queue and queue[0].end <= ack.cursor:
                 held = queue.popleft()
-                self.history.release(held)
+                self._release(reader, held)
                 reader.bytes -= held.size
                 if queue is reader.flying:
                     reader.flying_bytes -= held.size
@@ -301,6 +307,8 @@ class Outbox(TableMachine[Event, Action]):
             else:
                 self._find_way(reader)
         limit = self._window if reader.congested else 2 * self._window
+        if self._awaited > self._max_bytes // 2 and self._readers:
+            limit = min(limit, self._max_bytes // (4 * len(self._readers)))
         if reader.congested != (reader.present and reader.bytes > limit):
             reader.congested = not reader.congested
             self._out.append(Congested(reader.interest.run, reader.interest if reader.congested else None))
@@ -338,11 +346,25 @@ class Outbox(TableMachine[Event, Action]):
     def _replace_queue(self, reader: _Reader, queue: list[Held]) -> None:
         self._rewind(reader)
         for held in queue:
-            self.history.hold(held)
+            self._hold(reader, held)
         for held in reader.waiting:
-            self.history.release(held)
+            self._release(reader, held)
         reader.waiting = deque(queue)
         reader.bytes = sum(held.size for held in queue)
+
+    def _hold(self, reader: _Reader, held: Held) -> None:
+        self.history.hold(held)
+        if reader.present:
+            self._await(held, 1)
+
+    def _release(self, reader: _Reader, held: Held) -> None:
+        self.history.release(held)
+        if reader.present:
+            self._await(held, -1)
+
+    def _await(self, held: Held, change: int) -> None:
+        self._awaited += held.size * (bool(held.present_holders + change) - bool(held.present_holders))
+        held.present_holders += change
 
     def _start(self, timer: str, seconds: float) -> None:
         if timer not in self._due:
@@ -353,7 +375,8 @@ class Outbox(TableMachine[Event, Action]):
 
     def _shed(self) -> bool:
         """Give up one chunk, and return whether there was one. The newest stays, however large it is."""
-        readers = (reader for reader in self._readers.values() if len(reader.waiting) > 1)
+        overflows = self._awaited > self._max_bytes  # else the history and the absent readers can make room
+        readers = (one for one in self._readers.values() if len(one.waiting) > 1 and (overflows or not one.present))
         longest = max(readers, key=attrgetter("bytes"), default=None)
         if len(self.history) > 1 and (longest is None or longest.bytes <= self.history.bytes):
             self.history.forget_oldest()
@@ -366,7 +389,7 @@ class Outbox(TableMachine[Event, Action]):
     def _drop_oldest(self, reader: _Reader, reason: Reason) -> None:
         held = reader.waiting.popleft()
         reader.bytes -= held.size
-        self.history.release(held)
+        self._release(reader, held)
         self._report(reader, [held], reason)
 
     def _report(self, reader: _Reader, lost: Iterable[Held], reason: Reason) -> None:

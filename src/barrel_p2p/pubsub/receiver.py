@@ -20,7 +20,7 @@ from barrel_p2p.distribution.announcement import Feature
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.membership.lease_table import MAX_NODES
 from barrel_p2p.metrics.instruments import PUBSUB_DROPPED
-from barrel_p2p.process.process import BoundedProcess
+from barrel_p2p.process.process import Process
 from barrel_p2p.pubsub import wire
 from barrel_p2p.pubsub.chunks import last_time_of, unpack
 from barrel_p2p.pubsub.inbox import Answer, Deliver, Inbox
@@ -46,7 +46,7 @@ class Receiver(Driver):
         self._outdated = outdated
         self._ways: OrderedDict[Atom, Atom] = OrderedDict()  # the neighbour that a publisher's last broadcast came from
         self._collected: dict[tuple[Run, Run], Ack] = {}
-        self._full: dict[BoundedProcess, dict[Run, Answer | None]] = {}  # with the publishers that wait for it
+        self._full: dict[Process, dict[Run, Answer | None]] = {}  # with the publishers that wait for it
 
     def came_by(self, publisher: Atom, peer: Atom) -> None:
         self._ways[publisher] = peer
@@ -120,10 +120,17 @@ class Receiver(Driver):
         else:
             self.pass_on(answer.ack)
 
-    def _has_room(self, process: BoundedProcess) -> None:
-        for answer in self._full.pop(process).values():
-            if answer is not None and not self._stopped:
-                self._answer(answer)
+    def release(self, process: Process) -> None:
+        """Let no publisher wait for a process, until its full mailbox gets another message."""
+        if process in self._full:
+            waiting, self._full[process] = self._full[process], {}
+            for answer in waiting.values():
+                if answer is not None and not self._stopped:
+                    self._answer(answer)
+
+    def _has_room(self, process: Process) -> None:
+        self.release(process)
+        del self._full[process]
 
     def _dropped(self, peer: Atom, count: int, reason: str, why: str) -> None:
         self._context.telemetry.count(PUBSUB_DROPPED, peer, reason, by=count)

@@ -28,7 +28,7 @@ from barrel_p2p.overlay.hyparview.events import Left, Notification, PeerDown, Pe
 from barrel_p2p.overlay.plumtree.wire import AROUND_PAYLOAD
 from barrel_p2p.overlay.service import Overlay
 from barrel_p2p.process.current import caller_in
-from barrel_p2p.process.process import Gate
+from barrel_p2p.process.process import Gate, Process
 from barrel_p2p.pubsub import interests, wire
 from barrel_p2p.pubsub.api import PubSub
 from barrel_p2p.pubsub.chunks import unpack
@@ -100,6 +100,9 @@ class PubSubService(PeerDriver, PeerListener, NodeService):
 
     def topic_changed(self, topic: bytes, subscribed: bool) -> None:
         self.tell(interests.TopicChanged(key_of(topic), subscribed))
+
+    def unsubscribed(self, process: Process) -> None:
+        self._receiver.release(process)
 
     def publish(self, topic: bytes, message: Any) -> bool:
         body = self._encode(message)

@@ -60,6 +60,7 @@ class Topics:
         if not subscriber.topics:
             del self._subscribers[process]
             self._runtime.end_monitor(subscriber.end)
+        self._unsubscribed(process)
 
     def _forget(self, process: Process) -> None:
         for key in self._subscribers.pop(process).topics:
@@ -73,6 +74,9 @@ class Topics:
 
     def _topic_changed(self, key: bytes, *, subscribed: bool) -> None:
         """A topic has got its first subscriber, or has lost its last one."""
+
+    def _unsubscribed(self, process: Process) -> None:
+        """A process that lives on has ended a subscription."""
 
     def _has_subscriber(self, key: bytes, at: float) -> bool:
         """Whether a subscriber of the topic was one at that time."""
