@@ -178,3 +178,30 @@ async def test_only_an_entity_with_the_callback_can_set_a_reminder(world):
     host = await world.start("alone", lambda node: node.entities.register("cart", Forgetful))
     assert "handle_reminder" in await host.run(call, entity("cart", "ann"), "set", 60)
     assert "no entity" in await host.run(call, await host.run(Forgetful.start), "set")
+
+
+@pytest.mark.parametrize("store", [None, Database], ids=["embedded", "database"])
+def test_init_does_not_replace_the_reminder_that_has_woken_the_entity(store):
+    woken = []
+
+    async def play(world):
+        class Feed(GenServer):
+            async def init(self, key, state=None):
+                await self.remind_after("poll", 30)
+
+            async def handle_call(self, request, from_):
+                pass
+
+            async def handle_reminder(self, name):
+                woken.append(world.now)
+
+        options = {"store": store and store(), "idle_timeout": 3}
+        hosts = await world.cluster(2, lambda node: node.entities.register("feed", Feed, **options))
+        await hosts[0].run(call, entity("feed", "news"), "start", 60)
+        await asyncio.sleep(20)
+        await hosts[0].run(call, entity("feed", "news"), "start again", 60)  # the reminder isn't due, and is replaced
+        since = world.now
+        await asyncio.sleep(100)
+        assert [round((time - since) / 10) for time in woken] == [3, 6, 9]
+
+    World(seed=1).play(play)

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from functools import partial
 from inspect import isawaitable
 from typing import Any, Final, Protocol
 
@@ -22,6 +21,7 @@ from barrel_p2p.entities.keys import Key
 from barrel_p2p.entities.open_calls import OpenCalls, call_in, reference_of
 from barrel_p2p.entities.reminders import OwnReminders, is_reminder
 from barrel_p2p.entities.timers import Left, OwnTimers
+from barrel_p2p.errors import Refused
 from barrel_p2p.process.api import receive
 from barrel_p2p.process.call import GEN_CALL, SYSTEM
 from barrel_p2p.process.gen_server import GenServer
@@ -85,6 +85,7 @@ class EntityLoop(ServerLoop):
         "_host",
         "_is_waiting",
         "_limit",
+        "_postponed",
         "_quiet",
         "_taken",
         "custody",
@@ -105,6 +106,7 @@ class EntityLoop(ServerLoop):
         super().__init__(server, None, None)
         self._host = host
         self._taken = OpenCalls()
+        self._postponed: dict[str, float] = {}  # reminders of ``init`` that wait for a due one of their name
         self._quiet = -1  # idle checks in a row that found nothing to do
         self._is_waiting = False  # for its next message, and without a WAKE
         self._ending: _Ending | None = None
@@ -141,7 +143,17 @@ class EntityLoop(ServerLoop):
         await self._host.save(self, state)
 
     async def remind_after(self, name: str, seconds: float) -> None:
-        await self._host.reminders.set(self.server, self.key, name, seconds)
+        """``init`` replaces no due reminder. That one may have woken the entity, and would never run."""
+        if await self._host.reminders.set(self.server, self.key, name, seconds, keeps_due=self.is_starting):
+            self._postponed.pop(name, None)
+        else:
+            self._postponed[name] = seconds
+
+    async def _handle_reminder(self, name: str) -> Any:
+        result = await super()._callback("handle_reminder", name)
+        if name in self._postponed and type(result) is not Refused:
+            await self.remind_after(name, self._postponed[name])
+        return result
 
     def _finish_start(self, outcome: Any) -> None:
         if self.is_starting:
@@ -219,8 +231,7 @@ class EntityLoop(ServerLoop):
             return await super()._callback(callback, *arguments)
         self._taken[ref] = None
         if is_reminder(arguments[0]):
-            handle_reminder = partial(super()._callback, "handle_reminder")
-            result = await self._host.reminders.handle(self.key, arguments[0], handle_reminder)
+            result = await self._host.reminders.handle(self.key, arguments[0], self._handle_reminder)
         else:
             result = await super()._callback(callback, *arguments)
         if result is NOREPLY:

@@ -17,7 +17,7 @@ from hashlib import sha256
 from typing import Any, Final
 from weakref import WeakValueDictionary
 
-from barrel_p2p.cluster.reminders.kinds import ENTITY, parked
+from barrel_p2p.cluster.reminders.kinds import ENTITY, due_ms, parked
 from barrel_p2p.cluster.reminders.service import RemindersService
 from barrel_p2p.cluster.reminders.work import Handler
 from barrel_p2p.distribution.context import ServiceContext
@@ -41,6 +41,7 @@ DONE: Final = Atom("$barrel_p2p_reminded")
 MAX_NAME: Final = 200  # characters
 MAX_NAMES: Final = 1000  # of one entity in a ledger, whose row must fit into a state
 TAKES: Final = 5  # attempts to change a row; only a process that was replaced competes for it
+SKEW_MS: Final = 5000  # by which the clock of the node that rings an alarm may be ahead; not measured
 LOOK_S: Final = 5.0  # between two looks for partitions that this host has taken over
 
 
@@ -145,7 +146,8 @@ class OwnReminders:
 
     # --- in the process of an entity ----------------------------------------------------------------------------------
 
-    async def set(self, server: GenServer, key: Key, name: Any, seconds: Any) -> None:
+    async def set(self, server: GenServer, key: Key, name: Any, seconds: Any, *, keeps_due: bool) -> bool:
+        """Return whether the reminder was set. With ``keeps_due`` it doesn't replace one that is due."""
         if not may_remind(type(server)):
             raise TypeError(f"{server._title} sets a reminder, but has no `async def handle_reminder(self, name)`")
         if not isinstance(name, str) or not 0 < len(name) <= MAX_NAME:
@@ -155,10 +157,21 @@ class OwnReminders:
         name = str(name)
         if not fits(alarm := (self._tag, key.term, name), MAX_KEY):
             raise ValueError(f"the kind, the key and the name of a reminder take at most {MAX_KEY} bytes together")
+        if keeps_due and await self._is_due(key, name):
+            return False
         at_ms = self._context.wall_ms() + round(seconds * 1000)
         if self._ledger is not None:
             at_ms = await self._ledger.set(key, name, at_ms)
         await self._service.put(alarm, at_ms, at_ms)
+        return True
+
+    async def _is_due(self, key: Key, name: str) -> bool:
+        if self._ledger is not None:
+            at_ms = (await self._ledger.times(key)).get(name)
+        else:
+            entry = self._service.copy.find(term_key((self._tag, key.term, name)))
+            at_ms = None if entry is None else due_ms(entry)
+        return at_ms is not None and at_ms <= self._context.wall_ms() + SKEW_MS
 
     async def handle(self, key: Key, request: Any, callback: Callable[[str], Awaitable[Any]]) -> Any:
         """Answer the call of ``_call``. ``callback`` runs ``handle_reminder`` as the loop of a server does."""
