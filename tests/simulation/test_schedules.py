@@ -11,7 +11,7 @@ from itertools import pairwise
 
 import pytest
 
-from barrel_p2p import Atom, ConfigError, exit, receive, self_pid, spawn
+from barrel_p2p import Atom, ConfigError, Entity, exit, method, receive, self_pid, spawn
 from barrel_p2p.cluster.reminders.runner import FINISH_S, Runner
 from barrel_p2p.cluster.reminders.runs import MAX_RUNNING
 from barrel_p2p.testing.world import World
@@ -103,6 +103,50 @@ def test_a_job_of_every_second_misses_no_run_through_kills_and_a_rolling_restart
         assert not ticks.missed()
 
     World(seed).play(play)
+
+
+@story
+async def test_a_power_failure_of_all_nodes_loses_no_run_of_a_new_schedule(world):
+    ticks = Ticks()
+    hosts = await world.cluster(3, ticks.app)
+    await ticks.go_on(world)
+    for host in hosts:
+        host.power_off()
+    await asyncio.sleep(30)
+    for host in hosts:
+        await host.start()
+    await ticks.go_on(world)
+    assert not ticks.missed()
+
+
+@story
+async def test_a_function_can_call_an_entity_while_the_last_node_stops(world):
+    steps = []
+
+    class Report(Entity):
+        kind = "report"
+
+        async def init(self, key, state=None):
+            steps.append("entity")
+
+        @method
+        async def write(self):
+            await self.save("written")
+
+    async def job():
+        steps.append("begun")
+        await asyncio.sleep(3)
+        await Report.ref("today", timeout=60).write()
+        steps.append("done")
+
+    def app(node):
+        node.entities.register(Report)
+        node.reminders.every("report", job, seconds=10)
+
+    (host,) = await world.cluster(1, app)
+    await world.until(lambda: steps)
+    await host.stop()
+    assert steps == ["begun", "entity", "done"]
 
 
 @story

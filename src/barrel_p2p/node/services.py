@@ -11,6 +11,7 @@ from barrel_p2p.cluster.election.api import Election
 from barrel_p2p.cluster.election.service import ElectionService
 from barrel_p2p.cluster.placement.service import PlacementService
 from barrel_p2p.cluster.reminders.api import Reminders
+from barrel_p2p.cluster.reminders.runner import Finisher
 from barrel_p2p.cluster.reminders.service import RemindersService
 from barrel_p2p.distribution.context import NodeService
 from barrel_p2p.distribution.kernel import Kernel
@@ -113,6 +114,7 @@ async def assemble(
     stores = add(Stores(kernel, add(EmbeddedStore(kernel, membership, joining))))
     entities = add(EntitiesService(kernel, overlay, membership, registry, stores, reminders))
     add(Entities(entities, add(StateAdmin(kernel, membership, entities))))
+    add(Finisher(reminders.runner))
     add(Readings(kernel, overlay, replication, registry_api, groups))
     add(RecentEvents(membership, registry))
     if kernel.options.ready_file is not None:

@@ -228,10 +228,18 @@ class Copy:
         was_alone, self._members = not self._members, list(members)
         if self._file is not None:
             self._file.note_members(members)
-            if was_alone and members and (self._flushing is None or self._flushing.done()):
-                self._flushing = start_task(self._flush(self._file), self._context.runtime.loop)
+            if was_alone and members:
+                self.flush_soon()
 
-    async def _flush(self, file: ReminderFile) -> None:
+    def flush_soon(self) -> None:
+        """Let the writes so far survive a power failure, without waiting for the disk."""
+        self._save()
+        if self._file is not None:
+            self._flushing = start_task(self._flush(self._file, self._flushing), self._context.runtime.loop)
+
+    async def _flush(self, file: ReminderFile, earlier: asyncio.Task[None] | None) -> None:
+        if earlier is not None:
+            await earlier
         try:
             await file.sync()
         except StoreError as error:

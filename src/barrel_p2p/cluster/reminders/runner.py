@@ -20,7 +20,7 @@ from barrel_p2p.cluster.reminders.copy import Copy
 from barrel_p2p.cluster.reminders.kinds import MARK, OURS, SCHEDULE, YEAR_MS, due_ms, kind_of, parked
 from barrel_p2p.cluster.reminders.progress import Progress
 from barrel_p2p.cluster.reminders.work import Call, Schedule, Work
-from barrel_p2p.distribution.context import ServiceContext
+from barrel_p2p.distribution.context import NodeService, ServiceContext
 from barrel_p2p.errors import ConfigError
 from barrel_p2p.membership.joining.service import JoiningService
 from barrel_p2p.process.current import current
@@ -122,11 +122,17 @@ class Runner(Driver):
                 if kind_of(entry.key) == work.kind and id(entry) not in waiting:
                     self._update(work, entry.index)
 
-    async def drain(self) -> None:
-        """Begin no more runs, and let the running functions finish."""
-        self._draining = True
+    def withdraw(self) -> None:
+        """Begin no more runs of any kind."""
         for kind in self._work:
             self._registry.unregister(_offer(kind))
+
+    async def finish(self) -> None:
+        """Begin no more calls of the user's functions, and let the running ones finish."""
+        self._draining = True
+        for kind, work in self._work.items():
+            if work.waits_at_stop:
+                self._registry.unregister(_offer(kind))
         end = self._context.now() + FINISH_S
         while busy := [each for each in self._attempts.values() if self._work[each.run.job.kind].waits_at_stop]:
             if self._context.now() >= end:
@@ -246,6 +252,16 @@ class Runner(Driver):
             text = "the process of %s has ended, and is started again in %g s: %s"
             log.error(text, attempt.call.title, attempt.run.backoff_s, ReasonText(reason))
         self.tell(runs.Ended(job, failed=not attempt.has_returned))
+
+
+class Finisher(NodeService):
+    """Drains the functions before the entities. They may call entities, and a last host has no successor."""
+
+    def __init__(self, runner: Runner) -> None:
+        self._runner = runner
+
+    async def drain(self) -> None:
+        await self._runner.finish()
 
 
 async def _call(attempt: _Attempt) -> None:

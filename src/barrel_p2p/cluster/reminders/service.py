@@ -105,7 +105,7 @@ class RemindersService(PeerDriver, NodeService):
     async def drain(self) -> None:
         self._draining = True
         self._listeners()
-        await self.runner.drain()
+        self.runner.withdraw()
 
     async def stop(self) -> None:  # type: ignore[override]
         super().stop()

@@ -138,6 +138,7 @@ class Schedule(Work):
         if not spans:
             since_ms = min(max(self._since_ms, wall_ms - FIRST_RUNS_MS), wall_ms)
             self._record(since_ms, since_ms)
+            self._copy.flush_soon()  # the loss of a later write repeats runs, but that of this one would skip some
             return None
         since_ms, done_ms, _ = spans[0]
         first, run = self.times.after(done_ms), self.times.next_run(done_ms, wall_ms)
