@@ -116,4 +116,6 @@ class Checkpoints:
 
 def connect(path: Path) -> sqlite3.Connection:
     """Open a database in autocommit mode."""
-    return sqlite3.connect(path, timeout=BUSY_SECONDS, isolation_level=None)
+    connection = sqlite3.connect(path, timeout=BUSY_SECONDS, isolation_level=None)
+    connection.execute("PRAGMA fullfsync = ON")  # the fsync of macOS leaves the data in the drive's cache
+    return connection

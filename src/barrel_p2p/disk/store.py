@@ -235,7 +235,6 @@ class Store:
         """Let each commit wait for the disk, and make the checkpoints too. Only for a store of a worker."""
         with self.database(writes=False) as database:
             database.execute("PRAGMA synchronous = FULL")
-            database.execute("PRAGMA fullfsync = ON")  # the fsync of macOS leaves the data in the drive's cache
             database.execute(f"PRAGMA wal_autocheckpoint = {CHECKPOINT_BYTES // 4096}")
             database.execute(f"PRAGMA journal_size_limit = {4 * CHECKPOINT_BYTES}")
 

@@ -4,13 +4,18 @@ from __future__ import annotations
 
 import errno
 import fcntl
+import functools
 import os
+import sqlite3
 import subprocess
 import sys
 from pathlib import Path
 
 import pytest
 
+from barrel_p2p.disk.checkpoints import Checkpoints
+from barrel_p2p.disk.formats import Format
+from barrel_p2p.disk.store import Store
 from barrel_p2p.support.platform import flush_to_disk
 
 PROGRAM = """
@@ -76,3 +81,25 @@ def test_a_flush_empties_the_cache_of_the_drive_if_the_file_system_can(
     else:
         flush_to_disk(3)
         assert made == calls
+
+
+def test_sqlite_empties_the_cache_of_the_drive_in_stores_and_in_checkpoints(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Otherwise a checkpoint could let SQLite overwrite a log whose pages are not yet in the file."""
+    settings: list[int] = []
+
+    class Watched(sqlite3.Connection):
+        def close(self) -> None:
+            settings.extend(self.execute("PRAGMA fullfsync").fetchone())
+            super().close()
+
+    monkeypatch.setattr(sqlite3, "connect", functools.partial(sqlite3.connect, factory=Watched))
+    checkpoints = Checkpoints()
+    store = Store.open(tmp_path / "carts.db", Format("carts", 1), checkpoints)
+    store.write([(b"ann", b"tea")])
+    checkpoints.ask(store.path)
+    checkpoints._under_way[store.path].result(60)
+    store.close()
+    checkpoints.stop()
+    assert settings == [1, 1]
