@@ -11,6 +11,7 @@ of the value and what is allowed there. ``none`` stands for Python's ``None``.
 from __future__ import annotations
 
 import difflib
+import logging
 import os
 import re
 import tomllib
@@ -25,6 +26,8 @@ from barrel_p2p.node import values
 from barrel_p2p.node.settings import Setting, settings_of, stray_part
 from barrel_p2p.options import HIDDEN, Options, keep_or_remove, shown_value
 from barrel_p2p.options import SECRETS as SECRETS
+
+log = logging.getLogger("barrel_p2p.node")
 
 PREFIX: Final = "BARREL_"
 CONFIG: Final = "BARREL_CONFIG"
@@ -190,7 +193,10 @@ def _from_environment(environ: Mapping[str, str]) -> dict[str, Given]:
     for variable, text in sorted(environ.items()):
         meant = values.bare(variable).upper()
         if meant not in environ and (meant in variables or meant == CONFIG):
-            raise ConfigError(f"{variable!r}: there is no such variable; did you mean {meant}?")
+            if variable.startswith(PREFIX):
+                raise ConfigError(f"{variable!r}: there is no such variable; did you mean {meant}?")
+            # Releases ignore such a name, so a program may have its own use for it.
+            log.warning("the variable %r is ignored; did you mean %s?", variable, meant)
         if not variable.startswith(PREFIX) or variable == CONFIG:
             continue
         setting = variables.get(variable)

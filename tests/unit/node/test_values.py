@@ -156,10 +156,14 @@ def test_load_follows_the_variable_for_the_file() -> None:
 
 
 @pytest.mark.parametrize("name", ["barrel_cookie", "\ufeffBARREL_COOKIE"])
-def test_a_variable_that_is_nearly_ours_does_not_leave_the_public_cookie(name: str) -> None:
+def test_a_variable_that_is_nearly_ours_is_reported_and_ignored_as_in_the_releases(
+    name: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    assert load(environ={name: "x", "BARREL_COOKIE": "y"}) == {"cookie": "y"} and not caplog.text
+    assert load(environ={name: SECRET}) == {}
+    assert "did you mean BARREL_COOKIE" in caplog.text and SECRET not in caplog.text
     with pytest.raises(ConfigError, match="did you mean BARREL_COOKIE"):
-        load(environ={name: "x"})
-    assert load(environ={name: "x", "BARREL_COOKIE": "y"}) == {"cookie": "y"}
+        load(environ={"BARREL_cookie": "x"})
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-32"])
