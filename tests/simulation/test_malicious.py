@@ -46,6 +46,12 @@ def test_a_malicious_member_harms_nobody() -> None:
         assert report.refused[reason], reason
 
 
+@pytest.mark.parametrize("seed", range(3))
+def test_a_malicious_member_exceeds_its_share_with_any_seed(seed: int) -> None:
+    plan = dataclasses.replace(minutes(1, per_minute=1), nodes=3, duration=65.0, quiet=60.0, broadcasts=())
+    assert run(plan, seed=seed).refused["share_full"]
+
+
 def test_a_node_beside_a_malicious_member_finds_other_neighbours() -> None:
     """With three neighbours each, a node may be left with no other neighbour than the malicious member."""
     plan = minutes(2)

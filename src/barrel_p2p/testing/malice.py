@@ -18,6 +18,7 @@ from barrel_p2p.cluster.reminders.service import LISTENERS, REMINDERS
 from barrel_p2p.distribution.control import Op
 from barrel_p2p.entities.wire import ENTITIES
 from barrel_p2p.errors import DecodeError, EncodeError
+from barrel_p2p.membership.owned_map import SHARES
 from barrel_p2p.membership.service import ERLANG_LEASES, HEARTBEATS, NODE_LEASES
 from barrel_p2p.overlay.hyparview import events as view
 from barrel_p2p.overlay.hyparview import wire as hyparview_wire
@@ -28,7 +29,7 @@ from barrel_p2p.registry.service import REGISTRY
 from barrel_p2p.replication.service import REPLICA
 from barrel_p2p.term.codec import Codec, encode
 from barrel_p2p.term.types import Atom, ImproperList, Pid, Reference
-from barrel_p2p.testing.bounds import INSTANCES, TIGHT, TIGHT_ENTRIES
+from barrel_p2p.testing.bounds import INSTANCES, MAX_BYTES, TIGHT, TIGHT_ENTRIES
 from barrel_p2p.testing.cluster import Cluster, Member
 from barrel_p2p.testing.nodes import NodeMember, Nodes
 from barrel_p2p.testing.users import service_of
@@ -88,7 +89,14 @@ class Malice:
         if self._rng.random() < 0.3:
             member.pose_as_erlang()  # to test how honest nodes treat Erlang nodes
         cluster.world.links.tap = self._overhear
+        cluster.clock.after(0, self._exceed_share)
         cluster.clock.after(0, self._act)
+
+    def _exceed_share(self) -> None:
+        """Begin with more services than one node may have. Random messages would reach that bound only by chance."""
+        delta = dict(self._bender.heavy_service(number) for number in range(MAX_BYTES // SHARES // HEAVY + 1))
+        for peer in list(self._member.ends):
+            self._member.post(peer, REGISTRY, (REPLICA, (Atom("full_sync"), self._member.name, delta)))
 
     def _overhear(self, sender: str, receiver: str, data: bytes) -> None:
         if sender == self._member.name or len(data) > WEIGHT:
@@ -322,17 +330,14 @@ class Bender:
             dots = {(self._me, (Atom("timestamp"), self._wall_ms(), 0)): True}
             return {f"key {number}": (Atom("value"), number, dots) for number in range(2 * TIGHT_ENTRIES)}
         entries: dict[Any, Any] = {}
-        is_heavy = rng.random() < 0.5  # all at once, because its own node removes such services again
-        for _ in range(rng.choice((1, 1, 1, 3, 20))):
+        count = rng.choice((1, 1, 1, 3, 20))
+        if instance == REGISTRY and rng.random() < 0.5:  # all at once, because its own node removes such services again
+            return dict(self.heavy_service(rng.randrange(1000)) for _ in range(count))
+        for _ in range(count):
             node = self._node()
             stamp, number = self._stamp(), rng.choice(NUMBERS)
             key, value = self.key(), self.invention(2)
-            if instance == REGISTRY and is_heavy:  # a valid service, which takes as much as it can
-                node, stamp = self._me, (Atom("timestamp"), self._wall_ms(), 0)
-                service = Atom(f"heavy {rng.randrange(1000)}")
-                key = (service, node)
-                value = (Atom("service_entry"), service, Pid(node, 1, 0, 1), node, {1: bytes(HEAVY)})
-            elif instance == REGISTRY:
+            if instance == REGISTRY:
                 service = service_of(self._node()) if rng.random() < 0.5 else Atom(rng.choice(WORDS))
                 key = (service, node)
                 value = (Atom("service_entry"), service, Pid(node, rng.randrange(1 << 20), 0, 1), node, {})
@@ -349,6 +354,12 @@ class Bender:
             else:
                 entries[key] = (Atom("value"), value, {(node, stamp): True})
         return entries
+
+    def heavy_service(self, number: int) -> tuple[Any, Any]:
+        """The key and the entry of a valid service of this node, which takes as much as it can."""
+        me, service = self._me, Atom(f"heavy {number}")
+        value = (Atom("service_entry"), service, Pid(me, 1, 0, 1), me, {1: bytes(HEAVY)})
+        return (service, me), (Atom("value"), value, {(me, (Atom("timestamp"), self._wall_ms(), 0)): True})
 
     def _stamp(self) -> Any:
         return (Atom("timestamp"), self._wall_ms() + self._rng.choice(AHEAD_MS), self._rng.choice(COUNTS))
