@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 from cryptography.hazmat.primitives.asymmetric import rsa
 
-from barrel_p2p import Atom, HandshakeError, Node, receive, self_pid
+from barrel_p2p import Atom, Entity, HandshakeError, Node, method, receive, self_pid
 from harness.cli.shell import Shell
 from harness.erlang.beside_erlang import PY, python_node
 from harness.erlang.erlang_net import until_erlang
@@ -158,3 +158,25 @@ async def test_the_documented_setup_makes_a_full_member(epmd: Epmd, tmp_path: Pa
         await until_erlang(erlang, "nodes(connected) =:= []")
         async with python_node(epmd, tmp_path, proto_dist="inet_tls", **files) as node:
             await node.connect(erlang.name)
+
+
+async def test_erlang_calls_an_entity_and_uses_a_topic(
+    epmd: Epmd, tmp_path: Path, ca: Authority, secure: Erlang
+) -> None:
+    class Till(Entity):
+        kind = "till"
+
+        @method
+        async def double(self, price: int) -> int:
+            return 2 * price
+
+    await configure(secure, ca.issue())
+    async with python_node(epmd, tmp_path, **ca.issue()) as node:
+        node.entities.register(Till)
+        node.entities.export(Till)
+        node.pubsub.export("prices", subscribe=True, publish=True)
+        call = f"""erpc:call('{PY}', barrel_p2p_entity, call, [till, <<"one">>, {{double, 21}}, 60000])."""
+        assert await secure.ask(call) == "42"
+        await secure.ask(f"""{{ok, _}} = erpc:call('{PY}', barrel_p2p_pubsub, subscribe, [<<"prices">>, self()]).""")
+        await secure.ask(f"""ok = erpc:call('{PY}', barrel_p2p_pubsub, publish, [<<"prices">>, {{tea, 3}}]).""")
+        assert await secure.ask("receive {tea, Price} -> Price end.") == "3"

@@ -10,6 +10,7 @@ import weakref
 import pytest
 
 from barrel_p2p._native import uncollected
+from barrel_p2p.errors import DecodeError
 from barrel_p2p.term.codec import decode, encode
 from barrel_p2p.term.types import Atom, Pid, Reference
 
@@ -73,3 +74,17 @@ def test_an_uncollected_object_releases_its_slots_and_its_class() -> None:
 def test_a_class_with_more_than_slots_keeps_the_collector(bases: tuple[type, ...], slots: tuple[str, ...]) -> None:
     with pytest.raises(TypeError, match="has more than slots"):
         uncollected(type("Other", bases, {"__slots__": slots}))
+
+
+@pytest.mark.parametrize("is_on", [True, False])
+def test_a_large_term_leaves_the_collector_as_the_program_has_set_it(is_on: bool) -> None:
+    data = encode([[number] for number in range(5000)])
+    try:
+        (gc.enable if is_on else gc.disable)()
+        decode(data)
+        assert gc.isenabled() == is_on
+        with pytest.raises(DecodeError):
+            decode(data[:-1])
+        assert gc.isenabled() == is_on
+    finally:
+        gc.enable()
