@@ -246,7 +246,7 @@ class Options(MembershipOptions):
             file = getattr(options, f"{name}_file")
             if file is not None:
                 if name in given:
-                    raise ConfigError(f"{name}_file and {name} exclude each other: remove one of them", f"{name}_file")
+                    raise ConfigError(f"{name} and {name}_file exclude each other: remove one of them", f"{name}_file")
                 changed: Any = {name: _read_secret(name, Path(file).expanduser())}
                 options = replace(options, **changed)
         options._check()

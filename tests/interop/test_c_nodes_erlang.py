@@ -50,6 +50,20 @@ async def test_erl_call_calls_an_exported_function(py: Node, epmd: Epmd, naming:
     assert await erl_call(epmd, *naming, "-a", "shop add [1, 2]") == "3"
 
 
+async def test_erl_call_reads_a_text_as_a_binary(py: Node, epmd: Epmd) -> None:
+    py.export(lambda: ("tea", [{Atom("name"): "é"}], None), module="shop", name="texts")
+    assert await erl_call(epmd, "-a", "shop texts []") == "{#Bin<116,101,97>, [#{name => #Bin<195,169>}], undefined}"
+
+
+async def test_an_exit_of_a_called_function_is_logged_as_text(
+    py: Node, epmd: Epmd, caplog: pytest.LogCaptureFixture
+) -> None:
+    py.export(lambda: exit((Atom("sold_out"), 3)), module="shop", name="fail")
+    with caplog.at_level("INFO"), Erlang(epmd, "erl") as erlang:
+        await erlang.ask(f"rpc:call('{PY}', shop, fail, [], 30000).")
+    assert "which failed: sold_out: 3" in caplog.text
+
+
 async def test_erl_call_hears_of_a_missing_function(py: Node, epmd: Epmd) -> None:
     assert (await erl_call(epmd, "-a", "shop nothing []")).startswith("{badrpc, {'EXIT', {undef")
 

@@ -147,8 +147,9 @@ class Kernel:
         await asyncio.gather(*(self.ping(peer, DELIVER_S) for peer in self.connections.unsure()))
 
     def _make_channel(self, connection: Connection, connected: Connected, proven: Authenticated | None) -> Channel:
-        kind = Channel if ALL_SIGNALS in connected.flags else LimitedChannel
-        channel = kind(connection, connected, proven, self.connections, self.signals_in, self.options, self.runtime.pid)
+        parts = (connection, connected, proven, self.connections, self.signals_in, self.options, self.runtime.pid)
+        is_limited = ALL_SIGNALS not in connected.flags
+        channel = LimitedChannel(*parts, codec=self.options.codec()) if is_limited else Channel(*parts)
         if isinstance(connection, QuicConnection):
             connection.on_stream = lambda stream, tag: self.on_stream(channel, stream, tag)
             LinkProbe(channel, self.runtime, self.options.net_ticktime_ms)

@@ -13,6 +13,9 @@ DIST_MONITOR_NAME  the same, for a monitor on a name
 ALIAS              a message to an alias is dropped, because the peer can't have made one
 SPAWN              a request to spawn fails
 =================  =======================================================================================
+
+A ``str`` usually travels as a bit string of whole bytes, which Erlang reads as a binary. OTP's C library doesn't, so
+such a peer gets a plain binary.
 """
 
 from __future__ import annotations
@@ -24,10 +27,11 @@ from barrel_p2p.distribution.control import Op, plain_send
 from barrel_p2p.distribution.flags import Flags
 from barrel_p2p.distribution.limits import ServiceMessage
 from barrel_p2p.distribution.passing import Passing
-from barrel_p2p.errors import EncodeError
+from barrel_p2p.errors import DecodeError, EncodeError
 from barrel_p2p.net.connection import WAS_LONG
 from barrel_p2p.net.quic import NO_MESSAGE
 from barrel_p2p.process.process import Process
+from barrel_p2p.term.codec import Codec
 from barrel_p2p.term.types import Pid
 
 #: A peer with all of these needs no ``LimitedChannel``. Every Erlang node has them.
@@ -45,10 +49,11 @@ _WITH_REASON_INSIDE: Final = {
 class LimitedChannel(Channel):
     """Sends only what the flags of the peer allow. No signal passes another."""
 
-    __slots__ = ()
+    __slots__ = ("_codec",)
 
-    def __init__(self, *arguments: Any) -> None:
+    def __init__(self, *arguments: Any, codec: Codec) -> None:
         super().__init__(*arguments)
+        self._codec = codec
         self.passing = Passing(self._anonymous, 0)  # never asked, but the fast path declines while it is there
 
     def send(self, sender: Process | None, control: Control, message: Any = NO_MESSAGE) -> None:
@@ -56,7 +61,7 @@ class LimitedChannel(Channel):
             self._busy(sender, queued)
 
     def put(self, sender: Process | None, control: Control, message: Any) -> int:
-        offered = self._offered_form(control, message)
+        offered = self._offered_form(control, self._with_binaries(message))
         if offered is None:
             return 0
         queued = self.connection.send(*offered)
@@ -65,6 +70,17 @@ class LimitedChannel(Channel):
 
     def _note(self, sender: Process | None, control: Control | None, queued: int) -> int:
         return queued % WAS_LONG
+
+    def _with_binaries(self, message: Any) -> Any:
+        """The message with ``bytes`` for each ``str``. Raises EncodeError."""
+        if message is NO_MESSAGE:
+            return message
+        if type(message) is ServiceMessage:
+            return ServiceMessage(self._with_binaries(message.message))
+        try:
+            return self._codec.decode_prefix(self._codec.canonical(message), version=False)[0]
+        except DecodeError:  # too large for this node to read, but perhaps not for the peer
+            return message
 
     def _offered_form(self, control: Control, message: Any) -> tuple[Control, Any] | None:
         """The signal as the peer can read it. None: it is dropped."""

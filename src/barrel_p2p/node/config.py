@@ -164,8 +164,9 @@ def _from_file(path: Path) -> dict[str, Given]:
         name = key.lower().replace("-", "_")
         if name not in _TABLE:
             shown = HIDDEN if shown_value(key) == HIDDEN else key
-            hint = ": options stand at the top, without a [table]" if isinstance(value, dict) and value else ""
-            raise ConfigError(f"{path}: there is no option {shown}{hint}{nearest(name, _TABLE)}", shown)
+            is_section = isinstance(value, dict) and value and not any("@" in entry for entry in value)
+            hint = ": options stand at the top, without a [table]" if is_section else nearest(name, _TABLE)
+            raise ConfigError(f"{path}: there is no option {shown}{hint}", shown)
         if name in found:
             raise ConfigError(f"{path}: {name} is there twice, once as {key}: remove one of them", name)
         source = f"{path}: {key}"

@@ -15,7 +15,7 @@ from functools import cache, partial, reduce
 from itertools import pairwise
 from operator import or_
 from pathlib import Path
-from typing import Any, Literal, get_args, get_origin, get_type_hints
+from typing import Any, Final, Literal, get_args, get_origin, get_type_hints
 
 from barrel_p2p.disk.text import BOM
 from barrel_p2p.errors import ConfigError, InternalError
@@ -24,6 +24,12 @@ from barrel_p2p.node.values import NONE
 from barrel_p2p.options import SECRETS, Options, shown_value
 
 log = logging.getLogger("barrel_p2p.node")
+
+_SYNTAX: Final = {
+    "the name of a setting": r"(?i)^(export )?\w*(cookie|cluster_secret) *(=|: )",
+    "a comment": r"\s#",
+    "a backslash and an n": r"\\n$",  # from an echo that doesn't know escapes
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -92,9 +98,16 @@ def options_of(arguments: Mapping[str, Any]) -> Options:
     options = Options.of(read_arguments(arguments))
     for name in ("cookie", "cluster_secret"):
         secret = getattr(options, name) or ""
-        if part := stray_part(name, secret) or ("quotes" if values.bare(secret) != secret.strip() else None):
+        if part := stray_part(name, secret) or _syntax_around(secret):
             log.warning("the %s is used with %s around it: nodes that lack this part can't connect", name, part)
     return options
+
+
+def _syntax_around(secret: str) -> str | None:
+    """Name a part that was probably copied with the secret, from a shell or a file of settings."""
+    if values.bare(secret) != secret.strip():
+        return "quotes"
+    return next((part for part, pattern in _SYNTAX.items() if re.search(pattern, secret)), None)
 
 
 def read_arguments(arguments: Mapping[str, Any]) -> dict[str, Any]:

@@ -20,6 +20,7 @@ NONE: Final = "none"  # the word for None in a text
 _WORDS: Final = {
     "true": True, "yes": True, "on": True, "1": True, "false": False, "no": False, "off": False, "0": False,
 }  # fmt: skip
+_NO_PATH: Final = frozenset({"false", "off", "no", "null", "nil"})  # other programs' words for none
 _SEPARATORS: Final = re.compile(r"[\s,;]+")
 _VARIABLE: Final = re.compile(r"\$[{(]\w+[})]|(^|/)\$[A-Za-z_]")
 _ADDRESS: Final = re.compile(r"(?:\[([^\s\[\]]+)\]|([^\s\[\]/@=]+)):([0-9]{1,5})")
@@ -87,6 +88,8 @@ def path(value: object) -> Path:
     if isinstance(value, str) and not os.path.lexists(meant):
         if _VARIABLE.search(meant):
             raise ValueError("contains a variable, which only a shell would replace: write the whole path, or use ~")
+        if meant.lower() in _NO_PATH:
+            raise ValueError(f"would be a path called {meant}: write {NONE} for no path, or ./{meant} if you mean it")
         if "://" in meant:
             raise ValueError("must be a path, not a URL")
         if found := lookalike_in("".join(c for c in meant if not c.isprintable())):

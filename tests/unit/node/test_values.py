@@ -208,6 +208,49 @@ def test_quotes_belong_to_a_cookie_and_are_reported(caplog: pytest.LogCaptureFix
     assert caplog.text.count("with quotes around it") == len(PLACES)
 
 
+@pytest.mark.parametrize(
+    ("option", "text", "part"),
+    [
+        ("cookie", f"BARREL_COOKIE={SECRET}", "the name of a setting"),
+        ("cookie", f'cookie = "{SECRET}"', "the name of a setting"),
+        ("cluster_secret", f"BARREL_CLUSTER_SECRET={SECRET}", "the name of a setting"),
+        ("cookie", f"{SECRET} # production", "a comment"),
+        ("cluster_secret", rf"{SECRET}\n", "a backslash and an n"),
+        ("cookie", f"{SECRET}#a==", None),
+    ],
+)
+def test_syntax_in_a_secret_file_belongs_to_the_secret_and_is_reported(
+    option: str, text: str, part: str | None, caplog: pytest.LogCaptureFixture
+) -> None:
+    assert getattr(argument(f"{option}_file", private("secret", f"{text}\n".encode())), option) == text
+    assert (f"with {part} around it" in caplog.text) if part else not caplog.text
+    assert SECRET not in caplog.text
+
+
+@pytest.mark.parametrize("word", ["off", "false", "Null"])
+def test_another_word_for_none_is_no_new_directory(word: str) -> None:
+    for place in PLACES:
+        with pytest.raises(ConfigError, match="write none for no path"):
+            place("discovery_dir", word)
+        assert place("discovery_dir", f"./{word}").discovery_dir == Path(word).absolute()
+    Path(word).mkdir()
+    assert variable("discovery_dir", word).discovery_dir == Path(word).absolute()
+
+
+@pytest.mark.parametrize(
+    ("text", "end"),
+    [
+        ("[barrel]\nlisten_port = 1", "options stand at the top, without a [table]"),
+        ('[peer]\n"bob@10.0.0.2" = "10.0.0.2:1"', "there is no option peer; did you mean peers?"),
+        ('cookie = "a"\ncookie_file = "b"', ": cookie and cookie_file exclude each other: remove one of them"),
+    ],
+)
+def test_an_error_in_a_file_gives_only_the_advice_that_fits(text: str, end: str) -> None:
+    with pytest.raises(ConfigError) as raised:
+        load(private("node.toml", text.encode()), {})
+    assert str(raised.value).endswith(end)
+
+
 def test_no_error_shows_a_secret_in_the_wrong_place() -> None:
     wrong = [
         *((name, SECRET) for name in ("cookie_file", "cluster_secret_file", "entity_store", "peers", "admin_nodes")),

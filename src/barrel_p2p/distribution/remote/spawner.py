@@ -288,7 +288,8 @@ class Spawner:
         outcome = await self.exports.execute(module, function, arguments)
         if outcome[0] != RETURN:
             called = Shown((module, function))
-            log.info("%s called %s, which failed: %s", node, called, ReasonText(outcome[1:3]), extra={"peer": node})
+            reason = ReasonText(outcome[1:] if len(outcome) == 3 else outcome[1])  # only an error has a stack
+            log.info("%s called %s, which failed: %s", node, called, reason, extra={"peer": node})
         if ref is None:
             return
         try:
