@@ -87,7 +87,7 @@ class MembershipOptions:
     churn_window_ms: int = 30_000
     """Period over which the node counts members that come and go. Higher counts mean more frequent shuffles."""
     pending_timeout_ms: int = 30_000
-    """Time limit for an attempt to win a neighbour."""
+    """Timeout of an attempt to win a neighbour."""
 
     def __post_init__(self) -> None:
         for item in fields(self):
@@ -105,39 +105,33 @@ class Options(MembershipOptions):
     """The options of ``Node``. Each field is a keyword argument of it. Names contain the unit; sizes are in bytes."""
 
     proto_dist: Literal["barrel_p2p", "inet_tcp", "inet_tls"] = "barrel_p2p"
-    """The carrier. ``barrel_p2p`` is Erlang distribution over QUIC with Ed25519 authentication. ``inet_tcp`` is the
-    distribution of stock Erlang nodes, over TCP with epmd. It has no encryption, and no authentication but the
-    cookie. ``inet_tls`` is the same within TLS, and both sides need a certificate."""
+    """The carrier. ``barrel_p2p`` is QUIC with Ed25519 keys. ``inet_tcp`` is the TCP protocol of stock Erlang, which
+    has no encryption. ``inet_tls`` is the same within TLS."""
     tls_cert_file: str | Path | None = None
-    """PEM file with this node's certificate for ``inet_tls``, followed by those of intermediate CAs. The node shows it
-    as server and as client. OTP's ``certfile``."""
+    """PEM file with this node's certificate for ``inet_tls``, followed by those of intermediate CAs. OTP's
+    ``certfile``."""
     tls_key_file: str | Path | None = None
     """PEM file with the private key of that certificate, without a password. Only its owner may have access to it.
     OTP's ``keyfile``. None: the key is in ``tls_cert_file``."""
     tls_ca_file: str | Path | None = None
-    """PEM file with the CAs of ``inet_tls``. Each peer needs a certificate that one of them has signed. OTP's
-    ``cacertfile``."""
+    """PEM file with the CAs that sign the certificates of peers. OTP's ``cacertfile``."""
     tls_server_name: str | None = None
-    """Name that the certificate of each dialled node must have, if all nodes share a certificate. OTP's
-    ``server_name_indication``. None: the address in the name of that node."""
+    """Name that the certificate of each dialled node must have. OTP's ``server_name_indication``. None: the address in
+    the name of that node."""
     listen_host: str | None = None
-    """Address to bind. None: the IP address in the node's name. For a DNS name it is 0.0.0.0, the Erlang library's
-    default."""
+    """IP address to bind. None: the address in the node's name if that is an IP address, else 0.0.0.0."""
     listen_port: int = 0
-    """Port to bind: a UDP port over QUIC, else a TCP port. 0 takes a free port, the default of OTP and of
-    the Erlang library."""
+    """Port to bind: a UDP port over QUIC, else a TCP port. 0 takes a free port, as in OTP."""
     epmd_port: int | None = None
-    """TCP port of epmd on all machines, for ``inet_tcp`` and ``inet_tls``. None: ``ERL_EPMD_PORT``, or
-    4369 as in OTP."""
+    """TCP port of epmd on all machines. None: ``ERL_EPMD_PORT``, or 4369 as in OTP."""
     start_epmd: bool = False
-    """Start epmd if it doesn't run, for ``inet_tcp`` and ``inet_tls``. ``erl`` does so, but a library should not start
-    daemons unasked."""
+    """Start epmd if it doesn't run, as ``erl`` does."""
     data_dir: str | Path | None = None
     """Directory for keys, pins, the certificate and saved data, such as the states of entities. None: ``data/<name>``
     in the working directory."""
     discovery_dir: str | Path | None = Path("data/discovery")
-    """Directory in which the nodes of one machine publish their ports. The default is the Erlang library's. Set None
-    to switch this off."""
+    """Directory in which the nodes of one machine publish their ports, as in the Erlang library. Set None to switch
+    this off."""
     peers: Mapping[str, Address] = field(default_factory=dict)
     """Static addresses by node name. They come before all other ways to find a node."""
     discover: Backend | None = None
@@ -145,13 +139,13 @@ class Options(MembershipOptions):
     ``(host, port)``, or None for an unknown node. It may be async. Not used over TCP, where epmd knows the
     nodes."""
     dns_srv: bool = False
-    """Look up the DNS record ``_barrel-p2p._udp.NAME`` for a node's DNS name, which also contains the port. Needs the
-    ``dns`` extra."""
+    """Look up a node's address and port in the DNS record ``_barrel-p2p._udp.NAME`` of its DNS name. Needs the ``dns``
+    extra."""
     ready_file: str | Path | None = None
     """File that exists while the node is healthy and has joined its contacts, for probes of containers. Its time is
     renewed every 2 seconds. None: no file."""
     dist_gc_sweep_period_ms: int = 60_000
-    """Time between two searches for unused channels. The default is the Erlang library's."""
+    """Time between two searches for unused channels, as in the Erlang library."""
     dist_gc_min_age_ms: int = 300_000
     """A channel to a Python node that is no neighbour is closed when it was unused for this long. The default is the
     Erlang library's."""
@@ -159,43 +153,36 @@ class Options(MembershipOptions):
     """How long this node counts as alive after others last heard of it. Then they drop its services. The node renews
     its lease five times in this period. The default lets its event loop be blocked for seconds."""
     cookie: str = field(default=DEFAULT_COOKIE, repr=False)
-    """Shared secret of the distribution handshake. It is never sent. Over QUIC the Ed25519 keys protect a node as well.
-    Over ``inet_tcp`` the cookie is the only protection, so the default is refused there. ``barrel cookie`` makes a
+    """Shared secret of the cluster. The default is public, and is refused over ``inet_tcp``. ``barrel cookie`` makes a
     good one."""
     cookie_file: str | Path | None = None
-    """File to read the cookie from, such as Erlang's ``~/.erlang.cookie``. Only its owner may have access to it. The
-    arguments of a command are visible to all users of the machine, and a file is not."""
+    """File to read the cookie from, such as Erlang's ``~/.erlang.cookie``. Only its owner may have access to it."""
     cluster_secret: str | None = field(default=None, repr=False)
-    """Secret from which each node derives its own key and the keys of all members. A replaced container keeps its key,
-    and nobody needs pins. All other keys must be pinned, as in ``strict`` mode. At least 32 characters; ``barrel
-    cookie`` makes a good one. To change the secret, give all nodes the old one and the new one with a space between
-    them: a node uses the first one and accepts both."""
+    """Secret from which each node derives the keys of all members, so nobody needs pins. At least 32 characters. Given
+    two secrets with a space between them, a node uses the first and accepts both."""
     cluster_secret_file: str | Path | None = None
     """File to read ``cluster_secret`` from. Only its owner may have access to it."""
     trust_mode: Literal["tofu", "strict"] = "tofu"
     """``tofu`` (trust on first use) pins the first key that a node presents. ``strict`` accepts only keys that were
-    pinned before. A pin never changes silently."""
+    pinned before."""
     cookie_only_nodes: tuple[str, ...] = ()
-    """Nodes that may skip the key exchange, as patterns ``name@address``. Each half may be ``*``. A node whose key is
-    pinned must prove it all the same. Refused with the default cookie."""
+    """Nodes that may skip the key exchange, as patterns ``name@address``. Each half may be ``*``. Refused with the
+    default cookie."""
     admin_nodes: tuple[str, ...] = ()
-    """Nodes that may inspect and control the processes of this node, as patterns ``name@address``. Each half may be
-    ``*``. They may read the state of a server and suspend it (``sys``), redirect output (``group_leader``), and choose
-    the names of the processes that they start. They may also read, delete and restore the saved states of entities.
-    ``*@*`` allows this to all members, as Erlang does."""
+    """Nodes that may inspect and control this node's processes, and read, delete and restore the saved states of
+    entities. Patterns are ``name@address``, and each half may be ``*``."""
     auth_timestamp_window_ms: int = 30_000
-    """Two clocks may differ by twice this value. The default is the Erlang library's."""
+    """Two clocks may differ by twice this value, as in the Erlang library."""
     auth_handshake_timeout_ms: int = 10_000
-    """Time limit for the key exchange. The default is the Erlang library's."""
+    """Timeout of the key exchange, as in the Erlang library."""
     setup_timeout_ms: int = 7_000
-    """Time limit for connecting, and for each step of the distribution handshake. The default is that of OTP's
-    ``net_setuptime``."""
+    """Timeout for connecting, and for each step of the distribution handshake. OTP's ``net_setuptime``."""
     net_ticktime_ms: int = 60_000
-    """A peer is down when nothing arrives from it for this long. Pings are sent at least four times in this period. The
-    default is that of OTP's ``net_ticktime``."""
+    """A peer is down when nothing arrives from it for this long. Pings are sent at least four times in this period.
+    OTP's ``net_ticktime``."""
     published: bool | None = None
-    """Appear in ``nodes()`` of Erlang nodes. None: yes over QUIC, because the Erlang library takes no hidden node for a
-    member. No over TCP, because the cluster's ``global`` has to agree with every visible node."""
+    """Appear in ``nodes()`` of Erlang nodes. None: yes over QUIC, where the Erlang library needs it, and no over
+    TCP."""
     send_high_water: int = 1 << 20
     """A channel with more unsent bytes is busy: its senders wait at their next await point. The default is a few
     milliseconds of traffic on one machine."""
@@ -204,25 +191,22 @@ class Options(MembershipOptions):
     the channel busy doesn't count. The default is twice the largest message."""
     congestion_control: Literal["loss_tolerant", "cubic"] = "loss_tolerant"
     """How this node adapts its sending rate to other machines, over QUIC. ``cubic`` slows down at every lost packet.
-    ``loss_tolerant`` does so only if round trips have grown, or if more than 5 % of the packets are lost. The default
-    is far faster on long links that lose packets."""
+    ``loss_tolerant`` does so only if round trips have grown, or if more than 5 % of the packets are lost."""
     busy_wait_us: int = 250
     """The longest time to poll for more messages before the event loop sleeps. Polling shortens round trips with near
     peers, and costs CPU time. A node stops it if answers take more than twice as long as its own work on them. 0
-    switches it off, like ``erl +sbwt none``."""
+    switches it off."""
     entity_store: str | None = field(default=None, repr=False)
     """Where entities save their states, unless ``register`` names a store: a ``postgresql://`` URL. None: on the disks
     of their hosts."""
     offload_workers: int | None = None
-    """Number of processes that run the functions of ``offload`` at the same time. None: as many as this node may use
-    processor cores."""
+    """Number of OS processes that run the functions of ``offload``. None: one for each usable processor core."""
     max_message: int = 128 << 20
     """Size limit for a message, in encoded bytes. At least 64 KiB. The lower value of two nodes holds for both, and the
-    sender gets ``MessageTooLarge``. The library's own messages may always take 4 MiB. A message can take 16 times as
-    much memory, and 64 MiB more. The default was not measured."""
+    sender gets ``MessageTooLarge``. The default was not measured."""
     max_unauthenticated: int = 64
-    """Number of inbound connections that may be in the handshake at the same time. A further one takes the place of one
-    from the most crowded address, or is refused. The default was not measured."""
+    """Limit for inbound connections that are in the handshake. A further one replaces one from the most crowded
+    address, or is refused. The default was not measured."""
     none_atom: Literal["undefined", "nil"] = "undefined"
     """The atom that represents ``None``: ``undefined`` is usual in Erlang, ``nil`` in Elixir."""
     on_address: OnAddress | None = None

@@ -142,9 +142,10 @@ async def test_the_documented_setup_makes_a_full_member(epmd: Epmd, tmp_path: Pa
     section = PAGE.partition("## Encrypt with TLS")[2]
     commands, conf = (re.findall(rf"```{kind}\n(.*?)```", section, re.DOTALL)[0] for kind in ("sh", "erlang"))
     await asyncio.to_thread(subprocess.run, ["sh", "-ec", commands], cwd=tmp_path, check=True, capture_output=True)
-    (tmp_path / "tls.conf").write_text(re.sub(r'"(\w+\.\w+)"', rf'"{tmp_path}/\1"', conf))
+    (tmp_path / "tls.conf").write_text(conf)
+    [flags] = re.findall(r"`(-proto_dist .*?)`", section)
     files = {option: tmp_path / name for option, name in re.findall(r'(tls_\w+_file)="(.*?)"', section)}
-    with Erlang(epmd, "erl", *FROM_FILE, str(tmp_path / "tls.conf")) as erlang:
+    with Erlang(epmd, "erl", *flags.split(), cwd=tmp_path) as erlang:
         async with python_node(epmd, tmp_path, proto_dist="inet_tls", published=True, **files) as node:
             assert await erlang.ask(f"net_adm:ping('{PY}').") == "pong"
             await node.global_.sync()

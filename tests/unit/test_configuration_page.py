@@ -19,15 +19,13 @@ TABLE = re.compile(r"(?<=<!-- table -->\n\n).*?(?=\n\n<!-- end of the table -->)
 
 
 def row(setting: Setting) -> str:
-    kind = setting.kind
-    allowed = kind.allowed.partition(", such as")[0].replace("|", "\\|")
     default = f"`{setting.default_text}`" if setting.default_text else "empty"
     text = setting.text("`").replace("|", "\\|")
-    return f"| `{setting.name}` | {allowed} | {default} | {text} |"
+    return f"| `{setting.name}` | {default} | {text} |"
 
 
 def table() -> str:
-    return "\n".join(["| option | values | default | what it does |", "|---|---|---|---|", *map(row, SETTINGS)])
+    return "\n".join(["| option | default | what it does |", "|---|---|---|", *map(row, SETTINGS)])
 
 
 def test_the_table_is_that_of_the_code() -> None:

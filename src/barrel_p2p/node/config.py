@@ -45,8 +45,8 @@ class CommandOptions:
     """``module:function`` that ``barrel start`` runs as a process of the node: ``async def function(node)``. The node
     ends with it. Or ``module:Class``, a subclass of ``Entity`` that the node hosts."""
     log_level: Literal["debug", "info", "warning", "error"] = "info"
-    """The least important log lines that ``barrel start`` shows. Other commands show none unless ``--log-level`` is
-    given."""
+    """The lowest level that ``barrel start`` logs: ``debug``, ``info``, ``warning`` or ``error``. Other commands log
+    only with ``--log-level``."""
     json_logs: bool = False
     """Write each log line as one JSON object."""
     observable: bool = False

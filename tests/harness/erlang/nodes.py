@@ -15,6 +15,7 @@ import signal
 import socket
 import subprocess
 from collections.abc import Sequence
+from pathlib import Path
 from types import TracebackType
 from typing import Self
 
@@ -129,15 +130,19 @@ class Erlang:
     Args:
         flags: More arguments of the command line.
         short: Whether the node has a short name, ``alive@localhost``.
+        cwd: Its working directory.
     """
 
-    def __init__(self, epmd: Epmd, alive: str, *flags: str, cookie: str = COOKIE, short: bool = False) -> None:
+    def __init__(
+        self, epmd: Epmd, alive: str, *flags: str, cookie: str = COOKIE, short: bool = False, cwd: Path | None = None
+    ) -> None:
         self.name = f"{alive}@{'localhost' if short else epmd.host}"
         interface = "{" + epmd.host.replace(".", ",") + "}"
         options = ["-noshell", "-sname" if short else "-name", self.name, "-setcookie", cookie, "-start_epmd", "false"]
         options += ["-kernel", "inet_dist_use_interface", interface, "-kernel", "logger_level", "error"]
         self.process = subprocess.Popen(
             [*epmd.inside, tool("erl"), *options, *flags, "-eval", LOOP.replace("\n", " ")],
+            cwd=cwd,
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             env=epmd.environment,
