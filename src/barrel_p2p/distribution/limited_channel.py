@@ -15,7 +15,7 @@ SPAWN              a request to spawn fails
 =================  =======================================================================================
 
 A ``str`` usually travels as a bit string of whole bytes, which Erlang reads as a binary. OTP's C library doesn't, so
-such a peer gets a plain binary.
+such a peer gets a plain binary. Fields of objects stay bit strings, because decoding restores their type.
 """
 
 from __future__ import annotations
