@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 import threading
-from collections.abc import Callable, Coroutine
+from collections.abc import AsyncIterable, Callable, Coroutine
 from concurrent.futures import Future
 from contextvars import Context, copy_context
 from typing import Any, Self, TypeVar, Unpack
@@ -86,6 +86,8 @@ class Client:
             Exit: The client was closed meanwhile, or an exit signal has ended the process.
             TypeError: The argument is no coroutine.
         """
+        if isinstance(coroutine, AsyncIterable):
+            raise TypeError("run can't read a stream: read it with `async for` in an async def, and run that")
         if not asyncio.iscoroutine(coroutine):
             raise TypeError(f"run takes a coroutine, such as Cart.ref(key).add(item), not {coroutine!r:.80}")
         try:
@@ -93,7 +95,10 @@ class Client:
         except BaseException:
             coroutine.close()  # else Python warns that it was never awaited
             raise
-        return self._wait(lambda node: _as_process(node, coroutine), thread)
+        try:
+            return self._wait(lambda node: _as_process(node, coroutine), thread)
+        except _ForCaller as carried:
+            raise carried.args[0] from None
 
     @property
     def node(self) -> Node:
@@ -197,9 +202,16 @@ class _NodeThread(threading.Thread):
             raise ConfigError("a coroutine of this client would wait for itself: use `await call(...)` within run")
 
 
+class _ForCaller(Exception):
+    """Carries an exception that would end the event loop, and with it the calls of all other threads."""
+
+
 async def _as_process(node: Node, coroutine: Coroutine[Any, Any, Result]) -> Result:
-    async with node.process():
-        return await coroutine
+    try:
+        async with node.process():
+            return await coroutine
+    except (SystemExit, KeyboardInterrupt) as error:
+        raise _ForCaller(error) from None
 
 
 async def _cast(node: Node, to: Any, request: Any) -> None:

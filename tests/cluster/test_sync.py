@@ -132,6 +132,26 @@ async def test_a_coroutine_runs_as_a_process(options: dict[str, Any]) -> None:
     await asyncio.to_thread(program)
 
 
+@pytest.mark.parametrize("kind", [SystemExit, KeyboardInterrupt])
+def test_an_exit_in_a_coroutine_ends_only_its_caller(tmp_path: Path, kind: type[BaseException]) -> None:
+    async def leave() -> None:
+        raise kind(3)
+
+    with barrel_p2p.sync.client(cookie=COOKIE, discovery_dir=tmp_path) as cluster:
+        node = cluster.node
+        with pytest.raises(kind, match="3"):
+            cluster.run(leave())
+        assert cluster.run(asyncio.sleep(0, "on")) == "on" and cluster.node is node
+
+
+def test_a_stream_is_refused_with_advice() -> None:
+    async def stream() -> AsyncIterator[int]:
+        yield 1
+
+    with pytest.raises(TypeError, match="read it with `async for`"):
+        barrel_p2p.sync.client(cookie=COOKIE).run(stream())  # type: ignore[arg-type]
+
+
 async def test_a_failed_start_is_tried_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with pytest.raises(ConfigError, match="cookei"):
         barrel_p2p.sync.client(cookei="secret")  # type: ignore[call-arg]

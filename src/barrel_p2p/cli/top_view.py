@@ -17,6 +17,7 @@ from barrel_p2p.observe.tables import Row, safe_text, time_text
 
 ORDERS: Final = ("mailbox", "wakes", "name")  # of the processes
 _CLIENT: Final = re.compile(r"\b(client-[0-9a-f]{8})[0-9a-f]{24}@")  # whole names would push the numbers out of view
+_REPLICA: Final = re.compile(r"^barrel_p2p_|_replica(?=\$|$)")  # the parts of a name that tell nothing
 
 
 class View(Struct, frozen=True):
@@ -59,7 +60,7 @@ class View(Struct, frozen=True):
 
 
 def _head(snapshot: Snapshot, now: Cluster, clock: str, width: int) -> list[str]:
-    unseen = f", {len(now.unseen)} more not observable" if now.unseen else ""
+    unseen = f" and {', '.join(now.describe_unseen())}" if now.unseen else ""
     title = (
         f"{snapshot['node']}  barrel_p2p {safe_text(snapshot['version'])} over {snapshot['carrier']}, "
         f"up {time_text(snapshot['up'])}, {len(now.seen)} {'node' if len(now.seen) == 1 else 'nodes'}{unseen}"
@@ -76,7 +77,7 @@ def _head(snapshot: Snapshot, now: Cluster, clock: str, width: int) -> list[str]
 
 def _sizes(snapshot: Snapshot) -> list[str]:
     sizes = sorted(snapshot["replicas"].items())
-    return ["replicated: " + ", ".join(f"{name} {size}" for name, size in sizes)]
+    return ["replicated: " + ", ".join(f"{_REPLICA.sub('', name).replace('$', ' ', 1)} {size}" for name, size in sizes)]
 
 
 # --- the tables -------------------------------------------------------------------------------------------------------
@@ -86,6 +87,7 @@ def _table(titles: Sequence[str], rows: list[Row], limit: int) -> list[str]:
     """Columns as wide as their longest entry, with numbers on the right. Rows past the limit are counted."""
     shown = [tuple(titles), *(tuple(_CLIENT.sub(r"\1...@", cell) for cell in row) for row in rows[:limit])]
     widths = [max((len(row[i]) for row in shown if i < len(row) == len(titles)), default=0) for i in range(len(titles))]
+    widths[0] = max(len(row[0]) for row in shown)  # a short row has a name, and a text across the other columns
     lines = ["  ".join(_cell(row, i, widths) for i in range(len(row))) for row in shown]
     return lines + ([f"... and {len(rows) - limit} more"] if len(rows) > limit else [])
 

@@ -30,10 +30,11 @@ from barrel_p2p.observe.observer import (
     Observer,
 )
 from barrel_p2p.support.shown import printable
-from barrel_p2p.term.node_name import MAX_NAME, is_node_name
+from barrel_p2p.term.node_name import MAX_NAME, is_node_name, is_visitor
 from barrel_p2p.term.types import Atom, Pid
 
 MAX_AT_ONCE: Final = 16  # requests; not measured: enough to hide round trips, and little work for the first node
+CLIENT: Final = "a client"  # why it has no snapshot; this is normal, unlike the other reasons
 
 Snapshot = Mapping[Any, Any]
 
@@ -79,6 +80,12 @@ class Cluster(Struct):
     visitor: Atom | None
     seen: dict[Atom, Snapshot] = field(default_factory=dict)
     unseen: dict[Atom, str] = field(default_factory=dict)
+
+    def describe_unseen(self) -> list[str]:
+        """How many nodes have no snapshot, such as ``["1 not observable", "2 clients"]``."""
+        clients = sum(why == CLIENT for why in self.unseen.values())
+        counts = {"not observable": len(self.unseen) - clients, "client" if clients == 1 else "clients": clients}
+        return [f"{count} {what}" for what, count in counts.items() if count]
 
 
 async def look(source: Source, path: list[Atom]) -> Snapshot:
@@ -228,7 +235,9 @@ async def _ask(source: Source, path: list[Atom], limit: asyncio.Semaphore) -> Sn
         try:
             return await look(source, path)
         except RemoteError as error:
-            return "not observable" if _is_undefined(error) else "a connection on the way to it was lost"
+            if not _is_undefined(error):
+                return "a connection on the way to it was lost"
+            return CLIENT if is_visitor(path[-1]) else "not observable"
         except BarrelError as error:
             return printable(str(error))
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any, Final
 
-from barrel_p2p.observe.crawl import Cluster, Snapshot
+from barrel_p2p.observe.crawl import CLIENT, Cluster, Snapshot
 from barrel_p2p.term.types import Atom
 
 _ORDER: Final = {"eager": 0, "lazy": 1, "active": 2, "on demand": 3, "visitor": 4}
@@ -68,7 +68,7 @@ def nodes(now: Cluster, before: Cluster) -> list[Row]:
                 *(_short(node_rate(snapshot, earlier, what)) for what in ("sent", "received")),
             )
         )
-    return rows + [(name, f"? {why}") for name, why in now.unseen.items()]
+    return rows + [(name, why if why == CLIENT else f"? {why}") for name, why in now.unseen.items()]
 
 
 def processes(looks: Iterable[tuple[Snapshot, Snapshot]], sort: str, *, ours: bool) -> list[Row]:

@@ -22,6 +22,11 @@ class HasRuntime(Protocol):
 
 current: ContextVar[Process | None] = ContextVar("barrel_p2p_process", default=None)
 
+_NO_PROCESS = (
+    "no current process: call this inside a spawned function, `async with Node(...)`, or `async with node.process()` "
+    "in a web handler"
+)
+
 
 def current_process() -> Process:
     """The process that runs the calling code.
@@ -31,7 +36,7 @@ def current_process() -> Process:
     """
     process = current.get()
     if process is None:
-        raise NotInProcess("no current process: call this inside a spawned function or inside `async with Node(...)`")
+        raise NotInProcess(_NO_PROCESS)
     if get_ident() != process.runtime.thread:
         raise _wrong_thread(process.runtime)
     return process
@@ -59,10 +64,7 @@ def runtime_anywhere(node: Any) -> Runtime:
     if node is None:
         process = current.get()
         if process is None:
-            raise NotInProcess(
-                "no current process: call this inside a spawned function or inside `async with Node(...)`, "
-                "or give node="
-            )
+            raise NotInProcess(f"{_NO_PROCESS}, or give node=")
         return process.runtime
     runtime: Runtime = getattr(node, "_runtime", node)
     if not hasattr(runtime, "thread"):

@@ -76,7 +76,15 @@ class LocalCluster:
         return await self._stack.__aexit__(kind, error, trace)
 
     async def add(self, name: str, *, join: bool = True, **options: Any) -> Node:
-        """Start one more node, which joins through the first one. ``options`` are for this node only."""
+        """Start one more node, which joins through the first one. ``options`` are for this node only.
+
+        Raises:
+            ValueError: The name has an ``@``, or a running node has it.
+        """
+        if "@" in name:
+            raise ValueError(f"the cluster adds the address to a name: write {name.partition('@')[0]!r}, not {name!r}")
+        if any(node.name.partition("@")[0] == name for node in self.nodes):
+            raise ValueError(f"{name} runs already: choose another name, or use restart")
         node = self._new_node(name, options)
         if self.nodes:
             await self._start(node)
@@ -182,6 +190,7 @@ class LocalCluster:
                 return
 
     def _remove(self, node: Node) -> None:
+        self._names_of(node)
         if node not in self.nodes:
             raise ValueError(f"{node!r} is no running node of this cluster. After a restart, use the node it returns")
         self.nodes.remove(node)

@@ -48,11 +48,13 @@ def barrel_cluster() -> Callable[..., Any]:
                     if not isawaitable(told):
                         raise TypeError(f"the story must be an async def, not {story!r}")
                     return await told
-            except TimeoutError:
-                if timer.expired():
-                    raise TimeoutError(f"the story took longer than its limit of {limit:g} s") from None
+            except TimeoutError as error:
+                if timer.expired():  # the traceback of the cancellation shows where the story was waiting
+                    raise TimeoutError(f"the story took longer than its limit of {limit:g} s") from error.__cause__
                 raise
 
+        if asyncio._get_running_loop() is not None:
+            raise RuntimeError("barrel_cluster is for plain tests. In an async test, use `async with LocalCluster()`")
         return asyncio.run(main())
 
     return run

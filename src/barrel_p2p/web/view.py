@@ -75,7 +75,7 @@ def _tiles(look: Look, looks: list[tuple[Snapshot, Snapshot]]) -> Iterator[tuple
     seen, members = look.now.seen.values(), look.directory["members"]
     unseen = len(look.now.unseen)
     total = max(members, len(seen) + unseen)
-    shown = f"{unseen} not observable" if unseen else "all observable"
+    shown = ", ".join(look.now.describe_unseen()) or "all observable"
     yield "Nodes", f"{total:,}", shown if total - len(seen) - unseen <= 0 else f"{len(seen)} shown", False
     yield "Messages", _total(looks, "sent"), "sent each second", False
     yield "Traffic", _total(looks, "sent_bytes", 1024), "KiB sent each second", False

@@ -83,3 +83,11 @@ async def test_no_handler_waits_on_a_node_that_has_ended(end: Any) -> None:
             await task
         with pytest.raises(ConfigError, match="not running"):
             await handler(node)
+
+
+async def test_a_handler_without_a_process_is_told_how_to_get_one() -> None:
+    async def handler() -> None:
+        await receive()
+
+    with pytest.raises(NotInProcess, match=r"`async with node\.process\(\)` in a web handler"):
+        await handle(handler())

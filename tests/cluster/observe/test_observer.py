@@ -143,7 +143,7 @@ def test_top_shows_the_node_its_peers_and_the_cluster_behind_it(shell: Shell) ->
     text = shell.run("top", BOB, "--once", "--interval", "1.5")
     assert shell.run("top", BOB, "--once", "--interval", "0.1", "--svg", "top.svg") == ""
     assert f">{BOB}  barrel_p2p" in (shell.directory / "top.svg").read_text()
-    assert text.startswith(f"{BOB}  barrel_p2p ") and "2 nodes, 1 more not observable" in text
+    assert text.startswith(f"{BOB}  barrel_p2p ") and "2 nodes and 1 not observable" in text
     lines = text.splitlines()
     (link, up) = [
         line.split()[1] for line in lines if line.startswith("alice@")

@@ -148,3 +148,13 @@ async def test_a_dial_through_a_partition_gets_no_answer() -> None:
             cluster.partition(late, cluster.nodes)
         with pytest.raises(ValueError, match=r"'late@127\.0\.0\.1'.* no node of this cluster"):
             cluster.partition(late.name, [])  # type: ignore[arg-type]
+
+
+async def test_wrong_names_are_refused_with_advice() -> None:
+    async with LocalCluster(1) as cluster:
+        with pytest.raises(ValueError, match=r"use a Node from cluster\.nodes"):
+            await cluster.kill(cluster.nodes[0].name)  # type: ignore[arg-type]
+        with pytest.raises(ValueError, match="node1 runs already"):
+            await cluster.add("node1")
+        with pytest.raises(ValueError, match="write 'dave'"):
+            await cluster.add("dave@127.0.0.1")

@@ -35,7 +35,7 @@ import asyncio
 def test_too_long(barrel_cluster):
     async def story(cluster):
         await asyncio.sleep(60)
-    barrel_cluster(story, size=1, limit=0.5)
+    barrel_cluster(story, size=0, limit=0.5)
 
 def test_its_own_timeout(barrel_cluster):
     async def story(cluster):
@@ -46,12 +46,19 @@ def test_plain(barrel_cluster):
     def story(cluster):
         pass
     barrel_cluster(story, size=1)
+
+def test_in_an_event_loop(barrel_cluster):
+    async def test():
+        barrel_cluster(None)
+    asyncio.run(test())
 """
 
 
 def test_failures_say_what_is_wrong(tmp_path: Path) -> None:
     said = pytest_on(tmp_path, test_failures=FAILURES)
-    assert "3 failed" in said, said
+    assert "4 failed" in said, said
     assert "TimeoutError: the story took longer than its limit of 0.5 s" in said
+    assert re.search(r"^> +await asyncio.sleep\(60\)", said, re.MULTILINE)  # where the story was waiting
+    assert "RuntimeError: barrel_cluster is for plain tests" in said
     assert "TimeoutError: of the story" in said
     assert "TypeError: the story must be an async def, not <function test_plain" in said

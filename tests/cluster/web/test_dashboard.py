@@ -13,11 +13,12 @@ from typing import Any
 
 import pytest
 
-from barrel_p2p import Atom, ConfigError, Node, call, entity, export_observer, receive, send, spawn
+from barrel_p2p import Atom, ConfigError, Node, call, client, entity, export_observer, receive, send, spawn
 from barrel_p2p.cli.top_view import View
 from barrel_p2p.node.recent import RecentEvents
 from barrel_p2p.observe.crawl import Source, crawl
 from barrel_p2p.process.current import current_process
+from barrel_p2p.testing.local import COOKIE, LocalCluster
 from barrel_p2p.web import app
 from barrel_p2p.web.extra import make_app
 from harness.cli.shell import BARREL, Shell
@@ -86,8 +87,20 @@ async def test_the_page_and_top_show_keys_hosts_and_schedules(cluster: Cluster) 
         del snapshot["kinds"], snapshot["schedules"]
     assert "31  not reported" in View(alice.name).frame(now, now, "")
 
-    now.unseen[Atom(f"client-{'0123abcd' * 4}@127.0.0.1")] = "not observable"
-    assert "client-0123abcd...@127.0.0.1  ? not observable" in View(alice.name, width=60).frame(now, now, "")
+
+async def test_a_client_is_no_node_that_fails_to_answer(tmp_path: Path) -> None:
+    async with LocalCluster(1, directory=tmp_path) as cluster:
+        (node,) = cluster.nodes
+        node.maps.open("prices")["tea"] = 3
+        async with client(cookie=COOKIE, discovery_dir=tmp_path / "discovery", contact_nodes=[node.name]) as worker:
+            await until(lambda: worker.name in node.active_view())
+            now = await crawl(Source.within(node), 10)
+            page = (await get(app(node), "/")).text
+    text = View(node.name).frame(now, now, "")
+    assert "1 node and 1 client" in text and "map prices 1" in text and "not observable" not in text
+    assert "1 client" in page and "a client" in page
+    titles, _, row = next(part for part in text.split("\n\n") if part.startswith("NODE")).splitlines()
+    assert row == f"{worker.name[:15]}...@127.0.0.1  a client" and titles.index("UP") == row.index("a client")
 
 
 async def test_recent_events_tell_who_came_and_went_and_why(cluster: Cluster) -> None:
