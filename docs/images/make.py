@@ -16,7 +16,7 @@ from pathlib import Path
 import uvicorn
 from playwright.async_api import async_playwright
 
-from barrel_p2p import GenServer, Node, call, entity, export_observer, receive, self_pid, send, spawn, web
+from barrel_p2p import Entity, Node, export_observer, method, receive, self_pid, send, spawn, web
 from barrel_p2p.metrics import prometheus_text
 
 NAMES = ("seed", "alice", "bob", "carol", "dave", "erin", "frank", "grace")
@@ -52,11 +52,16 @@ async def feed(other: object) -> None:
         await asyncio.sleep(0.05)
 
 
-class Conversation(GenServer):
-    """An entity."""
+class Cart(Entity):
+    kind = "cart"
 
-    async def handle_call(self, line: object, from_: object) -> object:
-        return line
+    async def init(self, key: str, state: list[str] | None = None) -> None:
+        self.items = state or []
+
+    @method
+    async def add(self, item: str) -> None:
+        self.items.append(item)
+        await self.save(self.items)
 
 
 async def photograph(node: Node) -> None:
@@ -76,7 +81,7 @@ async def photograph(node: Node) -> None:
             page.set_default_timeout(120_000)
             await page.goto(url + target)
             await asyncio.sleep(5)  # rates need two looks
-            await page.screenshot(path=HERE / f"{name}.png")
+            await page.screenshot(path=HERE / f"{name}.png", full_page=not target)
         await browser.close()
     server.should_exit = True
     await serving
@@ -113,10 +118,11 @@ async def main() -> None:
             node.registry.register("counter", counter, {"shard": number})
             spawn(ask, counter, node=nodes[number - 1])
             prices[node.name] = number
-            if number % 2:
-                node.entities.register("conversation", Conversation)
-        for number in range(40):
-            await call(entity("conversation", f"user {number}"), "hello", node=seed)
+            if number in (1, 3, 5):
+                node.entities.register(Cart)
+                node.reminders.every("report", lambda: None, cron="0 3 * * *", timezone="Europe/Berlin")
+        for user in ("ann", "ben", "cleo", "dan", "eve", "finn", "gus", "hana"):
+            await Cart.ref(user, node=seed, timeout=60).add("tea")
         late = spawn(slow, node=seed)
         spawn(feed, late, node=nodes[2])
         await asyncio.sleep(SETTLED)
