@@ -1,5 +1,5 @@
 """Makes the pictures of this folder, from a real cluster of eight nodes, and shows the metrics of one of them. It
-needs Chromium::
+needs Chromium and pngquant::
 
 .venv/bin/python docs/images/make.py
 """
@@ -21,6 +21,7 @@ from barrel_p2p.metrics import prometheus_text
 
 NAMES = ("seed", "alice", "bob", "carol", "dave", "erin", "frank", "grace")
 HERE = Path(__file__).parent
+SMALL = ("--force", "--ext", ".png", "--strip", "--nofs")  # 256 colours, without dithering
 SETTLED = 25.0  # seconds: some shuffles, and a second round of whatever the first left over
 
 
@@ -82,6 +83,8 @@ async def photograph(node: Node) -> None:
             await page.goto(url + target)
             await asyncio.sleep(5)  # rates need two looks
             await page.screenshot(path=HERE / f"{name}.png", full_page=not target)
+            shrink = await asyncio.create_subprocess_exec("pngquant", *SMALL, HERE / f"{name}.png")
+            assert await shrink.wait() == 0
         await browser.close()
     server.should_exit = True
     await serving

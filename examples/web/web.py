@@ -1,7 +1,5 @@
 """A web server whose endpoint calls a server on another node: ``uvicorn web:app --workers 2``."""
 
-from contextlib import asynccontextmanager
-
 from fastapi import FastAPI
 from fastapi.responses import JSONResponse
 
@@ -10,19 +8,13 @@ from barrel_p2p import CallError, call
 
 VISITS = ("visits", "counter@127.0.0.1")  # the name of the server, and its node
 
-
-@asynccontextmanager
-async def cluster(app):
-    async with barrel_p2p.client(cookie="my secret") as app.state.node:
-        yield
-
-
-app = FastAPI(lifespan=cluster)
+node = barrel_p2p.client(cookie="my secret")
+app = FastAPI(lifespan=node.lifespan())
 
 
 @app.get("/{page}")
 async def visit(page: str):
-    return {"page": page, "visits": await call(VISITS, page, node=app.state.node)}
+    return {"page": page, "visits": await call(VISITS, page, node=node)}
 
 
 @app.exception_handler(CallError)

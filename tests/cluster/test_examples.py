@@ -60,7 +60,7 @@ def quoted(page: str, program: Path) -> bool:
 def test_the_web_server_survives_the_death_of_the_node_that_it_calls(tmp_path: Path, start: Start) -> None:
     for program in (ROOT / "examples" / "web").glob("*.py"):
         shutil.copy(program, tmp_path)
-        assert quoted("web.md", program)
+    assert quoted("web.md", tmp_path / "web.py")
 
     def visits(server: str) -> Any:
         """The answer to a request, or the status of an error, or 0 if nobody listens yet."""

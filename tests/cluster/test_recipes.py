@@ -57,7 +57,7 @@ async def test_the_websocket_handler_forwards_until_the_browser_leaves() -> None
 
     async with LocalCluster(1) as cluster:
         (node,) = cluster.nodes
-        app = SimpleNamespace(websocket=lambda _: lambda handler: handler, state=SimpleNamespace(node=node))
-        await recipe("how-to/web.md", "news", app=app, asyncio=asyncio, receive=receive)(Browser())
+        app = SimpleNamespace(websocket=lambda _: lambda handler: handler)
+        await recipe("how-to/web.md", "news", app=app, node=node, asyncio=asyncio, receive=receive)(Browser())
         assert shown == ["hello"]
         await until(lambda: not node.groups.members("online"))

@@ -213,7 +213,6 @@ STORIES: dict[str, Callable[[Stage], None]] = {
 }
 #: No other test runs today's versions of these programs.
 ONLY_HERE = {
-    "docs/how-to/dashboard.md main.py",
     "docs/how-to/erlang-cluster.md join.py",
     "docs/reference/programs.md bob.py",
 }
