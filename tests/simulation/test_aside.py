@@ -1,16 +1,13 @@
 """A host that is cut off from its store or from another host steps aside, and returns when the fault is over."""
 
-# ruff: noqa: ASYNC110  (time is simulated)
-
 import asyncio
 from contextlib import suppress
 
 from barrel_p2p import Atom, BarrelError, GenServer, call, entity
 from barrel_p2p.entities import aside
-from barrel_p2p.errors import StaleEpoch
 from barrel_p2p.overlay.service import Overlay
 from barrel_p2p.registry.service import RegistryService
-from barrel_p2p.storage.contract import Claim, Store
+from harness.storage.database import Database
 from harness.storage.histories import RECOVERY, is_settled
 from harness.stories import story
 
@@ -30,41 +27,6 @@ class Counter(GenServer):
 
     def handoff(self):
         return self.count
-
-
-class Database(Store):
-    """One host's connection to a table that all hosts share."""
-
-    def __init__(self, rows):
-        self.rows = rows
-        self.is_cut = False
-
-    async def row(self, key):
-        while self.is_cut:
-            await asyncio.sleep(1)  # as long as a driver pauses between its attempts
-        return self.rows.setdefault(key, [0, None])
-
-    async def take(self, kind, key):
-        row = await self.row(key)
-        row[0] += 1
-        return Claim(kind, key, row[0]), row[1]
-
-    async def write(self, claim, state):
-        if not await self.holds(claim):
-            raise StaleEpoch
-        self.rows[claim.key][1] = state
-
-    async def delete(self, claim):
-        await self.write(claim, None)
-
-    async def holds(self, claim):
-        return (await self.row(claim.key))[0] == claim.epoch
-
-    async def read(self, kind, key):
-        return (await self.row(key))[1]
-
-    def keys(self, kind):
-        raise NotImplementedError
 
 
 async def with_disks(world, size, **options):

@@ -2,55 +2,15 @@
 
 import asyncio
 import logging
-from collections import Counter
 
 import pytest
 
 from barrel_p2p import GenServer, Refused, Stop, call, entity
-from barrel_p2p.errors import StaleEpoch
-from barrel_p2p.storage.contract import Claim, Store, unavailable
 from barrel_p2p.testing.world import World
+from harness.storage.database import Database
 from harness.stories import story
 
 KEYS = [f"cart {number}" for number in range(8)]
-
-
-class Database(Store):
-    """The simulator has no PostgreSQL. ``tests/cluster/entities/test_reminders.py`` uses the real one."""
-
-    def __init__(self):
-        self.states, self.epochs, self.is_down = {}, Counter(), False
-
-    async def _answer(self):
-        await asyncio.sleep(0.002)
-        if self.is_down:
-            raise unavailable("The database is down.")
-
-    async def take(self, kind, key):
-        await self._answer()
-        self.epochs[kind, key] += 1
-        return Claim(kind, key, self.epochs[kind, key]), self.states.get((kind, key))
-
-    async def write(self, claim, state):
-        if not await self.holds(claim):
-            raise StaleEpoch
-        self.states[claim.kind, claim.key] = state
-
-    async def delete(self, claim):
-        await self.write(claim, None)
-
-    async def holds(self, claim):
-        await self._answer()
-        return self.epochs[claim.kind, claim.key] == claim.epoch
-
-    async def read(self, kind, key):
-        await self._answer()
-        return self.states.get((kind, key))
-
-    async def keys(self, kind):
-        await self._answer()
-        for key in sorted(key for (of, key), state in self.states.items() if of == kind and state):
-            yield key
 
 
 def carts(store, woken, then=None):
@@ -79,7 +39,7 @@ def remind(host, key, *reminders, pause=0):
 
 def is_clean(hosts, store):
     return not any(host.node.reminders._service.copy.entries() for host in hosts) and not (
-        store and any(store.states.values())
+        store and any(state for _, state in store.rows.values())
     )
 
 
