@@ -15,6 +15,7 @@ from typing import Any, Final
 
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.entities.aside import link_report, store_report
+from barrel_p2p.entities.keys import probe_row
 from barrel_p2p.entities.states import States
 from barrel_p2p.entities.wire import STORE_WORKS, TRY_STORE
 from barrel_p2p.membership.service import Membership
@@ -29,7 +30,6 @@ BAD_ROUNDS: Final = 3  # in a row, until a fault is reported; a healed link or a
 GOOD_ROUNDS: Final = 10  # in a row, until the report is withdrawn
 HEARTBEATS: Final = 2  # that must arrive during the silence; the last one of a dead host may still be under way
 WITNESSES: Final = 3  # hosts that are asked in one round to try their store
-NO_KEY: Final = b"probe"  # after the partition; any row will do
 
 
 class _Watch:
@@ -160,7 +160,7 @@ class StoreWatch(_Watch):
                 self._works_elsewhere = True
 
     async def _testify(self, peer: Atom, part: int) -> None:
-        if await self._reads(part, ROUND_S):
+        if await self._states.answers(part, ROUND_S):
             self._send(peer, (STORE_WORKS,))
 
     async def _examine(self, part: int) -> None:
@@ -171,18 +171,18 @@ class StoreWatch(_Watch):
             "this host can't reach the store of %r, but others can. They take over its entities, without what these "
             "have not saved: %s"
         )
-        log.warning(text, kind, self._states.obstacle(_row(part)))
+        log.warning(text, kind, self._states.obstacle(probe_row(part)))
         self._report(store_report(kind))
         good = 0
         while good < GOOD_ROUNDS:
-            good = good + 1 if await self._reads(part, BAD_ROUNDS * ROUND_S) else 0
+            good = good + 1 if await self._states.answers(part, BAD_ROUNDS * ROUND_S) else 0
             await self._context.sleep(ROUND_S)
         log.info("this host reaches the store of %r again, and takes its entities back", kind)
         self._registry.unregister(store_report(kind))
 
     async def _is_cut_off(self, part: int) -> bool:
         """One read has all the time, so that a host isn't cut off only because it is slower than the others."""
-        reading = start_task(self._read_at_last(part), self._context.runtime.loop)
+        reading = start_task(self._states.reach(part), self._context.runtime.loop)
         rounds = 0
         try:
             while rounds < BAD_ROUNDS:
@@ -196,19 +196,3 @@ class StoreWatch(_Watch):
             return True
         finally:
             reading.cancel()
-
-    async def _read_at_last(self, part: int) -> None:
-        while not await self._reads(part, None):
-            await self._context.sleep(ROUND_S)
-
-    async def _reads(self, part: int, timeout: float | None) -> bool:
-        try:
-            async with self._context.timeout(timeout):
-                await self._states.store.read(self._states.kind, _row(part))
-        except Exception:  # a store of the program may raise anything; the callers of the entities get the reason
-            return False
-        return True
-
-
-def _row(part: int) -> bytes:
-    return bytes((part,)) + NO_KEY

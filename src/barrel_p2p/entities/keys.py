@@ -70,6 +70,11 @@ def next_owner(hosts: tuple[Atom, ...], part: int, owner: Atom) -> Atom:
     return next((host for host in preference_list(hosts, part) if host != owner), owner)
 
 
+def probe_row(part: int) -> bytes:
+    """A row of a partition that no key has."""
+    return bytes((part,)) + b"probe"
+
+
 def describe(kind: str, row: bytes) -> str:
     """The entity of a row, as its user would write it."""
     try:

@@ -9,7 +9,7 @@ from functools import partial
 from typing import Any, Final
 
 from barrel_p2p.distribution.context import ServiceContext
-from barrel_p2p.entities.keys import describe
+from barrel_p2p.entities.keys import describe, probe_row
 from barrel_p2p.entities.old_release.store import OldStore
 from barrel_p2p.entities.views import Views
 from barrel_p2p.errors import ConfigError, StateUnavailable
@@ -52,6 +52,7 @@ class States:
         send: Callable[[Atom, Any], None],
         has_saved: Callable[[], None],
     ) -> None:
+        self._context = context
         self.kind = kind
         self.store = self._chosen = stores.choose(named)
         self.embedded: KindStore | None = None
@@ -71,21 +72,28 @@ class States:
         elif serves_alone:
             raise ConfigError('on_partition="serve" is for the embedded store: a database has no second history')
         else:
-            self._reaching = start_task(self._reach(context), context.runtime.loop)
+            self._reaching = start_task(self._get_ready(), context.runtime.loop)
 
-    async def _reach(self, context: ServiceContext) -> None:
+    async def _get_ready(self) -> None:
         """A host with a wrong URL or password must not become ready, or a rolling update would go on."""
-        while True:
-            try:
-                await self.store.read(self.kind, b"\0")
-            except StateUnavailable:
-                pass
-            except Exception:
-                log.exception("the store of %r has failed", self.kind)
-            else:
-                self._reaching = None
-                return
-            await context.sleep(RETRY_S)
+        await self.reach(0)
+        self._reaching = None
+
+    async def reach(self, part: int) -> None:
+        while not await self.answers(part, None):
+            await self._context.sleep(RETRY_S)
+
+    async def answers(self, part: int, timeout: float | None) -> bool:
+        """Whether the store serves a partition. If it doesn't, ``obstacle`` has the reason."""
+        try:
+            async with self._context.timeout(timeout):
+                await self.store.read(self.kind, probe_row(part))
+        except (StateUnavailable, TimeoutError):
+            return False
+        except Exception:  # a store of the program may raise anything
+            log.exception("the store of %r has failed", self.kind)
+            return False
+        return True
 
     def _roster_changed(self) -> None:
         assert self.embedded is not None and self._old is not None
