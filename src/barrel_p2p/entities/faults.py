@@ -20,6 +20,7 @@ from barrel_p2p.entities.states import States
 from barrel_p2p.entities.wire import STORE_WORKS, TRY_STORE
 from barrel_p2p.membership.service import Membership
 from barrel_p2p.registry.service import RegistryService
+from barrel_p2p.roster.roster import PARTS
 from barrel_p2p.support.tasks import start_task
 from barrel_p2p.term.types import Atom
 
@@ -154,7 +155,7 @@ class StoreWatch(_Watch):
         if peer not in self.witnesses:
             return
         match message:
-            case (what, int() as part) if what == TRY_STORE and 0 <= part <= 0xFF:
+            case (what, int() as part) if what == TRY_STORE and 0 <= part < PARTS:
                 self._begin(peer, self._testify, peer, part)
             case (what,) if what == STORE_WORKS:
                 self._works_elsewhere = True

@@ -9,12 +9,12 @@ from typing import Any, Final
 
 from barrel_p2p.cluster.placement import rendezvous
 from barrel_p2p.errors import DecodeError
+from barrel_p2p.roster.roster import PARTS
 from barrel_p2p.term.codec import Codec
 from barrel_p2p.term.keys import key_bytes, term_key
 from barrel_p2p.term.size import fits, size_within
 from barrel_p2p.term.types import Atom
 
-PARTS: Final = 256  # more than placement has, so that ten hosts share the keys within a tenth or so
 AROUND_KEY: Final = 3  # levels of a ``view`` message
 MAX_KEY: Final = 4096  # bytes, as for the keys of a map
 

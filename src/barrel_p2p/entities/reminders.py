@@ -21,13 +21,14 @@ from barrel_p2p.cluster.reminders.kinds import ENTITY, due_ms, parked
 from barrel_p2p.cluster.reminders.service import RemindersService
 from barrel_p2p.cluster.reminders.work import Handler
 from barrel_p2p.distribution.context import ServiceContext
-from barrel_p2p.entities.keys import MAX_KEY, PARTS, Key
+from barrel_p2p.entities.keys import MAX_KEY, Key
 from barrel_p2p.entities.states import States
 from barrel_p2p.errors import BarrelError, DecodeError, Refused, StaleEpoch
 from barrel_p2p.process.call import GEN_CALL, gen_call
 from barrel_p2p.process.gen_server import GenServer
 from barrel_p2p.process.names import entity
 from barrel_p2p.process.results import Stop
+from barrel_p2p.roster.roster import PARTS
 from barrel_p2p.storage.contract import KIND, Store, unavailable
 from barrel_p2p.support.tasks import start_task
 from barrel_p2p.term.keys import term_key

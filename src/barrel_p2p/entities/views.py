@@ -42,10 +42,11 @@ from typing import Final
 from msgspec import Struct, field
 
 from barrel_p2p.entities.aside import NO_FAULTS, Verdict
-from barrel_p2p.entities.keys import PARTS, Key, next_owner, owners_of
+from barrel_p2p.entities.keys import Key, next_owner, owners_of
 from barrel_p2p.entities.outbox import Outbox
 from barrel_p2p.entities.wire import VIEW
 from barrel_p2p.roster.lease import RENEWALS, MajorityLease
+from barrel_p2p.roster.roster import PARTS
 from barrel_p2p.support.machine import StartTimer
 from barrel_p2p.term.keys import key_hash, term_key
 from barrel_p2p.term.types import Atom

@@ -16,7 +16,7 @@ from typing import Annotated, Final
 
 from msgspec import Meta, Struct
 
-PARTS: Final = 256  # the first byte of a key is its partition
+PARTS: Final = 256  # the first byte of a key is its partition; ten hosts share so many within a tenth or so
 MAX_VOTERS: Final = 256
 ID_BITS: Final = 40  # of a roster's id, which has to fit into the version of a state
 

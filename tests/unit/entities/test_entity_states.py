@@ -9,8 +9,9 @@ from contextlib import asynccontextmanager, closing
 import pytest
 
 from barrel_p2p import Node
-from barrel_p2p.entities.keys import PARTS, Key, owners_of, preference_list
+from barrel_p2p.entities.keys import Key, owners_of, preference_list
 from barrel_p2p.entities.old_release.copies import supersedes
+from barrel_p2p.roster.roster import PARTS
 from barrel_p2p.storage.embedded import file as file_module
 from barrel_p2p.storage.embedded.file import StateFile
 from barrel_p2p.storage.embedded.table import Compare, Drop, EndRosters, Merge
