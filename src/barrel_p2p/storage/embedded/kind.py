@@ -7,7 +7,6 @@ import logging
 from collections.abc import Callable, Collection
 from typing import Final
 
-from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.membership.table import MembershipTable
 from barrel_p2p.roster import events, plan
 from barrel_p2p.roster.roster import PARTS, Roster, are_majorities
@@ -29,34 +28,23 @@ class KindStore:
     """The embedded store of one kind.
 
     Args:
-        founding: Makes what decides whether this host may found a roster.
         changed: Called when ``is_mixed``, ``is_ready`` or ``holds_saved_states`` may have changed.
     """
 
     def __init__(
-        self,
-        context: ServiceContext,
-        members: MembershipTable,
-        kind: str,
-        *,
-        copies: int,
-        serves_alone: bool,
-        describe: Callable[[bytes], str],
-        founding: Callable[[Member], Founding],
-        changed: Callable[[], None],
+        self, member: Member, members: MembershipTable, founding: Founding, changed: Callable[[], None]
     ) -> None:
-        self._context = context
+        self._context = member.context
         self._members = members
         self._changed = changed
         self._followed: tuple[int, Roster | None] = (0, None)
         self._ended_generation = 0
         self._catching_up: asyncio.Task[None] | None = None
-        self.member = Member(
-            context, members, kind, copies=copies, serves_alone=serves_alone, changed=self._follow, describe=describe
-        )
-        self._machine = self.member.machine
-        self.founding = founding(self.member)
-        self.registers = Registers(self.member, self.obstacle)
+        self.member = member
+        self._machine = member.machine
+        self.founding = founding
+        self.registers = Registers(member, self.obstacle)
+        member.changed = self._follow
 
     @property
     def is_mixed(self) -> bool:
@@ -79,8 +67,8 @@ class KindStore:
         self.founding.knows_hosts = is_complete
         self.member.tell(events.Hosts([str(name) for name in names], sees_old))
 
-    def _follow(self, member: Member) -> None:
-        roster, disk = self._machine.roster, self._machine.record.disk
+    def _follow(self) -> None:
+        member, roster, disk = self.member, self._machine.roster, self._machine.record.disk
         if (disk, roster) != self._followed:
             self._followed = disk, roster
             if self._catching_up is not None:

@@ -37,10 +37,10 @@ class Member(Driver):
 
     Args:
         copies: On how many disks a write should be, if more than on a majority.
-        changed: Called after each event of the roster.
         describe: Returns a key as its user would write it.
 
     Attributes:
+        changed: Called after each event of the roster.
         patience: Seconds that a request waits without a chance.
     """
 
@@ -52,7 +52,6 @@ class Member(Driver):
         *,
         copies: int,
         serves_alone: bool,
-        changed: Callable[[Member], None],
         describe: Callable[[bytes], str],
     ) -> None:
         self.machine = RosterMachine(
@@ -72,7 +71,7 @@ class Member(Driver):
         self.patience = context.options.lease_ms / 1000 + SPARE_S
         self.file = StateFile(context, file_name(kind), self.tell, describe)
         self.rounds = Rounds(self.patience, context.creation)
-        self._changed = changed
+        self.changed: Callable[[], None] = lambda: None
         self._change = asyncio.Event()
         self._flushes = False
         self.file.wake()
@@ -98,7 +97,7 @@ class Member(Driver):
         self._go_on()
         self._change.set()
         self._change.clear()
-        self._changed(self)
+        self.changed()
 
     def _perform(self, action: events.Action) -> None:
         match action:

@@ -22,7 +22,7 @@ from barrel_p2p.storage.embedded import wire
 from barrel_p2p.storage.embedded.founding import Founding
 from barrel_p2p.storage.embedded.kind import KindStore
 from barrel_p2p.storage.embedded.known import KnownKinds
-from barrel_p2p.storage.embedded.member import file_name
+from barrel_p2p.storage.embedded.member import Member, file_name
 from barrel_p2p.storage.embedded.table import FORMAT
 from barrel_p2p.term.types import Atom
 
@@ -60,16 +60,9 @@ class EmbeddedStore(Store, PeerListener, NodeService):
         Raises:
             ConfigError: A later release made the file of the kind.
         """
-        self.kinds[kind] = KindStore(
-            self._context,
-            self._members,
-            kind,
-            copies=copies,
-            serves_alone=serves_alone,
-            describe=describe,
-            founding=lambda member: Founding(member, self._members, self.known, self._awaited_contacts),
-            changed=changed,
-        )
+        member = Member(self._context, self._members, kind, copies=copies, serves_alone=serves_alone, describe=describe)
+        founding = Founding(member, self._members, self.known, self._awaited_contacts)
+        self.kinds[kind] = KindStore(member, self._members, founding, changed)
         return self.kinds[kind]
 
     def _awaited_contacts(self) -> Sequence[str] | None:
