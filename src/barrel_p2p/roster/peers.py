@@ -73,6 +73,9 @@ class Peers:
         }
         self.names = {status.disk: name for name, status in reversed(self.statuses.items())}
 
+    def knows(self, name: str) -> bool:
+        return name in self._hosts or name in self._connected or name in self.lost
+
     def is_connected(self, name: str) -> bool:
         return name in self._connected
 

@@ -143,7 +143,8 @@ class EmbeddedStore(Store, PeerListener, NodeService):
 
     def peer_up(self, channel: Channel) -> None:
         for kind in self.kinds.values():
-            kind.member.tell(events.Reconnected(str(channel.name)))
+            if kind.member.machine.peers.knows(channel.name):
+                kind.member.tell(events.Reconnected(str(channel.name)))
 
     def peer_down(self, channel: Channel, reason: DownReason, *, lost: bool) -> None:
         self.peer_up(channel)
