@@ -11,6 +11,7 @@ to, and goes on only if the state is still the one that it knows. The same happe
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 from hashlib import sha256
 from math import inf
 
@@ -37,7 +38,9 @@ class Custody:
         self._store: Store | None = None
         self._claim: Claim | None = None
         self._sure_until = -inf
-        self._known = [_digest(b"")]  # the state that was last stored, and later ones that may have been
+        # Only the embedded store changes under a process. Otherwise it is enough to know whether there is a state.
+        self._digest: Callable[[bytes], object] = _hash if needs_state and states.embedded is not None else bool
+        self._known: list[object] = [self._digest(b"")]  # the last stored state, and later ones that may be stored
         self._latest = b""  # while it is being saved
         self._saving = 0
         self._turn = asyncio.Lock()
@@ -58,7 +61,7 @@ class Custody:
                 if store is states.store:
                     raise
             else:
-                self._known = [_digest(data or b"")]
+                self._known = [self._digest(data or b"")]
                 return data
 
     def close(self) -> None:
@@ -115,7 +118,7 @@ class Custody:
         try:
             store, claim = await self._claimed()
             data, asked = self._latest, self._now()
-            self._known = [*self._known[-7:], digest := _digest(data)]
+            self._known = [*self._known[-7:], digest := self._digest(data)]
             await (store.write(claim, data) if data else store.delete(claim))
         except StateUnavailable:
             if store is self._states.store:
@@ -140,7 +143,7 @@ class Custody:
         return self._store, self._claim
 
     def _expect(self, data: bytes | None) -> None:
-        if self._is_closed or (self.needs_state and _digest(data or b"") not in self._known):
+        if self._is_closed or (self.needs_state and self._digest(data or b"") not in self._known):
             self._is_closed = True
             raise StaleEpoch
 
@@ -151,5 +154,5 @@ class Custody:
         return data
 
 
-def _digest(data: bytes) -> bytes:
+def _hash(data: bytes) -> bytes:
     return sha256(data).digest()
