@@ -131,7 +131,7 @@ class LinkWatch(_Watch):
 
 
 class StoreWatch(_Watch):
-    """Reports that this host can't read from the store of one kind, while other hosts can.
+    """Reports that this host can't use the store of one kind, while other hosts can.
 
     Attributes:
         witnesses: The other hosts. The caller keeps this list.
@@ -182,18 +182,18 @@ class StoreWatch(_Watch):
         self._registry.unregister(store_report(kind))
 
     async def _is_cut_off(self, part: int) -> bool:
-        """One read has all the time, so that a host isn't cut off only because it is slower than the others."""
-        reading = start_task(self._states.reach(part), self._context.runtime.loop)
+        """One probe has all the time, so that a host isn't cut off only because it is slower than the others."""
+        probing = start_task(self._states.reach(part), self._context.runtime.loop)
         rounds = 0
         try:
             while rounds < BAD_ROUNDS:
                 self._works_elsewhere = False
                 await self._context.sleep(ROUND_S)
-                if reading.done():
+                if probing.done():
                     return False
                 rounds = rounds + 1 if self._works_elsewhere else 0
                 for peer in self._context.rng.sample(self.witnesses, min(WITNESSES, len(self.witnesses))):
                     self._send(peer, (TRY_STORE, part))
             return True
         finally:
-            reading.cancel()
+            probing.cancel()

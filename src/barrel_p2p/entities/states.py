@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Collection, Mapping
+from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
@@ -12,7 +13,7 @@ from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.entities.keys import describe, probe_row
 from barrel_p2p.entities.old_release.store import OldStore
 from barrel_p2p.entities.views import Views
-from barrel_p2p.errors import ConfigError, StateUnavailable
+from barrel_p2p.errors import ConfigError, StaleEpoch, StateUnavailable
 from barrel_p2p.storage.contract import Store, unavailable
 from barrel_p2p.storage.embedded.kind import KindStore
 from barrel_p2p.storage.service import Stores
@@ -75,7 +76,7 @@ class States:
             self._reaching = start_task(self._get_ready(), context.runtime.loop)
 
     async def _get_ready(self) -> None:
-        """A host with a wrong URL or password must not become ready, or a rolling update would go on."""
+        """A host with a wrong URL, password or role must not become ready, or a rolling update would go on."""
         await self.reach(0)
         self._reaching = None
 
@@ -87,7 +88,12 @@ class States:
         """Whether the store serves a partition. If it doesn't, ``obstacle`` has the reason."""
         try:
             async with self._context.timeout(timeout):
-                await self.store.read(self.kind, probe_row(part))
+                if self.embedded is not None:  # a write would make this a kind that has saved
+                    await self.store.read(self.kind, probe_row(part))
+                else:  # a user who may only read is of no use
+                    with suppress(StaleEpoch):  # another host has probed at the same time
+                        claim, _ = await self.store.take(self.kind, probe_row(part))
+                        await self.store.delete(claim)
         except (StateUnavailable, TimeoutError):
             return False
         except Exception:  # a store of the program may raise anything

@@ -1,7 +1,8 @@
 """Hosts whose store is a real PostgreSQL."""
 
 from barrel_p2p import GenServer
-from harness.storage.postgres import Postgres
+from barrel_p2p.storage.postgres import PostgresStore
+from harness.storage.postgres import USER, Postgres
 from harness.waiting import until
 
 
@@ -20,3 +21,20 @@ async def test_a_host_is_ready_only_when_its_database_has_answered(cluster):
         assert not node.ready
         server.start()
         await until(lambda: node.ready, 60)
+
+
+async def test_a_host_is_ready_only_when_it_may_write(cluster, caplog):
+    with Postgres() as server:
+        url = server.new_schema()
+        table = f"{url.rpartition('=')[2]}.barrel_entities"
+        maker = PostgresStore(url)
+        await maker.read("cart", b"ann")
+        await maker.close()
+        server.sql(f"REVOKE UPDATE ON {table} FROM {USER}")
+        node = await cluster.node("shop")
+        node.entities.register("cart", Cart, store=url)
+        await until(lambda: node.ready or "permission denied" in caplog.text, 60)
+        assert not node.ready
+        server.sql(f"GRANT UPDATE ON {table} TO {USER}")
+        await until(lambda: node.ready, 60)
+        assert [key async for key in node.entities.keys("cart")] == []
