@@ -357,6 +357,27 @@ async def test_a_plain_handoff_and_a_state_by_keyword_keep_the_state(world):
 
 
 @story
+async def test_a_handoff_that_returns_nothing_keeps_what_was_saved(world):
+    class Tidy(Worker):
+        async def handoff(self):
+            if "done" in self.notes:
+                await self.save(None)
+
+    (host,) = await cluster(world, 1, Tidy, idle_timeout=1)
+    await ask_all(host, ("work", 0))
+    await asyncio.sleep(5)
+    assert not [line for line in world.log if "returned None" in line.text]  # there was no state to keep
+    await ask_all(host, ("work", 0))
+    await ask_all(host, "save")
+    await asyncio.sleep(5)
+    assert await ask_all(host) == [[0]] * len(KEYS)
+    assert len([line for line in world.log if "returned None" in line.text]) == 1
+    await ask_all(host, ("timer", 0, "done"))
+    await asyncio.sleep(5)
+    assert await ask_all(host) == [[]] * len(KEYS)
+
+
+@story
 async def test_a_task_of_an_ended_process_cannot_save(world):
     servers = []
 
