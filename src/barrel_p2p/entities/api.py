@@ -91,7 +91,8 @@ class Entities:
                 is interrupted, and its open calls fail.
 
         Raises:
-            ConfigError: An argument is wrong, the kind is registered already, or a later release made its file.
+            ConfigError: An argument is wrong, the kind is registered already, or a later release made its file. Or
+                this node has kept the kind in another store than its disk, and now none is named.
         """
         if isinstance(kind, type) and issubclass(kind, Entity):
             server = kind if server is None else server

@@ -17,6 +17,7 @@ from barrel_p2p.errors import ConfigError, StaleEpoch, StateUnavailable
 from barrel_p2p.storage.contract import Store, unavailable
 from barrel_p2p.storage.embedded.kind import KindStore
 from barrel_p2p.storage.service import Stores
+from barrel_p2p.storage.store_mark import mark, refuse_marked
 from barrel_p2p.support.tasks import start_task
 from barrel_p2p.term.types import Atom
 
@@ -37,7 +38,7 @@ class States:
         embedded: None if the program has named a store.
 
     Raises:
-        ConfigError: The store is wrong, or a later release made the file of the kind.
+        ConfigError: The store is wrong or missing, or a later release made the file of the kind.
     """
 
     def __init__(
@@ -60,8 +61,10 @@ class States:
         self._old: OldStore | None = None
         self._has_saved: Callable[[], None] | None = has_saved
         self._disagreement: str | None = None
-        self._reaching: asyncio.Task[None] | None = None  # until a named store has answered once
+        self._reaching: asyncio.Task[None] | None = None  # until a named store is in use
+        self._agreed = asyncio.Event()  # set while the other hosts are known, and none of them has another store
         if self.store is stores.embedded:
+            refuse_marked(context.disk, kind)
             self.embedded = stores.embedded.open(
                 kind,
                 copies=copies or views.quorum or 1,
@@ -76,8 +79,13 @@ class States:
             self._reaching = start_task(self._get_ready(), context.runtime.loop)
 
     async def _get_ready(self) -> None:
-        """A host with a wrong URL, password or role must not become ready, or a rolling update would go on."""
+        """A host with a wrong URL, password or role must not become ready, or a rolling update would go on.
+
+        The mark comes last, so that such an update can be rolled back.
+        """
         await self.reach(0)
+        await self._agreed.wait()
+        await mark(self._context.disk, self.kind)
         self._reaching = None
 
     async def reach(self, part: int) -> None:
@@ -139,6 +147,8 @@ class States:
             )
 
     def set_hosts(self, hosts: Collection[Atom], *, sees_old: bool, is_complete: bool) -> None:
+        """Call ``compare_settings`` first."""
+        self._agreed.set() if is_complete and self._disagreement is None else self._agreed.clear()
         if self.embedded is not None:
             self.embedded.set_hosts(hosts, sees_old=sees_old, is_complete=is_complete)
 
