@@ -2,10 +2,12 @@
 
 import asyncio
 import logging
+from collections import Counter
 
 import pytest
 
 from barrel_p2p import GenServer, Refused, Stop, call, entity
+from barrel_p2p.entities.admin import listings
 from barrel_p2p.testing.world import World
 from harness.storage.database import Database
 from harness.stories import story
@@ -16,9 +18,12 @@ KEYS = [f"cart {number}" for number in range(8)]
 def carts(store, woken, then=None):
     class Cart(GenServer):
         async def init(self, key, state=None):
-            self.key = key
+            self.key, self.saves = key, state or 0
 
         async def handle_call(self, request, from_):
+            if request == "save":
+                self.saves += 1
+                return await self.save(self.saves)
             pause, reminders = request
             await asyncio.sleep(pause)
             try:
@@ -39,7 +44,7 @@ def remind(host, key, *reminders, pause=0):
 
 def is_clean(hosts, store):
     return not any(host.node.reminders._service.copy.entries() for host in hosts) and not (
-        store and any(state for _, state in store.rows.values())
+        store and any(state for (kind, _), (_, state) in store.rows.items() if kind != "cart")
     )
 
 
@@ -107,6 +112,43 @@ def test_a_crash_is_retried_and_the_callback_can_set_its_reminder_again_or_stop(
         for mistake in (("", 1), ("mail", "soon"), ("mail", float("inf"))):
             with pytest.raises(Refused):
                 await remind(host, "ann", mistake)
+
+    World(1).play(play)
+
+
+@either_store
+@pytest.mark.parametrize("make_target", [lambda: None, Database], ids=["to embedded", "to database"])
+def test_a_backup_has_the_reminders(make_store, make_target, tmp_path, monkeypatch):
+    monkeypatch.setattr(listings, "PAGE_BYTES", 100)
+
+    async def play(world):
+        woken, target, file = [], make_target(), tmp_path / "carts"
+        old = await world.start("old", carts(make_store(), []), admin_nodes=("ops@*",))
+        ops = await world.start("ops", contact_nodes=(old.name,))
+        many = [f"payment {number}" for number in range(10)]
+        await remind(old, "ann", *((name, 50) for name in many))
+        for key in (b"no state", "moved on", "half restored"):
+            await remind(old, key, ("expire", 50), ("nudge", 50))
+        for key in ("ann", "moved on", "half restored"):
+            await old.run(call, entity("cart", key), "save")
+        assert await ops.run(ops.node.entities.backup, "cart", file) == 3
+        old.power_off()
+
+        new = await world.start("new", carts(target, woken))
+        for key in ("moved on", "moved on", "half restored"):
+            await new.run(call, entity("cart", key), "save")
+        await remind(new, "half restored", ("nudge", 200))
+        await new.run(new.node.entities.restore, "cart", file)
+        await asyncio.sleep(20)
+        assert not woken
+        await asyncio.sleep(80)
+        others = [(b"no state", "expire"), (b"no state", "nudge"), ("half restored", "expire")]
+        assert Counter(woken) == Counter([("ann", name) for name in many] + others)
+
+        woken.clear()
+        await new.run(new.node.entities.restore, "cart", file, overwrite=True)
+        await asyncio.sleep(20)
+        assert {("moved on", "expire"), ("half restored", "nudge")} <= set(woken) and is_clean([new], target)
 
     World(1).play(play)
 

@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from barrel_p2p import (
+    NOREPLY,
     Atom,
     ConfigError,
     DecodeError,
@@ -26,6 +27,10 @@ from barrel_p2p.term.codec import decode
 from harness.stories import story
 
 KIND = "cart"
+FIRST_BACKUP = bytes.fromhex(  # of version 1, which has no reminders
+    "62617272656c5f703270207374617465730a0001000463617274000900000012e56d00000003616e6e836c000000014d00000003087465"
+    "616a836a0000000000008ea6eb5890f69e8d02513577e43a69fab76370e13d3e49f6a3d68352380a31d6"
+)
 
 
 class Cart(GenServer):
@@ -42,7 +47,7 @@ class Cart(GenServer):
         return self.items
 
     async def handoff(self):
-        return self.items or None
+        return self.items or NOREPLY
 
 
 def shop(node):
@@ -252,6 +257,15 @@ async def test_a_damaged_backup_restores_nothing(world):
             with pytest.raises(ConfigError, match="No such file"):
                 await do(host, method, Path(directory, "absent", "carts"))
     assert await keys(host) == []
+
+
+@story
+async def test_a_backup_of_the_first_version_is_restored(world):
+    host = await world.start("n1", shop)
+    with tempfile.TemporaryDirectory() as directory:
+        Path(directory, "carts").write_bytes(FIRST_BACKUP)
+        assert (await do(host, "restore", Path(directory, "carts"))).written == 1
+    assert await ask(host, "ann", "show") == ["tea"]
 
 
 @story

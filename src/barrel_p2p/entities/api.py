@@ -167,9 +167,9 @@ class Entities:
             Refused: This node is not in the host's ``admin_nodes``, or ``through`` is no host.
             NodeDown: The connection to the host was lost.
         """
-        async with aclosing(self._admin.rows(kind, through)) as pages:
+        async with aclosing(self._admin.pages(kind, through)) as pages:
             async for page in pages:
-                for row in page:
+                for row in page.rows:
                     yield term_of(row)
 
     async def state(self, kind: str, key: Any, *, raw: bool = False, through: str | None = None) -> Any:
@@ -195,7 +195,7 @@ class Entities:
         return (await self._admin.ask(kind, through, wire.Replace(Key(key).row(), b"", overwrites=True))).found
 
     async def backup(self, kind: str, path: str | PathLike[str], *, through: str | None = None) -> int:
-        """Write the saved states of a kind to a file on this machine, and return their number.
+        """Write the saved states and reminders of a kind to a file on this machine, and return the number of states.
 
         Entities keep running, so the states are not all of the same moment. The file appears only when it is complete.
 
@@ -210,9 +210,10 @@ class Entities:
         """Store the states of a backup, which may be of another store. The processes of restored keys are killed.
 
         Keys that are not in the backup stay as they are. If a restore fails halfway, run it again.
+        A key gets its reminders if it has the state of the backup afterwards.
 
         Args:
-            overwrite: Also restore keys that have a state.
+            overwrite: Also restore keys that have a state, and replace reminders of the same name.
 
         Raises:
             ConfigError: The file is unreadable, damaged, or of another kind. It is checked before anything is stored.

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Container
 from contextvars import Context
 from hashlib import sha256
 from typing import Any, Final
@@ -83,13 +83,15 @@ class Ledger:
     async def remove(self, key: Key, name: str, at_ms: int) -> None:
         await self._change(key, lambda times: times.get(name) == at_ms and times.pop(name))
 
-    async def rows(self, parts: frozenset[int]) -> AsyncIterator[tuple[Any, dict[str, int]]]:
+    async def rows(self, parts: Container[int], *, skips_damaged: bool) -> AsyncIterator[tuple[Any, dict[str, int]]]:
         """The keys of some partitions, with their reminders."""
         async for row in self._store.keys(self._kind):
             if row[0] in parts and (data := await self._store.read(self._kind, row)):
                 try:
                     yield self._codec.decode_stored(data)
                 except DecodeError as error:
+                    if not skips_damaged:
+                        raise
                     log.error("a row of %s can't be rebuilt, so its reminders wait: %s", self._kind, error)
 
     async def _change(self, key: Key, change: Callable[[dict[str, int]], object]) -> dict[str, int]:
@@ -138,7 +140,7 @@ class OwnReminders:
         # A node that stops needn't wait for these calls: the entity itself removes the reminder.
         service.runner.add(Handler(self._context, service.copy, self._tag, self._call, waits_at_stop=False))
         if self._ledger is not None:
-            self._restoring = start_task(self._restore(self._ledger), self._context.runtime.loop, context=Context())
+            self._restoring = start_task(self._keep_alarms(self._ledger), self._context.runtime.loop, context=Context())
 
     async def close(self) -> None:
         if self._restoring is not None:
@@ -156,23 +158,24 @@ class OwnReminders:
         if seconds.__class__ not in (int, float) or not abs(seconds) < 1e15:
             raise ValueError(f"seconds must be a finite number, not {seconds!r:.100}")
         name = str(name)
+        at_ms = await self._time_of(key, name) if keeps_due else None
+        if at_ms is not None and at_ms <= self._context.wall_ms() + SKEW_MS:
+            return False
+        await self._set(key, name, self._context.wall_ms() + round(seconds * 1000))
+        return True
+
+    async def _set(self, key: Key, name: str, at_ms: int) -> None:
         if not fits(alarm := (self._tag, key.term, name), MAX_KEY):
             raise ValueError(f"the kind, the key and the name of a reminder take at most {MAX_KEY} bytes together")
-        if keeps_due and await self._is_due(key, name):
-            return False
-        at_ms = self._context.wall_ms() + round(seconds * 1000)
         if self._ledger is not None:
             at_ms = await self._ledger.set(key, name, at_ms)
         await self._service.put(alarm, at_ms, at_ms)
-        return True
 
-    async def _is_due(self, key: Key, name: str) -> bool:
+    async def _time_of(self, key: Key, name: str) -> int | None:
         if self._ledger is not None:
-            at_ms = (await self._ledger.times(key)).get(name)
-        else:
-            entry = self._service.copy.find(term_key((self._tag, key.term, name)))
-            at_ms = None if entry is None else due_ms(entry)
-        return at_ms is not None and at_ms <= self._context.wall_ms() + SKEW_MS
+            return (await self._ledger.times(key)).get(name)
+        entry = self._service.copy.find(term_key((self._tag, key.term, name)))
+        return None if entry is None else due_ms(entry)
 
     async def handle(self, key: Key, request: Any, callback: Callable[[str], Awaitable[Any]]) -> Any:
         """Answer the call of ``_call``. ``callback`` runs ``handle_reminder`` as the loop of a server does."""
@@ -198,6 +201,26 @@ class OwnReminders:
         self._service.copy.remove_done(alarm, token)
         return Stop(result.reason, DONE) if type(result) is Stop else DONE
 
+    # --- backups ------------------------------------------------------------------------------------------------------
+
+    async def all(self) -> AsyncIterator[tuple[Any, str, int]]:
+        """Yield the key, the name and the time of each reminder of the kind."""
+        if self._ledger is not None:
+            async for key, times in self._ledger.rows(range(PARTS), skips_damaged=False):
+                for name, at_ms in times.items():
+                    yield key, name, at_ms
+            return
+        for entry in self._service.copy.entries():
+            match entry.key, entry.value[1]:
+                case (self._tag, key, str() as name), int() as at_ms:
+                    yield key, name, at_ms
+
+    async def restore(self, key: Key, name: str, at_ms: int, *, overwrites: bool) -> None:
+        if overwrites or (present := await self._time_of(key, name)) is None:
+            await self._set(key, name, at_ms)
+        else:  # an earlier restore may have failed between the ledger and the alarm
+            self._set_alarm((self._tag, key.term, name), present)
+
     # --- alarms -------------------------------------------------------------------------------------------------------
 
     async def _call(self, alarm: Any, at_ms: Any, token: int) -> None:
@@ -209,7 +232,7 @@ class OwnReminders:
         if await gen_call(GEN_CALL, entity(self._kind, key), request, None, self._context.runtime) != DONE:
             raise unavailable("The entity has moved to a host of an older release.")
 
-    async def _restore(self, ledger: Ledger) -> None:
+    async def _keep_alarms(self, ledger: Ledger) -> None:
         restored: frozenset[int] = frozenset()
         has_failed = False
         while True:
@@ -218,7 +241,7 @@ class OwnReminders:
             restored &= ours
             try:
                 if ours != restored:
-                    async for key, times in ledger.rows(ours - restored):
+                    async for key, times in ledger.rows(ours - restored, skips_damaged=True):
                         for name, at_ms in times.items():
                             self._set_alarm((self._tag, key, name), at_ms)
                 restored, has_failed = ours, False

@@ -1,4 +1,4 @@
-"""Copies the states of a kind between its store and a file, a few at a time."""
+"""Copies the states and reminders of a kind between its store and a file, a few at a time."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from contextlib import aclosing, asynccontextmanager
 from itertools import islice
 from pathlib import Path
-from typing import Any
+from typing import Any, TypeVar
 
 from barrel_p2p.entities.admin import wire
 from barrel_p2p.entities.admin.backup_file import Reader, Writer
@@ -15,34 +15,60 @@ from barrel_p2p.entities.admin.reports import Restored
 from barrel_p2p.entities.admin.service import AT_ONCE, StateAdmin
 from barrel_p2p.errors import ConfigError
 
+Result = TypeVar("Result")
+
 
 async def back_up(admin: StateAdmin, kind: str, path: Path, through: str | None) -> int:
-    """Reading takes no key, so processes go on saving."""
+    """Reading takes no key, so processes go on saving.
+
+    The reminders are listed before and after the states. A state needs a reminder that fires after it was read, and
+    also one that was set just before.
+    """
     host, count = await admin.choose_host(kind, through), 0
     writer = Writer(path, kind)
-    async with _opened(admin, writer, f"write {path}") as run, aclosing(admin.rows(kind, host)) as pages:
+    async with _opened(admin, writer, f"write {path}") as run, aclosing(admin.pages(kind, host)) as pages:
+        reminders = await _reminders(admin, kind, host)
         async for page in pages:
-            for start in range(0, len(page), AT_ONCE):
-                rows = page[start : start + AT_ONCE]
+            for start in range(0, len(page.rows), AT_ONCE):
+                rows = page.rows[start : start + AT_ONCE]
                 results = await _all(admin.ask(kind, host, wire.Read(row)) for row in rows)
                 entries = [(row, result.state) for row, result in zip(rows, results, strict=True) if result.state]
                 await run(writer.add, entries)
                 count += len(entries)
-        await run(writer.finish)
+        reminders |= await _reminders(admin, kind, host)
+        await run(writer.finish, reminders.values())
     return count
+
+
+async def _reminders(admin: StateAdmin, kind: str, host: str) -> dict[tuple[bytes, str], wire.Reminder]:
+    pages = admin.pages(kind, host, of_reminders=True)
+    return {(each.row, each.name): each async for page in pages for each in page.reminders}
 
 
 async def restore(admin: StateAdmin, kind: str, path: Path, through: str | None, *, overwrite: bool) -> Restored:
     host, total, skipped = await admin.choose_host(kind, through), 0, 0
-    reader = Reader(path, kind)
+    reader, overwrite = Reader(path, kind), bool(overwrite)
+
+    async def restore_key(row: bytes, state: bytes) -> bool:
+        """Return whether the state was stored. It comes first, because a reminder may be due at once."""
+        is_stored = overwrite
+        if state:
+            is_stored |= not (await admin.ask(kind, host, wire.Replace(row, state, overwrite))).found
+        reminders = reader.reminders.pop(row, ())
+        # An entity that has gone on has handled its old reminders. An equal state may be of a restore that has failed.
+        if reminders and (is_stored or (await admin.ask(kind, host, wire.Read(row))).state == state):
+            for reminder in reminders:
+                await admin.ask(kind, host, wire.Remind(reminder, overwrite))
+        return is_stored
+
     async with _opened(admin, reader, f"read {path}") as run:
-        entries = reader.entries()
-        while some := await run(list, islice(entries, AT_ONCE)):
-            results = await _all(
-                admin.ask(kind, host, wire.Replace(row, state, bool(overwrite))) for row, state in some
-            )
-            total += len(results)
-            skipped += sum(result.found and not overwrite for result in results)
+        states = reader.states()
+        while some := await run(list, islice(states, AT_ONCE)):
+            total += len(some)
+            skipped += (await _all(restore_key(row, state) for row, state in some)).count(False)
+        stateless = list(reader.reminders)
+        for start in range(0, len(stateless), AT_ONCE):
+            await _all(restore_key(row, b"") for row in stateless[start : start + AT_ONCE])
     return Restored(total - skipped, skipped)
 
 
@@ -67,7 +93,7 @@ async def _opened(admin: StateAdmin, file: Reader | Writer, attempt: str) -> Asy
             worker.close()
 
 
-async def _all(requests: Iterable[Awaitable[wire.Result]]) -> list[wire.Result]:
+async def _all(requests: Iterable[Awaitable[Result]]) -> list[Result]:
     """Raise the first error only when all requests have ended, so that nothing changes afterwards."""
     results = []
     for outcome in await asyncio.gather(*requests, return_exceptions=True):

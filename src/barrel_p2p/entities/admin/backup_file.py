@@ -4,6 +4,8 @@
 version (2 bytes), size of the kind (2), kind
 for each key:  size of the key (2), size of the state (4), key, state      both as the store has them
 six zeros                                                                  the end mark
+for each reminder:  the same, with a ``wire.Reminder`` as the state        not in version 1
+six zeros                                                                  not in version 1
 SHA-256 of all the above
 """
 
@@ -11,20 +13,23 @@ from __future__ import annotations
 
 import os
 import tempfile
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from hashlib import sha256
 from pathlib import Path
 from struct import Struct
 from typing import BinaryIO, Final
 
+from msgspec import DecodeError, msgpack
+
 from barrel_p2p.disk.files import sync_directory
+from barrel_p2p.entities.admin.wire import Reminder
 from barrel_p2p.errors import ConfigError
 from barrel_p2p.storage.contract import MAX_KEY, MAX_STATE
 from barrel_p2p.support.platform import flush_to_disk
 
 MAGIC: Final = b"barrel_p2p states\n"
-VERSION: Final = 1
+VERSION: Final = 2
 _HEAD: Final = Struct(">HH")
 _SIZES: Final = Struct(">HI")
 
@@ -47,12 +52,14 @@ class Writer:
         self._file = os.fdopen(handle, "wb")
         self._write(MAGIC + _HEAD.pack(VERSION, len(self._kind)) + self._kind)
 
-    def add(self, entries: Sequence[Entry]) -> None:
+    def add(self, entries: Iterable[Entry]) -> None:
         for row, state in entries:
             self._write(_SIZES.pack(len(row), len(state)) + row + state)
 
-    def finish(self) -> None:
+    def finish(self, reminders: Iterable[Reminder]) -> None:
         assert self._file is not None and self._temporary is not None
+        self._write(_SIZES.pack(0, 0))
+        self.add((reminder.row, msgpack.encode(reminder)) for reminder in reminders)
         self._write(_SIZES.pack(0, 0))
         self._file.write(self._sum.digest())
         self._file.flush()
@@ -76,21 +83,36 @@ class Writer:
 
 
 class Reader:
-    """Reads a backup of one kind. Raises OSError, or ConfigError if it is no such backup."""
+    """Reads a backup of one kind. Raises OSError, or ConfigError if it is no such backup.
+
+    Attributes:
+        reminders: By the key of their entity, once the file is open.
+    """
 
     def __init__(self, path: Path, kind: str) -> None:
         self._path = path
         self._kind = kind
+        self.reminders: dict[bytes, list[Reminder]] = {}
         self._file: BinaryIO | None = None
 
     def open(self) -> None:
         """Check the whole file. It stays open, so a new backup of the same name doesn't take its place."""
         _require_regular(self._path)
         self._file = self._path.open("rb")
-        for _ in self.entries():
+        for _ in self._read(self._keep_reminder):
             pass
 
-    def entries(self) -> Iterator[Entry]:
+    def states(self) -> Iterator[Entry]:
+        return self._read(lambda _: None)
+
+    def _keep_reminder(self, data: bytes) -> None:
+        try:
+            reminder = msgpack.decode(data, type=Reminder)
+        except (DecodeError, UnicodeDecodeError):
+            raise self._damaged("a reminder is malformed") from None
+        self.reminders.setdefault(reminder.row, []).append(reminder)
+
+    def _read(self, on_reminder: Callable[[bytes], None]) -> Iterator[Entry]:
         file, total = self._file, sha256()
         assert file is not None
 
@@ -101,18 +123,23 @@ class Reader:
             total.update(data)
             return data
 
+        def entries() -> Iterator[Entry]:
+            while (sizes := _SIZES.unpack(take(_SIZES.size))) != (0, 0):
+                if not (2 <= sizes[0] <= MAX_KEY and 1 <= sizes[1] <= MAX_STATE):
+                    raise self._damaged("an entry has an impossible size")
+                yield take(sizes[0]), take(sizes[1])
+
         file.seek(0)
         if file.read(len(MAGIC)) != MAGIC:
             raise ConfigError(f"{self._path} is not a backup of `barrel entities backup`")
         total.update(MAGIC)
         version, size = _HEAD.unpack(take(_HEAD.size))
-        if version != VERSION:
+        if not 1 <= version <= VERSION:
             raise ConfigError(f"{self._path} has version {version}, and this release reads {VERSION}: use a later one")
         kind = take(size).decode(errors="replace")
-        while (sizes := _SIZES.unpack(take(_SIZES.size))) != (0, 0):
-            if not (2 <= sizes[0] <= MAX_KEY and 1 <= sizes[1] <= MAX_STATE):
-                raise self._damaged("an entry has an impossible size")
-            yield take(sizes[0]), take(sizes[1])
+        yield from entries()
+        for _, data in entries() if version > 1 else ():
+            on_reminder(data)
         if total.digest() != take(total.digest_size) or file.read(1):
             raise self._damaged("its checksum is wrong")
         if kind != self._kind:

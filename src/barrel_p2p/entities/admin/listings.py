@@ -2,25 +2,32 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, AsyncIterator
+from collections.abc import AsyncGenerator, AsyncIterator, Callable
 from random import Random
-from typing import Final
+from typing import Final, Generic, TypeVar
 
-from barrel_p2p.entities.admin.wire import Result
 from barrel_p2p.errors import Refused
-from barrel_p2p.storage.contract import Store
 
-PAGE_BYTES: Final = 32_768  # of keys; far below the smallest ``max_message``
+PAGE_BYTES: Final = 32_768  # far below the smallest ``max_message``
 MAX_LISTINGS: Final = 64  # each holds one page of its store; then the one that has rested longest ends
 
 
-class Listings:
-    def __init__(self, rng: Random) -> None:
-        self._rng = rng
-        self._open: dict[tuple[str, str, int], AsyncIterator[bytes]] = {}
+Item = TypeVar("Item")
 
-    async def page(self, asker: str, kind: str, store: Store, cursor: int) -> Result:
-        rows = self._open.pop((asker, kind, cursor), None) if cursor else store.keys(kind)
+
+class Listings(Generic[Item]):
+    """``size`` returns the bytes of an item."""
+
+    def __init__(self, rng: Random, size: Callable[[Item], int]) -> None:
+        self._rng = rng
+        self._size = size
+        self._open: dict[tuple[str, str, int], AsyncIterator[Item]] = {}
+
+    async def page(
+        self, asker: str, kind: str, begin: Callable[[], AsyncIterator[Item]], cursor: int
+    ) -> tuple[tuple[Item, ...], int]:
+        """Return a page, and the cursor of the next page or 0."""
+        rows = self._open.pop((asker, kind, cursor), None) if cursor else begin()
         if rows is None:
             raise Refused(
                 f"this listing of {kind!r} has ended, because its host has restarted or has too many: repeat it"
@@ -28,15 +35,15 @@ class Listings:
         page, size = [], 0
         async for row in rows:
             page.append(row)
-            size += len(row)
+            size += self._size(row)
             if size >= PAGE_BYTES:
                 break
         else:
-            return Result(rows=tuple(page))
+            return tuple(page), 0
         cursor = self._rng.randrange(1, 1 << 62)
         self._open[asker, kind, cursor] = rows
         await self.close(keep=MAX_LISTINGS)
-        return Result(rows=tuple(page), cursor=cursor)
+        return tuple(page), cursor
 
     async def close(self, keep: int = 0) -> None:
         while len(self._open) > keep:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, AsyncIterator
 from functools import partial
 from typing import Final
 
@@ -17,7 +17,8 @@ from barrel_p2p.entities.admin.forgetting import RosterAdmin
 from barrel_p2p.entities.admin.listings import Listings
 from barrel_p2p.entities.admin.replacing import replace
 from barrel_p2p.entities.admin.reports import EntityHost
-from barrel_p2p.entities.keys import Key, term_of
+from barrel_p2p.entities.keys import Key, describe, term_of
+from barrel_p2p.entities.reminders import OwnReminders
 from barrel_p2p.entities.service import EntitiesService
 from barrel_p2p.entities.states import States
 from barrel_p2p.errors import DecodeError, Refused
@@ -39,12 +40,14 @@ class StateAdmin(NodeService):
         self._members = membership.table
         self._entities = entities
         self._exchange = Exchange(context, self._check, self._perform)
-        self._listings = Listings(context.rng)
+        self._keys = Listings[bytes](context.rng, len)
+        self._reminders = Listings[wire.Reminder](context.rng, lambda reminder: len(wire.encode(reminder)))
         self._turns = asyncio.Semaphore(AT_ONCE)
 
     async def stop(self) -> None:
         await self._exchange.stop()
-        await self._listings.close()
+        await self._keys.close()
+        await self._reminders.close()
 
     # --- asking -------------------------------------------------------------------------------------------------------
 
@@ -67,12 +70,14 @@ class StateAdmin(NodeService):
         async with self._turns:
             return await self._ask(kind, host, request)
 
-    async def rows(self, kind: str, through: str | None) -> AsyncGenerator[tuple[bytes, ...], None]:
-        """Yield the keys that have a state, in pages."""
+    async def pages(
+        self, kind: str, through: str | None, *, of_reminders: bool = False
+    ) -> AsyncGenerator[wire.Result, None]:
+        """Yield the keys that have a state, or the reminders."""
         host, cursor = await self.choose_host(kind, through), 0
         while True:
-            page = await self.ask(kind, host, wire.List(cursor))
-            yield page.rows
+            page = await self.ask(kind, host, wire.List(cursor, of_reminders))
+            yield page
             if not (cursor := page.cursor):
                 return
 
@@ -100,8 +105,21 @@ class StateAdmin(NodeService):
             raise Refused(f"{self.context.name} doesn't host {kind!r} (its kinds: {own}). {advice}")
         states = host.states
         match request:
+            case wire.List(cursor, False):
+                rows, cursor = await self._keys.page(asker, kind, partial(states.checked_store().keys, kind), cursor)
+                return wire.Result(rows=rows, cursor=cursor)
             case wire.List(cursor):
-                return await self._listings.page(asker, kind, states.checked_store(), cursor)
+                reminders, cursor = await self._reminders.page(
+                    asker, kind, partial(self._listed, host.reminders), cursor
+                )
+                return wire.Result(reminders=reminders, cursor=cursor)
+            case wire.Remind(reminder, overwrites):
+                try:
+                    key = Key(self.context.codec.decode_stored(reminder.key))
+                    await host.reminders.restore(key, reminder.name, reminder.at_ms, overwrites=overwrites)
+                except (DecodeError, ValueError) as error:
+                    raise Refused(f"a reminder of {describe(kind, reminder.row)} can't be set: {error}") from None
+                return wire.Result()
             case wire.Read(row):
                 return wire.Result(state=await states.checked_store().read(kind, row) or b"")
             case wire.Replace(row):
@@ -116,6 +134,10 @@ class StateAdmin(NodeService):
                 if (best := roster.best_host()) != self.context.name and not request.is_passed_on:
                     return await self._ask(kind, Atom(best), structs.replace(request, is_passed_on=True))
                 return wire.Result(forgetting=await roster.forget(request))
+
+    async def _listed(self, reminders: OwnReminders) -> AsyncIterator[wire.Reminder]:
+        async for key, name, at_ms in reminders.all():
+            yield wire.Reminder(Key(key).row(), self.context.codec.encode_stored(key), name, at_ms)
 
     def hosts(self, kind: str) -> list[EntityHost]:
         """The hosts of a kind that this node hosts, as it sees them."""

@@ -8,6 +8,7 @@ from msgspec import Meta, Struct, msgpack
 
 from barrel_p2p.distribution.announcement import Feature
 from barrel_p2p.entities.admin.reports import EntityHost, Forgetting
+from barrel_p2p.entities.reminders import MAX_NAME
 from barrel_p2p.roster.roster import MAX_VOTERS
 from barrel_p2p.storage.contract import MAX_KEY, MAX_STATE
 from barrel_p2p.term.types import Atom
@@ -18,10 +19,20 @@ Row = Annotated[bytes, Meta(min_length=2, max_length=MAX_KEY)]
 State = Annotated[bytes, Meta(max_length=MAX_STATE)]  # empty: there is none
 
 
+class Reminder(Struct, frozen=True, array_like=True):
+    """A reminder of an entity. Backups have it in this form. ``key`` is the stored term, with its Python types."""
+
+    row: Row
+    key: bytes
+    name: Annotated[str, Meta(min_length=1, max_length=MAX_NAME)]
+    at_ms: Annotated[int, Meta(ge=-(1 << 62), le=1 << 62)]
+
+
 class List(Struct, frozen=True, tag="list"):
-    """Asks for the next keys of a listing. The cursor 0 begins one."""
+    """Asks for the next keys or reminders of a listing. The cursor 0 begins one."""
 
     cursor: int
+    of_reminders: bool = False
 
 
 class Read(Struct, frozen=True, tag="read"):
@@ -33,6 +44,13 @@ class Replace(Struct, frozen=True, tag="replace"):
 
     row: Row
     state: State
+    overwrites: bool
+
+
+class Remind(Struct, frozen=True, tag="remind"):
+    """Set a reminder. ``overwrites``: even if its entity has one of that name."""
+
+    reminder: Reminder
     overwrites: bool
 
 
@@ -55,13 +73,14 @@ class Forget(Struct, frozen=True, tag="forget"):
     is_passed_on: bool = False
 
 
-Request = List | Read | Replace | Evict | Hosts | Forget
+Request = List | Read | Replace | Remind | Evict | Hosts | Forget
 
 
 class Result(Struct, frozen=True, omit_defaults=True, tag="result"):
     """Each request fills its own fields. ``cursor`` is 0 on the last page."""
 
     rows: tuple[Row, ...] = ()
+    reminders: tuple[Reminder, ...] = ()
     cursor: int = 0
     state: State = b""
     found: bool = False
