@@ -28,7 +28,10 @@ TEXTS = {
     "list": ("Print each key that has a saved state, one on a line.", ""),
     "show": ("Print the saved state of a key. Objects appear as maps. Exit status 1: there is none.", """ '"ann"'"""),
     "delete": ("Delete the saved state of a key, and end its process.", """ '"ann"'"""),
-    "backup": ("Write the saved states of a kind to a file on this machine. Entities keep running.", " carts.backup"),
+    "backup": (
+        "Write a kind's states and reminders to a file on this machine. Entities keep running.",
+        " carts.backup",
+    ),
     "restore": ("Store the states of a backup. Keys that have a state keep it, unless --overwrite.", " carts.backup"),
     "hosts": ("List the hosts of a kind, also the missing ones.", ""),
     "forget-host": (

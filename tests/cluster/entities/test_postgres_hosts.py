@@ -1,6 +1,8 @@
 """Hosts whose store is a real PostgreSQL."""
 
-from barrel_p2p import GenServer
+import pytest
+
+from barrel_p2p import ConfigError, GenServer
 from barrel_p2p.storage.postgres import PostgresStore
 from harness.storage.postgres import USER, Postgres
 from harness.waiting import until
@@ -23,7 +25,7 @@ async def test_a_host_is_ready_only_when_its_database_has_answered(cluster):
         await until(lambda: node.ready, 60)
 
 
-async def test_a_host_is_ready_only_when_it_may_write(cluster, caplog):
+async def test_a_host_is_ready_only_when_it_may_write_and_then_insists_on_its_database(cluster, caplog):
     with Postgres() as server:
         url = server.new_schema()
         table = f"{url.rpartition('=')[2]}.barrel_entities"
@@ -38,3 +40,7 @@ async def test_a_host_is_ready_only_when_it_may_write(cluster, caplog):
         server.sql(f"GRANT UPDATE ON {table} TO {USER}")
         await until(lambda: node.ready, 60)
         assert [key async for key in node.entities.keys("cart")] == []
+        await node.stop()
+    node = await cluster.node("shop")
+    with pytest.raises(ConfigError, match="entity_store"):
+        node.entities.register("cart", Cart)
