@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import random
 import signal
+import socket
 
 import pytest
 
@@ -213,3 +214,13 @@ async def test_a_probe_of_a_dead_peer_fails_and_of_a_live_one_succeeds() -> None
         # Packets that the peer sent before it stopped may answer the first probes.
         assert not all([await connection.connection.probe(0.3) for _ in range(3)])
     await site.transport.close()
+
+
+async def test_the_port_is_free_as_soon_as_a_transport_has_closed() -> None:
+    """The kernel keeps a closed socket bound while the watcher thread still polls it."""
+    for _ in range(20):
+        site = await Site(watcher_ms=1).listen()
+        await asyncio.sleep(0.01)  # the watcher finds nothing to do, and begins to poll
+        with socket.socket(type=socket.SOCK_DGRAM) as successor:
+            await site.transport.close()
+            successor.bind(site.address)
