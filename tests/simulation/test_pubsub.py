@@ -524,3 +524,24 @@ async def test_gossip_slows_its_sender_and_a_loss_is_reported(world):
     await alice.run(gossip, alice, range(100, 500), 100_000)
     await asyncio.sleep(10)
     assert len(got) < 500 and dropped(alice, "plumtree")["overflow"] >= 500 - len(got) and warnings(world)
+
+
+@story
+async def test_a_message_that_is_published_after_the_stop_is_counted(world):
+    alice, _ = await world.cluster(2)
+    node = alice.node
+    await alice.stop()
+    await node.pubsub.publish("prices", 1)
+    assert node.telemetry.metrics()["barrel_p2p.pubsub.dropped"].value == 1
+
+
+@story
+async def test_a_client_that_publishes_in_no_cluster_is_warned(world):
+    (alice,) = await world.cluster(1)
+    joined, script, worker = await world.client(contact_nodes=[alice.name]), await world.client(), await world.client()
+    await worker.run(worker.node.connect, alice.name)
+    for client in (joined, script, worker):
+        await client.run(publish, client, range(3))
+    await script.stop()
+    await asyncio.sleep(10)
+    assert sum("in no cluster" in line.text for line in world.log) == 2

@@ -256,8 +256,7 @@ class Runtime(Signals):
         """
         # Twin in Rust: `send` in rust/src/py/fast/messages.rs. Change both.
         if get_ident() != self.thread:
-            with suppress(RuntimeError):  # the loop is closed, and every process with it
-                self.loop.call_soon_threadsafe(self._send_for_thread, to, message)
+            self.call_from_thread(self._send_for_thread, to, message)
         else:
             self.send_here(sender, to, message)
 
@@ -286,6 +285,11 @@ class Runtime(Signals):
             raise TypeError(f"can't send to {to!r}: it is no pid, alias, name or (name, node)")
         if gate is not None and sender is not None:
             sender.suspend(gate)
+
+    def call_from_thread(self, function: Callable[..., object], *arguments: Any) -> None:
+        """Call a function in the next turn of the event loop."""
+        with suppress(RuntimeError):  # the loop is closed, and every process with it
+            self.loop.call_soon_threadsafe(function, *arguments)
 
     def _send_for_thread(self, to: Any, message: Any) -> None:
         try:

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+from _thread import get_ident
 from typing import Any, Final, Protocol
 
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.errors import ConfigError
 from barrel_p2p.groups.api import Groups
-from barrel_p2p.process.current import caller_in
+from barrel_p2p.process.current import caller_in, runtime_of
 from barrel_p2p.process.process import Gate, Process
 from barrel_p2p.pubsub.exported import ExportedTopics
 from barrel_p2p.pubsub.phoenix import PhoenixPubSub
@@ -64,6 +65,7 @@ class PubSub(Topics):
         Raises:
             EncodeError: The message can't be encoded, or is too large (``MessageTooLarge``). Nothing was sent.
         """
+        runtime_of(self._runtime)  # checks the thread
         key = topic_key(topic)
         while gates := self._transport.gates(key):
             await gates[0].future()
@@ -77,11 +79,15 @@ class PubSub(Topics):
         """Send a message to all subscribers of a topic, on this node as well. It doesn't block.
 
         If the node of a subscriber is congested, the calling process waits at its next ``await``, as after ``send``.
+        It works in any thread, as ``send`` does. An ``EncodeError`` is then logged instead of raised.
 
         Raises:
             EncodeError: The message can't be encoded, or is too large (``MessageTooLarge``). Nothing was sent.
         """
         key = topic_key(topic)
+        if get_ident() != self._runtime.thread:
+            self._from_thread(self._transport.publish, key, message)
+            return
         self._transport.publish(key, message)
         if (gates := self._transport.gates(key)) and (process := caller_in(self._runtime)) is not None:
             for gate in gates:

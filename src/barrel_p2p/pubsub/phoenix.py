@@ -14,6 +14,7 @@ each group that it sees. It sends to the first group, which every node is in.
 from __future__ import annotations
 
 import re
+from _thread import get_ident
 from typing import Any, Final
 
 from barrel_p2p.distribution.context import ServiceContext
@@ -80,6 +81,9 @@ class PhoenixPubSub(Topics):
 
     def _broadcast(self, topic: str | bytes, message: Any, dispatcher: Atom) -> None:
         key = topic_key(topic)
+        if get_ident() != self._runtime.thread:
+            self._from_thread(self._broadcast, key, message, dispatcher)
+            return
         sender = caller_in(self._runtime)
         for pid in self._groups.members(self._group, scope=SCOPE):
             if pid.node != self._runtime.name:

@@ -23,6 +23,7 @@ from barrel_p2p.errors import EncodeError
 from barrel_p2p.groups.api import Groups
 from barrel_p2p.membership.lease_table import NodeAlive
 from barrel_p2p.membership.service import Membership
+from barrel_p2p.metrics.instruments import PUBSUB_DROPPED
 from barrel_p2p.options import MIN_MESSAGE
 from barrel_p2p.overlay.hyparview.events import Left, Notification, PeerDown, PeerUp
 from barrel_p2p.overlay.plumtree.wire import AROUND_PAYLOAD
@@ -39,12 +40,14 @@ from barrel_p2p.pubsub.outbox import Joined, LinkChanged
 from barrel_p2p.pubsub.receiver import Receiver
 from barrel_p2p.pubsub.sender import Sender, epoch_ms
 from barrel_p2p.support.shown import Shown
+from barrel_p2p.term.node_name import is_visitor
 from barrel_p2p.term.types import Atom
 
 log = logging.getLogger("barrel_p2p.pubsub")
 
 LINGER_S: Final = 0.25  # from the last message to the stop, for interests that are under way; not measured
 PING_S: Final = 1.0  # for a neighbour to show that it has sent all interests; only a blocked one takes so long
+UNJOINED_S: Final = 5.0  # from the message of a client to the warning that it has not joined; a join takes less
 COPIED_LATE: Final = 64  # messages that an old node gets when it joins, as from its own release
 
 
@@ -66,6 +69,7 @@ class PubSubService(PeerDriver, PeerListener, NodeService):
         self._copies = False  # whether the cluster has old nodes
         self._copied = 0  # the messages below this number need no copy any more
         self._published = 0
+        self._may_be_lonely = is_visitor(kernel.name)  # until the first message that needs a cluster
         kernel.listen(self)
         overlay.listen(self._view_changed)
         overlay.broadcasts.handle(wire.NAME, self._broadcast_received, repairs=False)
@@ -80,6 +84,8 @@ class PubSubService(PeerDriver, PeerListener, NodeService):
             self.tell(interests.Stopping())
             if self._sender is not None:
                 await self._finish(self._sender)
+            if "unjoined" in self._timers:
+                self._check_joined()
         finally:
             super().stop()
             self._overlay.broadcasts.handle(wire.NAME, None)
@@ -109,6 +115,10 @@ class PubSubService(PeerDriver, PeerListener, NodeService):
         if (size := len(topic) + len(body)) > MIN_MESSAGE - ENVELOPE:
             self._limit.check(size)
             self._kernel.check_size(size)
+        if self._stopped:
+            self._kernel.telemetry.count(PUBSUB_DROPPED, self._kernel.name, "stopped")
+            log.warning("all subscribers miss a message that was published after %s had stopped", self._kernel.name)
+            return False
         full = False
         # The join of a connected node returns before its seed hears of it. So the seed must keep these messages.
         if self._standing == "member" or (self._standing == "new" and self._kernel.connections.open):
@@ -118,7 +128,15 @@ class PubSubService(PeerDriver, PeerListener, NodeService):
             full = (self._sender or self._start_sender()).add(topic, body)
         if topic in self.api._topics:  # they get a copy, as on other nodes
             self.api._deliver(topic, self._kernel.codec.decode(body), caller_in(self._kernel.runtime))
+        elif self._may_be_lonely:
+            self._may_be_lonely = False
+            self._timers.start("unjoined", UNJOINED_S, self._check_joined)
         return full
+
+    def _check_joined(self) -> None:
+        if self._standing == "new":
+            text = "this client is in no cluster, so nobody gets what it publishes: give it contact_nodes, or join"
+            log.warning(text)
 
     def gates(self, topic: bytes) -> list[Gate]:
         sender = self._sender

@@ -2,16 +2,22 @@
 
 from __future__ import annotations
 
+import logging
 from bisect import bisect_left
+from collections.abc import Callable
+from contextvars import Context
 from typing import Any
 
 from msgspec import Struct, field
 
 from barrel_p2p.distribution.context import ServiceContext
+from barrel_p2p.errors import EncodeError
 from barrel_p2p.process.current import current_process
 from barrel_p2p.process.process import BoundedProcess, Process
 from barrel_p2p.process.signals import Monitor
 from barrel_p2p.term.types import Atom
+
+log = logging.getLogger("barrel_p2p.pubsub")
 
 
 class _Subscriber(Struct):
@@ -71,6 +77,17 @@ class Topics:
         if not self._topics[key]:
             del self._topics[key]
             self._topic_changed(key, subscribed=False)
+
+    def _from_thread(self, publish: Callable[..., object], *arguments: Any) -> None:
+        """Let the event loop publish what another thread has broadcast."""
+
+        def run() -> None:
+            try:
+                publish(*arguments)
+            except EncodeError as error:
+                log.error("a message that a thread has broadcast is lost: %s", error)
+
+        self._runtime.call_from_thread(Context().run, run)
 
     def _topic_changed(self, key: bytes, *, subscribed: bool) -> None:
         """A topic has got its first subscriber, or has lost its last one."""

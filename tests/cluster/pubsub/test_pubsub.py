@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import asyncio
+import threading
 from typing import Any
 
 import pytest
 
-from barrel_p2p import Atom, EncodeError, receive, send, spawn
+from barrel_p2p import Atom, EncodeError, NotInProcess, receive, send, spawn
+from barrel_p2p.process.current import current_process
 from barrel_p2p.pubsub.legacy import PUBSUB
 from harness.cluster import Cluster
 from harness.names import LABELS, STATES, nth
@@ -31,6 +34,26 @@ async def test_messages_reach_subscribers_on_all_nodes_in_order(cluster: Cluster
     carol.pubsub.unsubscribe("prices")
     alice.pubsub.broadcast("prices", "nobody hears it")
     await nothing_more(0.1)
+
+
+async def test_the_event_loop_publishes_what_a_thread_broadcasts(cluster: Cluster) -> None:
+    alice, bob = await cluster.neighbours("alice", "bob")
+    for topics in (alice.pubsub, alice.pubsub.phoenix("Shop.PubSub")):
+        topics.subscribe("prices")
+        thread = threading.Thread(target=topics.broadcast, args=("prices", "of a view"))
+        thread.start()
+        thread.join()  # the event loop is blocked meanwhile
+        assert not current_process().mailbox
+        assert await receive(timeout=20) == "of a view"
+        topics.unsubscribe("prices")
+
+    bob.pubsub.subscribe("prices")
+    await asyncio.to_thread(lambda: [alice.pubsub.broadcast("prices", each) for each in (object(), *range(500))])
+    assert [await receive(timeout=20) for _ in range(500)] == list(range(500))
+    with pytest.raises(NotInProcess):
+        await asyncio.to_thread(asyncio.run, alice.pubsub.publish("prices", 1))
+    with pytest.raises(NotInProcess):
+        await asyncio.to_thread(alice.reminders.every, "tick", print, seconds=1)
 
 
 async def test_each_topic_has_its_own_messages(cluster: Cluster) -> None:
