@@ -7,11 +7,12 @@ import asyncio
 import logging
 import os
 from collections import Counter
+from datetime import timedelta
 from itertools import pairwise
 
 import pytest
 
-from barrel_p2p import Atom, ConfigError, Entity, exit, method, receive, self_pid, spawn
+from barrel_p2p import Atom, ConfigError, Entity, NotConnected, exit, method, receive, self_pid, spawn
 from barrel_p2p.cluster.reminders.runner import FINISH_S, Runner
 from barrel_p2p.cluster.reminders.runs import MAX_RUNNING
 from barrel_p2p.testing.world import World
@@ -381,3 +382,41 @@ async def test_mistakes_are_refused_at_once(world):
     ]:
         with pytest.raises(ConfigError, match=text):
             mistake()
+
+
+@story
+async def test_a_parameter_with_a_default_does_not_get_the_time(world):
+    runs = []
+    await world.cluster(1, lambda node: node.reminders.every("sweep", lambda dry=False: runs.append(dry), seconds=1))
+    await world.until(lambda: runs)
+    assert runs[0] is False
+
+
+@story
+async def test_a_node_that_has_stopped_takes_no_reminder(world):
+    host, _ = await world.cluster(2)
+    reminders = host.node.reminders
+    await host.stop()
+    with pytest.raises(ConfigError, match="has stopped"):
+        await reminders.remind_after(("invoice", 1), 60)
+
+
+@story
+async def test_a_key_that_misses_its_function_is_logged(world):
+    handler, other = await world.cluster(2)
+    handler.node.reminders.handle("invoice", lambda key, payload: None)
+    await asyncio.sleep(1)
+    await remind(other, [("invoice", 1), "for a subscriber that starts later"], 60)
+    assert not logged(world, logging.WARNING, "no function")
+    await remind(other, ["invoice", ["invoice", 1]], 60)
+    await remind(handler, [("invoise", 1)], 60)
+    assert len(logged(world, logging.WARNING, "no function")) == 3
+
+
+@story
+async def test_a_client_in_no_cluster_runs_no_schedule(world):
+    client = await world.client()
+    with pytest.raises(NotConnected, match="contact_nodes"):
+        client.node.reminders.every("tick", lambda: None, seconds=1)
+    with pytest.raises(ConfigError, match="total_seconds"):
+        client.node.reminders.every("tick", lambda: None, seconds=timedelta(hours=1))

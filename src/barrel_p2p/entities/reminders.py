@@ -19,6 +19,7 @@ from weakref import WeakValueDictionary
 
 from barrel_p2p.cluster.reminders.kinds import ENTITY, due_ms, parked
 from barrel_p2p.cluster.reminders.service import RemindersService
+from barrel_p2p.cluster.reminders.timetable import advice_for
 from barrel_p2p.cluster.reminders.work import Handler
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.entities.keys import MAX_KEY, Key
@@ -156,7 +157,7 @@ class OwnReminders:
         if not isinstance(name, str) or not 0 < len(name) <= MAX_NAME:
             raise ValueError(f"the name of a reminder is a text of 1 to {MAX_NAME} characters, not {name!r:.300}")
         if seconds.__class__ not in (int, float) or not abs(seconds) < 1e15:
-            raise ValueError(f"seconds must be a finite number, not {seconds!r:.100}")
+            raise ValueError(f"seconds must be a finite number, not {seconds!r:.100}{advice_for(seconds)}")
         name = str(name)
         at_ms = await self._time_of(key, name) if keeps_due else None
         if at_ms is not None and at_ms <= self._context.wall_ms() + SKEW_MS:

@@ -10,7 +10,7 @@ from typing import Any, Final
 from barrel_p2p.cluster.placement.rendezvous import partition
 from barrel_p2p.cluster.reminders.kinds import OURS
 from barrel_p2p.cluster.reminders.service import RemindersService
-from barrel_p2p.cluster.reminders.timetable import timetable
+from barrel_p2p.cluster.reminders.timetable import advice_for, timetable
 from barrel_p2p.cluster.reminders.work import Handler, Schedule
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.errors import ConfigError
@@ -55,20 +55,21 @@ class Reminders:
 
         Args:
             name: Identifies the schedule in the cluster.
-            function: An async function. If it takes an argument, it gets the planned time of the run, a ``datetime``.
+            function: An async function. If it needs an argument, it gets the planned time of the run, a ``datetime``.
             cron: Minute, hour, day, month and weekday, as in a crontab. It needs the extra ``cron``.
             seconds: An interval instead, from 0.1. The runs are at its multiples since 1970.
             timezone: The time zone of ``cron``. Default: UTC.
 
         Raises:
             ConfigError: An argument is wrong, or this node has a schedule of that name already.
+            NotConnected: This is a client without ``contact_nodes`` that has not joined a cluster.
         """
         _check_name("name of a schedule", name)
         times = timetable(cron, seconds, timezone, self._context.wall_ms())
-        count = _count_arguments(function, (1, 0), "the time of the run, or nothing")
+        count = _count_arguments(function, (0, 1), "the time of the run, or nothing")
         run: Callable[..., Any] = function
-        runner, copy = self._service.runner, self._service.copy
-        runner.add(Schedule(self._context, copy, runner.progress, name, run if count else lambda _: run(), times))
+        service, progress = self._service, self._service.runner.progress
+        service.add(Schedule(self._context, service.copy, progress, name, run if count else lambda _: run(), times))
 
     def handle(self, kind: str, function: Callable[[Any, Any], Any]) -> None:
         """Call ``await function(key, payload)`` for the reminders whose key is a tuple ``(kind, ...)``.
@@ -82,11 +83,12 @@ class Reminders:
 
         Raises:
             ConfigError: An argument is wrong, or this node handles the kind already.
+            NotConnected: This is a client without ``contact_nodes`` that has not joined a cluster.
         """
         _check_name("kind of a reminder", kind)
         _count_arguments(function, (2,), "a key and a payload")
         service = self._service
-        service.runner.add(
+        service.add(
             Handler(
                 self._context, service.copy, str(kind), lambda key, data, _: function(key, data), waits_at_stop=True
             )
@@ -124,7 +126,7 @@ class Reminders:
     async def remind_after(self, key: Any, seconds: float, payload: Any = None) -> None:
         """Set a reminder for ``seconds`` from now, as ``remind`` does."""
         if seconds.__class__ not in (int, float):
-            raise ValueError(f"seconds must be a number, not {seconds!r:.100}")
+            raise ValueError(f"seconds must be a number, not {seconds!r:.100}{advice_for(seconds)}")
         await self.remind(key, self._context.wall_ms() / 1000 + seconds, payload)
 
     async def cancel(self, key: Any) -> None:
@@ -164,7 +166,7 @@ def _count_arguments(function: Any, counts: tuple[int, ...], expected: str) -> i
     try:
         signature = inspect.signature(function)
     except ValueError:  # some built-in functions have none
-        return counts[0]
+        return counts[-1]
     for count in counts:
         try:
             signature.bind(*[None] * count)

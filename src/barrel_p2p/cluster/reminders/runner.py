@@ -155,6 +155,13 @@ class Runner(Driver):
             return False
         return kind in self._work or kind.startswith(OURS) or self._marked_until(kind) > self._context.wall_ms()
 
+    def is_near_miss(self, key: Any) -> bool:
+        """Whether a reminder has no function, but seems to be meant for one."""
+        if self.is_for_function(key):
+            return False
+        handles = any(not kind.startswith(OURS) for kind in self._work)
+        return handles or self.is_for_function(tuple(key) if isinstance(key, list) else (key,))
+
     def schedules(self) -> list[ScheduleInfo]:
         """The schedules for which a living node has a function, by name."""
         found = []

@@ -17,15 +17,17 @@ from barrel_p2p.cluster.reminders.copy import Copy, ReminderState
 from barrel_p2p.cluster.reminders.kinds import parked
 from barrel_p2p.cluster.reminders.mailboxes import Mailboxes
 from barrel_p2p.cluster.reminders.runner import Runner
+from barrel_p2p.cluster.reminders.work import Work
 from barrel_p2p.distribution.channel import Channel
 from barrel_p2p.distribution.context import NodeService
 from barrel_p2p.distribution.kernel import Kernel
 from barrel_p2p.distribution.peer_driver import PeerDriver
-from barrel_p2p.errors import NotConnected
+from barrel_p2p.errors import ConfigError, NotConnected
 from barrel_p2p.membership.joining.service import JoiningService
 from barrel_p2p.membership.service import Membership
 from barrel_p2p.overlay.hyparview.events import Notification, PeerUp
 from barrel_p2p.overlay.service import Overlay
+from barrel_p2p.process.current import runtime_of
 from barrel_p2p.process.process import Process
 from barrel_p2p.registry.api import Registry
 from barrel_p2p.registry.service import RegistryService
@@ -35,6 +37,7 @@ from barrel_p2p.replication.map_state import Put, Remove
 from barrel_p2p.replication.ormap import Change
 from barrel_p2p.replication.service import Replication
 from barrel_p2p.replication.wire import Rules
+from barrel_p2p.support.shown import Shown
 from barrel_p2p.term.keys import term_key
 from barrel_p2p.term.node_name import is_visitor
 from barrel_p2p.term.types import Atom
@@ -127,11 +130,30 @@ class RemindersService(PeerDriver, NodeService):
         if self.runner.is_for_function(key):
             at_ms = parked(at_ms, self._context.wall_ms())
         await self._write(Put(key, (at_ms, payload, version)))
+        if self.runner.is_near_miss(key) and not self._registry.lookup(LISTENERS):
+            text = "the reminder %s will wait, because it has no subscriber and no function: `handle` takes (kind, ...)"
+            log.warning(text, Shown(key))
+
+    def add(self, work: Work) -> None:
+        """Let this node call a function of the user."""
+        self._check_running()
+        if is_visitor(self._name) and not self._context.options.contact_nodes and not self._is_in_cluster():
+            raise NotConnected(
+                "this client is in no cluster, so it would run the function by itself: "
+                "give it contact_nodes, or await node.join(...) first"
+            )
+        self.runner.add(work)
 
     async def remove(self, key: Any) -> None:
         await self._write(Remove(self._codec.decode(self._codec.encode(key))))
 
+    def _check_running(self) -> None:
+        runtime_of(self._context.runtime)  # checks the thread
+        if self._stopped:
+            raise ConfigError(f"{self._name} has stopped: use its reminders only while it runs")
+
     async def _write(self, operation: Put | Remove) -> None:
+        self._check_running()
         if is_visitor(self._name) and not self._is_in_cluster() and not self._mailboxes.any():
             raise NotConnected(
                 "this client is in no cluster, so no other node would hear of its reminders: "

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from datetime import UTC, datetime, tzinfo
+from datetime import UTC, datetime, timedelta, tzinfo
 from typing import Any, Final
 from zoneinfo import ZoneInfo
 
@@ -44,7 +44,8 @@ class Interval(Timetable):
 
     def __init__(self, seconds: Any) -> None:
         if seconds.__class__ not in (int, float) or not MIN_SECONDS <= seconds <= MAX_SECONDS:
-            raise ConfigError(f"seconds must be a number from {MIN_SECONDS} to {MAX_SECONDS}, not {seconds!r:.100}")
+            wanted = f"a number from {MIN_SECONDS} to {MAX_SECONDS}"
+            raise ConfigError(f"seconds must be {wanted}, not {seconds!r:.100}{advice_for(seconds)}")
         self._ms: int = round(seconds * 1000)
 
     def after(self, ms: int) -> int:
@@ -95,6 +96,11 @@ def timetable(cron: Any, seconds: Any, timezone: Any, wall_ms: int) -> Timetable
     if timezone is not None:
         raise ConfigError("timezone= has no effect on seconds=. For a local time of the day, use cron=")
     return Interval(seconds)
+
+
+def advice_for(seconds: Any) -> str:
+    """The end of an error about a wrong number of seconds."""
+    return ": pass its total_seconds()" if isinstance(seconds, timedelta) else ""
 
 
 def _zone(timezone: Any) -> tzinfo:
