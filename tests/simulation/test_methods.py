@@ -226,3 +226,37 @@ async def test_a_stream_that_is_cancelled_within_a_save_leaves_the_entity_able_t
     owner.kill()
     await asyncio.sleep(60)
     assert [note for note in (await client.run(ANN.where))[2] if note != "answered"] == list(map(str, pauses))
+
+
+@story
+async def test_a_stream_does_not_time_out_if_its_items_came_while_the_reader_was_blocked(world):
+    _, _, client, _ = await cluster(world)
+    reading = client.run(read, Agent.ref("ann", timeout=5).answer(10), got := [])
+    for count in (2, 10):  # before an item, and before the end
+        await world.until(lambda count=count: len(got) >= count)
+        client.block(6)
+    assert await reading == list(range(10))
+
+
+@story
+async def test_the_errors_of_usual_mistakes_say_what_to_do(world):
+    (host,) = await world.cluster(1, lambda node: node.entities.register(Agent))
+    with pytest.raises(Refused, match=r"timeout of a call .* ref\(\)"):
+        await host.run(lambda: ANN.where(timeout=3))
+    with pytest.raises(TypeError, match=r"Agent\.ref\('ann'\)"):
+        Agent.at("ann")
+    with pytest.raises(ConfigError, match="the class Agent itself"):
+        host.node.entities.register(Agent())
+    with pytest.raises(TypeError, match=r"node\.lifespan\(\)"):
+        host.node.lifespan(object())  # FastAPI passes its app if the parentheses are missing
+
+
+def test_a_marked_method_hides_nothing_that_the_library_needs():
+    @method
+    async def marked(self): ...
+
+    for base, name in [(Entity, "save"), (Entity, "ref"), (Entity, "terminate"), (GenServer, "get_state")]:
+        with pytest.raises(TypeError, match=f"Document.{name} hides"):
+            type("Document", (base,), {name: marked})
+    for base, name in [(Entity, "start"), (Entity, "stop"), (GenServer, "save")]:
+        type("Game", (base,), {name: marked})

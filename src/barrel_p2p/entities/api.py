@@ -261,6 +261,8 @@ class Entities:
 
 
 def _name_of(kind: str | type[Entity]) -> str:
+    if isinstance(kind, Entity):
+        raise ConfigError(f"pass the class {type(kind).__name__} itself, not an object of it")
     name = kind_of(kind) if isinstance(kind, type) and issubclass(kind, Entity) else kind
     if not isinstance(name, str) or not KIND.fullmatch(name):
         raise ConfigError(f"the kind of an entity is a text of letters, digits, _, - and ., not {name!r:.200}")

@@ -10,6 +10,7 @@ from barrel_p2p.errors import ConfigError
 from barrel_p2p.process.gen_server import GenServer
 from barrel_p2p.process.handles import handle_class
 from barrel_p2p.process.method_calls import no_such_method
+from barrel_p2p.process.methods import refuse_marks
 from barrel_p2p.process.names import entity
 
 if TYPE_CHECKING:
@@ -49,6 +50,17 @@ class Entity(GenServer):
 
     #: The name of this kind of entity in the cluster and in the store. Each class sets it.
     kind: ClassVar[str]
+
+    def __init_subclass__(cls, **options: Any) -> None:
+        super().__init_subclass__(**options)
+        refuse_marks(cls, ("kind", "ref", "key", "node", "save", "remind_after"))
+
+    @classmethod
+    def at(cls, to: Any, node: Any = None, *, timeout: float | None = 5.0) -> Self:
+        """Return a handle for an address such as a pid. For a key, use ``ref``."""
+        if isinstance(to, (str, bytes, int)):
+            raise TypeError(f"an entity has a key instead of a name: write {cls.__name__}.ref({to!r:.80})")
+        return super().at(to, node, timeout=timeout)
 
     @classmethod
     def ref(

@@ -119,7 +119,7 @@ async def gen_call(
         if target is None:
             raise _unknown(to, _call_location(to, request, timeout))
         if type(target) is Pid and caller is not None and target.id == caller.pid.id and _is_running(caller, target):
-            text = "a process can't call itself: it would wait for ever"
+            text = "a process can't call itself: it would wait for ever. A server can await its own methods on `self`"
             raise CallError(Atom("calling_self"), text, call=_call_location(to, request, timeout))
         if caller is not None and caller.bounded:
             caller.begin_selective_receive()  # it takes no message before the reply is here

@@ -11,13 +11,19 @@ from barrel_p2p.process import multi_call as _multi_call
 from barrel_p2p.process import requests as _requests
 from barrel_p2p.process.handles import handle_class
 from barrel_p2p.process.method_calls import no_such_method
-from barrel_p2p.process.methods import methods_of
+from barrel_p2p.process.methods import methods_of, refuse_marks
 from barrel_p2p.process.results import NOREPLY
 from barrel_p2p.process.server_loop import ServerLoop, start_server
 from barrel_p2p.support.shown import Shown, shown
 from barrel_p2p.term.types import Atom, Pid, Reference
 
 logger = logging.getLogger("barrel_p2p.process")
+
+#: The callbacks, and what every server needs. A ``@method`` may take other names of the class, such as ``stop``.
+_NEEDED = (
+    *("handle_call", "handle_cast", "handle_info", "handle_continue", "handle_reminder"),
+    *("init", "terminate", "handoff", "get_state", "set_state", "at", "continue_", "set_timeout"),
+)
 
 
 class GenServer:
@@ -48,6 +54,10 @@ class GenServer:
     _loop: ServerLoop
 
     # --- callbacks --------------------------------------------------------------------------------------------------
+
+    def __init_subclass__(cls, **options: Any) -> None:
+        super().__init_subclass__(**options)
+        refuse_marks(cls, _NEEDED)
 
     async def init(self, *args: Any, **options: Any) -> Any:
         """Set up the state. ``start`` passes its arguments on, and waits until ``init`` is done.

@@ -82,7 +82,8 @@ class MethodCalls:
         try:
             arguments, keywords = method.parameters.check(parts, keywords)
         except TypeError as error:
-            raise Refused(f"wrong arguments for {title}: {str(error)[:300]}") from None
+            advice = ". The timeout of a call is an argument of at() or ref()" if "timeout" in keywords else ""
+            raise Refused(f"wrong arguments for {title}: {str(error)[:300]}{advice}") from None
         work: Work = partial(method.function, loop.server, *arguments, **keywords)
         if relay is not None:
             work = partial(_stream, loop, relay, work)

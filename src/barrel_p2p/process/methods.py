@@ -6,9 +6,9 @@ A request is ``{add, Item}``, or the atom alone for a call without arguments. Ar
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from functools import lru_cache
-from inspect import isasyncgenfunction, iscoroutinefunction, isfunction
+from inspect import getattr_static, isasyncgenfunction, iscoroutinefunction, isfunction
 from typing import Any, Final, TypeVar, overload
 
 from barrel_p2p.process.parameters import Parameters
@@ -75,6 +75,13 @@ class Method:
             arguments, keywords = self.parameters.by_position(arguments, keywords)
         request = (self.name, *arguments) if arguments else self.name
         return (KEYWORDS, request, {Atom(name): value for name, value in keywords.items()}) if keywords else request
+
+
+def refuse_marks(server: type, needed: Iterable[str]) -> None:
+    """Raise TypeError if a marked method of a class hides one of the names that the library needs."""
+    for name in needed:
+        if hasattr(getattr_static(server, name, None), _MARK):
+            raise TypeError(f"the @method {server.__name__}.{name} hides the library's {name}: give it another name")
 
 
 def _find_methods(server: type) -> dict[str, Method]:

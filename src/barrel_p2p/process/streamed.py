@@ -91,6 +91,10 @@ async def _next(arrived: asyncio.Queue[Any], to: Any, timeout: float | None, run
         async with asyncio.timeout(timeout):
             return await arrived.get()
     except TimeoutError:
+        for _ in range(2):  # if the event loop was blocked, what has come meanwhile must still pass the relay
+            await asyncio.sleep(0)
+        if not arrived.empty():
+            return arrived.get_nowait()
         text = f"no item from {address_text(to)} within {timeout} s"
         error = to.resolver(runtime).timed_out(to.name, text) if isinstance(to, ServerName) else None
         raise error or CallTimeout(TIMEOUT, text) from None
