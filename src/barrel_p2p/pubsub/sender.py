@@ -19,6 +19,7 @@ from barrel_p2p.term.types import Atom
 
 log = logging.getLogger("barrel_p2p.pubsub")
 
+COLLECT_S: Final = 0.001  # after which a stream of messages is flushed, even if its chunk isn't full
 POLL_S: Final = 0.01  # while a stopping node waits for acknowledgements
 PATIENCE_POLLS: Final = 500  # without any: five seconds, as for other messages of a stopping node
 
@@ -36,7 +37,9 @@ def epoch_ms(context: ServiceContext) -> int:
 
 
 class Sender(Driver):
-    """The first message of a turn of the event loop leaves at once. The others leave together.
+    """A message after a pause leaves at once. Later ones are collected until a turn of the event loop brings none.
+
+    A frame costs as much as a hundred small messages, so a steady publisher should fill it.
 
     Attributes:
         congested: The interests of the nodes that publishers must wait for, each with its gate.
@@ -52,12 +55,14 @@ class Sender(Driver):
         self._broadcasts = broadcasts
         self._packer = Packer(Codec(max_bytes=(1 << 32) - 1))  # each message was checked against the limits
         self._collects = False
+        self._added = False  # in this turn
         self.congested: dict[Run, tuple[Interest, Gate]] = {}
         self.flushed_at = context.now()
 
     def add(self, topic: bytes, body: bytes) -> bool:
         """Publish an encoded message. Return whether it has filled a chunk."""
         full = self._packer.add(topic, body, self._context.now())
+        self._added = True
         if not self._collects:
             self._collects = True
             self._context.call_soon(self._end_turn)
@@ -77,8 +82,11 @@ class Sender(Driver):
             self.tell(outbox.Published(chunks))
 
     def _end_turn(self) -> None:
-        self._collects = False
-        self.flush()
+        self._collects, self._added = self._added, False
+        if self._collects:
+            self._context.call_soon(self._end_turn)
+        if not self._collects or self._context.now() >= self.flushed_at + COLLECT_S:
+            self.flush()
 
     async def finish(self) -> None:
         """Wait for the acknowledgements, for as long as any arrive."""
