@@ -13,6 +13,9 @@ use std::ops::Range;
 const KEEP: usize = 32 << 10;
 /// The first part has at least so many bytes. They show where a long binary begins.
 const START: usize = 1 << 10;
+/// Each growth may copy the gathered bytes. So they grow by this factor, but by at most `LEAP` or their own size.
+const GROWTH: usize = 16;
+const LEAP: usize = 1 << 20;
 /// The most terms before a long binary, and bytes behind it. The rest of the message is then quick to decode.
 const AROUND: usize = 4 << 10;
 /// Kept chunks leave at least `SPARE - 2 * STEP` bytes of memory to the rest of the node, because each fills half of its
@@ -61,7 +64,21 @@ impl Arriving {
             self.parts.push(chunk);
             return Ok(());
         }
-        append(&mut self.gathered, &chunk)
+        if self.gathered.capacity() - self.gathered.len() < chunk.len() {
+            self.grow(chunk.len())?;
+        }
+        self.gathered.extend_from_slice(&chunk);
+        Ok(())
+    }
+
+    /// Makes room for a chunk that `len` counts already, and for those that will follow it.
+    fn grow(&mut self, chunk: usize) -> Result<(), String> {
+        let whole = self.claimed().map_or(0, |length| 4 + length);
+        let gathered = self.gathered.len();
+        let ahead = (gathered * GROWTH).min(gathered.max(LEAP));
+        let more = chunk + ahead.min(whole.saturating_sub(self.len));
+        let room = self.gathered.try_reserve_exact(more);
+        room.map_err(|_| no_memory(self.len))
     }
 
     /// The complete frame. If most of it is the content of one binary, that content stays in its parts.

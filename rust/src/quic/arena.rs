@@ -4,6 +4,9 @@
 //! is lent with its buffer, which comes back when QUIC and the decoder have dropped all slices of it. This saves a copy.
 //! It also saves page faults: a message of 1 MiB would otherwise come in megabytes of new memory, which the C library
 //! gives back to the kernel after each message.
+//!
+//! Short datagrams that the kernel has coalesced are lent too, but only in the `KEPT` buffers. QUIC limits the memory of
+//! a connection by the sizes of its datagrams, and doesn't know that one of them holds a whole buffer.
 
 use bytes::{Bytes, BytesMut};
 use quinn_udp::RecvMeta;
@@ -52,19 +55,30 @@ impl Arena {
         let mut datagrams = Vec::with_capacity(count);
         for i in 0..count {
             let meta = self.meta[i];
-            if meta.len >= LONG && meta.stride >= meta.len {
-                datagrams.extend(self.lend(i, meta.len).map(|datagram| (meta, datagram)));
+            let stride = meta.stride.max(1);
+            if let Some(mut lent) = self.lend(i, meta.len, stride) {
+                while lent.len() > stride {
+                    datagrams.push((meta, lent.split_to(stride)));
+                }
+                datagrams.push((meta, lent));
             } else {
-                let each = self.buffers[i][..meta.len].chunks(meta.stride.max(1));
+                let each = self.buffers[i][..meta.len].chunks(stride);
                 datagrams.extend(each.map(|datagram| (meta, BytesMut::from(datagram))));
             }
         }
         datagrams
     }
 
-    /// None if there is no memory for another buffer. The datagram is then lost, and QUIC asks for it again.
-    fn lend(&mut self, i: usize, size: usize) -> Option<BytesMut> {
-        let next = self.returned().or_else(new_buffer)?;
+    /// The first `size` bytes of a buffer, which are datagrams of `stride` bytes. None if they must be copied.
+    fn lend(&mut self, i: usize, size: usize, stride: usize) -> Option<BytesMut> {
+        if size < LONG {
+            return None;
+        }
+        let next = match self.returned() {
+            Some(buffer) => buffer,
+            None if stride >= LONG || self.lent.len() < KEPT => new_buffer()?,
+            None => return None,
+        };
         let mut buffer = std::mem::replace(&mut self.buffers[i], next);
         let datagram = buffer.split_to(size);
         if self.lent.len() < KEPT {
@@ -129,12 +143,29 @@ mod tests {
     }
 
     #[test]
-    fn coalesced_and_short_datagrams_are_copied() {
+    fn short_datagrams_are_copied() {
         let mut arena = Arena::default();
-        let datagrams = receive(&mut arena, 7, 50_000, 1400);
-        assert_eq!(datagrams.len(), 36);
-        assert_eq!(datagrams[35][..], [7; 1000]);
         assert_eq!(receive(&mut arena, 7, 1200, 1200)[0][..], [7; 1200]);
+        assert_eq!(receive(&mut arena, 7, 3000, 1400)[2][..], [7; 200]);
         assert!(arena.lent.is_empty());
+    }
+
+    #[test]
+    fn coalesced_datagrams_hold_only_the_kept_buffers() {
+        let mut arena = Arena::default();
+        let mut held = Vec::new();
+        for byte in 0..2 * KEPT as u8 {
+            let mut datagrams = receive(&mut arena, byte, 50_000, 1400);
+            assert_eq!(datagrams.len(), 36);
+            assert_eq!(datagrams[35][..], [byte; 1000]);
+            held.push(datagrams.remove(35));
+        }
+        assert!((0..)
+            .zip(&held)
+            .all(|(byte, last)| last[..] == [byte; 1000]));
+        let (lent, copied) = held.split_at_mut(KEPT);
+        arena.lent.clear(); // so that each datagram has the last reference to its buffer
+        assert!(lent.iter_mut().all(|last| last.try_reclaim(LONG)));
+        assert!(!copied.iter_mut().any(|last| last.try_reclaim(LONG)));
     }
 }
