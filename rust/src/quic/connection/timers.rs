@@ -113,9 +113,9 @@ impl Connection {
             || (suspicion.reports >= 3 && now >= suspicion.since + unreachable)
         {
             let text = if handshaking {
-                "nobody listens on that port (the host says: port unreachable)"
+                "nobody listens on that port (the machine says: port unreachable)"
             } else {
-                "the host says that the peer's port is closed; its process has ended"
+                "the machine says that the peer's port is closed; its process has ended"
             };
             self.close(now, 0, "", CloseReason::new("unreachable", text));
         } else if now >= suspicion.next_probe {

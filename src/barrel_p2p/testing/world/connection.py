@@ -386,7 +386,7 @@ class SimulatedConnection(Connection):
         elif self._refused_ms is None:
             self._refused_ms = now
         if self._refused_ms is not None and now - self._refused_ms >= UNREACHABLE_MS:
-            self._fail("unreachable", "the host says that the peer's port is closed; its process has ended")
+            self._fail("unreachable", "the machine says that the peer's port is closed; its process has ended")
         elif now - self._heard_ms >= self._options.net_ticktime_ms:
             self._fail("timeout", "the peer was silent for too long")
         else:
