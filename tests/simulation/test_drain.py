@@ -5,7 +5,7 @@ from collections import Counter
 
 import pytest
 
-from barrel_p2p import (
+from barrel_p2p import NOREPLY, (
     NOREPLY,
     CallError,
     ConfigError,
@@ -357,22 +357,17 @@ async def test_a_plain_handoff_and_a_state_by_keyword_keep_the_state(world):
 
 
 @story
-async def test_a_handoff_that_returns_nothing_keeps_what_was_saved(world):
-    class Tidy(Worker):
+async def test_a_handoff_keeps_the_state_with_noreply_and_clears_it_with_none(world):
+    class Session(Worker):
         async def handoff(self):
-            if "done" in self.notes:
-                await self.save(None)
+            return None if "logged out" in self.notes else NOREPLY
 
-    (host,) = await cluster(world, 1, Tidy, idle_timeout=1)
-    await ask_all(host, ("work", 0))
-    await asyncio.sleep(5)
-    assert not [line for line in world.log if "returned None" in line.text]  # there was no state to keep
+    (host,) = await cluster(world, 1, Session, idle_timeout=1)
     await ask_all(host, ("work", 0))
     await ask_all(host, "save")
     await asyncio.sleep(5)
     assert await ask_all(host) == [[0]] * len(KEYS)
-    assert len([line for line in world.log if "returned None" in line.text]) == 1
-    await ask_all(host, ("timer", 0, "done"))
+    await ask_all(host, ("timer", 0, "logged out"))
     await asyncio.sleep(5)
     assert await ask_all(host) == [[]] * len(KEYS)
 

@@ -72,10 +72,6 @@ class Custody:
     def has_claim(self) -> bool:
         return self._claim is not None
 
-    @property
-    def has_state(self) -> bool:
-        return self._known[-1] != self._digest(b"")
-
     def doubt(self) -> None:
         self._sure_until = -inf
 

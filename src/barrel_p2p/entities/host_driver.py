@@ -96,7 +96,7 @@ class HostDriver(Driver):
         self._fetches: dict[Hashable, asyncio.Task[None]] = {}
         self._stalls = Stalls(context, states.obstacle, self._stalled)
         self.timers = LeftTimers(context, kind, machine.views, self._timers_of, self._want, self._pass_on)
-        self._warned: set[str] = set()
+        self._warned = False
         self._active = machine.views.active
         self.left: asyncio.Future[None] = self._runtime.loop.create_future()
         if idle_timeout is not None:
@@ -284,12 +284,6 @@ class HostDriver(Driver):
     def may_serve(self) -> bool:
         return self.context.now() < self.machine.views.serves_until
 
-    def warn_once(self, text: str) -> None:
-        """Log a mistake of the kind's server. The text has a ``%s`` for the kind."""
-        if text not in self._warned:
-            self._warned.add(text)
-            log.warning(text, self._kind)
-
     async def save(self, entity: EntityLoop, state: Any) -> None:
         key = entity.key
         data = b"" if state is None else self._codec.encode_stored(state)
@@ -298,8 +292,9 @@ class HostDriver(Driver):
         self.context.check_size(len(data) + len(entity.custody.row))
         if not self.may_serve():
             raise unavailable(f"{self.context.name} has lost the quorum of {self._kind!r}, so it saves nothing")
-        if not entity.custody.needs_state:
-            self.warn_once("%s saves a state that its init doesn't take: write init(self, key, state=None)")
+        if not entity.custody.needs_state and not self._warned:
+            self._warned = True
+            log.warning("%s saves a state that its init doesn't take: write init(self, key, state=None)", self._kind)
         try:
             with self._stalls.watch(key):
                 await entity.custody.save(data)

@@ -117,7 +117,7 @@ class GenServer:
         """Return the state for the next process of an entity, because this one moves or is idle.
 
         It must be a term. The next process gets it in ``init``. By default that is what was last given to ``save``.
-        ``NOREPLY`` keeps that state. So does None, with a warning. Only ``save(None)`` deletes a state.
+        Return ``NOREPLY`` to keep that state. None replaces it, as any other value does.
         """
         return NOREPLY
 
