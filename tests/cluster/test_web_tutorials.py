@@ -106,6 +106,9 @@ def test_an_agent_streams_through_an_update_and_wakes_after_a_restart(programs: 
         with post(f"{other}/ann/cancel") as cancelled:
             assert json.load(cancelled) == {"cancelled": 1}
         assert len(answer.read()) < 6000
+    with post(f"{front}/ann/ask", question="on " * 2000) as answer:
+        assert answer.read(4) == b"You "
+    block_until(lambda: not status(other)["thinking"], 60)  # the browser has left
 
     # One node relays an answer, and another one makes it. Both are told to stop in the middle of it.
     question = " ".join(map(str, range(15)))
