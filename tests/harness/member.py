@@ -1,16 +1,16 @@
 """The program of a node in an OS process of its own, which tests steer by remote calls.
 
-It sends its port to the test once it listens. It ends when the test closes the connection. Tests call the functions
-that it exports as module ``member``.
+It sends its port to the test once it listens. It ends when the test closes the connection. It exports the public
+functions of this file as module ``member``.
 """
 
 from __future__ import annotations
 
 import asyncio
 import gc
+import inspect
 import itertools
 import logging
-import os
 import resource
 import sys
 import time
@@ -32,14 +32,9 @@ from barrel_p2p import (
     self_pid,
     send,
     spawn,
-    whereis,
 )
 
 node: Node
-
-
-def pid_of(name: str) -> Pid | None:
-    return whereis(name)
 
 
 def block(seconds: float) -> str:
@@ -61,10 +56,6 @@ def nodes() -> list[Atom]:
 async def connect(name: str) -> str:
     await node.connect(name)
     return "connected"
-
-
-def os_pid() -> int:
-    return os.getpid()
 
 
 async def sleep_for(seconds: float) -> str:
@@ -176,24 +167,12 @@ def open_map(name: str, options: dict[str, Any]) -> int:
     return len(node.maps.open(name, **options))
 
 
-def close_map(name: str) -> None:
-    node.maps.close(name)
-
-
 def map_items(name: str) -> list[tuple[Any, Any]]:
     return list(node.maps.open(name).items())
 
 
 def map_put(name: str, key: Any, value: Any) -> None:
     node.maps.open(name)[key] = value
-
-
-def map_discard(name: str, key: Any) -> None:
-    node.maps.open(name).discard(key)
-
-
-def map_refused(name: str) -> dict[str, int]:
-    return node.maps.open(name).statistics().refused
 
 
 def map_write(name: str, number: int, keys: int) -> None:
@@ -243,14 +222,6 @@ def register_services(name: str, count: int) -> Pid:
     for number in range(count):
         node.registry.register(f"{name} {number}", pid, {"number": number})
     return pid
-
-
-def unregister_service(name: str) -> None:
-    node.registry.unregister(name)
-
-
-def services_of(name: str) -> list[tuple[Atom, Pid]]:
-    return [(service.node, service.pid) for service in node.registry.lookup(name)]
 
 
 def service_names() -> list[Any]:
@@ -318,56 +289,21 @@ async def loop_worker(seconds: float) -> None:
 
 def run(options: dict[str, Any], test: Connection) -> None:
     logging.basicConfig(level="WARNING", stream=sys.stderr)
-    asyncio.run(serve(options, test))
+    asyncio.run(_serve(options, test))
 
 
-def wait_for_end(test: Connection) -> None:
+def _wait_for_end(test: Connection) -> None:
     with suppress(EOFError):
         test.recv()
 
 
-async def serve(options: dict[str, Any], test: Connection) -> None:
+async def _serve(options: dict[str, Any], test: Connection) -> None:
     global node
     async with Node(**options) as node:
-        for function in (
-            pid_of,
-            block,
-            rss_mb,
-            nodes,
-            connect,
-            os_pid,
-            sleep_for,
-            fail,
-            echo_back,
-            start_echo,
-            start_collector,
-            start_trapper,
-            start_adder,
-            register_global,
-            global_pid_of,
-            take_global_lock,
-            register_services,
-            unregister_service,
-            services_of,
-            join_group,
-            service_names,
-            end,
-            loop_worker,
-            open_map,
-            close_map,
-            map_items,
-            map_put,
-            map_discard,
-            map_refused,
-            start_writer,
-            start_counter,
-            map_holds,
-            start_candidate,
-            remind_after,
-            host_lines,
-        ):
-            node.export(function, module="member")
+        for name, function in globals().items():
+            if inspect.isfunction(function) and function.__module__ == __name__ and not name.startswith(("_", "run")):
+                node.export(function, module="member")
         if node.options.proto_dist == "barrel_p2p":
             node.streams.register_acceptor("echo", echo_stream)
         test.send(node.listen_address[1])
-        await asyncio.to_thread(wait_for_end, test)
+        await asyncio.to_thread(_wait_for_end, test)

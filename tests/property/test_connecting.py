@@ -40,7 +40,7 @@ KINDS: dict[str, dict[str, Any]] = {
 def play(kind: str, schedule: bytes) -> World:
     world = World(schedule=schedule, **KINDS[kind])
     try:
-        world.run()
+        world.play()
     except Exception as error:
         replay = f"PYTHONPATH=tests:src python {__file__} '{kind}' {schedule.hex()}"
         error.add_note(f"replay it with: {replay}")

@@ -1,12 +1,12 @@
 """Whatever the network does, never more than one candidate leads by votes, and each new leader has a greater token.
 
 Messages are lost, doubled, delayed and reordered. Nodes restart with nothing but their disks. Their clocks run at
-different rates, and may be wrong by a day in each life. One seed is one such story.
+different rates, and may be wrong by a day in each creation. One seed is one such story.
 """
 
 from __future__ import annotations
 
-from heapq import heappop, heappush
+from itertools import count
 from random import Random
 from typing import Any
 
@@ -28,6 +28,7 @@ from barrel_p2p.replication.hlc import Clock
 from barrel_p2p.support.machine import StartTimer, StopTimer, TimerFired
 from barrel_p2p.term.types import Atom, Pid
 from harness.names import nth
+from harness.timeline import Timeline
 
 NAMES = [Atom(f"n{number}@h") for number in range(5)]
 QUORUM = 3
@@ -37,16 +38,16 @@ STORY_S = 400.0
 
 
 class Node:
-    """One life of a node."""
+    """One creation of a node."""
 
-    def __init__(self, world: World, name: Atom, life: int) -> None:
+    def __init__(self, world: World, name: Atom, creation: int) -> None:
         self.world = world
         self.name = name
-        self.pid = Pid(name, 1, 0, life)
+        self.pid = Pid(name, 1, 0, creation)
         self.rate = 1 + world.rng.uniform(-0.02, 0.02)
         self.skew_ms = world.rng.randrange(-500, 500) + world.rng.choice([-1, 0, 0, 1]) * 86_400_000
         self.floor = world.disks[name]
-        self.timers: dict[Any, int] = {}
+        self.timers: dict[Any, StartTimer] = {}
         self.votes = Votes(
             name, lease_s=LEASE_S, clock=Clock(), voters=lambda _: NAMES, rng=world.rng, now=self.clock()
         )
@@ -57,21 +58,21 @@ class Node:
     def tell(self, event: Any) -> None:
         world = self.world
         if world.nodes.get(self.name) is not self:
-            return  # it belongs to an earlier life
+            return  # it belongs to an earlier creation
         wall_ms = WALL_MS + int(world.now * 1000) + self.skew_ms
         for action in self.votes.handle(event, now=self.clock(), wall_ms=wall_ms):
             match action:
                 case SendTo(peer, message):
                     world.send(self.name, peer, message)
                 case StartTimer(timer, at):
-                    self.timers[timer] = number = world.count
-                    world.at(at / self.rate + 0.001, self.fire, timer, number)
+                    self.timers[timer] = action
+                    world.at(at / self.rate + 0.001, self.fire, action)
                 case StopTimer(timer):
                     self.timers.pop(timer, None)
                 case Won(_, _, fence):
                     world.won(self, fence)
                 case Reserve(token):
-                    world.at(world.now + world.rng.uniform(0.001, 0.2), self.flush, token)
+                    world.later(world.rng.uniform(0.001, 0.2), self.flush, token)
                 case Lost():
                     pass
 
@@ -81,19 +82,18 @@ class Node:
             disks[self.name] = max(disks[self.name], token)
             self.tell(Reserved(self.floor, disks[self.name]))
 
-    def fire(self, timer: Any, number: int) -> None:
-        if self.timers.get(timer) == number:
-            del self.timers[timer]
-            self.tell(TimerFired(timer))
+    def fire(self, started: StartTimer) -> None:
+        if self.timers.get(started.timer) is started:
+            del self.timers[started.timer]
+            self.tell(TimerFired(started.timer))
 
 
-class World:
+class World(Timeline):
     def __init__(self, seed: int) -> None:
+        super().__init__()
         self.rng = Random(seed)
         self.election = nth(seed)
-        self.now = 0.0
-        self.count = 0
-        self.events: list[Any] = []
+        self.creations = count(1)
         self.side = dict.fromkeys(NAMES, 0)
         self.loss = self.rng.choice([0.0, 0.05, 0.3])
         self.disks = dict.fromkeys(NAMES, 0)
@@ -103,12 +103,8 @@ class World:
             self.start(name)
             self.at(self.rng.uniform(5, 30), self.disturb)
 
-    def at(self, when: float, call: Any, *args: Any) -> None:
-        self.count += 1
-        heappush(self.events, (when, self.count, call, args))
-
     def start(self, name: Atom) -> None:
-        node = self.nodes[name] = Node(self, name, self.count)
+        node = self.nodes[name] = Node(self, name, next(self.creations))
         node.tell(CandidacyStarted(self.election, node.pid, QUORUM))
 
     def send(self, sender: Atom, peer: Atom, message: Any) -> None:
@@ -116,7 +112,7 @@ class World:
         for _ in range(2 if rng.random() < 0.1 else 1):
             if rng.random() >= self.loss and self.side[sender] == self.side[peer]:
                 delay = rng.expovariate(2) if rng.random() < 0.1 else rng.uniform(0.001, 0.05)
-                self.at(self.now + delay, self.deliver, sender, peer, message)
+                self.later(delay, self.deliver, sender, peer, message)
 
     def deliver(self, sender: Atom, peer: Atom, message: Any) -> None:
         if peer in self.nodes:
@@ -124,7 +120,7 @@ class World:
 
     def disturb(self) -> None:
         rng = self.rng
-        self.at(self.now + rng.uniform(5, 40), self.disturb)
+        self.later(rng.uniform(5, 40), self.disturb)
         name = rng.choice(NAMES)
         node = self.nodes.get(name)
         what = rng.random()
@@ -136,7 +132,7 @@ class World:
             self.start(name)
         elif what < 0.8:
             del self.nodes[name]
-            self.at(self.now + rng.choice([0.1, 5, 20]), self.start, name)
+            self.later(rng.choice([0.1, 5, 20]), self.start, name)
         else:
             node.tell(Resigned(self.election))
             for other in list(self.nodes.values()):
@@ -150,11 +146,6 @@ class World:
         assert leaders == [winner.name], f"after {self.now:.3f} s"
         assert fence > max(self.tokens, default=0), f"after {self.now:.3f} s"
         self.tokens.append(fence)
-
-    def run(self, until: float) -> None:
-        while self.events[0][0] < until:
-            self.now, _, call, args = heappop(self.events)
-            call(*args)
 
 
 @pytest.mark.parametrize("seed", range(50))

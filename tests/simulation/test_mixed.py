@@ -104,8 +104,4 @@ def test_the_model_shows_what_happens_to_those_who_are_told_to_disconnect() -> N
     mixed = Mixed(20, 20, 1)
     mixed.run()
     assert sum(len(node.crashes) for node in mixed.erlang) >= 10
-    assert any(cause.startswith(Disconnect.__name__) for node in mixed.erlang for cause in _causes(node))
-
-
-def _causes(node: ErlangMembership) -> list[str]:
-    return [crash.cause for crash in node.crashes]
+    assert any(cause.startswith(Disconnect.__name__) for node in mixed.erlang for cause in node.crashes)

@@ -13,7 +13,6 @@ import time
 from collections.abc import Mapping
 from fcntl import ioctl
 from pathlib import Path
-from types import TracebackType
 from typing import Self
 
 LIMIT = 40.0  # seconds for a program to start and to answer on a busy machine
@@ -61,9 +60,7 @@ class Terminal:
     def __enter__(self) -> Self:
         return self
 
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    def __exit__(self, *_: object) -> None:
         if self._status is None:
             os.kill(self.pid, 9)
             os.waitpid(self.pid, 0)

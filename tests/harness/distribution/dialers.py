@@ -9,41 +9,16 @@ Each action is checked when it is performed. In the end ``settle`` lets the netw
 
 from __future__ import annotations
 
-import heapq
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from typing import Any
 
+from barrel_p2p.distribution.connect import arbiter_events as events
 from barrel_p2p.distribution.connect.arbiter import MAX_DIALS, Arbiter
-from barrel_p2p.distribution.connect.arbiter_events import (
-    AcceptFailed,
-    AcceptUp,
-    AskAlive,
-    ChannelLost,
-    Close,
-    Dial,
-    DialFailed,
-    DialNamed,
-    DialUp,
-    DialYielded,
-    DisconnectAsked,
-    Down,
-    Drop,
-    Event,
-    GiveUp,
-    LetIn,
-    PeerNamed,
-    Probe,
-    Probed,
-    Stopped,
-    TurnAway,
-    Up,
-    Wanted,
-    Yield,
-)
 from barrel_p2p.errors import NotConnected
 from barrel_p2p.support.machine import StartTimer, StopTimer, TimerFired
 from barrel_p2p.term.types import Atom
+from harness.timeline import Timeline
 
 from .otp_table import CREATION, Nok, OtpTable
 
@@ -121,14 +96,17 @@ class Node:
 
     # --- events ---------------------------------------------------------------------------------------------------
 
-    def tell(self, event: Event) -> None:
+    def tell(self, event: events.Event) -> None:
         if self.dead:
             return
         actions = self.table.handle(event, now=self.world.now)
         self.world.note(f"{self}: {event} -> {actions}")
         for action in actions:
-            getattr(self, f"_on_{type(action).__name__.lower()}")(action)
+            self._perform(action)
         self._check()
+
+    def _perform(self, action: Any) -> None:
+        getattr(self, f"_on_{type(action).__name__.lower()}")(action)
 
     def send(self, name: Atom) -> None:
         """A process sends one numbered message."""
@@ -156,9 +134,9 @@ class Node:
         if name not in self.channels and name not in self.queues:
             self.queues[name] = []
             self.dials[name] = 0
-            self.tell(Wanted(name))
+            self.tell(events.Wanted(name))
 
-    def _on_dial(self, action: Dial) -> None:
+    def _on_dial(self, action: events.Dial) -> None:
         assert action.name in self.queues, "a dial that nobody waits for"
         assert action.name not in self.channels
         assert not any(e.dials and e.name == action.name and e.state != "up" for e in self.ends.values()), "two dials"
@@ -167,7 +145,7 @@ class Node:
         assert self.dials[action.name] <= MAX_DIALS, f"{self} dials {action.name} again and again"
         self.world.dial(self, action.name, action.number)
 
-    def _on_letin(self, action: LetIn) -> None:
+    def _on_letin(self, action: events.LetIn) -> None:
         end = self.ends[action.number]
         assert end.state == "named"
         owner = self.channels.get(end.name) if end.name is not None else None
@@ -177,14 +155,14 @@ class Node:
         self.world.post(end, ("ok",))
         self.world.limit(end)
 
-    def _on_askalive(self, action: AskAlive) -> None:
+    def _on_askalive(self, action: events.AskAlive) -> None:
         end = self.ends[action.number]
         assert self.world.asks and end.state == "named" and end.name in self.channels
         end.state = "let in"
         self.world.post(end, ("ok",))  # every dialer says that the old connection is dead
         self.world.limit(end)
 
-    def _on_turnaway(self, action: TurnAway) -> None:
+    def _on_turnaway(self, action: events.TurnAway) -> None:
         end = self.ends[action.number]
         assert end.state == "named" and end.name is not None
         if end.name != self.name:
@@ -194,30 +172,30 @@ class Node:
             )
         self.world.close(end, "refused")
 
-    def _on_yield(self, action: Yield) -> None:
+    def _on_yield(self, action: events.Yield) -> None:
         end = self.ends[action.number]
         assert end.state == "named" and not end.dials
         self.world.close(end, "yielded")
 
-    def _on_drop(self, action: Drop) -> None:
+    def _on_drop(self, action: events.Drop) -> None:
         end = self.ends[action.number]
         assert end.state not in ("up", "closed")
         self.world.close(end, "dropped")
 
-    def _on_probe(self, action: Probe) -> None:
+    def _on_probe(self, action: events.Probe) -> None:
         end = self.channels[action.name]
         assert end.number == action.number and self.probes.get(end.number, False) is not None, "two probes at once"
         self.probes[end.number] = None
         self.world.post(end, ("ping",))
-        self.world.at(PROBE, lambda: self._answered(end, False))
+        self.world.later(PROBE, lambda: self._answered(end, False))
 
     def _answered(self, end: End, alive: bool) -> None:
         if self.probes.get(end.number, False) is None:
             self.probes[end.number] = alive
             assert end.name is not None
-            self.tell(Probed(end.name, end.number, alive))
+            self.tell(events.Probed(end.name, end.number, alive))
 
-    def _on_up(self, action: Up) -> None:
+    def _on_up(self, action: events.Up) -> None:
         end = self.ends[action.number]
         assert action.name not in self.channels, "two channels up for one name"
         assert end.state == "up" and end.name == action.name
@@ -226,7 +204,7 @@ class Node:
         for number in self.queues.pop(action.name, []):
             self._transmit(action.name, number)
 
-    def _on_close(self, action: Close) -> None:
+    def _on_close(self, action: events.Close) -> None:
         end = self.ends[action.number]
         assert end.state == "up"
         if "replaced" in action.why:
@@ -249,17 +227,17 @@ class Node:
         in_use = other is not None and other.open and other.state == "up" and not end.wire.lost
         assert not in_use, f"{self} breaks a channel that is in use at both ends"
 
-    def _on_down(self, action: Down) -> None:
+    def _on_down(self, action: events.Down) -> None:
         end = self.channels.pop(action.name)
         assert end.state == "closed"
         if action.name in self.wishes:
-            self.world.at(0.0, lambda: self.wish(action.name))
+            self.world.later(0.0, lambda: self.wish(action.name))
 
-    def _on_giveup(self, action: GiveUp) -> None:
+    def _on_giveup(self, action: events.GiveUp) -> None:
         for number in self.queues.pop(action.name, []):
             self._fate(action.name, number, "lost")
         if action.name in self.wishes and not self.stopped:
-            self.world.at(0.1, lambda: self.wish(action.name))
+            self.world.later(0.1, lambda: self.wish(action.name))
 
     def wish(self, name: Atom) -> None:
         """Want a connection until there is one."""
@@ -269,7 +247,7 @@ class Node:
 
     def _on_starttimer(self, action: StartTimer) -> None:
         token = self.timers[action.timer] = object()
-        self.world.at(action.at - self.world.now, lambda: self._fire(action.timer, token))
+        self.world.at(action.at, lambda: self._fire(action.timer, token))
 
     def _on_stoptimer(self, action: StopTimer) -> None:
         del self.timers[action.timer]
@@ -302,7 +280,7 @@ class Node:
     def stop(self) -> None:
         self.stopped = True
         self.wishes.clear()
-        self.tell(Stopped())
+        self.tell(events.Stopped())
         assert not self.channels and not self.queues and not self.table.names
         for end in list(self.ends.values()):
             self.world.close(end, "closed")
@@ -315,21 +293,14 @@ class OtpNode(Node):
         super().__init__(world, name, CREATION)
         self.table = OtpTable(name)  # type: ignore[assignment]
 
-    def _on_letin(self, action: LetIn) -> None:
-        if action.number in self.ends:  # or it ended while net_kernel hung
-            super()._on_letin(action)
-
-    def _on_drop(self, action: Drop) -> None:
-        if action.number in self.ends:
-            super()._on_drop(action)
-
-    def _on_close(self, action: Close) -> None:
-        if action.number in self.ends:
-            super()._on_close(action)
+    def _perform(self, action: Any) -> None:
+        has_ended = (
+            isinstance(action, events.LetIn | events.Drop | events.Close | Nok) and action.number not in self.ends
+        )
+        if not has_ended:  # while net_kernel hung
+            super()._perform(action)
 
     def _on_nok(self, action: Nok) -> None:
-        if action.number not in self.ends:
-            return
         end = self.ends[action.number]
         end.state = "deaf"
         self.world.post(end, ("nok",))
@@ -343,17 +314,17 @@ class OtpNode(Node):
     def wish(self, name: Atom) -> None:
         super().wish(name)
         if not self.dead and name not in self.channels and name not in self.queues:  # net_kernel hangs
-            self.world.at(1.0, lambda: self.wish(name))
+            self.world.later(1.0, lambda: self.wish(name))
 
 
 class Stranger(Node):
     """Claims the name of a node, and perhaps its creation, without knowing the cookie."""
 
-    def tell(self, event: Event) -> None:
+    def tell(self, event: events.Event) -> None:
         """A stranger has no arbiter."""
 
 
-class World:
+class World(Timeline):
     """All nodes and the network between them.
 
     Args:
@@ -375,7 +346,7 @@ class World:
         asks: bool = False,
         strangers: bool = False,
     ) -> None:
-        self.now = 0.0
+        super().__init__()
         self._strangers = strangers
         self.limit_of_names = limit
         self.asks = asks
@@ -388,8 +359,6 @@ class World:
         self.all: list[Node] = []
         self.wires: list[Wire] = []
         self._bytes: Iterator[int] = iter(schedule)
-        self._timers: list[tuple[float, int, Callable[[], None]]] = []
-        self._timer = 0
         self._creation = 0
         self._quiet = False
         for name in self.names:
@@ -406,19 +375,6 @@ class World:
 
     # --- time -----------------------------------------------------------------------------------------------------
 
-    def at(self, delay: float, action: Callable[[], None]) -> None:
-        self._timer += 1
-        heapq.heappush(self._timers, (self.now + delay, self._timer, action))
-
-    def wait(self) -> bool:
-        """Let time pass until the next timer."""
-        if not self._timers:
-            return False
-        when, _, action = heapq.heappop(self._timers)
-        self.now = max(self.now, when)
-        action()
-        return True
-
     def limit(self, end: End) -> None:
         """The next step of the handshake must come within ``STEP``."""
         end.deadline += 1
@@ -429,7 +385,7 @@ class World:
                 self.ended(end, "timeout")
                 self.close(end, "timeout")
 
-        self.at(STEP, over)
+        self.later(STEP, over)
 
     # --- the network ----------------------------------------------------------------------------------------------
 
@@ -469,7 +425,7 @@ class World:
             if other is not None and other.open:
                 self.ended(other, "silence")
 
-        self.at(IDLE, silence)
+        self.later(IDLE, silence)
 
     def lose(self, wire: Wire) -> None:
         if not wire.lost:
@@ -485,19 +441,18 @@ class World:
         """Tell the node at this end that its connection has ended."""
         state, end.state = end.state, "closed"
         node, name, number = end.node, end.name, end.number
-        end.state = "closed"
         del node.ends[number]
         self.gone(end)
         if name is None or state == "opened":
             return
         if state == "up":
-            node.tell(ChannelLost(name, number, why))
+            node.tell(events.ChannelLost(name, number, why))
         elif not end.dials:
-            node.tell(AcceptFailed(name, number))
+            node.tell(events.AcceptFailed(name, number))
         elif why == "yielded":
-            node.tell(DialYielded(name, number))
+            node.tell(events.DialYielded(name, number))
         else:
-            node.tell(DialFailed(name, number, NotConnected(why)))
+            node.tell(events.DialFailed(name, number, NotConnected(why)))
 
     def deliverable(self) -> list[tuple[Wire, bool]]:
         ways = []
@@ -532,14 +487,14 @@ class World:
     def _read_opened(self, end: End) -> None:
         assert end.name is not None
         end.state = "named"
-        end.node.tell(DialNamed(end.name, end.number))
+        end.node.tell(events.DialNamed(end.name, end.number))
         self.post(end, ("name", end.node.name, end.node.creation))
         self.limit(end)
 
     def _read_name(self, end: End, name: Atom, creation: int) -> None:
         end.name, end.creation, end.state = name, creation, "named"
         self.limit(end)
-        end.node.tell(PeerNamed(name, end.number, creation))
+        end.node.tell(events.PeerNamed(name, end.number, creation))
 
     def _read_ok(self, end: End) -> None:
         if isinstance(end.node, Stranger):
@@ -558,12 +513,12 @@ class World:
         end.state = "up"
         self.post(end, ("ack", end.node.creation))
         assert end.name is not None
-        end.node.tell(AcceptUp(end.name, end.number))
+        end.node.tell(events.AcceptUp(end.name, end.number))
 
     def _read_ack(self, end: End, creation: int) -> None:
         end.state, end.creation = "up", creation
         assert end.name is not None
-        end.node.tell(DialUp(end.name, end.number, creation))
+        end.node.tell(events.DialUp(end.name, end.number, creation))
 
     def _read_data(self, end: End, number: int) -> None:
         assert number > end.node.heard.get(end, 0), "messages out of order"
@@ -583,7 +538,7 @@ class World:
     def choose(self, among: int) -> int:
         return next(self._bytes, 0) % among if among > 1 else 0
 
-    def run(self) -> None:
+    def play(self) -> None:
         """Play the schedule, then ``settle``."""
         while (choice := next(self._bytes, None)) is not None:
             self._turn(choice % 20 if self._peaceful else choice)
@@ -600,7 +555,7 @@ class World:
                 if not node.dead:
                     node.send(others[self.choose(len(others))])
             case n if n < 24 or (n == 24 and not self._strangers):
-                self.wait()
+                self.step()
             case 25 if self.wires:
                 self.lose(self.wires[-1 - self.choose(min(4, len(self.wires)))])
             case 26:
@@ -616,7 +571,7 @@ class World:
             case 29:
                 node = self._some()
                 for name in list(node.channels)[:1]:
-                    node.tell(DisconnectAsked(name))
+                    node.tell(events.DisconnectAsked(name))
             case 30:
                 node = self._some()
                 if not node.dead and not node.stopped and not isinstance(node, OtpNode):
@@ -694,7 +649,7 @@ class World:
         self._account()
         for node in self.nodes.values():
             for name in list(node.channels):
-                node.tell(DisconnectAsked(name))
+                node.tell(events.DisconnectAsked(name))
         self._calm_down(self.now + IDLE + 10 * STEP)
         for node in self.nodes.values():
             assert not node.table.names and not node.ends, f"{node} remembers {node.table.names} after the end"
@@ -717,9 +672,8 @@ class World:
                 for wire, to_acceptor in ways:
                     if wire.to_acceptor if to_acceptor else wire.dialer.inbox:
                         self.deliver(wire, to_acceptor)
-            if not self._timers or self._timers[0][0] > end:
+            if not self.step(end):
                 return
-            self.wait()
 
     def _check_pair(self, one: Atom, other: Atom, wanted: bool) -> None:
         here, there = self.nodes[one].channels.get(other), self.nodes[other].channels.get(one)

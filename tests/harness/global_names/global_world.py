@@ -6,7 +6,6 @@ A stalled node does nothing for a while, like a stopped process. The seed alone 
 
 from __future__ import annotations
 
-import heapq
 import random
 from collections.abc import Callable
 from typing import Any
@@ -16,6 +15,7 @@ from barrel_p2p.global_names.machine import GlobalNames
 from barrel_p2p.global_names.wire import METHODS, ResolveName
 from barrel_p2p.support.machine import StartTimer, StopTimer, TimerFired
 from barrel_p2p.term.types import Atom, Pid
+from harness.timeline import Timeline
 
 Thunk = Callable[[], None]
 
@@ -186,10 +186,7 @@ class Member:
         if not up and self.world.linked(self.name, node):
             self.world.later(self.world.delay(), lambda: self._connecting(node))
         else:
-            self.feed_later(events.Connected(node, up))
-
-    def feed_later(self, event: events.Event) -> None:
-        self.world.later(0.0, lambda: self.feed(event))
+            self.world.later(0.0, self.feed, events.Connected(node, up))
 
     def _disconnect(self, action: events.Disconnect) -> None:
         self.world.cut(self.name, action.node)
@@ -234,15 +231,12 @@ class Member:
     def _log(self, action: events.Log) -> None: ...
 
 
-class World:
+class World(Timeline):
     def __init__(self, seed: int, names: str, *, mesh: bool = True) -> None:
+        super().__init__()
         self.rng = random.Random(seed)
         self.mesh = mesh
-        self.now = 0.0
-        self.steps = 0
         self.members: dict[Atom, Member] = {}
-        self._events: list[tuple[float, int, Thunk]] = []
-        self._count = 0
         self._links: dict[tuple[Atom, Atom], int] = {}  # epoch of each link that is up, by its sorted ends
         self._epoch = 0
         self._latest: dict[tuple[Atom, Atom], float] = {}
@@ -259,25 +253,8 @@ class World:
     def __getitem__(self, name: str) -> Member:
         return self.members[Atom(f"{name}@h")]
 
-    # --- time -------------------------------------------------------------------------------------------------------
-
-    def at(self, when: float, do: Thunk) -> None:
-        self._count += 1
-        heapq.heappush(self._events, (when, self._count, do))
-
-    def later(self, seconds: float, do: Thunk) -> None:
-        self.at(self.now + seconds, do)
-
     def delay(self) -> float:
         return self.rng.random() * self.speed
-
-    def run(self, seconds: float) -> None:
-        end = self.now + seconds
-        while self._events and self._events[0][0] <= end:
-            self.now, _, do = heapq.heappop(self._events)
-            self.steps += 1
-            do()
-        self.now = end
 
     # --- network ----------------------------------------------------------------------------------------------------
 

@@ -16,12 +16,12 @@ import shlex
 import shutil
 import signal
 import subprocess
-import time
 from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import Self
 
 from harness.net.wire import Host
+from harness.waiting import block_until
 
 
 def with_files(host: Host, files: Mapping[str, Path]) -> list[str]:
@@ -50,10 +50,8 @@ class NameServer:
         return self._log.read_text().count(f"read {self._addresses}")
 
     def _wait_for(self, readings: int) -> None:
-        deadline = time.monotonic() + 60
-        while self._readings() < readings:
-            assert self._process.poll() is None and time.monotonic() < deadline, self._log.read_text()
-            time.sleep(0.01)
+        block_until(lambda: self._readings() >= readings or self._process.poll() is not None, 60)
+        assert self._readings() >= readings, self._log.read_text()
 
     def __enter__(self) -> Self:
         program = shutil.which("dnsmasq", path=f"{os.environ['PATH']}:/usr/sbin")

@@ -257,13 +257,7 @@ async def run_child(options: dict[str, Any]) -> None:
                 recorder = site.recorders[0]
                 await recorder.until_received(arguments["count"])
                 numbers = [message for _, message in recorder.received]
-                say(
-                    {
-                        "count": len(numbers),
-                        "ordered": numbers == sorted(numbers),
-                        "reason": str(recorder.reason),
-                    }
-                )
+                say({"count": len(numbers), "ordered": numbers == sorted(numbers), "reason": str(recorder.reason)})
             case "send":
                 site.recorders[0].connection.send(CONTROL, arguments["value"])
                 say("ok")

@@ -13,24 +13,18 @@ The hosts' own links keep an MTU of 1500, so the hosts learn of a change only fr
 
 from __future__ import annotations
 
-import contextlib
-import itertools
-import os
-import subprocess
 import sys
-from types import TracebackType
-from typing import Literal, Self
+from typing import Literal
 
 from harness.net import icmp
-from harness.net.wire import PREFIX, Host, clear_away, do, skip_without_namespaces
-
-_numbers = itertools.count()
+from harness.net.wire import Host, Namespaces, do
 
 
-class Router:
+class Router(Namespaces):
     def __init__(self, version: Literal[4, 6]) -> None:
+        super().__init__("router")
         self.version = version
-        self._middle = f"{PREFIX}-{os.getpid()}-router{next(_numbers)}"
+        self._middle = self._name
         self._net, self._bits = ("10.99.{}.{}", 24) if version == 4 else ("fd99:{}::{}", 64)
         self.left, self.right = (Host(f"{self._middle}-{side}", self._net.format(side, 2), "eth0") for side in (1, 2))
         self._sides = {1: self.left, 2: self.right}
@@ -62,23 +56,16 @@ class Router:
     def _ip(self, namespace: str, command: str) -> None:
         do("ip", f"-{self.version}", "-n", namespace, *command.split())
 
-    def __enter__(self) -> Self:
-        skip_without_namespaces()
-        clear_away()
-        try:
-            do("ip", "netns", "add", self._middle)
-            forwarding = "ipv4/ip_forward" if self.version == 4 else "ipv6/conf/all/forwarding"
-            do("ip", "netns", "exec", self._middle, "sh", "-c", f"echo 1 > /proc/sys/net/{forwarding}")
-            for side, host in self._sides.items():
-                self._plug_in(side, host)
-        except BaseException:
-            self.remove()
-            raise
-        return self
+    def _build(self) -> None:
+        self._add(self._middle)
+        forwarding = "ipv4/ip_forward" if self.version == 4 else "ipv6/conf/all/forwarding"
+        do("ip", "netns", "exec", self._middle, "sh", "-c", f"echo 1 > /proc/sys/net/{forwarding}")
+        for side, host in self._sides.items():
+            self._plug_in(side, host)
 
     def _plug_in(self, side: int, host: Host) -> None:
         port, gateway = f"port{side}", self._net.format(side, 1)
-        do("ip", "netns", "add", host.namespace)
+        self._add(host.namespace)
         self._ip(self._middle, f"link add {port} type veth peer name {host.device} netns {host.namespace}")
         for namespace, device, address in ((self._middle, port, gateway), (host.namespace, host.device, host.address)):
             if self.version == 6:  # without duplicate address detection, the addresses work at once
@@ -88,13 +75,3 @@ class Router:
             self._ip(namespace, f"link set {device} up")
             self._ip(namespace, "link set lo up")
         self._ip(host.namespace, f"route add default via {gateway}")
-
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
-        self.remove()
-
-    def remove(self) -> None:
-        for name in (self._middle, self.left.namespace, self.right.namespace):
-            with contextlib.suppress(subprocess.CalledProcessError):
-                do("ip", "netns", "delete", name)

@@ -14,28 +14,22 @@ The switch drops packets silently, as a network does. Nobody gets an error, not 
 
 from __future__ import annotations
 
-import contextlib
 import itertools
 import json
-import os
 import subprocess
 import sys
 from collections.abc import Collection
-from types import TracebackType
-from typing import Self
 
 from harness.net import slow_link
 from harness.net.slow_link import Shape
-from harness.net.wire import PREFIX, Host, clear_away, do
-
-_numbers = itertools.count()
+from harness.net.wire import Host, Namespaces, do
 
 
-class Switch:
+class Switch(Namespaces):
     def __init__(self, size: int) -> None:
-        run = f"{PREFIX}-{os.getpid()}-switch{next(_numbers)}"
-        self._middle = run
-        self.hosts = [Host(f"{run}-{number}", f"10.99.0.{number + 1}", "eth0") for number in range(size)]
+        super().__init__("switch")
+        self._middle = self._name
+        self.hosts = [Host(f"{self._name}-{number}", f"10.99.0.{number + 1}", "eth0") for number in range(size)]
         self._next = itertools.count(size + 1)
         self._links: dict[int, subprocess.Popen[str]] = {}
         self._shaped: set[int] = set()
@@ -90,38 +84,23 @@ class Switch:
         do("ip", "-n", old.namespace, "address", "del", f"{old.address}/24", "dev", old.device)
         do("ip", "-n", old.namespace, "address", "add", f"{new.address}/24", "dev", old.device)
 
-    def __enter__(self) -> Self:
-        clear_away()
-        try:
-            do("ip", "netns", "add", self._middle)
-            do("ip", "-n", self._middle, "link", "add", "switch", "type", "bridge")
-            do("ip", "-n", self._middle, "link", "set", "switch", "up")
-            for number, host in enumerate(self.hosts):
-                self._plug_in(number, host)
-        except BaseException:
-            self.remove()
-            raise
-        return self
+    def _build(self) -> None:
+        self._add(self._middle)
+        do("ip", "-n", self._middle, "link", "add", "switch", "type", "bridge")
+        do("ip", "-n", self._middle, "link", "set", "switch", "up")
+        for number, host in enumerate(self.hosts):
+            self._plug_in(number, host)
 
     def _plug_in(self, number: int, host: Host) -> None:
         port = f"port{number}"
-        do("ip", "netns", "add", host.namespace)
+        self._add(host.namespace)
         end = ["dev", host.device, "address", f"02:00:00:00:00:{number:02x}", "netns", host.namespace]
         do("ip", "link", "add", *end, "type", "veth", "peer", "name", port, "netns", self._middle)
         do("ip", "-n", self._middle, "link", "set", port, "master", "switch", "up")
         do("tc", "-n", self._middle, "qdisc", "add", "dev", port, "clsact")
-        do("ip", "-n", host.namespace, "address", "add", f"{host.address}/24", "dev", host.device)
-        for device in ("lo", host.device):
-            do("ip", "-n", host.namespace, "link", "set", device, "up")
+        host.bring_up()
 
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
-        self.remove()
-
-    def remove(self) -> None:
+    def __exit__(self, *_: object) -> None:
         while self._links:
             self._links.popitem()[1].communicate()
-        for name in (self._middle, *(host.namespace for host in self.hosts)):
-            with contextlib.suppress(subprocess.CalledProcessError):
-                do("ip", "netns", "delete", name)
+        super().__exit__()

@@ -12,13 +12,11 @@ The namespaces have no other connection, so nothing leaves the machine. Creating
 
 from __future__ import annotations
 
-import contextlib
 import itertools
 import os
 import shutil
 import subprocess
 from dataclasses import dataclass
-from types import TracebackType
 from typing import Self
 
 import pytest
@@ -39,14 +37,46 @@ class Host:
     def inside(self) -> list[str]:
         return ["ip", "netns", "exec", self.namespace]
 
+    def bring_up(self) -> None:
+        do("ip", "-n", self.namespace, "address", "add", f"{self.address}/24", "dev", self.device)
+        for device in ("lo", self.device):
+            do("ip", "-n", self.namespace, "link", "set", device, "up")
 
-class Wire:
+
+class Namespaces:
+    """Network namespaces that exist within a ``with`` block. Subclasses make them in ``_build``."""
+
+    def __init__(self, kind: str) -> None:
+        self._name = f"{PREFIX}-{os.getpid()}-{kind}{next(_numbers)}"
+        self._added: list[str] = []
+
+    def _build(self) -> None:
+        raise NotImplementedError
+
+    def _add(self, namespace: str) -> None:
+        do("ip", "netns", "add", namespace)
+        self._added.append(namespace)
+
+    def __enter__(self) -> Self:
+        skip_without_namespaces()
+        clear_away()
+        try:
+            self._build()
+        except BaseException:
+            self.__exit__()
+            raise
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        while self._added:
+            _delete(self._added.pop())
+
+
+class Wire(Namespaces):
     def __init__(self) -> None:
-        number = next(_numbers)
-        self.left, self.right = (
-            Host(f"{PREFIX}-{os.getpid()}-{number}{side}", address, f"wire{side}")
-            for side, address in (("a", "10.99.0.1"), ("b", "10.99.0.2"))
-        )
+        super().__init__("wire")
+        self.left = Host(f"{self._name}a", "10.99.0.1", "wirea")
+        self.right = Host(f"{self._name}b", "10.99.0.2", "wireb")
         self._cut: tuple[Host, ...] = ()
 
     def cut(self, *mute: Host) -> None:
@@ -67,33 +97,14 @@ class Wire:
     def give_address(self, host: Host, address: str) -> None:
         do("ip", "-n", host.namespace, "address", "add", f"{address}/24", "dev", host.device)
 
-    def __enter__(self) -> Self:
-        skip_without_namespaces()
-        clear_away()
-        try:
-            for host in (self.left, self.right):
-                do("ip", "netns", "add", host.namespace)
-            one, other = self.left, self.right
-            ends = ["dev", one.device, "netns", one.namespace, "type", "veth"]
-            do("ip", "link", "add", *ends, "peer", "name", other.device, "netns", other.namespace)
-            for host in (one, other):
-                do("ip", "-n", host.namespace, "address", "add", f"{host.address}/24", "dev", host.device)
-                for device in ("lo", host.device):
-                    do("ip", "-n", host.namespace, "link", "set", device, "up")
-        except BaseException:
-            self.remove()
-            raise
-        return self
-
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
-        self.remove()
-
-    def remove(self) -> None:
-        for host in (self.left, self.right):
-            with contextlib.suppress(subprocess.CalledProcessError):
-                do("ip", "netns", "delete", host.namespace)
+    def _build(self) -> None:
+        one, other = self.left, self.right
+        for host in (one, other):
+            self._add(host.namespace)
+        ends = ["dev", one.device, "netns", one.namespace, "type", "veth"]
+        do("ip", "link", "add", *ends, "peer", "name", other.device, "netns", other.namespace)
+        for host in (one, other):
+            host.bring_up()
 
 
 def do(*command: str) -> str:
@@ -128,5 +139,8 @@ def clear_away() -> None:
         name = line.split()[0]
         prefix, _, rest = name.partition("-")
         if prefix == PREFIX and not os.path.exists(f"/proc/{rest.partition('-')[0]}"):
-            with contextlib.suppress(subprocess.CalledProcessError):
-                do("ip", "netns", "delete", name)
+            _delete(name)
+
+
+def _delete(namespace: str) -> None:
+    subprocess.run(["ip", "netns", "delete", namespace], capture_output=True)  # it may be gone already

@@ -17,7 +17,7 @@ from barrel_p2p.overlay.plumtree import events as broadcast
 from barrel_p2p.testing.cluster import Member
 
 ACTIVE, PASSIVE, ARWL, PRWL, SHUFFLE_LENGTH = 5, 30, 6, 3, 8
-SHUFFLE_PERIOD, PENDING_TIMEOUT, CONTACT_RETRY, CLEANUP_PERIOD = 10.0, 30.0, 5.0, 60.0
+SHUFFLE_PERIOD, PENDING_TIMEOUT, CONTACT_RETRY = 10.0, 30.0, 5.0
 MAX_FAILS = 5
 
 
@@ -28,14 +28,6 @@ class Pending:
     at: float
 
 
-@dataclass
-class Crash:
-    """``cause`` is the event that made the node look for a replacement, as ``what from whom``."""
-
-    at: float
-    cause: str
-
-
 class ErlangMembership:
     """HyParView and its bridge, as the Erlang library runs them."""
 
@@ -43,7 +35,7 @@ class ErlangMembership:
         self.name = name
         self.rng = rng
         self.contacts = [contact for contact in contacts if contact != name]
-        self.crashes: list[Crash] = []
+        self.crashes: list[str] = []  # the events that made it look for a replacement, as ``what from whom``
         self.evictions: list[str] = []  # causes why a full view dropped a peer, as ``what from whom``
         self.told: list[tuple[str, str]] = []  # messages received, as (kind, from)
         self.dials: list[tuple[str, str]] = []  # (cause, peer)
@@ -139,7 +131,7 @@ class ErlangMembership:
             self._add(peer)
             self._up(peer)
         else:
-            self.crashes.append(Crash(self.now, pending.cause))
+            self.crashes.append(pending.cause)
             self._empty()
 
     # --- primitives ---------------------------------------------------------------------------------------------------
@@ -358,4 +350,4 @@ def erlang_member(name: str, number: int, rng: Random, contacts: tuple[str, ...]
 
 def promotions_caused_by(membership: ErlangMembership, names: set[str]) -> list[str]:
     """Crashes of an Erlang node that a message of one of ``names`` led to."""
-    return [c.cause for c in membership.crashes if " from " in c.cause and c.cause.rsplit(" ", 1)[1] in names]
+    return [cause for cause in membership.crashes if " from " in cause and cause.rsplit(" ", 1)[1] in names]

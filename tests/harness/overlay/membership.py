@@ -6,27 +6,7 @@ from random import Random
 from typing import Any
 
 from barrel_p2p.options import MembershipOptions
-from barrel_p2p.overlay.hyparview.events import (
-    Action,
-    Connect,
-    ConnectFailed,
-    Event,
-    Join,
-    JoinRequested,
-    Kind,
-    Message,
-    MessageReceived,
-    Neighbor,
-    NeighborReply,
-    Notification,
-    Notify,
-    PeerConnected,
-    PeerLost,
-    Release,
-    Send,
-    Started,
-    Timer,
-)
+from barrel_p2p.overlay.hyparview import events as view
 from barrel_p2p.overlay.hyparview.machine import HyParView
 from barrel_p2p.support.machine import StartTimer, TimerFired
 
@@ -40,11 +20,11 @@ class Node:
     def __init__(self, *, seed: int = 1, **settings: Any) -> None:
         self.machine = HyParView("me@host", MembershipOptions(**settings), rng=Random(seed))
         self.now = 100.0
-        self.timers: dict[Timer, float] = {}
-        self.actions: list[Action] = []  # after the last event
-        self.tell(Started())
+        self.timers: dict[view.Timer, float] = {}
+        self.actions: list[view.Action] = []  # after the last event
+        self.tell(view.Started())
 
-    def tell(self, event: Event) -> list[Action]:
+    def tell(self, event: view.Event) -> list[view.Action]:
         self.actions = self.machine.handle(event, now=self.now)
         for action in self.actions:
             if isinstance(action, StartTimer):
@@ -54,65 +34,67 @@ class Node:
     # --- events -------------------------------------------------------------------------------------------------------
 
     def join(self, peer: str) -> None:
-        self.tell(JoinRequested(full(peer)))
+        self.tell(view.JoinRequested(full(peer)))
 
-    def connected(self, peer: str, kind: Kind = "python") -> None:
-        self.tell(PeerConnected(full(peer), kind))
+    def connected(self, peer: str, kind: view.Kind = "python") -> None:
+        self.tell(view.PeerConnected(full(peer), kind))
 
     def failed(self, peer: str) -> None:
-        self.tell(ConnectFailed(full(peer)))
+        self.tell(view.ConnectFailed(full(peer)))
 
     def lost(self, peer: str) -> None:
-        self.tell(PeerLost(full(peer)))
+        self.tell(view.PeerLost(full(peer)))
 
-    def receive(self, peer: str, message: Message) -> None:
-        self.tell(MessageReceived(full(peer), message))
+    def receive(self, peer: str, message: view.Message) -> None:
+        self.tell(view.MessageReceived(full(peer), message))
 
     def later(self, seconds: float) -> None:
         self.now += seconds
 
-    def fire(self, timer: Timer) -> None:
+    def fire(self, timer: view.Timer) -> None:
         """Let time pass until ``timer`` fires."""
         self.now = max(self.now, self.timers.pop(timer))
         self.tell(TimerFired(timer))
 
-    def neighbor(self, *peers: str, kind: Kind = "python") -> None:
+    def neighbor(self, *peers: str, kind: view.Kind = "python") -> None:
         """Let each peer connect, and ask with success to be a neighbour."""
         for peer in peers:
             self.connected(peer, kind)
-            self.receive(peer, Neighbor(high=False))
+            self.receive(peer, view.Neighbor(high=False))
             assert full(peer) in self.machine.active
 
-    def joined_by(self, peer: str, kind: Kind = "python") -> None:
-        self.connected(peer, kind)
-        self.receive(peer, Join())
+    def joined_by(self, peer: str) -> None:
+        self.connected(peer)
+        self.receive(peer, view.Join())
 
     def yes(self, peer: str) -> None:
-        self.receive(peer, NeighborReply(True))
+        self.receive(peer, view.NeighborReply(True))
 
     def no(self, peer: str) -> None:
-        self.receive(peer, NeighborReply(False))
+        self.receive(peer, view.NeighborReply(False))
 
     # --- actions after the last event ---------------------------------------------------------------------------------
 
-    def sent(self, peer: str) -> list[Message]:
-        return [action.message for action in self.actions if isinstance(action, Send) and action.peer == full(peer)]
+    def sent(self, peer: str) -> list[view.Message]:
+        return [
+            action.message for action in self.actions if isinstance(action, view.Send) and action.peer == full(peer)
+        ]
 
     @property
-    def all_sent(self) -> list[tuple[str, Message]]:
-        return [(short(action.peer), action.message) for action in self.actions if isinstance(action, Send)]
+    def all_sent(self) -> list[tuple[str, view.Message]]:
+        return [(short(action.peer), action.message) for action in self.actions if isinstance(action, view.Send)]
 
     @property
     def connects(self) -> list[str]:
-        return [short(action.peer) for action in self.actions if isinstance(action, Connect)]
+        return [short(action.peer) for action in self.actions if isinstance(action, view.Connect)]
 
     @property
     def released(self) -> list[str]:
-        return [short(action.peer) for action in self.actions if isinstance(action, Release)]
+        return [short(action.peer) for action in self.actions if isinstance(action, view.Release)]
 
     @property
-    def events(self) -> list[Notification]:
-        return [action.event for action in self.actions if isinstance(action, Notify)]
+    def events(self) -> list[view.Notification]:
+        return [action.event for action in self.actions if isinstance(action, view.Notify)]
 
     @property
     def active(self) -> list[str]:
