@@ -207,29 +207,22 @@ operations = st.one_of(
 
 @settings(max_examples=300, deadline=None)
 @given(traps=st.lists(st.booleans(), min_size=4, max_size=4), schedule=st.lists(operations, min_size=5, max_size=60))
-def test_every_link_and_monitor_fires_exactly_once_and_order_is_kept(
-    traps: list[bool], schedule: list[tuple[Any, ...]]
-) -> None:
-    async def main() -> None:
-        model = Model()
-        for trap in traps:
-            model.spawn(trap, None)
-        for name, *args in schedule:
-            if name == "turn":
-                await model.turn(*args)
-            elif name == "settle":
-                await model.settle()
-                model.check_entries()
-            else:
-                getattr(model, name)(*args)
-        await model.settle()
-        model.check_entries()
-        await _stop(model)
-
-    asyncio.run(main())
+def test_every_link_and_monitor_fires_exactly_once_and_order_is_kept(traps: list[bool], schedule: list[Any]) -> None:
+    asyncio.run(play(traps, schedule))
 
 
-async def _stop(model: Model) -> None:
+async def play(traps: list[bool], schedule: list[Any]) -> None:
+    model = Model()
+    for trap in traps:
+        model.spawn(trap, None)
+    for name, *args in [*schedule, ("settle",)]:
+        if name == "turn":
+            await model.turn(*args)
+        elif name == "settle":
+            await model.settle()
+            model.check_entries()
+        else:
+            getattr(model, name)(*args)
     for number, actor in enumerate(model.actors):
         if number not in model.dead:
             model.runtime.exit_signal(actor.process, model.runtime.pid, Atom("kill"), linked=False)

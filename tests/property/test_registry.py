@@ -168,30 +168,3 @@ def test_a_search_ends_whoever_is_silent_and_whatever_is_lost() -> None:
         assert len(found) == 1, seed
         hits += found[0] is not None
     assert hits > 120
-
-
-def test_users_who_look_for_one_name_share_a_search() -> None:
-    machine = search.Search(A, rng=random.Random(1), new_ref=count().__next__)
-    first = machine.handle(search.Sought(1, "db", [B]), now=0)
-    assert machine.handle(search.Sought(2, b"db", [B]), now=0) == []
-    [ask] = [action for action in first if isinstance(action, search.Ask)]
-    assert ask.request == search.Request("db", 4, A, (A,))
-    assert machine.handle(search.Abandoned(1), now=0) == []
-    where = (B, Pid(B, 1, 0, 1))
-    assert search.Found(2, where) in machine.handle(search.Answered(ask.ref, where), now=0)
-    assert machine.handle(search.Answered(ask.ref, where), now=0) == [], "too late"
-
-
-def test_a_node_serves_a_bounded_number_of_searches() -> None:
-    machine = search.Search(A, rng=random.Random(1), new_ref=count().__next__)
-
-    def asked(number: int) -> Any:
-        request = search.Request(f"s{number}", 4, C, (C,))
-        return machine.handle(search.Requested(C, request, number, None, [B, C]), now=0)
-
-    for number in range(search.MAX_SEARCHES):
-        assert [type(action) for action in asked(number)] == [search.StartTimer, search.Ask]
-    assert asked(7) == [search.Reply(7, "not_found")], "it is on its way already"
-    assert asked(search.MAX_SEARCHES) == [search.Reply(search.MAX_SEARCHES, "overloaded")]
-    actions = machine.handle(search.PeerLost(B), now=0)
-    assert machine.serving == 0 and search.Reply(0, "not_found") in actions

@@ -7,6 +7,7 @@ import os
 import subprocess
 import sys
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from random import Random
 from typing import Any
@@ -19,7 +20,7 @@ from barrel_p2p.overlay.hyparview.machine import HyParView
 from barrel_p2p.overlay.plumtree import events as broadcast
 from barrel_p2p.overlay.plumtree.machine import Plumtree
 from barrel_p2p.testing import Scenario, SimulationFailed, checkers, load, run, standard
-from barrel_p2p.testing.cluster import Cluster, Member
+from barrel_p2p.testing.cluster import Cluster, MakeMember, Member
 from barrel_p2p.testing.nodes import Nodes
 from barrel_p2p.testing.scenario import Broadcasts, Clocks, JoinPlan, Network
 
@@ -57,15 +58,15 @@ def test_a_run_does_not_depend_on_the_order_of_sets() -> None:
 
 
 def test_all_can_go_through_the_wire() -> None:
-    members: list[Member] = []
+    made: list[Member] = []
 
     def make(name: str, number: int, rng: Random) -> Member:
-        members.append(spoiled()(name, number, rng))
-        return members[-1]
+        made.append(members()(name, number, rng))
+        return made[-1]
 
     report = run(dataclasses.replace(SMALL, wire=True), make=make)
-    assert len(members) == 20
-    for member in members:
+    assert len(made) == 20
+    for member in made:
         assert member.hyparview_wire is not None
         assert member.plumtree_wire is not None
         assert member.hyparview_wire.dropped == member.plumtree_wire.dropped == {}
@@ -88,35 +89,27 @@ def test_progress_is_told() -> None:
 
 
 class Wrong:
-    """A faulty machine. It loses the actions for which ``spoil`` is true."""
+    """A faulty machine. It ignores the events of one type, and gives each action as often as ``times`` says."""
 
-    def __init__(self, machine: Any, spoil: Callable[[Any], bool]) -> None:
-        self.machine = machine
-        self._spoil = spoil
+    def __init__(self, machine: Any, times: Callable[[Any], int] = lambda _: 1, ignored: Any = ()) -> None:
+        self.machine, self._times, self._ignored = machine, times, ignored
 
     def handle(self, event: Any, *, now: float) -> list[Any]:
-        return [action for action in self.machine.handle(event, now=now) if not self._spoil(action)]
+        actions = [] if isinstance(event, self._ignored) else self.machine.handle(event, now=now)
+        return [action for action in actions for _ in range(self._times(action))]
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self.machine, name)
 
 
-def sound(action: Any) -> bool:
-    return False
+def members(view: Any = Wrong, tree: Any = Wrong, options: Any = SMALL.membership) -> MakeMember:
+    """``view`` and ``tree`` get the two machines of each member, and return what stands in for them."""
+    return lambda name, number, rng: Member(
+        name, number, view(HyParView(name, options, rng=rng)), tree(Plumtree(name, SMALL.broadcast))
+    )
 
 
-def spoiled(
-    membership_spoil: Callable[[Any], bool] = sound, broadcast_spoil: Callable[[Any], bool] = sound
-) -> Callable[[str, int, Random], Member]:
-    def make(name: str, number: int, rng: Random) -> Member:
-        hyparview = HyParView(name, SMALL.membership, rng=rng)
-        plumtree = Plumtree(name, SMALL.broadcast)
-        return Member(name, number, Wrong(hyparview, membership_spoil), Wrong(plumtree, broadcast_spoil))
-
-    return make
-
-
-def fault_found(make: Callable[[str, int, Random], Member], check: str, scenario: Scenario = SMALL) -> SimulationFailed:
+def fault_found(make: MakeMember, check: str, scenario: Scenario = SMALL) -> SimulationFailed:
     with pytest.raises(SimulationFailed) as failure:
         run(dataclasses.replace(scenario, checks=(check,)), make=make)
     assert str(failure.value).startswith(f"{check}: ")
@@ -124,56 +117,34 @@ def fault_found(make: Callable[[str, int, Random], Member], check: str, scenario
 
 
 def test_one_sided_links_are_found() -> None:
-    silent = spoiled(lambda o: isinstance(o, membership.Send) and isinstance(o.message, membership.Disconnect))
-    fault_found(silent, "symmetric")
+    def silent(action: Any) -> bool:
+        return not (isinstance(action, membership.Send) and isinstance(action.message, membership.Disconnect))
+
+    fault_found(members(view=partial(Wrong, times=silent)), "symmetric")
 
 
 def test_a_split_overlay_is_found() -> None:
-    def make(name: str, number: int, rng: Random) -> Member:
-        spoil = (lambda action: True) if number == 7 else sound
-        return spoiled(spoil)(name, number, rng)
-
-    fault_found(make, "connected")
+    mute = members(view=partial(Wrong, times=lambda _: 0))
+    fault_found(lambda name, number, rng: (mute if number == 7 else members())(name, number, rng), "connected")
 
 
 def test_a_broadcast_that_misses_somebody_is_found() -> None:
-    greedy = spoiled(broadcast_spoil=lambda o: isinstance(o, broadcast.Send) and o.peer == "n3@sim")
-    failure = fault_found(greedy, "delivered")
-    assert "n3@sim" in str(failure)
+    greedy = partial(Wrong, times=lambda action: not (isinstance(action, broadcast.Send) and action.peer == "n3@sim"))
+    assert "n3@sim" in str(fault_found(members(tree=greedy), "delivered"))
 
 
 def test_a_broadcast_delivered_twice_is_found() -> None:
-    class Stutter(Wrong):
-        def handle(self, event: Any, *, now: float) -> list[Any]:
-            actions = super().handle(event, now=now)
-            return actions + [action for action in actions if isinstance(action, broadcast.Deliver)]
-
-    def make(name: str, number: int, rng: Random) -> Member:
-        plumtree = Stutter(Plumtree(name, SMALL.broadcast), sound)
-        return Member(name, number, HyParView(name, SMALL.membership, rng=rng), plumtree)
-
-    assert "twice" in str(fault_found(make, "delivered"))
+    stutter = partial(Wrong, times=lambda action: 2 if isinstance(action, broadcast.Deliver) else 1)
+    assert "twice" in str(fault_found(members(tree=stutter), "delivered"))
 
 
 def test_a_dead_neighbour_that_is_kept_is_found() -> None:
-    class Blind(Wrong):
-        def handle(self, event: Any, *, now: float) -> list[Any]:
-            return [] if isinstance(event, membership.PeerLost) else super().handle(event, now=now)
-
-    def make(name: str, number: int, rng: Random) -> Member:
-        hyparview = HyParView(name, SMALL.membership, rng=rng)
-        return Member(name, number, Blind(hyparview, sound), Plumtree(name, SMALL.broadcast))
-
-    crash = load("crash").faults
-    fault_found(make, "no_dead", dataclasses.replace(SMALL, faults=crash))
+    blind = partial(Wrong, ignored=membership.PeerLost)
+    fault_found(members(view=blind), "no_dead", dataclasses.replace(SMALL, faults=load("crash").faults))
 
 
 def test_a_view_over_its_bound_is_found() -> None:
-    def make(name: str, number: int, rng: Random) -> Member:
-        roomy = dataclasses.replace(SMALL.membership, active_size=6)
-        return Member(name, number, HyParView(name, roomy, rng=rng), Plumtree(name, SMALL.broadcast))
-
-    fault_found(make, "bounded")
+    fault_found(members(options=dataclasses.replace(SMALL.membership, active_size=6)), "bounded")
 
 
 @pytest.mark.parametrize("check", ["converged", "served", "one_leader"])

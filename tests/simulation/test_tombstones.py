@@ -3,27 +3,25 @@
 import asyncio
 
 from barrel_p2p.replication.map_state import HARD_HORIZONS
-from barrel_p2p.testing.world import World
+from harness.stories import story
 
 MINUTE_MS = 60_000
 
 
-def test_tombstones_wait_for_the_hard_horizon_only_while_a_node_is_young():
-    async def story(world):
-        hosts = await world.cluster(3, lease_ms=MINUTE_MS)  # fewer heartbeats save CPU time
-        maps = [await host.run(host.node.maps.open, "m", tombstone_ttl_ms=MINUTE_MS) for host in hosts]
+@story
+async def test_tombstones_wait_for_the_hard_horizon_only_while_a_node_is_young(world):
+    hosts = await world.cluster(3, lease_ms=MINUTE_MS)  # fewer heartbeats save CPU time
+    maps = [await host.run(host.node.maps.open, "m", tombstone_ttl_ms=MINUTE_MS) for host in hosts]
 
-        async def tombstones_after(minutes):
-            await asyncio.sleep(minutes * 60)
-            return {copy.statistics().tombstones for copy in maps}
+    async def tombstones_after(minutes):
+        await asyncio.sleep(minutes * 60)
+        return {copy.statistics().tombstones for copy in maps}
 
-        await hosts[0].run(maps[0].update, early=1, late=1)
-        assert await tombstones_after(1) == {0}
-        await hosts[1].run(maps[1].pop, "early")
-        assert await tombstones_after(HARD_HORIZONS - 2) == {1}, "writes of former creations may still turn up"
-        assert await tombstones_after(2) == {0}
-        await hosts[1].run(maps[1].pop, "late")
-        assert await tombstones_after(8) == {0}, "the next version vectors are enough"
-        assert not any(maps)
-
-    World().play(story)
+    await hosts[0].run(maps[0].update, early=1, late=1)
+    assert await tombstones_after(1) == {0}
+    await hosts[1].run(maps[1].pop, "early")
+    assert await tombstones_after(HARD_HORIZONS - 2) == {1}, "writes of former creations may still turn up"
+    assert await tombstones_after(2) == {0}
+    await hosts[1].run(maps[1].pop, "late")
+    assert await tombstones_after(8) == {0}, "the next version vectors are enough"
+    assert not any(maps)

@@ -9,37 +9,31 @@ import pytest
 
 from barrel_p2p import ConfigError, receive
 from barrel_p2p.cluster.election import service, tokens
-from harness.cluster import Cluster, run
+from harness.async_tests import async_fixture
 from harness.waiting import until
 
 
-@pytest.fixture
-def path(tmp_path, monkeypatch):
+@async_fixture
+async def path(cluster, monkeypatch):
     """The file of a node that has led."""
     monkeypatch.setattr(service, "SETTLE_S", 0.01)
     monkeypatch.setattr(tokens, "RETRY_S", 0.05)
-    run(lead, tmp_path)
-    return tmp_path / "alice" / tokens.FILE
-
-
-async def lead(cluster: Cluster):
-    (await cluster.node("alice")).election.lead("feed")
+    alice = await cluster.node("alice")
+    alice.election.lead("feed")
     await receive(timeout=30)
+    await alice.stop()
+    yield cluster.directory / "alice" / tokens.FILE
 
 
-def execute(path, statement):
+async def test_a_file_of_a_later_release_is_refused(cluster, path):
     with closing(sqlite3.connect(path, isolation_level=None)) as file:
-        file.execute(statement)
-
-
-def test_a_file_of_a_later_release_is_refused(tmp_path, path):
-    execute(path, "PRAGMA user_version = 2")
+        file.execute("PRAGMA user_version = 2")
     with pytest.raises(ConfigError, match="reads fence tokens up to version 1"):
-        run(lead, tmp_path)
+        await cluster.node("alice")
 
 
-def test_a_damaged_file_keeps_its_node_from_leading_until_it_is_deleted(tmp_path, path, caplog):
-    async def refuse(cluster: Cluster):
+async def test_a_damaged_file_keeps_its_node_from_leading_until_it_is_deleted(cluster, path, caplog):
+    async def refuse():
         alice = await cluster.node("alice")
         caplog.clear()
         alice.election.lead("feed")
@@ -47,12 +41,9 @@ def test_a_damaged_file_keeps_its_node_from_leading_until_it_is_deleted(tmp_path
         assert not alice.election.is_leader("feed")
         return alice
 
-    async def repair(cluster: Cluster):
-        alice = await refuse(cluster)
-        for damaged in path.parent.glob("tokens.db.corrupt-*"):
-            damaged.unlink()
-        await until(lambda: alice.election.is_leader("feed"), 30)
-
     path.write_bytes(b"no database" * 1000)
-    run(refuse, tmp_path)
-    run(repair, tmp_path)
+    await (await refuse()).stop()
+    alice = await refuse()
+    for damaged in path.parent.glob("tokens.db.corrupt-*"):
+        damaged.unlink()
+    await until(lambda: alice.election.is_leader("feed"), 30)

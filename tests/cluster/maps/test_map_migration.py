@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import resource
 import signal
 import sqlite3
 import struct
@@ -17,7 +16,8 @@ import pytest
 from barrel_p2p import Atom, ConfigError, MapClosed, Node
 from barrel_p2p.term.codec import decode, encode
 from barrel_p2p.term.keys import canonical, key_bytes, term_key, term_map
-from harness.cluster import Cluster, new_cluster, processes, run
+from harness.cluster import Cluster, new_cluster, processes
+from harness.volumes import full_disk
 from harness.waiting import until
 
 ALICE = Atom("alice@127.0.0.1")
@@ -153,21 +153,16 @@ async def test_a_file_of_the_present_layout_is_not_migrated(tmp_path, caplog):
     assert rows_of(path) == rows and "migrating" not in caplog.text
 
 
-def test_a_damaged_row_goes_and_a_row_that_is_too_large_for_this_node_stays(tmp_path):
+async def test_a_damaged_row_goes_and_a_row_that_is_too_large_for_this_node_stays(cluster, tmp_path):
     contents = {"whole": "tea", "damaged": "coffee", "large": bytes(5_000_000)}
     path = write_file(tmp_path, [(first_id(key), value(key, content)) for key, content in contents.items()])
     with closing(sqlite3.connect(path, isolation_level=None)) as file:
         file.execute("UPDATE rows SET sum = sum + 1 WHERE id = ?", (first_id("damaged"),))
 
-    async def narrow(cluster: Cluster):
-        alice = await cluster.node("alice", max_message=100_000)
-        assert dict(alice.maps.open("orders", persist=True)) == {"whole": "tea"}
-
-    async def default(cluster: Cluster):
-        assert set((await cluster.node("alice")).maps.open("orders", persist=True)) == {"whole", "large"}
-
-    run(narrow, tmp_path)
-    run(default, tmp_path)
+    narrow = await cluster.node("alice", max_message=100_000)
+    assert dict(narrow.maps.open("orders", persist=True)) == {"whole": "tea"}
+    await narrow.stop()
+    assert set((await cluster.node("alice")).maps.open("orders", persist=True)) == {"whole", "large"}
     assert set(rows_of(path)) == {present_id("whole"), present_id("large")}
 
 
@@ -240,11 +235,6 @@ async def test_a_migration_that_is_given_up_or_finds_no_room_changes_nothing(tmp
             await opening
         assert rows_of(path) == before
 
-        limits = resource.getrlimit(resource.RLIMIT_FSIZE)
-        resource.setrlimit(resource.RLIMIT_FSIZE, (1 << 20, limits[1]))
-        try:
-            with pytest.raises(ConfigError, match=r"could not migrate .*orders\.db.*keeps its content"):
-                await alice.maps.aopen("orders", persist=True)
-        finally:
-            resource.setrlimit(resource.RLIMIT_FSIZE, limits)
+        with full_disk(1 << 20), pytest.raises(ConfigError, match=r"could not migrate .*orders\.db.*keeps its content"):
+            await alice.maps.aopen("orders", persist=True)
         assert rows_of(path) == before and not alice.maps.names()

@@ -8,16 +8,7 @@ from typing import Any
 
 import pytest
 
-from barrel_p2p import (
-    Atom,
-    ConfigError,
-    EncodeError,
-    MapClosed,
-    ReplicatedMap,
-    receive,
-    self_pid,
-    send,
-)
+from barrel_p2p import Atom, ConfigError, EncodeError, MapClosed, ReplicatedMap, receive, self_pid, send
 from barrel_p2p import exit as end
 from harness.cluster import Cluster, ask
 from harness.names import NAMES, STATES, TEXTS, many, nth

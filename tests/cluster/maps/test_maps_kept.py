@@ -6,11 +6,10 @@ import asyncio
 import logging
 import os
 import random
-import resource
 import signal
 import sqlite3
 from collections.abc import Iterator
-from contextlib import closing, contextmanager, suppress
+from contextlib import closing, suppress
 from pathlib import Path
 from typing import Any
 
@@ -21,6 +20,7 @@ from barrel_p2p.maps import disk as map_disk
 from barrel_p2p.replication.map_state import HARD_HORIZONS
 from harness.cluster import Cluster, Member, ask, new_cluster
 from harness.names import NAMES, STATES, TEXTS, nth
+from harness.volumes import full_disk
 from harness.waiting import until
 
 #: How often a member is killed; ``make kill-maps`` sets 50.
@@ -225,17 +225,6 @@ async def test_pruned_keys_are_gone_from_the_disk_and_may_come_back(cluster: Clu
     bob.signal(signal.SIGCONT)
     await until(lambda: m.get("of bob") == 1, 30)
     assert await ask(alice, bob.name, "map_items", "m") == [("of bob", 1)]
-
-
-@contextmanager
-def full_disk(size: int = 0) -> Iterator[None]:
-    """No file of this OS process can grow past ``size``."""
-    soft, hard = resource.getrlimit(resource.RLIMIT_FSIZE)
-    resource.setrlimit(resource.RLIMIT_FSIZE, (size, hard))
-    try:
-        yield
-    finally:
-        resource.setrlimit(resource.RLIMIT_FSIZE, (soft, hard))
 
 
 async def test_a_put_that_the_disk_refuses_has_not_happened(cluster: Cluster) -> None:

@@ -48,21 +48,18 @@ async def test_a_node_is_ready_if_the_ports_of_all_other_contacts_are_closed(pod
         await until(lambda: node.ready)
 
 
-async def test_a_restarted_seed_finds_a_member_on_a_port_that_only_its_file_knows(pod, tmp_path):
-    async with pod(NAMES[1], listen_port=0, base_backoff_ms=300_000) as member:
-        seed = pod(NAMES[0])
-        await seed.start()
+async def join_and_stop_seed(pod, member):
+    async with pod(NAMES[0]) as seed:
         await member.join(seed.name, seed.listen_address)
         await until(seed.active_view)
-        await seed.stop()
 
-        seed = pod(NAMES[0], listen_port=0)  # so the member can't find it
-        await seed.start()
-        try:
+
+async def test_a_restarted_seed_finds_a_member_on_a_port_that_only_its_file_knows(pod, tmp_path):
+    async with pod(NAMES[1], listen_port=0, base_backoff_ms=300_000) as member:
+        await join_and_stop_seed(pod, member)
+        async with pod(NAMES[0], listen_port=0) as seed:  # so the member can't find it
             await until(lambda: seed.ready)
             assert seed.members() == NAMES[:2]
-        finally:
-            await seed.stop()
 
     path = tmp_path / NAMES[0] / FILE
     with closing(sqlite3.connect(path, isolation_level=None)) as file:
@@ -85,11 +82,7 @@ async def test_a_seed_with_a_damaged_file_starts_alone(pod, tmp_path):
 
 async def upgrade_seed(pod, tmp_path, member):
     """Leave the directory of a seed as 88e6931 does: with the pin of its member, and without the file."""
-    seed = pod(NAMES[0])
-    await seed.start()
-    await member.join(seed.name, seed.listen_address)
-    await until(seed.active_view)
-    await seed.stop()
+    await join_and_stop_seed(pod, member)
     (tmp_path / NAMES[0] / FILE).unlink()
 
 

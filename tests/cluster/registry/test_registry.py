@@ -35,6 +35,7 @@ from barrel_p2p.distribution.announcement import Feature
 from barrel_p2p.membership.service import Membership
 from barrel_p2p.node.environment import wall_ms
 from barrel_p2p.process import system
+from barrel_p2p.process.current import current_process
 from barrel_p2p.registry import search
 from barrel_p2p.replication.hlc import pack, to_term
 from barrel_p2p.replication.service import Replication
@@ -473,15 +474,12 @@ async def test_the_relay_serves_proxies_of_other_nodes(cluster: Cluster) -> None
 ROUTE, REQUEST, REQ = Atom("$barrel_p2p_route"), Atom("route_request"), Atom("route_req")
 
 
-def ask(to: Node, name: Any, ttl: Any = 4, visited: Any = (), origin: Any = None, ref: Any = None) -> Any:
-    """Ask as an Erlang node does; the reference that its answer bears."""
-    from barrel_p2p.process.current import current_process
-
-    process = current_process()
-    ref = ref or process.runtime.reference()
-    body = (REQ, name, ttl, origin or process.runtime.name, list(visited))
-    send(("barrel_p2p_router", to.name), (ROUTE, (REQUEST, body, (process.pid, ref))))
-    return ref
+async def ask(to: Node, name: Any, ttl: Any = 4) -> Any:
+    """Search as an Erlang node does, and return the answer."""
+    runtime = current_process().runtime
+    ref = runtime.reference()
+    send(("barrel_p2p_router", to.name), (ROUTE, (REQUEST, (REQ, name, ttl, runtime.name, []), (self_pid(), ref))))
+    return (await receive(lambda message: message[0] == ref, timeout=5))[1]
 
 
 async def test_requests_of_other_nodes_are_answered(cluster: Cluster) -> None:
@@ -490,15 +488,11 @@ async def test_requests_of_other_nodes_are_answered(cluster: Cluster) -> None:
     [service] = alice.registry.lookup("a")
     found = (Atom("found"), alice.name, service.pid)
     error = Atom("error")
-    assert await receive_answer(ask(alice, "a")) == found
-    assert await receive_answer(ask(alice, b"a", ttl=0)) == found
-    assert await receive_answer(ask(alice, "b")) == (error, Atom("not_found"))
-    assert await receive_answer(ask(alice, "b", ttl=0)) == (error, Atom("ttl_expired"))
-    assert await receive_answer(ask(alice, "b", ttl=10**30)) == (error, Atom("not_found"))
-
-
-async def receive_answer(ref: Any) -> Any:
-    return (await receive(lambda message: message[0] == ref, timeout=5))[1]
+    assert await ask(alice, "a") == found
+    assert await ask(alice, b"a", ttl=0) == found
+    assert await ask(alice, "b") == (error, Atom("not_found"))
+    assert await ask(alice, "b", ttl=0) == (error, Atom("ttl_expired"))
+    assert await ask(alice, "b", ttl=10**30) == (error, Atom("not_found"))
 
 
 @pytest.mark.usefixtures("small_views")

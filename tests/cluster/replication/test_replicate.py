@@ -2,48 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from typing import Any
 
 import pytest
 
-from barrel_p2p import Applied, Atom, ConfigError, EncodeError, Node, send
+from barrel_p2p import Atom, ConfigError, EncodeError, Node, send
 from harness.cluster import Cluster
+from harness.replication.replicas import Longest
 from harness.waiting import until
 
 pytestmark = pytest.mark.usefixtures("carrier")
-
-
-class Longest:
-    """The longest text that anybody wrote: as careless as a user's type may be."""
-
-    def __init__(self) -> None:
-        self.value: Any = ""
-
-    def write(self, text: Any, wall_ms: int) -> Applied:
-        if text == "forbidden":
-            raise ValueError("not this")
-        applied = self.merge(text, wall_ms)
-        applied.broadcast = [text]
-        return applied
-
-    def merge(self, text: Any, wall_ms: int) -> Applied:
-        if len(text) <= len(self.value):
-            return Applied()
-        self.value = text
-        return Applied(changes=[text])
-
-    def merge_custom(self, term: Any, wall_ms: int) -> Applied:
-        raise RuntimeError("nobody sends this")
-
-    def snapshot(self, wall_ms: int, *, python: bool) -> Iterator[Any]:
-        yield self.value
-
-    def tidy(self, wall_ms: int) -> Applied:
-        return Applied()
-
-    def comparable(self) -> None:
-        return None
 
 
 async def test_a_state_is_shared_and_its_changes_are_told(cluster: Cluster) -> None:

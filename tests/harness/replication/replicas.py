@@ -7,8 +7,11 @@ all must be equal, and each key must have the value that was written last.
 from __future__ import annotations
 
 import random
+from collections.abc import Iterable, Iterator
+from itertools import combinations, permutations
 from typing import Any
 
+from barrel_p2p.replication.crdt import Applied
 from barrel_p2p.replication.map_state import HARD_HORIZONS, MapState, Put, Remove
 from barrel_p2p.replication.replica import Replica
 from barrel_p2p.replication.replica_events import (
@@ -54,10 +57,8 @@ class World:
         self.wall += HARD_HORIZONS * TTL_MS + 1000  # by now nobody is too young to be believed
         self.begun = self.wall
         self.now = 0.0
-        for one in self.names:  # a removal waits for those one has heard of; all have
-            for other in self.names:
-                if one < other:
-                    self.join(one, other)
+        for one, other in combinations(self.names, 2):  # a removal waits for those one has heard of; all have
+            self.join(one, other)
 
     def time(self, name: Atom) -> int:
         return self.wall + self.skew[name]
@@ -138,9 +139,7 @@ class World:
         lossy, doubled, self.lossy, self.doubled = self.lossy, self.doubled, 0, 0
         self.story.append("--- settling")
         for _ in range(2):
-            for one, other in sorted(self.links):
-                self.tell(one, PeerUp(other, python=True))
-                self.drain()
+            self.compare(sorted(self.links))
         self.lossy, self.doubled = lossy, doubled
 
     def wait(self) -> None:
@@ -164,17 +163,17 @@ class World:
     def heal(self) -> None:
         self.lossy = self.doubled = 0
         self.story.append("--- healed")
-        for one in self.names:
-            for other in self.names:
-                if one < other and (one, other) not in self.links:
-                    self.join(one, other)
-        for _ in range(len(self.names)):
+        for one, other in combinations(self.names, 2):
+            if (one, other) not in self.links:
+                self.join(one, other)
+        for _ in self.names:
             self.now += 60
-            for name in self.names:
-                for other in self.names:
-                    if name != other:
-                        self.tell(name, PeerUp(other, python=True))
-                        self.drain()
+            self.compare(permutations(self.names, 2))
+
+    def compare(self, pairs: Iterable[tuple[Atom, Atom]]) -> None:
+        for one, other in pairs:
+            self.tell(one, PeerUp(other, python=True))
+            self.drain()
 
     def drain(self) -> None:
         for _ in range(10_000):
@@ -193,6 +192,38 @@ class World:
             for name, state in self.states.items():
                 found = state.map.get(key)
                 assert found == last[3], f"{name} has {found!r} for {key!r}, last written was {last}"
+
+
+class Longest:
+    """The longest text that anybody wrote: as careless as a user's type may be."""
+
+    def __init__(self) -> None:
+        self.value: Any = ""
+
+    def write(self, text: Any, wall_ms: int) -> Applied:
+        if text == "forbidden":
+            raise ValueError("not this")
+        applied = self.merge(text, wall_ms)
+        applied.broadcast = [text]
+        return applied
+
+    def merge(self, text: Any, wall_ms: int) -> Applied:
+        if len(text) <= len(self.value):
+            return Applied()
+        self.value = text
+        return Applied(changes=[text])
+
+    def merge_custom(self, term: Any, wall_ms: int) -> Applied:
+        raise RuntimeError("nobody sends this")
+
+    def snapshot(self, wall_ms: int, *, python: bool) -> Iterator[Any]:
+        yield self.value
+
+    def tidy(self, wall_ms: int) -> Applied:
+        return Applied()
+
+    def comparable(self) -> None:
+        return None
 
 
 def encoded(event: Any) -> Event:

@@ -55,6 +55,10 @@ def question(name: Any, asker: Atom, *, number: int = 1, lease_ms: int = 10_000,
     return (Atom("ask"), name, pid(asker), number, lease_ms, fence)
 
 
+def vote_for(asked: Any, former: int = 0) -> Any:
+    return (Atom("vote"), *asked[1:5], former)
+
+
 @every(NAMES)
 def test_a_vote_belongs_to_one_candidate_until_its_lease_ends_or_it_comes_back(name: Any) -> None:
     voter = node(C, [])
@@ -81,13 +85,12 @@ def test_a_node_that_may_have_forgotten_its_vote_waits(name: Any) -> None:
 def test_a_candidate_leads_with_a_quorum_and_a_token_above_all_former_ones(name: Any) -> None:
     candidate = node(A, [A, B, C])
     [first, _] = sent(candidate, CandidacyStarted(name, pid(A), 2))
-    sent(candidate, Heard(Atom("stranger@h"), (Atom("vote"), name, pid(A), first[3], first[4], 0)))
+    sent(candidate, Heard(Atom("stranger@h"), vote_for(first)))
     assert candidate.fence(name, 0.0) is None, "nobody asked for that vote"
     former = pack(NOW + 5000, 7)
-    answer = (Atom("vote"), name, pid(A), first[3], first[4], former)
-    [again, _] = sent(candidate, Heard(B, answer))
+    [again, _] = sent(candidate, Heard(B, vote_for(first, former)))
     assert again[5] > former and candidate.fence(name, 0.0) is None
-    answer = (Atom("vote"), name, pid(A), again[3], again[4], former)
+    answer = vote_for(again, former)
     won = [action for action in candidate.handle(Heard(B, answer), now=0.1, wall_ms=NOW) if isinstance(action, Won)]
     assert won == [Won(name, pid(A), again[5])] and candidate.fence(name, 1.0) == again[5]
     assert candidate.fence(name, 2.0) is None, "it looks at the clock, also if no timer has fired"
@@ -166,9 +169,9 @@ def test_only_its_holder_returns_a_vote_and_a_late_question_does_not_shorten_it(
 def test_a_leader_stops_counting_a_vote_that_has_gone_to_another_candidate() -> None:
     candidate = node(A, [A, B, C])
     [first, _] = sent(candidate, CandidacyStarted("billing", pid(A), 2))
-    [renewal, _] = sent(candidate, Heard(B, (Atom("vote"), "billing", pid(A), first[3], first[4], 0)))
-    sent(candidate, Heard(B, (Atom("vote"), "billing", pid(A), renewal[3], renewal[4], 0)))
-    sent(candidate, Heard(B, (Atom("vote"), "billing", pid(A), first[3], first[4], 0)))
+    [renewal, _] = sent(candidate, Heard(B, vote_for(first)))
+    sent(candidate, Heard(B, vote_for(renewal)))
+    sent(candidate, Heard(B, vote_for(first)))
     assert candidate.fence("billing", LEASE / 2) is not None, "a repeated older answer shortens nothing"
     sent(candidate, Heard(B, (Atom("busy"), "billing", pid(A), renewal[3], 5000)))
     assert candidate.fence("billing", 1.0) is None
@@ -179,7 +182,7 @@ def test_an_old_vote_that_arrives_late_does_not_count_for_a_new_attempt() -> Non
     [old, _] = sent(candidate, CandidacyStarted("billing", pid(A), 2))
     sent(candidate, Resigned("billing"))
     sent(candidate, CandidacyStarted("billing", pid(A), 2), 60.0)
-    sent(candidate, Heard(B, (Atom("vote"), "billing", pid(A), old[3], old[4], 0)), 60.0)
+    sent(candidate, Heard(B, vote_for(old)), 60.0)
     assert candidate.fence("billing", 60.0) is None
 
 
@@ -187,13 +190,9 @@ def test_a_voter_that_was_busy_at_first_gets_its_vote_back_too() -> None:
     candidate = node(A, [A, B, C])
     [first, _] = sent(candidate, CandidacyStarted("billing", pid(A), 2))
     sent(candidate, Heard(B, (Atom("busy"), "billing", pid(A), first[3], 100)))
-    [renewal, _] = sent(candidate, Heard(C, (Atom("vote"), "billing", pid(A), first[3], first[4], 0)))
-    sent(candidate, Heard(B, (Atom("vote"), "billing", pid(A), renewal[3], renewal[4], 0)))
+    [renewal, _] = sent(candidate, Heard(C, vote_for(first)))
+    sent(candidate, Heard(B, vote_for(renewal)))
     assert [message[0] for message in sent(candidate, Resigned("billing"))] == ["free", "free"]
-
-
-def vote_for(asked: Any, former: int = 0) -> Any:
-    return (Atom("vote"), *asked[1:5], former)
 
 
 def test_a_client_is_not_asked_and_its_vote_does_not_count() -> None:

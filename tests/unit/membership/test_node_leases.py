@@ -138,28 +138,25 @@ def test_a_late_word_does_not_wake_the_dead() -> None:
 
 
 def test_a_restart_is_told_even_if_the_lease_has_not_ended() -> None:
-    alice, bob = Atom("alice@h"), Atom("bob@h")
-    here = NodeLeases(alice, lease_ms=LEASE_MS)
+    here = NodeLeases(ALICE, lease_ms=LEASE_MS)
     changes = []
-    for life, number in ((1, 0), (1, 1), (2, 2), (1, 1), (2, 3)):
-        changes += here.write(Heard({bob: (WALL_MS + number, LEASE_MS, life)}), WALL_MS).changes
-    assert changes == [NodeAlive(bob), NodeRestarted(bob)], "late news of the former life changes nothing"
-    assert here.creation(bob) == 2 and here.creation(Atom("carol@h")) is None
+    for creation, number in ((1, 0), (1, 1), (2, 2), (1, 1), (2, 3)):
+        changes += here.write(Heard({BOB: (WALL_MS + number, LEASE_MS, creation)}), WALL_MS).changes
+    assert changes == [NodeAlive(BOB), NodeRestarted(BOB)], "late news of the former creation changes nothing"
+    assert here.creation(BOB) == 2 and here.creation(CAROL) is None
 
 
 def test_a_neighbour_is_not_told_what_it_told() -> None:
-    alice, bob, carol = (Atom(f"{name}@h") for name in ("alice", "bob", "carol"))
-    here = NodeLeases(alice, lease_ms=LEASE_MS)
-    here.write(Heard({bob: (WALL_MS, LEASE_MS, 1)}, bob), WALL_MS)
+    here = NodeLeases(ALICE, lease_ms=LEASE_MS)
+    here.write(Heard({BOB: (WALL_MS, LEASE_MS, 1)}, BOB), WALL_MS)
     news = here.heartbeats()
-    assert here.news_for(bob, news) == {}
-    assert here.news_for(carol, news) == {bob: (WALL_MS, LEASE_MS, 1)}
+    assert here.news_for(BOB, news) == {}
+    assert here.news_for(CAROL, news) == {BOB: (WALL_MS, LEASE_MS, 1)}
 
 
 def test_a_node_ticks_more_often_only_while_a_heartbeat_is_late() -> None:
-    alice, bob = Atom("alice@h"), Atom("bob@h")
-    here = NodeLeases(alice, lease_ms=LEASE_MS)
-    here.write(Heard({bob: (WALL_MS, LEASE_MS, 1)}, bob), WALL_MS)
+    here = NodeLeases(ALICE, lease_ms=LEASE_MS)
+    here.write(Heard({BOB: (WALL_MS, LEASE_MS, 1)}, BOB), WALL_MS)
     late = []
     for _ in range(11):
         late.append(here.awaits_heartbeats)
@@ -209,11 +206,11 @@ def test_only_news_that_cannot_wait_for_the_tick_is_urgent() -> None:
     here = NodeLeases(ALICE, lease_ms=LEASE_MS)
     assert not here.urgent
 
-    def is_urgent(number: int, life: int, *, after_ticks: int) -> bool:
+    def is_urgent(number: int, creation: int, *, after_ticks: int) -> bool:
         for _ in range(after_ticks):
             here.write(Tick(TICK_MS, beat=False), WALL_MS)
         here.heartbeats()
-        here.write(Heard({BOB: (WALL_MS + number, LEASE_MS, life)}), WALL_MS)
+        here.write(Heard({BOB: (WALL_MS + number, LEASE_MS, creation)}), WALL_MS)
         return here.urgent
 
     assert is_urgent(0, 1, after_ticks=0), "a new node"

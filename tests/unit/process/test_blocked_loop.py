@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 import re
 import time
 
@@ -38,20 +37,16 @@ async def block() -> None:
     time.sleep(SECONDS)  # noqa: ASYNC251
 
 
-def test_the_log_names_the_handler_that_blocks(caplog: pytest.LogCaptureFixture) -> None:
-    async def main() -> None:
-        runtime, other = Runtime(Atom("a@h"), 1), Runtime(Atom("b@h"), 1)
-        with other.block(), runtime.block():
-            pid = await Slow.start_link(name="slow")
-            await call(pid, "wait")  # blocks nobody
-            cast(pid, None)
-            await call(pid, "compute")
-            spawn_monitor(block)
-            await receive()
-        await runtime.stop()
-
-    with caplog.at_level(logging.WARNING):
-        asyncio.run(main())
+async def test_the_log_names_the_handler_that_blocks(caplog: pytest.LogCaptureFixture) -> None:
+    runtime, other = Runtime(Atom("a@h"), 1), Runtime(Atom("b@h"), 1)
+    with other.block(), runtime.block():
+        pid = await Slow.start_link(name="slow")
+        await call(pid, "wait")  # blocks nobody
+        cast(pid, None)
+        await call(pid, "compute")
+        spawn_monitor(block)
+        await receive()
+    await runtime.stop()
     lines = [line.message for line in caplog.records if "blocked the event loop" in line.message]
     assert [line.partition(" (")[0] for line in lines] == ["Slow.handle_cast", "Slow.handle_call", "block"]
     assert re.search(

@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
-import asyncio
 import logging
 from typing import Any
 
 import pytest
 
 from barrel_p2p import CallError, GenServer, StartError, call, receive, spawn_monitor
-from barrel_p2p.process.runtime import Runtime
 from barrel_p2p.term.types import Atom
+from harness.process.processes import mailbox
 
 
 class Panic(BaseException):
@@ -30,22 +29,17 @@ async def worker() -> None:
     raise Panic("index out of bounds")
 
 
-def test_a_crash_that_is_no_exception_is_a_crash(caplog: pytest.LogCaptureFixture) -> None:
-    async def main() -> None:
-        runtime = Runtime(Atom("a@h"), 1)
-        with runtime.block():
-            spawn_monitor(worker)
-            *_, reason = await receive(timeout=5)
-            assert reason[0] == (Atom("exception"), "Panic", "index out of bounds")
-            server, _ = await Parser.start_monitor()
-            with pytest.raises(CallError, match="Panic"):
-                await call(server, "page 7")
-            await receive(timeout=5)
-            with pytest.raises(StartError, match="Panic"):
-                await Parser.start(fails=True)
-        await runtime.stop()
-
-    with caplog.at_level(logging.ERROR):
-        asyncio.run(main())
+async def test_a_crash_that_is_no_exception_is_a_crash(as_process: None, caplog: pytest.LogCaptureFixture) -> None:
+    caplog.set_level(logging.ERROR)
+    spawn_monitor(worker)
+    *_, reason = await receive(timeout=5)
+    assert reason[0] == (Atom("exception"), "Panic", "index out of bounds")
+    server, _ = await Parser.start_monitor()
+    with pytest.raises(CallError, match="Panic"):
+        await call(server, "page 7")
+    await receive(timeout=5)
+    with pytest.raises(StartError, match="Panic"):
+        await Parser.start(fails=True)
+    await mailbox()  # the last process ends
     lines = [record.getMessage() for record in caplog.records]
     assert len(lines) == 2 and all("Panic('index out of bounds')" in line for line in lines)

@@ -31,6 +31,7 @@ from barrel_p2p import (
     link,
     monitor,
     process_flag,
+    processes,
     receive,
     self_pid,
     send,
@@ -41,7 +42,7 @@ from barrel_p2p import (
 )
 from barrel_p2p.process import system
 from barrel_p2p.process.signals import Genuine
-from harness.process.processes import mailbox, process_block
+from harness.process.processes import Echo, mailbox, process_block
 
 
 class Server(GenServer):
@@ -221,8 +222,6 @@ async def test_start_may_time_out_or_be_cancelled(as_process: None) -> None:
     class Slow(GenServer):
         async def init(self, *args: Any) -> None:
             await asyncio.sleep(60)
-
-    from barrel_p2p import processes
 
     with pytest.raises(StartError) as late:
         await Slow.start_link(timeout=0.01)
@@ -428,10 +427,6 @@ async def test_a_server_whose_start_timed_out_can_be_started_again_at_once(as_pr
 
 
 async def test_an_infinite_timeout_is_no_timeout(as_process: None) -> None:
-    class Echo(GenServer):
-        async def handle_call(self, request: Any, from_: Any) -> Any:
-            return request
-
     server = await Echo.start(timeout=float("inf"))
     assert await call(server, 1, timeout=float("inf")) == 1
     send(self_pid(), 2)

@@ -17,7 +17,7 @@ from barrel_p2p import Atom, WorkerDied, exit, offload, spawn_monitor
 from barrel_p2p.process.api import receive
 from barrel_p2p.process.runtime import Runtime
 from harness.process import jobs
-from harness.waiting import until
+from harness.waiting import block_until, until
 
 ENVIRON = os.environ | {"PYTHONPATH": os.pathsep.join(filter(None, sys.path))}
 
@@ -137,13 +137,9 @@ def test_no_worker_outlives_a_killed_node(tmp_path: Path) -> None:
     (tmp_path / "program.py").write_text(PROGRAM + 'if __name__ == "__main__":\n    asyncio.run(main())')
     file = tmp_path / "pid"
     with subprocess.Popen([sys.executable, "program.py", "for ever"], cwd=tmp_path, env=ENVIRON) as program:
-
-        async def main() -> None:
-            await until(lambda: file.exists() and file.read_text() != "")
-            program.kill()
-            await until(lambda: not is_alive(int(file.read_text())))
-
-        asyncio.run(main())
+        block_until(lambda: file.exists() and file.read_text() != "")
+        program.kill()
+        block_until(lambda: not is_alive(int(file.read_text())))
 
 
 SIGTERM = """

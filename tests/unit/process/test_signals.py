@@ -23,6 +23,7 @@ from barrel_p2p import (
     link,
     monitor,
     process_flag,
+    processes,
     receive,
     self_pid,
     send,
@@ -119,8 +120,6 @@ async def test_links_are_mutual_and_carry_the_reason(as_process: None) -> None:
     pid = spawn(parent)
     assert await receive(timeout=1) == exited(pid, "gone")
     await asyncio.sleep(0.01)
-    from barrel_p2p import processes
-
     assert processes() == [self_pid()]  # its child went with it
 
 
@@ -343,15 +342,6 @@ async def test_tasks_that_outlive_their_process_receive_nothing(as_process: None
 
 
 async def test_monitors(as_process: None) -> None:
-    async def _down_of_name(name: str) -> Any:
-        ref = monitor(name)
-        message = await receive(timeout=0)
-        assert message[1] == ref
-        return message[3:]
-
-    def down_of(name: Any, reason: str) -> Any:
-        return (name, Atom(reason))
-
     pid, ref = spawn_monitor(idle, name="idle")
     again = monitor(pid)
     named = monitor("idle")
@@ -368,14 +358,10 @@ async def test_monitors(as_process: None) -> None:
     ]
     late = monitor(pid)
     assert await mailbox() == [down(late, pid, "noproc")]
-    assert await _down_of_name("idle") == down_of(name, "noproc")
+    late = monitor("idle")
+    assert await receive(timeout=0) == down(late, name, "noproc")
     unreachable = monitor(("x", "nowhere@127.0.0.1"))
-    assert (await receive())[1:] == (
-        unreachable,
-        PROCESS,
-        (Atom("x"), Atom("nowhere@127.0.0.1")),
-        Atom("noconnection"),
-    )
+    assert await receive() == down(unreachable, ("x", "nowhere@127.0.0.1"), "noconnection")
 
 
 async def test_demonitor_flush_removes_a_down_that_is_there_already(as_process: None) -> None:

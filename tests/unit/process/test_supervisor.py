@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 from collections.abc import Callable
 from typing import Any
 
@@ -33,7 +32,7 @@ from barrel_p2p import (
     stop,
     whereis,
 )
-from harness.process.processes import check_empty, new_runtime, process_block
+from harness.process.processes import check_empty, new_runtime
 
 
 class Worker(GenServer):
@@ -289,13 +288,11 @@ def test_wrong_specifications(wrong: Callable[[], ChildSpec]) -> None:
         wrong()
 
 
-async def test_wrong_options(caplog: pytest.LogCaptureFixture) -> None:
-    with caplog.at_level(logging.ERROR):
-        async with process_block():
-            with pytest.raises(ConfigError):
-                await Supervisor.start_link([], strategy="all_for_none")
-            with pytest.raises(StartError):
-                await Supervisor.start_link([ChildSpec("x", Worker), ChildSpec("x", Worker)])
+async def test_wrong_options(as_process: None) -> None:
+    with pytest.raises(ConfigError):
+        await Supervisor.start_link([], strategy="all_for_none")
+    with pytest.raises(StartError):
+        await Supervisor.start_link([ChildSpec("x", Worker), ChildSpec("x", Worker)])
 
 
 async def test_significant_children_need_a_supervisor_that_minds_them(as_process: None) -> None:

@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 
 from barrel_p2p import (
+    NOREPLY,
     GenServer,
     NotInProcess,
     call,
@@ -24,22 +25,16 @@ from barrel_p2p import (
     send,
     send_after,
     spawn,
-)  # fmt: skip
+)
 from barrel_p2p.process.current import current_process
-from barrel_p2p.process.results import NOREPLY
-from barrel_p2p.process.runtime import Runtime
-from barrel_p2p.term.types import Atom
 from harness.async_tests import async_fixture
 
 
 @async_fixture
-async def in_debug_mode() -> AsyncIterator[None]:
+async def in_debug_mode(as_process: None) -> AsyncIterator[None]:
     """The test is a process. The debug mode finds calls of the loop from another thread."""
     asyncio.get_running_loop().set_debug(True)
-    runtime = Runtime(Atom("a@h"), 1)
-    with runtime.block():
-        yield
-    await runtime.stop()
+    yield
 
 
 async def test_what_a_thread_sends_wakes_the_receiver_in_order(in_debug_mode: None) -> None:

@@ -70,7 +70,7 @@ class Node:
 def test_a_few_neighbours_are_asked_at_once_and_the_others_when_those_know_nothing() -> None:
     node = Node()
     asks = node.tell(Sought("user", NAME, NEIGHBOURS))
-    assert [ask.request for ask in asks] == [Request(NAME, TTL - 1, HERE, (HERE,))] * RACE
+    assert [ask.request for ask in asks] == [Request(NAME, 4, HERE, (HERE,))] * RACE
     for number in range(len(NEIGHBOURS) - 1):
         asks += node.tell(Answered(asks[number].ref, None))
     assert sorted(ask.peer for ask in asks) == NEIGHBOURS
@@ -81,10 +81,10 @@ def test_the_first_answer_ends_the_search_for_all_who_wait_for_that_name() -> No
     node = Node()
     first, second, *_ = node.tell(Sought("one", NAME, NEIGHBOURS))
     [other] = node.tell(Sought("stranger", "another name", [PEER]))
-    assert node.tell(Sought("two", NAME, NEIGHBOURS)) == [] == node.tell(Sought("three", NAME, NEIGHBOURS))
+    assert node.tell(Sought("two", NAME, NEIGHBOURS)) == [] == node.tell(Sought("three", NAME.encode(), NEIGHBOURS))
     assert node.tell(Abandoned("two")) == []
     assert node.tell(Answered(first.ref, WHERE)) == [Found("one", WHERE), Found("three", WHERE)]
-    assert node.tell(Answered(second.ref, WHERE)) == []
+    assert node.tell(Answered(first.ref, WHERE)) == [] == node.tell(Answered(second.ref, WHERE)), "too late"
     assert node.tell(Abandoned("stranger")) == [] and node.rests()
     assert node.tell(Answered(other.ref, WHERE)) == []
 
@@ -126,7 +126,10 @@ def test_a_request_is_answered_at_once_if_it_need_not_or_must_not_go_on() -> Non
     assert node.rests()
     for number in range(MAX_SEARCHES):
         assert [type(action) for action in node.asked(f"service {number}")] == [Ask]
+    assert len(node.timers) == MAX_SEARCHES
+    assert node.asked("service 7") == [Reply(REPLY_TO, "not_found")], "it is on its way already"
     assert node.asked() == [Reply(REPLY_TO, "overloaded")]
+    assert Reply(REPLY_TO, "not_found") in node.tell(PeerLost(NEIGHBOURS[1])) and node.rests()
 
 
 @every(LABELS)

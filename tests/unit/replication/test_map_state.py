@@ -15,7 +15,7 @@ ME, PEER = Atom("me@h"), Atom("peer@h")
 
 
 def seen_until(until_ms: int) -> Any:
-    """The testimony of a node that has seen our writes up to a time."""
+    """The version vector of a node that has seen our writes up to a time."""
     return {ME: (to_term(pack(until_ms)), to_term(pack(NOW - HOUR_MS)), to_term(pack(until_ms)))}
 
 

@@ -16,7 +16,7 @@ from barrel_p2p.membership.lease_table import NodeAlive, NodeDead
 from barrel_p2p.membership.owned_map import KEEP_DEAD_MS
 from barrel_p2p.registry.state import Register, RegistryState
 from barrel_p2p.replication import digests
-from barrel_p2p.replication.crdt import FORGOTTEN_AT_ONCE, Applied, Replicated
+from barrel_p2p.replication.crdt import FORGOTTEN_AT_ONCE, Replicated
 from barrel_p2p.replication.hlc import Clock, pack, to_term
 from barrel_p2p.replication.map_state import MapState, Prune, Put, Remove
 from barrel_p2p.replication.replica import Replica
@@ -42,6 +42,7 @@ from barrel_p2p.support.machine import StartTimer, TimerFired
 from barrel_p2p.term.codec import decode, encode
 from barrel_p2p.term.types import Atom, Pid
 from harness import paths
+from harness.replication.replicas import Longest
 
 VECTORS = json.loads((paths.VECTORS / "crdt.json").read_text())
 A, B, C = Atom("a@h"), Atom("b@h"), Atom("c@h")
@@ -55,6 +56,12 @@ def replica(name: Atom, state: Replicated, **options: Any) -> Replica:
 
 def told(one: Replica, event: Event, *, at: float = 0.0) -> list[Action]:
     return one.handle(event, now=at, wall_ms=NOW + round(at * 1000))
+
+
+def broadcast_of(one: Replica, operation: Any) -> Any:
+    """Write, and return the broadcast as it comes out of the wire."""
+    [payload] = [action.payload for action in told(one, WriteAsked(operation)) if isinstance(action, Broadcast)]
+    return decode(encode(payload))
 
 
 class Pair:
@@ -127,8 +134,7 @@ def test_a_write_has_one_stamp_here_and_in_the_broadcast() -> None:
 def test_a_broadcast_is_merged_persisted_and_told() -> None:
     one, other = replica(A, MapState(A, NOW)), replica(B, MapState(B, NOW))
     for operation in (Put("k", 1), Remove("k")):
-        [payload] = [o.payload for o in told(one, WriteAsked(operation)) if isinstance(o, Broadcast)]
-        persist, notify = told(other, BroadcastReceived(decode(encode(payload))))
+        persist, notify = told(other, BroadcastReceived(broadcast_of(one, operation)))
         assert isinstance(persist, Persist) and isinstance(notify, Notify)
 
 
@@ -149,11 +155,7 @@ def test_a_bad_write_changes_nothing_and_says_so() -> None:
 def test_a_validator_also_looks_at_what_comes_in() -> None:
     one = replica(A, MapState(A, NOW, validator=lambda value: value % 2 == 0))
     for value in (1, "text", 2):
-        [payload] = [
-            o.payload for o in told(replica(B, MapState(B, NOW)), WriteAsked(Put(value, value)))
-            if isinstance(o, Broadcast)
-        ]  # fmt: skip
-        told(one, BroadcastReceived(payload))
+        told(one, BroadcastReceived(broadcast_of(replica(B, MapState(B, NOW)), Put(value, value))))
     assert one.refused == {"invalid_value": 1, "check_failed": 1}
 
 
@@ -217,21 +219,17 @@ def test_erlang_nodes_are_told_what_they_never_ask_for() -> None:
 
 def service(node: Atom) -> Any:
     """A service of ``node``, as the node tells it."""
-    theirs = replica(node, RegistryState(node, NOW))
-    [delta] = [
-        o.payload[2] for o in told(theirs, WriteAsked(Register("db", Pid(node, 1, 0, 1)))) if isinstance(o, Broadcast)
-    ]
-    return decode(encode(delta))
+    return broadcast_of(replica(node, RegistryState(node, NOW)), Register("db", Pid(node, 1, 0, 1)))[2]
 
 
 def test_an_erlang_node_that_brings_back_what_was_removed_is_told_by_broadcast() -> None:
     state = MapState(A, NOW)
     one = replica(A, state)
-    old = next(o.payload[2] for o in told(one, WriteAsked(Put("k", 1))) if isinstance(o, Broadcast))
+    old = broadcast_of(one, Put("k", 1))[2]
     told(one, WriteAsked(Remove("k")))
     told(one, TimerFired("tidy"), at=26 * 3600.0)
     assert state.map.tombstones == 0
-    [answer] = told(one, DirectReceived(C, (Atom("full_sync"), C, decode(encode(old)))), at=26 * 3600.0)
+    [answer] = told(one, DirectReceived(C, (Atom("full_sync"), C, old)), at=26 * 3600.0)
     assert isinstance(answer, Broadcast) and "k" not in state.map and one.refused == {"removed_before": 1}
     theirs = MapState(C, NOW)
     theirs.merge(old, NOW)
@@ -244,14 +242,14 @@ def test_an_erlang_node_that_brings_back_what_was_removed_is_told_by_broadcast()
 def test_a_map_is_back_after_a_restart_with_its_clock_and_its_memory() -> None:
     state = MapState(A, NOW)
     one = replica(A, state)
-    testimony = decode(encode(state.testimony(NOW)))
+    vector = decode(encode(state.testimony(NOW)))
     operations: list[Any] = [Put("k", 1), Put("gone", 2), Remove("gone"), Put("k", [2.0])]
     disk = [o.delta for op in operations for o in told(one, WriteAsked(op), at=1.0) if isinstance(o, Persist)]
     entry = state.map.entry("k")
     assert entry is not None
 
     again = MapState(A, NOW - 50_000)  # the wall clock went back meanwhile
-    assert again.restore([decode(encode(delta)) for delta in disk], testimony, NOW - 50_000) == {}
+    assert again.restore([decode(encode(delta)) for delta in disk], vector, NOW - 50_000) == {}
     assert again.root() == state.root() and again.map.get("k") == [2.0] and again.map.tombstones == 1
     assert again.clock.now(NOW - 50_000) > entry.stamp
     assert again.seen.covers(A, entry.stamp) and again.seen.covers(A, pack(NOW, 1))
@@ -563,44 +561,11 @@ def test_a_registry_asks_a_node_that_came_back_from_the_dead() -> None:
     assert [found.node for found in mine.lookup("db")] == [B]
 
 
-class Counter:
-    """A user's own CRDT: a grow-only counter, one number per node."""
-
-    def __init__(self, node: Atom) -> None:
-        self.node, self.counts = node, {node: 0}
-
-    @property
-    def total(self) -> int:
-        return sum(self.counts.values())
-
-    def write(self, operation: int, wall_ms: int) -> Applied:
-        self.counts[self.node] += operation
-        return Applied(changes=[self.total], broadcast=[{self.node: self.counts[self.node]}])
-
-    def merge(self, delta: Any, wall_ms: int) -> Applied:
-        before = self.total
-        for node, count in delta.items():
-            self.counts[node] = max(count, self.counts.get(node, 0))
-        return Applied(changes=[self.total] if self.total != before else [])
-
-    def merge_custom(self, term: Any, wall_ms: int) -> Applied:
-        return Applied()
-
-    def snapshot(self, wall_ms: int, *, python: bool) -> Any:
-        yield dict(self.counts)
-
-    def tidy(self, wall_ms: int) -> Applied:
-        return Applied()
-
-    def comparable(self) -> None:
-        return None
-
-
 def test_a_users_own_type_replicates() -> None:
-    one, other = Counter(A), Counter(B)
+    one, other = Longest(), Longest()
     pair = Pair(one, other)
-    pair.tell(A, WriteAsked(3))
-    pair.tell(B, WriteAsked(4))
+    pair.tell(A, WriteAsked("tea"))
+    pair.tell(B, WriteAsked("coffee"))
     pair.connect()
     pair.drive()
-    assert one.total == other.total == 7
+    assert one.value == other.value == "coffee"
