@@ -56,7 +56,7 @@ class MapsService(NodeService):
         self._replication = replication
         self.opened: dict[Atom, tuple[ReplicatedMap, MapOptions]] = {}
         self._opening: dict[Atom, tuple[Generator[None, None, None], MapOptions]] = {}  # with their remaining steps
-        membership.watch(self._life_changed)
+        membership.watch(self._lease_changed)
 
     def steps_to_open(self, name: Atom, options: MapOptions) -> Iterable[None]:
         """Callers that open a map at the same time share its steps."""
@@ -101,7 +101,7 @@ class MapsService(NodeService):
         self.close(name)
         return self._context.disk.delete(_file_name(name))
 
-    def _life_changed(self, what: NodeAlive | NodeDead) -> None:
+    def _lease_changed(self, what: NodeAlive | NodeDead) -> None:
         if isinstance(what, NodeDead):
             for opened, options in list(self.opened.values()):
                 if options.prune_on_peer_down:

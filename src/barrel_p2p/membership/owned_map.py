@@ -85,7 +85,7 @@ class OwnedMap:
         node: Atom,
         wall_ms: int,
         *,
-        is_name: Callable[[Any], bool],
+        is_name: Callable[[Any], bool] = lambda _: True,
         is_valid: Callable[[Any, Any, Atom], bool],
         alive: Alive | None,
         clock: Clock | None,

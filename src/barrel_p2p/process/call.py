@@ -137,7 +137,7 @@ async def gen_call(
         if monitor.missed and isinstance(to, ServerName) and len(missed) < MOST_MISSED:
             missed = (*missed, target)
             left = None if timeout is None else round(max(0.0, found + timeout - runtime.loop.time()), 3)
-            if to.starts_processes(runtime) or await to.whereis(runtime, missed) is not None:
+            if to.resolver(runtime).starts_processes or await to.whereis(runtime, missed) is not None:
                 return await gen_call(kind, to, request, left, runtime, missed)
         raise call_error(runtime, answer.reason, to, monitor.reported_as, _call_location(to, request, timeout))
     if answer is EXPIRED:

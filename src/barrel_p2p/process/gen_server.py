@@ -216,9 +216,7 @@ class GenServer:
             StartError: ``init`` failed, or the name is taken. ``reason`` is that of ``init``, or ``(already_started,
                 pid)``. The process is gone.
         """
-        pid, _ = await start_server(
-            cls(), args, options, name=name, timeout=timeout, node=node, link=False, monitor=False
-        )
+        pid, _ = await start_server(cls(), args, options, name=name, timeout=timeout, node=node)
         return pid
 
     @classmethod
@@ -230,18 +228,12 @@ class GenServer:
         Arguments and errors are those of ``start``. A failing ``init`` raises only ``StartError``. It sends no exit
         signal, because the link is removed first.
         """
-        pid, _ = await start_server(
-            cls(), args, options, name=name, timeout=timeout, node=None, link=True, monitor=False
-        )
+        pid, _ = await start_server(cls(), args, options, name=name, timeout=timeout, link=True)
         return pid
 
     @classmethod
     async def start_monitor(
-        cls,
-        *args: Any,
-        name: Any = None,
-        timeout: float | None = None,
-        **options: Any,
+        cls, *args: Any, name: Any = None, timeout: float | None = None, **options: Any
     ) -> tuple[Pid, Reference]:
         """Start a server that the current process monitors. The result is its pid and the reference of the monitor.
 
@@ -249,7 +241,7 @@ class GenServer:
 
         Arguments and errors are those of ``start``.
         """
-        return await start_server(cls(), args, options, name=name, timeout=timeout, node=None, link=False, monitor=True)
+        return await start_server(cls(), args, options, name=name, timeout=timeout, monitor=True)
 
     # --- calling ----------------------------------------------------------------------------------------------------
 

@@ -56,14 +56,9 @@ async def multi_call(
         for _, sent in asked:
             if sent is not None:
                 sent.abandon()
-    replies, bad_nodes = [], []
-    for each, sent in asked:
-        answer = None if sent is None else answer_of(sent)
-        if answer is None:
-            bad_nodes.append(each)
-        else:
-            replies.append((each, answer[0]))
-    return replies, bad_nodes
+    answers = [(each, None if sent is None else answer_of(sent)) for each, sent in asked]
+    replies = [(each, answer[0]) for each, answer in answers if answer is not None]
+    return replies, [each for each, answer in answers if answer is None]
 
 
 def abcast(nodes: Iterable[str], name: str, request: Any, *, node: Any = None) -> None:

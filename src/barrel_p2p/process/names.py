@@ -121,10 +121,6 @@ class ServerName:
         """The process that has the name, but none of ``dead``. The registry may ask other nodes."""
         return await self.resolver(runtime).find_name(self.name, dead, timeout)
 
-    def starts_processes(self, runtime: Runtime) -> bool:
-        """Whether the registry starts a process for the name if there is none."""
-        return self.resolver(runtime).starts_processes
-
     async def register(self, runtime: Runtime, pid: Pid) -> bool:
         """Register ``pid``. The result is false if another process has the name."""
         done = self.resolver(runtime).register_name(self.name, pid)
@@ -134,10 +130,6 @@ class ServerName:
         done = self.resolver(runtime).unregister_name(self.name)
         if inspect.isawaitable(done):
             await done
-
-    def forgets_the_dead(self, runtime: Runtime) -> bool:
-        """Whether the registry frees the names of dead processes by itself."""
-        return self.resolver(runtime).forgets_the_dead
 
     def term(self) -> Any:
         """The name as Erlang writes it in an exit reason: ``{global, Name}`` or ``{via, Registry, Name}``."""

@@ -8,7 +8,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable
 from contextlib import AbstractContextManager
 from inspect import iscoroutinefunction
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from barrel_p2p.errors import EncodeError, Exit, MessageTooLarge, NameTaken, Refused, StartError
 from barrel_p2p.process.api import demonitor, receive
@@ -63,14 +63,11 @@ class Traced(tuple[Any, ...]):
         return traced
 
 
-class _StartFailure:
+class _StartFailure(NamedTuple):
     """The exit reason and the error of a failed start."""
 
-    __slots__ = ("error", "reason")
-
-    def __init__(self, reason: Any, error: BaseException | None = None) -> None:
-        self.reason = reason
-        self.error = error
+    reason: Any
+    error: BaseException | None = None
 
 
 class ServerLoop:
@@ -198,7 +195,7 @@ class ServerLoop:
 
     async def _unregister(self, name: ServerName) -> None:
         try:
-            if not name.forgets_the_dead(self.process.runtime):
+            if not name.resolver(self.process.runtime).forgets_the_dead:
                 await name.unregister(self.process.runtime)
         except Exception as error:
             logger.error("server %s: its name %r was not unregistered", self.process.pid, name, exc_info=error)
@@ -311,14 +308,8 @@ class ServerLoop:
     def _log_stop(self, callback: str, about: Any, stop: Stop) -> None:
         """Log an abnormal stop, as OTP does. Exit signals give the reason, but not the callback."""
         if not is_orderly(stop.reason):
-            logger.error(
-                "%s %s stops in %s(%s): %s",
-                self.server._title,
-                self.process,
-                callback,
-                Shown(about),
-                ReasonText(stop.reason),
-            )
+            text = "%s %s stops in %s(%s): %s"
+            logger.error(text, self.server._title, self.process, callback, Shown(about), ReasonText(stop.reason))
 
     def _check(self, callback: str, result: Any) -> None:
         if result is None or result is NOREPLY or type(result) is Refused:
@@ -356,15 +347,8 @@ class ServerLoop:
         return Stop(reason_of(error))
 
     def _log(self, callback: str, about: Any, error: BaseException) -> None:
-        logger.error(
-            "%s %s crashed in %s(%s): %r",
-            self.server._title,
-            self.process,
-            callback,
-            Shown(about),
-            error,
-            exc_info=user_traceback(error),
-        )
+        text, trace = "%s %s crashed in %s(%s): %r", user_traceback(error)
+        logger.error(text, self.server._title, self.process, callback, Shown(about), error, exc_info=trace)
 
 
 def callback_error(error: BaseException, function: Any, name: str) -> BaseException:
@@ -389,10 +373,10 @@ async def start_server(
     options: dict[str, Any],
     *,
     name: Any,
-    timeout: float | None,
-    node: Any,
-    link: bool,
-    monitor: bool,
+    timeout: float | None = None,
+    node: Any = None,
+    link: bool = False,
+    monitor: bool = False,
 ) -> tuple[Pid, Any]:
     """Start ``server`` as a process and wait until its ``init`` is done.
 

@@ -54,7 +54,7 @@ class _End(Struct):
 async def read_stream(to: Any, request: Any, timeout: float | None, node: Any) -> AsyncGenerator[Any, None]:
     """Yield the items of a stream. ``timeout`` limits the wait for each one."""
     runtime = runtime_of(node)
-    if isinstance(to, ServerName) and to.starts_processes(runtime):
+    if isinstance(to, ServerName) and to.resolver(runtime).starts_processes:
         await to.whereis(runtime, (), timeout)  # its error says why the process doesn't start
     arrived: asyncio.Queue[Any] = asyncio.Queue()
     relay = runtime.spawn(_relay, (to, request, caller_in(runtime), arrived))

@@ -113,7 +113,7 @@ class Supervisor:
             cls.period if period is None else period,
             cls.auto_shutdown if auto_shutdown is None else auto_shutdown,
         )
-        pid, _ = await start_server(server, args, options, name=name, timeout=None, node=None, link=True, monitor=False)
+        pid, _ = await start_server(server, args, options, name=name, link=True)
         return pid
 
     # --- requests to a supervisor, by pid or name -------------------------------------------------------------------
@@ -253,21 +253,30 @@ class _SupervisorServer(GenServer):
             what, argument = request
             if what == "start_child":
                 return await self._start_child(argument)
-            child = self._children.get(argument) if _hashable(argument) else None
-            if what in _ABOUT_A_CHILD and child is None:
-                return (ERROR, Atom("not_found"))
-            if child is not None:
-                if what == "terminate_child":
-                    return await self._terminate_child(child)
-                if what == "restart_child":
-                    return await self._restart_child(child)
-                if what == "delete_child":
-                    return self._delete_child(child)
-                if what == "get_childspec":
-                    return (OK, child.spec.as_map())
-                if what == "which_child":  # since OTP 28
-                    return (OK, child.entry())
+            if what in _ABOUT_A_CHILD:
+                child = self._find(argument)
+                return (ERROR, Atom("not_found")) if child is None else await self._answer_about(child, what)
         return (ERROR, (Atom("unknown_call"), request))
+
+    def _find(self, id: Any) -> Child | None:
+        try:
+            return self._children.get(id)
+        except TypeError:  # another node may send any term
+            return None
+
+    async def _answer_about(self, child: Child, what: str) -> Any:
+        if what == "get_childspec":
+            return (OK, child.spec.as_map())
+        if what == "which_child":  # since OTP 28
+            return (OK, child.entry())
+        if what == "terminate_child":
+            return await self._terminate_child(child)
+        if child.pid is not None or child.restarting:
+            return (ERROR, Atom("restarting" if child.pid is None else "running"))
+        if what == "restart_child":
+            return await self._try_start(child)
+        del self._children[child.spec.id]
+        return OK
 
     def _count(self) -> list[tuple[Atom, int]]:
         children = self._children.values()
@@ -289,12 +298,10 @@ class _SupervisorServer(GenServer):
         if known is not None:
             return (ERROR, Atom("already_present") if known.pid is None else (Atom("already_started"), known.pid))
         child = self._children[spec.id] = Child(spec)
-        try:
-            await self._start(child)
-        except StartError as error:
+        answer = await self._try_start(child)
+        if answer[0] == ERROR:
             del self._children[spec.id]
-            return (ERROR, error.reason)
-        return (OK, Atom("undefined") if child.pid is None else child.pid)
+        return answer
 
     async def _terminate_child(self, child: Child) -> Any:
         await self._end(child)
@@ -303,24 +310,12 @@ class _SupervisorServer(GenServer):
             self._children.pop(child.spec.id, None)
         return OK
 
-    async def _restart_child(self, child: Child) -> Any:
-        if child.pid is not None:
-            return (ERROR, Atom("running"))
-        if child.restarting:
-            return (ERROR, Atom("restarting"))
+    async def _try_start(self, child: Child) -> Any:
         try:
             await self._start(child)
         except StartError as error:
             return (ERROR, error.reason)
         return (OK, Atom("undefined") if child.pid is None else child.pid)
-
-    def _delete_child(self, child: Child) -> Any:
-        if child.pid is not None:
-            return (ERROR, Atom("running"))
-        if child.restarting:
-            return (ERROR, Atom("restarting"))
-        del self._children[child.spec.id]
-        return OK
 
     # --- ends and restarts ------------------------------------------------------------------------------------------
 
@@ -335,7 +330,7 @@ class _SupervisorServer(GenServer):
 
     async def handle_cast(self, request: Any) -> Any:
         if is_signal(request, TRY_AGAIN, 2):
-            child = self._children.get(request[1]) if _hashable(request[1]) else None
+            child = self._find(request[1])
             if child is not None and child.restarting:
                 await self._restart(child)
 
@@ -376,15 +371,10 @@ class _SupervisorServer(GenServer):
             try:
                 await self._start(other)
             except StartError as error:
-                logger.error(
-                    "supervisor %s: child %r could not be restarted: %s",
-                    self._loop.process,
-                    other.spec.id,
-                    ReasonText(error.reason),
-                )
+                text = "supervisor %s: child %r could not be restarted: %s"
+                logger.error(text, self._loop.process, other.spec.id, ReasonText(error.reason))
                 other.restarting = True
-                process = self._loop.process
-                process.put_signal((GEN_CAST, (TRY_AGAIN, other.spec.id)))
+                self._loop.process.put_signal((GEN_CAST, (TRY_AGAIN, other.spec.id)))
                 return
 
     def _count_restart(self, child: Child) -> None:
@@ -394,12 +384,8 @@ class _SupervisorServer(GenServer):
         while self._restarts[0] < now - self._period:
             self._restarts.popleft()
         if len(self._restarts) > self._intensity:
-            logger.error(
-                "supervisor %s gives up: more than %d restarts in %g s",
-                self._loop.process,
-                self._intensity,
-                self._period,
-            )
+            text = "supervisor %s gives up: more than %d restarts in %g s"
+            logger.error(text, self._loop.process, self._intensity, self._period)
             self._loop.process.ended_by = f"its child {child.spec.id!r} crashed too often"
             raise Exit(SHUTDOWN)
 
@@ -429,12 +415,8 @@ class _SupervisorServer(GenServer):
             self._drop_exit(pid)
         expected = ("killed",) if shutdown == "brutal_kill" else ("shutdown", "normal", "noproc")
         if not is_orderly(down[4]) and down[4] not in expected:
-            logger.error(
-                "supervisor %s: child %r ended with %s during its shutdown",
-                self._loop.process,
-                child.spec.id,
-                ReasonText(down[4]),
-            )
+            text = "supervisor %s: child %r ended with %s during its shutdown"
+            logger.error(text, self._loop.process, child.spec.id, ReasonText(down[4]))
 
     @staticmethod
     def _drop_exit(pid: Pid) -> None:
@@ -447,10 +429,7 @@ class _SupervisorServer(GenServer):
 
 
 async def _down(ref: Any, timeout: float | None) -> Any:
-    return await receive(
-        match=lambda message: is_signal(message, DOWN, 5) and message[1] == ref,
-        timeout=timeout,
-    )
+    return await receive(match=lambda message: is_signal(message, DOWN, 5) and message[1] == ref, timeout=timeout)
 
 
 def _started(answer: Any) -> Pid:
@@ -463,11 +442,3 @@ def _started(answer: Any) -> Pid:
 def _done(answer: Any) -> None:
     if answer != OK:
         raise CallError(answer[1], f"the supervisor refused: {reason_text(answer[1])}")
-
-
-def _hashable(term: Any) -> bool:
-    try:
-        hash(term)
-    except TypeError:
-        return False
-    return True

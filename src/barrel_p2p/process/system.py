@@ -61,11 +61,7 @@ async def get_state(to: Any, timeout: float | None = 5.0, *, node: Any = None) -
 
 
 async def replace_state(
-    to: Any,
-    function: Callable[[Any], Any],
-    timeout: float | None = 5.0,
-    *,
-    node: Any = None,
+    to: Any, function: Callable[[Any], Any], timeout: float | None = 5.0, *, node: Any = None
 ) -> Any:
     """Replace the state of a Python server of this node by ``function(state)``, and return the new state."""
     return _ok(await gen_call(SYSTEM, to, (Atom("replace_state"), function), timeout, runtime_of(node)))

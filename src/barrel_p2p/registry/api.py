@@ -13,9 +13,7 @@ from barrel_p2p.process.current import current_process
 from barrel_p2p.process.names import Resolver
 from barrel_p2p.process.reasons import NOPROC
 from barrel_p2p.registry.service import RegistryService, Services, name_key
-from barrel_p2p.registry.state import (
-    Service,
-)
+from barrel_p2p.registry.state import Service
 from barrel_p2p.support.deprecated import aliases
 from barrel_p2p.term.types import Atom, Pid
 

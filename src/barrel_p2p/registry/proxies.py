@@ -24,13 +24,7 @@ from barrel_p2p.process.runtime import Runtime
 from barrel_p2p.process.signals import Monitor
 from barrel_p2p.process.system import is_refused
 from barrel_p2p.registry.search import MAX_NAME
-from barrel_p2p.registry.state import (
-    Service,
-    ServiceChange,
-    ServiceDown,
-    ServiceRegistered,
-    ServiceUnregistered,
-)
+from barrel_p2p.registry.state import Service, ServiceChange, ServiceDown, ServiceRegistered, ServiceUnregistered
 from barrel_p2p.term.keys import term_key
 from barrel_p2p.term.size import fits
 from barrel_p2p.term.types import Atom, Pid
@@ -226,12 +220,10 @@ class Proxies:
     def _process(self, name: Any, node: Atom) -> Any:
         """The process of that name, or else our service of that name. None if ``node`` would have to be dialled for a
         service that nobody has told us of."""
-        if node == self._runtime.name:
-            if type(name) is Atom and self._runtime.find_name(name) is not None:
-                return (name, node)
-            services = self._lookup(name) if fits(name, MAX_NAME) else []
-            return services[0].pid if services and services[0].node == node else None
-        if type(name) is not Atom:
+        is_here = node == self._runtime.name
+        if is_here and type(name) is Atom and self._runtime.find_name(name) is not None:
+            return (name, node)
+        if is_here or type(name) is not Atom:
             services = self._lookup(name) if fits(name, MAX_NAME) else []
             return next((service.pid for service in services if service.node == node), None)
         known = self._context.channel(node) or any(service.node == node for service in self._lookup(name))

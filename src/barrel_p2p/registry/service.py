@@ -31,7 +31,6 @@ from barrel_p2p.registry.state import (
     ServiceRegistered,
     ServiceUnregistered,
     Unregister,
-    Withdraw,
     service_slices,
 )
 from barrel_p2p.replication.service import Replication, in_steps
@@ -108,7 +107,7 @@ class RegistryService(PeerListener, NodeService):
             if not provider.names:
                 del self._providers[service.pid]
                 self._runtime.end_monitor(provider.monitor)
-            self._replica.write(Unregister(name))
+            self._replica.write(Unregister([name]))
 
     async def withdraw(self) -> bool:
         """Offer our services to no other node any more, because this node stops. Return whether there were any.
@@ -117,7 +116,7 @@ class RegistryService(PeerListener, NodeService):
         """
         self._withdrawn = self.local.copy()
         async for services in in_steps(self._withdrawn.values(), ENDED_AT_ONCE):
-            self._replica.write(Withdraw([service.name for service in services]))
+            self._replica.write(Unregister([service.name for service in services]))
         return bool(self._withdrawn)
 
     async def tell_withdrawal(self, peers: Sequence[Atom]) -> None:

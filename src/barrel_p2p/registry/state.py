@@ -16,7 +16,7 @@ from typing import Any, Final
 from msgspec import Struct, field
 
 from barrel_p2p.errors import EncodeError, NameTaken
-from barrel_p2p.membership.owned_map import MAX_BYTES, MAX_ENTRIES, SHARES, Alive, EntryChanged, NodeOperation, OwnedMap
+from barrel_p2p.membership.owned_map import MAX_BYTES, SHARES, Alive, EntryChanged, NodeOperation, OwnedMap
 from barrel_p2p.replication.crdt import Applied
 from barrel_p2p.replication.entry import Entry
 from barrel_p2p.replication.hlc import Clock
@@ -57,12 +57,6 @@ class Register(Struct, frozen=True):
 
 
 class Unregister(Struct, frozen=True):
-    """This node no longer offers the service."""
-
-    name: Any
-
-
-class Withdraw(Struct, frozen=True):
     """This node no longer offers these services. Each name comes once."""
 
     names: Sequence[Any]
@@ -75,7 +69,7 @@ class ProcessDown(Struct, frozen=True):
     reason: Any
 
 
-Operation = Register | Unregister | Withdraw | ProcessDown | NodeOperation
+Operation = Register | Unregister | ProcessDown | NodeOperation
 
 # --- changes that subscribers hear of ---------------------------------------------------------------------------------
 
@@ -123,20 +117,12 @@ class RegistryState:
         *,
         alive: Alive | None = None,
         clock: Clock | None = None,
-        max_services: int = MAX_ENTRIES,
         max_bytes: int = MAX_BYTES,
     ) -> None:
         self._node = node
         self._max_bytes = max_bytes
         self.entries: Final = OwnedMap(
-            node,
-            wall_ms,
-            is_name=lambda _: True,
-            is_valid=_is_service,
-            alive=alive,
-            clock=clock,
-            max_entries=max_services,
-            max_bytes=max_bytes,
+            node, wall_ms, is_valid=_is_service, alive=alive, clock=clock, max_bytes=max_bytes
         )
 
     def lookup(self, name: Any) -> list[Service]:
@@ -160,9 +146,7 @@ class RegistryState:
         match operation:
             case Register():
                 return _told(self._register(operation, wall_ms))
-            case Unregister(name):
-                return _told(self.entries.remove([name], wall_ms))
-            case Withdraw(names):
+            case Unregister(names):
                 return _told(self.entries.remove(names, wall_ms))
             case ProcessDown(names, reason):
                 ended = self.entries.remove(names, wall_ms)

@@ -22,15 +22,7 @@ from typing import Any, Final, NamedTuple
 from msgspec import Struct, field
 
 from barrel_p2p.replication.crdt import FORGOTTEN_AT_ONCE
-from barrel_p2p.replication.entry import (
-    BUCKET_SHIFT,
-    BUCKETS,
-    Entry,
-    entry_digest,
-    join,
-    put_over,
-    tombstone,
-)
+from barrel_p2p.replication.entry import BUCKET_SHIFT, BUCKETS, Entry, entry_digest, join, put_over, tombstone
 from barrel_p2p.replication.hlc import successor
 from barrel_p2p.replication.version_vector import VersionVector
 from barrel_p2p.term.keys import key_hash, term_key

@@ -67,7 +67,6 @@ from barrel_p2p.replication.replica_events import (
     DirectReceived,
     Drained,
     Event,
-    Forget,
     Notify,
     PeerDown,
     PeerUp,
@@ -178,7 +177,7 @@ class Replica(TableMachine[Event, Action]):
         for delta in applied.merged:
             self._out.append(Persist(delta))
         if applied.forgotten:
-            self._out.append(Forget(applied.forgotten))
+            self._out.append(Persist(applied.forgotten))
         for delta in applied.broadcast:
             self._out.append(Broadcast((Atom("delta"), self._name, delta)))
         for term in applied.custom:

@@ -61,15 +61,9 @@ Event = Started | WriteAsked | BroadcastReceived | DirectReceived | PeerUp | Pee
 
 
 class Persist(Struct, frozen=True):
-    """Write a delta to disk, if the state is kept there, before the next action."""
+    """Bring some keys up to date on disk, if the state is kept there, before the next action."""
 
-    delta: Any
-
-
-class Forget(Struct, frozen=True):
-    """Delete parts on disk, see ``Applied.forgotten``."""
-
-    parts: Sequence[Any]
+    delta: Any  # a delta, or the keys of ``Applied.forgotten``
 
 
 class Broadcast(Struct, frozen=True):
@@ -97,4 +91,4 @@ class Notify(Struct, frozen=True):
     changes: Sequence[Any]
 
 
-Action = Persist | Forget | Broadcast | SendTo | AwaitDrain | Notify | StartTimer
+Action = Persist | Broadcast | SendTo | AwaitDrain | Notify | StartTimer

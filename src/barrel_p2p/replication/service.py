@@ -228,7 +228,7 @@ class ReplicaDriver(PeerDriver):
 
     def _perform(self, action: Any) -> None:
         match action:
-            case events.Persist(keys) | events.Forget(keys):
+            case events.Persist(keys):
                 if self._persist is not None:
                     self._persist(keys)
             case events.Broadcast(payload):

@@ -56,12 +56,7 @@ def delivered(cluster: Cluster[Any]) -> list[str]:
 def connected(cluster: Cluster[Any]) -> list[str]:
     """There is a path between any two live nodes."""
     live = cluster.honest
-    out = graph.links(live)
-    both = [set(peers) for peers in out]
-    for at, peers in enumerate(out):
-        for peer in peers:
-            both[peer].add(at)
-    reached = len(graph.distances(both, 0)) if live else 0
+    reached = len(graph.distances(graph.undirected(graph.links(live)), 0)) if live else 0
     return [] if reached == len(live) else [f"{reached} of {len(live)} nodes are reached from {live[0].name}"]
 
 

@@ -38,21 +38,24 @@ def links(live: Sequence[Member]) -> list[list[int]]:
     return [[place[peer] for peer in member.hyparview.active if peer in place] for member in live]
 
 
-def shape(live: Sequence[Member], rng: Random, samples: int = 100) -> Shape:
-    """Measure the graph, with shortest paths from ``samples`` random nodes."""
-    out = links(live)
-    sets = [set(peers) for peers in out]
-    in_degree = Counter(dict.fromkeys(range(len(live)), 0))
-    for peers in out:
-        in_degree.update(peers)
-    one_sided = sum(1 for at, peers in enumerate(out) for peer in peers if at not in sets[peer])
+def undirected(out: Sequence[list[int]]) -> list[set[int]]:
+    """The same, with each link in both directions."""
     both = [set(peers) for peers in out]
     for at, peers in enumerate(out):
         for peer in peers:
             both[peer].add(at)
+    return both
+
+
+def shape(live: Sequence[Member], rng: Random) -> Shape:
+    """Measure the graph, with shortest paths from up to 100 random nodes."""
+    out = links(live)
+    both = undirected(out)
+    in_degree = Counter(peer for peers in out for peer in peers)
+    one_sided = sum(at not in out[peer] for at, peers in enumerate(out) for peer in peers)
     lengths: Counter[int] = Counter()
-    for start in [rng.randrange(len(live)) for _ in range(min(samples, len(live)))] if live else []:
-        lengths.update(distances(both, start))
+    for _ in range(min(100, len(live))):
+        lengths.update(distances(both, rng.randrange(len(live))).values())
     total = sum(count for hops, count in lengths.items() if hops)
     return Shape(
         nodes=len(live),
@@ -62,44 +65,27 @@ def shape(live: Sequence[Member], rng: Random, samples: int = 100) -> Shape:
         clustering=_clustering(both),
         path=sum(hops * count for hops, count in lengths.items()) / total if total else 0.0,
         longest_path=max(lengths, default=0),
-        in_degree=dict(sorted(Counter(in_degree.values()).items())),
+        in_degree=dict(sorted(Counter(in_degree[at] for at in range(len(live))).items())),
     )
 
 
-def distances(out: Sequence[set[int]] | Sequence[list[int]], start: int) -> list[int]:
+def distances(out: Sequence[set[int]] | Sequence[list[int]], start: int) -> dict[int, int]:
     """The number of hops from ``start`` to each reachable node."""
-    seen = bytearray(len(out))
-    seen[start] = 1
-    found = [0]
-    wave = [start]
-    hops = 0
-    while wave:
-        hops += 1
-        following = []
-        for node in wave:
-            for peer in out[node]:
-                if not seen[peer]:
-                    seen[peer] = 1
-                    following.append(peer)
-        found += [hops] * len(following)
-        wave = following
-    return found
+    hops, reached = {start: 0}, [start]
+    for node in reached:
+        for peer in out[node]:
+            if peer not in hops:
+                hops[peer] = hops[node] + 1
+                reached.append(peer)
+    return hops
 
 
 def _largest(both: list[set[int]]) -> int:
-    seen = bytearray(len(both))
-    largest = 0
-    for start in range(len(both)):
-        if not seen[start]:
-            seen[start] = 1
-            stack, size = [start], 0
-            while stack:
-                size += 1
-                for peer in both[stack.pop()]:
-                    if not seen[peer]:
-                        seen[peer] = 1
-                        stack.append(peer)
-            largest = max(largest, size)
+    left, largest = set(range(len(both))), 0
+    while left:
+        component = distances(both, left.pop())
+        left.difference_update(component)
+        largest = max(largest, len(component))
     return largest
 
 

@@ -179,7 +179,7 @@ class _Run:
         live = self._cluster.live
         hops = graph.distances(graph.links(live), sender)
         self._cluster.ledger.outcomes.append(
-            Outcome(group.label, self._clock.seconds, False, len(live), len(hops), 0.0, hops[-1], 0.0)
+            Outcome(group.label, self._clock.seconds, False, len(live), len(hops), 0.0, max(hops.values()), 0.0)
         )
 
     def _broadcast_over(self, entry: Entry) -> None:

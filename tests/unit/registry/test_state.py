@@ -23,7 +23,6 @@ from barrel_p2p.registry.state import (
     ServiceRegistered,
     ServiceUnregistered,
     Unregister,
-    Withdraw,
     service_slices,
 )
 from barrel_p2p.replication.hlc import pack, to_term
@@ -102,7 +101,7 @@ def test_a_name_is_taken_once_per_node_and_free_again() -> None:
     down = ServiceDown("db", A, Atom("killed"))
     assert events == [ServiceRegistered("db", A), down, ServiceRegistered("db", A)]
     assert there.lookup("db")[0].pid == pid(A, 2)
-    assert here.write(Unregister("nothing"), NOW).broadcast == []
+    assert here.write(Unregister(["nothing"]), NOW).broadcast == []
     for bad in (
         Register(object(), pid(A)),
         Register("x", 5),
@@ -171,7 +170,7 @@ def test_a_removal_of_a_running_service_is_overruled(name: Any) -> None:
 
 
 @every(LABELS)
-def test_what_was_left_over_from_an_earlier_life_is_removed_everywhere(name: Any) -> None:
+def test_what_was_left_over_from_an_earlier_creation_is_removed_everywhere(name: Any) -> None:
     there = registry(B)
     there.merge(registered(A, name), NOW)
     here = registry(A, NOW + 9000)
@@ -296,10 +295,10 @@ def test_erlang_nodes_hear_of_the_living_only() -> None:
 def test_a_removal_need_only_wait_for_the_node_that_it_concerns(here: RegistryState) -> None:
     here.merge(registered(B), NOW)  # which will never be heard of again
     here.write(Register(DB, pid(A)), NOW)
-    here.write(Unregister(DB), NOW)
+    here.write(Unregister([DB]), NOW)
     late = NOW + 25 * 3_600_000
     here.write(Register(DB, pid(A)), late)
-    here.write(Unregister(DB), late)
+    here.write(Unregister([DB]), late)
     here.tidy(late + 3_500_000)
     assert here.comparable().map.tombstones == 1
     here.tidy(late + 3_700_000)
@@ -329,7 +328,7 @@ def test_a_node_learns_that_its_services_are_too_large_when_it_registers_them(he
         for number in range(1000):
             here.write(Register(f"s{number}", pid(A), {1: bytes(60_000)}), NOW)
     count = len(here)
-    here.write(Unregister("s0"), NOW)
+    here.write(Unregister(["s0"]), NOW)
     here.write(Register("another", pid(A), {1: bytes(60_000)}), NOW)
     assert len(here) == count
 
@@ -375,16 +374,16 @@ def test_a_service_ends_alone_whatever_its_name(name: Any) -> None:
     for each in LABELS.values():
         there.merge(told(here.write(Register(each, pid(A), STATES["record"]), NOW).broadcast[0]), NOW)
     assert [(found.name, found.meta) for found in there.lookup(name)] == [(name, STATES["record"])]
-    ended = here.write(Unregister(name), NOW)
+    ended = here.write(Unregister([name]), NOW)
     assert ended.changes == there.merge(told(ended.broadcast[0]), NOW).changes == [ServiceUnregistered(name, A)]
     assert here.entries.names() == there.entries.names() == [other for other in LABELS.values() if other is not name]
 
 
 def test_a_node_without_services_can_unregister_and_one_with_services_withdraws_them(here: RegistryState) -> None:
-    assert here.write(Unregister(DB), NOW).changes == []
+    assert here.write(Unregister([DB]), NOW).changes == []
     for name in (DB, "queue", "cache"):
         here.write(Register(name, pid(A)), NOW)
-    applied = here.write(Withdraw([DB, "cache"]), NOW)
+    applied = here.write(Unregister([DB, "cache"]), NOW)
     assert applied.changes == [ServiceUnregistered(DB, A), ServiceUnregistered("cache", A)]
     assert applied.merged == applied.broadcast != []
     assert here.entries.names() == ["queue"]
@@ -411,7 +410,7 @@ def test_an_erlang_node_that_missed_the_end_of_a_service_hears_of_it_by_a_copy()
     here, there = registry(A), registry(B)
     for copies in (lambda: here.snapshot(NOW, python=False), here.entries.own_entries):
         there.merge(told(here.write(Register(DB, pid(A)), NOW).broadcast[0]), NOW)
-        here.write(Unregister(DB), NOW)
+        here.write(Unregister([DB]), NOW)
         [copy] = copies()
         assert there.merge(told(copy), NOW).changes == [ServiceUnregistered(DB, A)]
 
@@ -424,17 +423,17 @@ def test_erlang_nodes_hear_no_more_of_a_node_that_has_died(here: RegistryState) 
 
 
 def test_late_news_of_our_own_writes_and_removals_is_no_offence(here: RegistryState) -> None:
-    late = here.write(Register(DB, pid(A)), NOW).broadcast + here.write(Unregister(DB), NOW).broadcast
+    late = here.write(Register(DB, pid(A)), NOW).broadcast + here.write(Unregister([DB]), NOW).broadcast
     here.write(Register(DB, pid(A, 2)), NOW)
-    for delta in [*late, {("of an earlier life", A): (Atom("tombstone"), to_term(pack(NOW)))}]:
+    for delta in [*late, {("of an earlier creation", A): (Atom("tombstone"), to_term(pack(NOW)))}]:
         applied = here.merge(told(delta), NOW)
         assert (applied.changes, applied.broadcast, applied.refused) == ([], [], {})
-    here.write(Unregister(DB), NOW)
+    here.write(Unregister([DB]), NOW)
     applied = here.merge({(DB, A): (Atom("tombstone"), to_term(pack(NOW + 1000)))}, NOW)
     assert (applied.broadcast, applied.refused) == ([], {})
 
 
-def test_a_service_of_an_earlier_life_with_a_later_clock_is_overruled() -> None:
+def test_a_service_of_an_earlier_creation_with_a_later_clock_is_overruled() -> None:
     """Its value may be the very same. Other nodes would keep its stamp, and then ignore the end of the service."""
     here, there = registry(A), registry(B)
     here.write(Register(DB, pid(A)), NOW)
@@ -443,7 +442,7 @@ def test_a_service_of_an_earlier_life_with_a_later_clock_is_overruled() -> None:
     there.merge(former, NOW)
     applied = here.merge(former, NOW)
     assert applied.merged == applied.broadcast != []
-    [removal] = here.write(Unregister(DB), NOW).broadcast
+    [removal] = here.write(Unregister([DB]), NOW).broadcast
     assert there.merge(told(removal), NOW).changes == [ServiceUnregistered(DB, A)]
 
 

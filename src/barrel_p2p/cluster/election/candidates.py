@@ -67,7 +67,7 @@ class LeaderRecorded(Struct, frozen=True):
 
 
 class FloorKnown(Struct, frozen=True):
-    """Earlier runs of this node may have used the tokens up to ``floor``."""
+    """Earlier creations of this node may have used the tokens up to ``floor``."""
 
     floor: int
 
@@ -134,7 +134,6 @@ class Candidates:
         self.entries: Final = OwnedMap(
             node,
             wall_ms,
-            is_name=lambda _: True,
             is_valid=_is_candidacy,
             alive=alive,
             clock=clock,
@@ -142,7 +141,7 @@ class Candidates:
             max_bytes=MAX_BYTES,
         )
         self._node = node
-        self._last_token = 0  # of our candidates, also in earlier runs
+        self._last_token = 0  # of our candidates, also in earlier creations
         self._campaigns: dict[Hashable, _Campaign] = {}
         self._fences: dict[Hashable, _Fence] = {}  # the greatest known token of each name, the latest last
 

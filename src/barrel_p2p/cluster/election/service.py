@@ -130,7 +130,7 @@ class ElectionService(NodeService):
                     self._votes.tell(votes.LeaderLost(name))
 
     def _elect(self, candidate: _Candidate) -> None:
-        """Tell a candidate its new token, once the disk has it. A client has no next run, so it needs no disk."""
+        """Tell a candidate its new token, once the disk has it. A client never restarts, so it needs no disk."""
         token = candidate.unsaved
         if token is None:
             return
