@@ -2,6 +2,8 @@
 
 import asyncio
 
+import pytest
+
 from barrel_p2p import receive, spawn
 from harness.stories import story
 
@@ -28,7 +30,9 @@ async def elected(world, hosts):
     return leader, leader.node.election.fence("feed")
 
 
-async def tokens_grow_through_power_failures_and_wrong_clocks(world, quorum):
+@pytest.mark.parametrize("quorum", [2, None])
+@story
+async def test_tokens_grow_through_power_failures_and_wrong_clocks(world, quorum):
     hosts, tokens = await world.cluster(3, candidate(quorum)), []
     for jump in (YEAR_S, -YEAR_S, 0):
         for host in hosts:
@@ -47,13 +51,28 @@ async def tokens_grow_through_power_failures_and_wrong_clocks(world, quorum):
 
 
 @story
-async def test_tokens_grow_with_a_quorum(world):
-    await tokens_grow_through_power_failures_and_wrong_clocks(world, 2)
+async def test_fence_tokens_grow_when_the_clocks_are_set_back(world):
+    hosts = await world.cluster(3, candidate(2))
+    _, before = await elected(world, hosts)
+    for host in hosts:
+        host.kill()
+        host.jump_clock(-45)
+    for host in hosts:
+        await host.start()
+    _, after = await elected(world, hosts)
+    assert after > before, f"the token {after} came after {before}"
 
 
 @story
-async def test_tokens_grow_without_a_quorum(world):
-    await tokens_grow_through_power_failures_and_wrong_clocks(world, None)
+async def test_a_client_does_not_vote_for_a_second_leader(world):
+    hosts = await world.cluster(3, candidate(2))
+    client = await world.client(contact_nodes=[hosts[0].name])
+    await world.until(lambda: leaders(hosts))
+    await asyncio.sleep(15)
+    world.partition([hosts[0], client], hosts[1:])
+    await asyncio.sleep(90)
+    assert leaders(hosts[1:])
+    assert len(leaders(hosts)) == 1, "both sides have a leader"
 
 
 @story

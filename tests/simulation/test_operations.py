@@ -1,4 +1,4 @@
-"""Situations of ordinary operation in which states, leaders and reminders are at risk, with default options."""
+"""Situations of ordinary operation in which states and reminders are at risk, with default options."""
 
 import asyncio
 
@@ -190,44 +190,7 @@ async def test_a_rolling_update_to_empty_disks_keeps_all_states(world):
     assert not lost, f"{len(lost)} states are lost"
 
 
-# --- elections and reminders ------------------------------------------------------------------------------------------
-
-
-def candidate(node):
-    node.election.lead("feed", quorum=2)
-
-
-def leaders(hosts):
-    return [host for host in hosts if host.node.election.is_leader("feed")]
-
-
-@story
-async def test_a_client_does_not_vote_for_a_second_leader(world):
-    hosts = await world.cluster(3, candidate)
-    client = await world.client(contact_nodes=[hosts[0].name])
-    await world.until(lambda: leaders(hosts))
-    await asyncio.sleep(15)
-    world.partition([hosts[0], client], hosts[1:])
-    await asyncio.sleep(90)
-    assert leaders(hosts[1:])
-    assert len(leaders(hosts)) == 1, "both sides have a leader"
-
-
-@story
-async def test_fence_tokens_grow_when_the_clocks_are_set_back(world):
-    async def token():
-        await world.until(lambda: leaders(hosts))
-        return leaders(hosts)[0].node.election.fence("feed")
-
-    hosts = await world.cluster(3, candidate)
-    before = await token()
-    for host in hosts:
-        host.kill()
-        host.jump_clock(-45)
-    for host in hosts:
-        await host.start()
-    after = await token()
-    assert after > before, f"the token {after} came after {before}"
+# --- reminders --------------------------------------------------------------------------------------------------------
 
 
 @story

@@ -155,8 +155,7 @@ class FakeRemote:
 
     def call(self, sender: Process | None, monitor: Monitor, request: Any) -> None:
         watcher, target, ref = monitor.watcher, monitor.reported_as, monitor.ref
-        node, what = (target.node, target) if isinstance(target, Pid) else (target[1], target[0])
-        self.network.push(self.name, node, "monitor_in", watcher, what, ref, until_answer=True)
+        self.monitor(watcher, target, ref, until_answer=True)
         self.send(sender, target, (GEN_CALL, (watcher, ImproperList((ALIAS,), ref)), request))
 
     def answer(self, sender: Process | None, ref: Reference, reply: Any) -> None:
@@ -177,9 +176,9 @@ class FakeRemote:
     def exit(self, sender: Pid, remote: Pid, reason: Any) -> None:
         self.network.push(self.name, remote.node, "exit_in", sender, remote, reason, linked=False)
 
-    def monitor(self, watcher: Pid, target: Any, ref: Reference) -> None:
+    def monitor(self, watcher: Pid, target: Any, ref: Reference, **options: bool) -> None:
         node, what = (target.node, target) if isinstance(target, Pid) else (target[1], target[0])
-        self.network.push(self.name, node, "monitor_in", watcher, what, ref)
+        self.network.push(self.name, node, "monitor_in", watcher, what, ref, **options)
 
     def demonitor(self, watcher: Pid, target: Any, ref: Reference) -> None:
         node = target.node if isinstance(target, Pid) else target[1]
@@ -190,9 +189,3 @@ class FakeRemote:
 
     def missing(self, target: Any, watcher: Pid, ref: Reference) -> None:
         self.network.push(self.name, watcher.node, "down_in", target, ref, Atom("noproc"), node=self.name, missed=True)
-
-    def run_exported(self, *args: Any) -> Any:
-        raise NotImplementedError
-
-    def spawn_request(self, *args: Any, **options: Any) -> Any:
-        raise NotImplementedError

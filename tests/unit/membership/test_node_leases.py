@@ -5,15 +5,7 @@ from __future__ import annotations
 import pytest
 
 from barrel_p2p.membership.lease_table import NodeAlive, NodeDead, NodeRestarted
-from barrel_p2p.membership.node_leases import (
-    MAX_AHEAD_MS,
-    MAX_LEASE_MS,
-    REMEMBER_MS,
-    Goodbye,
-    Heard,
-    NodeLeases,
-    Tick,
-)
+from barrel_p2p.membership.node_leases import MAX_AHEAD_MS, MAX_LEASE_MS, REMEMBER_MS, Goodbye, Heard, NodeLeases, Tick
 from barrel_p2p.term.types import Atom
 
 WALL_MS = 1_795_337_344_000

@@ -31,6 +31,8 @@ from barrel_p2p import (
     whereis,
 )
 from barrel_p2p.process.api import SCANNED_AT_ONCE
+from barrel_p2p.process.current import current_process
+from barrel_p2p.process.process import Gate
 from harness.process.processes import mailbox, new_runtime
 
 
@@ -236,10 +238,7 @@ async def test_outside_of_a_process() -> None:
 
 
 async def test_sending_to_missing_receivers(as_process: None) -> None:
-    async def body() -> None:
-        pass
-
-    pid = spawn(body)
+    pid = spawn(asyncio.sleep, 0)
     monitor(pid)
     await receive()
     assert not is_alive(pid)
@@ -395,9 +394,6 @@ async def test_a_bounded_mailbox_may_drop_or_exit(as_process: None) -> None:
 
 
 async def test_gates_hold_a_process_at_any_await_point(as_process: None) -> None:
-    from barrel_p2p.process.current import current_process
-    from barrel_p2p.process.process import Gate
-
     steps: list[int] = []
     gates = [Gate(), Gate()]
 

@@ -45,6 +45,10 @@ def exited(pid: Pid, reason: Any) -> tuple[Any, ...]:
     return (Atom("EXIT"), pid, reason)
 
 
+async def done() -> None:
+    pass
+
+
 @pytest.mark.parametrize(
     "body, reason",
     [
@@ -65,21 +69,18 @@ async def test_reasons(as_process: None, body: Callable[[], object], reason: Any
     assert await receive(timeout=1) == down(ref, pid, reason)
 
 
-async def test_a_crash_is_a_reason_and_one_line_in_the_log(caplog: pytest.LogCaptureFixture) -> None:
-    with caplog.at_level(logging.INFO):
-        async with process_block():
+async def test_a_crash_is_a_reason_and_one_line_in_the_log(as_process: None, caplog: pytest.LogCaptureFixture) -> None:
+    async def crashing() -> None:
+        raise ValueError("no such thing")
 
-            async def crashing() -> None:
-                raise ValueError("no such thing")
-
-            pid, ref = spawn_monitor(crashing)
-            message = await receive(timeout=1)
-            assert message[:4] == (Atom("DOWN"), ref, PROCESS, pid)
-            (kind, name, text), stack = message[4]
-            assert (kind, name, text) == (Atom("exception"), "ValueError", "no such thing")
-            (module, function, arity, location), *_ = stack
-            assert (module, function, arity) == ("test_signals", "crashing", 0)
-            assert location[0] == ("file", list(b"test_signals.py"))
+    pid, ref = spawn_monitor(crashing)
+    message = await receive(timeout=1)
+    assert message[:4] == (Atom("DOWN"), ref, PROCESS, pid)
+    (kind, name, text), stack = message[4]
+    assert (kind, name, text) == (Atom("exception"), "ValueError", "no such thing")
+    (module, function, arity, location), *_ = stack
+    assert (module, function, arity) == ("test_signals", "crashing", 0)
+    assert location[0] == ("file", list(b"test_signals.py"))
     errors = [record for record in caplog.records if record.levelno >= logging.WARNING]
     assert "in crashing" in caplog.text and 'steps.py"' not in caplog.text, "the traceback is the user's"
     assert len(errors) == 1
@@ -124,9 +125,6 @@ async def test_links_are_mutual_and_carry_the_reason(as_process: None) -> None:
 
 
 async def test_normal_exits_reach_only_processes_that_trap_them(as_process: None) -> None:
-    async def done() -> None:
-        pass
-
     spawn_link(done)
     assert await mailbox() == []
     process_flag("trap_exit", True)
@@ -307,9 +305,6 @@ async def test_link_to_the_dead_and_unlink(as_process: None) -> None:
 
 
 async def test_a_signal_counts_even_if_the_process_returns_in_the_same_step(as_process: None) -> None:
-    async def done() -> None:
-        pass
-
     dead, _ = spawn_monitor(done)
     await receive()
 

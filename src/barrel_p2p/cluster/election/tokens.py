@@ -45,7 +45,7 @@ class TokenFile:
         failed: Called after each failure. The attempts go on.
 
     Attributes:
-        floor: No token of an earlier run is greater. Known as soon as ``limit`` is.
+        floor: No token of an earlier creation is greater. Known as soon as ``limit`` is.
         limit: Tokens up to this one may be used. Negative until the first flush.
 
     Raises:

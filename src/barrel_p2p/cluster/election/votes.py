@@ -87,7 +87,7 @@ class Heard(Struct, frozen=True):
 
 
 class Reserved(Struct, frozen=True):
-    """The disk has all tokens up to ``limit``. Earlier runs of this node voted for none above ``floor``."""
+    """The disk has all tokens up to ``limit``. Earlier creations of this node voted for none above ``floor``."""
 
     floor: int
     limit: int
