@@ -5,7 +5,7 @@ from collections import Counter
 
 import pytest
 
-from barrel_p2p import NOREPLY, (
+from barrel_p2p import (
     NOREPLY,
     CallError,
     ConfigError,
