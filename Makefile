@@ -158,7 +158,7 @@ bench-curves: optimized bench-rivals  ## How the figures move with more bytes, p
 	$(BIN)/python benchmarks/curves.py
 
 bench-network: setup  ## Congestion controllers and TCP on a long link that loses packets (root only, some 30 minutes)
-	PYTHONPATH=tests $(BIN)/python benchmarks/network.py
+	$(BIN)/python benchmarks/network.py
 
 bench-saves: setup postgres  ## Saves of entities beside a bare UPDATE in PostgreSQL, and 200,000 keys (ONLY=speed takes under a minute)
 	$(BIN)/python benchmarks/saves.py $(if $(ONLY),--only $(ONLY))

@@ -23,17 +23,17 @@ sys.path.insert(0, str(Path(__file__).parent))
 
 import page
 from plan import warm_up
-from publishing import destination
-from report import commit_and_date, machine, matches, rounded, show, write_json
+from publishing import RESULTS, Record
+from report import matches, rounded, show
 from systems import FAULTS, System, otp, ours, rivals
 from systems.pair import Pair
 from systems.program import PROGRAMS, run_once
 from systems.sessions import Sessions
 from systems.star import Layout, started
 
-PUBLISHED: Final = Path(__file__).parent / "results" / "curves.json"
 KILO, KIB, MIB = 1000, 1 << 10, 1 << 20
 PATIENCE_S: Final = 60.0
+RUNS: Final = 3
 
 
 @dataclass(frozen=True, slots=True)
@@ -94,8 +94,8 @@ def main() -> int:
     curves = [curve for curve in CURVES if matches(curve.name, options.only)]
     known: list[System] = [*ours.systems(), *otp.systems(), *rivals.systems()]
     systems = [system for system in known if matches(system.name, options.systems) and system.missing() is None]
-    options.json = destination(options.json)
-    here, points = machine(), Points()
+    full_size = not options.quick and options.only == options.systems == "*" and options.runs == RUNS
+    record, points = Record("curves", options.json, full_size=full_size), Points()
     for _ in range(options.runs):
         begin = time.monotonic()
         pairs = [system for system in systems if "oneway_1" in system.works]
@@ -108,13 +108,14 @@ def main() -> int:
             else:
                 _pairs(curve, options.quick, pairs, points)
         print(f"a run of {time.monotonic() - begin:.0f} s", flush=True)
-        options.json = destination(options.json)
+        record.check()
     versions = {"python": platform.python_version()}
     for system in systems:
         versions |= system.versions()
-    write_json({**commit_and_date(), "machine": here, "versions": versions, **_rows(points)}, options.json)
-    print(*(f"\nFAILED: {text}" for text in points.failures), f"\nwritten: {options.json}")
-    if options.json == PUBLISHED:
+    for text in points.failures:
+        print(f"FAILED: {text}")
+    record.write({"versions": versions, **_rows(points)})
+    if record.path == RESULTS / "curves.json":
         print(page.write())
     return 1 if points.failures else 0
 
@@ -127,9 +128,7 @@ def _options() -> argparse.Namespace:
     parser.add_argument("--runs", type=int, help="samples of each point (default 3, with --quick 1)")
     parser.add_argument("--json", type=Path, help="default results/curves.json, else results/local/curves.json")
     options = parser.parse_args()
-    whole = not options.quick and options.only == options.systems == "*"
-    options.runs = options.runs or (1 if options.quick else 3)
-    options.json = options.json or (PUBLISHED if whole else PUBLISHED.parent / "local" / "curves.json")
+    options.runs = options.runs or (1 if options.quick else RUNS)
     return options
 
 

@@ -1,6 +1,6 @@
 """What a flood of handshakes does to the peers a node has: round trips and memory, without it and under it.
 
-    python benchmarks/flood.py [--rate 10000] [--seconds 10] [--json results/flood.json]
+    python benchmarks/flood.py [--rate 10000] [--seconds 10] [--json PATH]
 
 Four OS processes on loopback. A node has two authenticated peers in a process of their own: one dialled it and shares
 the listener's socket with the flood, the other was dialled and has a socket to itself. Each sends a message every
@@ -29,7 +29,7 @@ from collections.abc import Awaitable, Callable, Iterator
 from pathlib import Path
 from typing import Any
 
-sys.path.insert(0, str(Path(__file__).parent))
+from publishing import Record, has_defaults
 
 GENERATOR = Path(__file__).parents[1] / "tests" / "foreign" / "flood.py"
 PAUSE = 0.002  # seconds between two messages of a peer
@@ -251,13 +251,8 @@ def main() -> None:
     elif options.role == "peers":
         asyncio.run(peers(options.directory, (HOST, options.port)))
     else:
-        from publishing import destination
-        from report import machine
-
-        options.json = options.json and destination(options.json)
-        found = {"machine": machine(), "rate": options.rate, "rows": measure(options.rate, options.seconds)}
-        if options.json:
-            options.json.write_text(json.dumps(found, indent=1) + "\n")
+        record = Record("flood", options.json, full_size=has_defaults(parser, options))
+        record.write({"rate": options.rate, "rows": measure(options.rate, options.seconds)})
 
 
 if __name__ == "__main__":

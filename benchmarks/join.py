@@ -1,6 +1,6 @@
 """Many real nodes join one contact at once.
 
-    python benchmarks/join.py [--nodes 200] [--processes 4] [--lease-ms 10000] [--connect]
+    python benchmarks/join.py [--nodes 200] [--processes 4] [--lease-ms 10000] [--connect] [--json PATH]
 
 The contact has an OS process of its own. The other nodes share a few processes. The report tells a busy contact from a
 starved machine. It has the CPU time of both sides, and the longest time for which an event loop did not turn.
@@ -20,13 +20,15 @@ import time
 from collections.abc import Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
-from typing import Final
+from pathlib import Path
+from typing import Any, Final
 
 import event_loop
 from barrel_p2p import BarrelError, Node
 from barrel_p2p.membership.service import Membership
 from barrel_p2p.testing.memory import directory_in_memory
 from child import Child
+from publishing import Record, has_defaults
 
 CONTACT: Final = "n0@127.0.0.1"
 PATIENCE_S: Final = 120.0
@@ -100,29 +102,33 @@ def ask(children: list[Child], command: str) -> list[float]:
         return list(pool.map(lambda child: child.ask(command, PATIENCE_S)[0], children))
 
 
-def measure(children: list[Child], count: int, how: str) -> bool:
-    """Print the report, and return whether all nodes got in. The first child is the contact."""
+def measure(children: list[Child], count: int, how: str) -> dict[str, Any]:
+    """Print the report, and return its figures. The first child is the contact."""
     for child in children:
         child.wait_ready(PATIENCE_S)
     began, before = time.monotonic(), [child.cpu_seconds() for child in children]
 
-    def report(what: str) -> None:
-        print(f"after {time.monotonic() - began:.1f} s: {what}")
+    def report(what: str) -> dict[str, Any]:
+        took = time.monotonic() - began
         cpu = [child.cpu_seconds() - start for child, start in zip(children, before, strict=True)]
         stalls = ask(children, "stall")
-        print(f"  the contact: {cpu[0]:.1f} s of CPU, longest stall {stalls[0]:.1f} s")
-        print(f"  the others: {sum(cpu[1:]):.1f} s of CPU, longest stall {max(stalls[1:]):.1f} s", flush=True)
+        sides = {"contact": (cpu[0], stalls[0]), "others": (sum(cpu[1:]), max(stalls[1:]))}
+        print(f"after {took:.1f} s: {what}")
+        for side, (busy, stall) in sides.items():
+            print(f"  the {side}: {busy:.1f} s of CPU, longest stall {stall:.1f} s", flush=True)
+        return {"after_s": took} | {side: {"cpu_s": busy, "stall_s": stall} for side, (busy, stall) in sides.items()}
 
     joined = sum(ask(children[1:], how))
-    report(f"{joined:.0f} of {count} nodes got in")
+    rows = {how: {"nodes": joined, **report(f"{joined:.0f} of {count} nodes got in")}}
     [refused], [ignored] = ask(children[:1], "refused"), ask(children[:1], "ignored")
     print(f"  the contact refused {refused:.0f} dials, and ignored {ignored:.0f} packets", flush=True)
+    rows[how] |= {"refused": refused, "ignored": ignored}
     if joined < count or how == "connect":
-        return joined == count
+        return {"complete": joined == count, "rows": rows}
     while (known := min(ask(children, "known"))) <= count and time.monotonic() - began < PATIENCE_S:
         time.sleep(LOOK_S)
-    report(f"each node knows at least {known:.0f} of {count + 1} members")
-    return known > count
+    rows["known"] = {"nodes": known, **report(f"each node knows at least {known:.0f} of {count + 1} members")}
+    return {"complete": known > count, "rows": rows}
 
 
 def main() -> int:
@@ -131,7 +137,9 @@ def main() -> int:
     parser.add_argument("--processes", type=int, default=4, help="OS processes that the joining nodes share")
     parser.add_argument("--lease-ms", type=int, default=10_000, help="a longer lease makes fewer heartbeats")
     parser.add_argument("--connect", action="store_true", help="only connect, so that the contact is the bottleneck")
+    parser.add_argument("--json", type=Path)
     options = parser.parse_args()
+    record = Record("join", options.json, full_size=has_defaults(parser, options))
     _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
     shares = [range(first + 1, options.nodes + 1, options.processes) for first in range(options.processes)]
@@ -142,7 +150,9 @@ def main() -> int:
             command = [sys.executable, __file__, "serve", directory, str(options.lease_ms), *map(str, numbers)]
             children.append(Child(f"the process of n{numbers[0]}", command))
             stack.callback(children[-1].stop)
-        return 0 if measure(children, options.nodes, "connect" if options.connect else "join") else 1
+        figures = measure(children, options.nodes, "connect" if options.connect else "join")
+    record.write({"nodes": options.nodes, **figures})
+    return 0 if figures["complete"] else 1
 
 
 if __name__ == "__main__":

@@ -12,7 +12,6 @@ import argparse
 import asyncio
 import gc
 import json
-import platform
 import resource
 import statistics
 import subprocess
@@ -23,9 +22,8 @@ from pathlib import Path
 from typing import Any
 
 from barrel_p2p import Node
-from publishing import destination
+from publishing import Record, has_defaults
 
-RESULTS = Path(__file__).parent / "results" / "maps.json"
 NAMES = ("alice", "bob", "carol")
 BURST = 50  # puts between two turns of the event loop
 VALUE = "x" * 64
@@ -194,13 +192,13 @@ def main() -> int:
     parser = argparse.ArgumentParser(description="Measures replicated maps.")
     parser.add_argument("--puts", type=int, default=100_000)
     parser.add_argument("--runs", type=int, default=3)
-    parser.add_argument("--json", type=Path, default=RESULTS)
+    parser.add_argument("--json", type=Path)
     parser.add_argument("--node", help=argparse.SUPPRESS)
     given = parser.parse_args()
     if given.node:
         asyncio.run(serve(*json.loads(given.node)))
         return 0
-    given.json = destination(given.json)
+    record = Record("maps", given.json, full_size=has_defaults(parser, given))
     runs = [asyncio.run(measure(given.puts)) for _ in range(given.runs)]
     table = {
         name: {"median": statistics.median(values), "min": min(values), "max": max(values)}
@@ -209,18 +207,7 @@ def main() -> int:
     }
     for name, row in table.items():
         print(f"{name:24}{row['median']:14,.1f}   ({row['min']:,.1f} to {row['max']:,.1f})")
-    commit = subprocess.run(["git", "rev-parse", "--short", "HEAD"], capture_output=True, text=True, check=False)
-    conditions = {
-        "puts": given.puts,
-        "runs": given.runs,
-        "machine": f"{platform.machine()}, {platform.system()} {platform.release()}",
-        "python": platform.python_version(),
-        "load": Path("/proc/loadavg").read_text().split()[:3],
-        "commit": commit.stdout.strip(),
-    }
-    given.json.parent.mkdir(exist_ok=True)
-    given.json.write_text(json.dumps({"conditions": conditions, "rows": table}, indent=1) + "\n")
-    print(f"written: {given.json}")
+    record.write({"puts": given.puts, "runs": given.runs, "rows": table})
     return 0
 
 

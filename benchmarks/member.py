@@ -1,6 +1,6 @@
 """What a hostile member does to the other peers of a node: their round trips, and the node's memory.
 
-    python benchmarks/member.py [--seconds 5] [--only lists,log] [--realtime] [--json results/member.json]
+    python benchmarks/member.py [--seconds 5] [--only lists,log] [--realtime] [--json PATH]
 
 The node and its peers are those of ``flood.py``. The attacker is a node with a valid key and the cookie. It sends one
 kind of message after the other, as fast as the attacked node reads. For each kind it first attacks a node of its own,
@@ -27,6 +27,7 @@ from random import Random
 from typing import Any
 
 from flood import HOST, _options, child, peers, say, victim
+from publishing import Record, has_defaults
 
 NOBODY = "nobody"  # a name that no process has
 SLICE = 0.005  # seconds after which the attacker lets its event loop write
@@ -200,18 +201,10 @@ def main() -> None:
         case "dummy":
             asyncio.run(dummy(options.directory))
         case _:
-            from publishing import destination
-            from report import machine
-
-            options.json = options.json and destination(options.json)
+            record = Record("member", options.json, full_size=has_defaults(parser, options, but=("realtime",)))
             kinds = options.only.split(",") if options.only else attacks()
-            found = {
-                "machine": machine(),
-                "realtime": options.realtime,
-                "rows": {kind: measure(kind, options.seconds, realtime=options.realtime) for kind in kinds},
-            }
-            if options.json:
-                options.json.write_text(json.dumps(found, indent=1) + "\n")
+            rows = {kind: measure(kind, options.seconds, realtime=options.realtime) for kind in kinds}
+            record.write({"realtime": options.realtime, "rows": rows})
 
 
 if __name__ == "__main__":

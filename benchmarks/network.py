@@ -1,6 +1,6 @@
 """Throughput and latency on a long link that loses packets, beside the kernel's TCP: ``make bench-network``.
 
-    PYTHONPATH=tests python benchmarks/network.py [--mbit 50] [--runs 3] [--only 'loss*'] [--senders ours,tcp_bbr]
+    python benchmarks/network.py [--mbit 50] [--runs 3] [--only 'loss*'] [--senders ours,tcp_bbr]
 
 Two network namespaces are joined by a link with 40 ms each way (``tests/harness/net/slow_link.py``), so this needs
 root. Each sample has new processes and a new connection. Bytes are counted at the receiver, after a warm-up.
@@ -20,13 +20,17 @@ import sys
 import tempfile
 import time
 from collections.abc import Awaitable, Callable
+from pathlib import Path
 from typing import Any, NamedTuple
+
+sys.path.insert(0, str(Path(__file__).parent.parent / "tests"))
 
 from barrel_p2p import CallError, GenServer, Node, Stream, call, spawn
 from barrel_p2p.distribution.connect import carrier_quic
 from harness.net.slow_link import Shape
 from harness.net.switch import Switch
 from harness.net.wire import why_no_namespaces
+from publishing import Record, has_defaults
 
 DELAY = 0.04  # seconds each way
 WARM_UP = 3.0  # seconds
@@ -214,6 +218,11 @@ def cell(samples: list[dict[str, float]]) -> str:
     return text + (f" ({median('lost'):.1%})" if "lost" in samples[0] else "")
 
 
+def without_infinity(figures: dict[str, float]) -> dict[str, float | None]:
+    """JSON has no infinity, so the time of a call that timed out is null."""
+    return {name: None if value == float("inf") else value for name, value in figures.items()}
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("--mbit", type=float, default=50.0, help="the rate of the link")
@@ -221,6 +230,7 @@ def main() -> None:
     parser.add_argument("--runs", type=int, default=3, help="each cell has the median")
     parser.add_argument("--only", default="*", help=f"patterns with commas, of: {', '.join(ROWS)}")
     parser.add_argument("--senders", default=",".join(SENDERS))
+    parser.add_argument("--json", type=Path)
     options = parser.parse_args()
     if reason := why_no_namespaces():
         sys.exit(f"make bench-network can't run here: {reason}")
@@ -229,20 +239,22 @@ def main() -> None:
             probe.setsockopt(socket.IPPROTO_TCP, socket.TCP_CONGESTION, b"bbr")
         except OSError:
             sys.exit("make bench-network needs a kernel that has TCP with BBR: try `modprobe tcp_bbr`")
-    senders = options.senders.split(",")
+    record = Record("network", options.json, full_size=has_defaults(parser, options))
+    senders, rows = options.senders.split(","), {}
     print(f"{options.mbit:g} Mbit/s, {os.cpu_count()} cores. Cells: MB/s, : the rival's MB/s, (packets lost)\n")
-    print(f"| | {' | '.join(senders)} | load |\n{'|---' * (len(senders) + 2)}|", flush=True)
+    print(f"| | {' | '.join(senders)} |\n{'|---' * (len(senders) + 1)}|", flush=True)
     for name, row in ROWS.items():
         if not any(fnmatch.fnmatch(name, pattern) for pattern in options.only.split(",")):
             continue
         samples: dict[str, list[dict[str, float]]] = {s: [] for s in senders if s in CONTROLLERS or not row.message}
-        loads = []
         for _ in range(options.runs):
             for sender, taken in samples.items():
                 taken.append(sample(name, sender, options.mbit, options.seconds))
-                loads.append(os.getloadavg()[0])
         cells = [cell(samples[sender]) if sender in samples else "-" for sender in senders]
-        print(f"| {row.title} | {' | '.join(cells)} | {statistics.mean(loads):.1f} |", flush=True)
+        print(f"| {row.title} | {' | '.join(cells)} |", flush=True)
+        rows[name] = {sender: list(map(without_infinity, taken)) for sender, taken in samples.items()}
+        record.check()
+    record.write({"mbit": options.mbit, "seconds": options.seconds, "rows": rows})
 
 
 if __name__ == "__main__":

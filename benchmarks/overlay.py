@@ -10,44 +10,39 @@ from __future__ import annotations
 
 import argparse
 import dataclasses
-import json
-import platform
-import subprocess
 import sys
-import time
 from pathlib import Path
 from typing import Any
 
 from barrel_p2p.testing import Report, run
 from barrel_p2p.testing.scenario import Broadcasts, Fault, JoinPlan, Network, Scenario, load
-from publishing import destination
+from publishing import Record, has_defaults
 
-RESULTS = Path(__file__).parent / "results" / "overlay.json"
 SHARES = "10,30,50,70,80,90,95"
 AT_ONCE = Network(detection=(0.0, 0.1), refused=1.0)  # nearly the paper's: who sends to a dead node notices
 
 
 def main() -> int:
-    options = _options()
-    options.json = destination(options.json)
-    results: dict[str, Any] = {"conditions": _conditions(options.nodes), "runs": {}}
+    parser = _parser()
+    options = parser.parse_args()
+    record = Record("overlay", options.json, full_size=has_defaults(parser, options))
+    runs = {}
     for name, scenario in _scenarios(options).items():
         report = run(scenario, progress=_progress if sys.stderr.isatty() else None)
         print("\n".join([f"== {name}", *report.lines()]), flush=True)
-        results["runs"][name] = _figures(report)
-        options.json.parent.mkdir(exist_ok=True)
-        options.json.write_text(json.dumps(results, indent=1) + "\n")
-    print(f"written: {options.json}")
+        runs[name] = _figures(report)
+        record.check()
+    record.write({"runs": runs})
     return 0
 
 
-def _options() -> argparse.Namespace:
+def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(description="Measures the overlay in simulated clusters.")
     parser.add_argument("--nodes", type=int, default=10_000)
     parser.add_argument("--shares", default=SHARES, help="per cent of the nodes that crash at once, by comma")
     parser.add_argument("--only", default="", help="runs whose name starts so: join, tree, churn, crash, crash noticed")
-    parser.add_argument("--json", type=Path, default=RESULTS)
-    return parser.parse_args()
+    parser.add_argument("--json", type=Path)
+    return parser
 
 
 def _scenarios(options: argparse.Namespace) -> dict[str, Scenario]:
@@ -91,17 +86,6 @@ def _figures(report: Report) -> dict[str, Any]:
         "sent": report.sent,
         "overlay": {name: dataclasses.asdict(shape) for name, shape in report.phases.items()},
         "broadcasts": [dataclasses.asdict(group) for group in report.broadcasts],
-    }
-
-
-def _conditions(nodes: int) -> dict[str, Any]:
-    head = subprocess.run(["git", "rev-parse", "--short", "HEAD"], capture_output=True, text=True, check=False)
-    return {
-        "nodes": nodes,
-        "python": platform.python_version(),
-        "machine": platform.machine(),
-        "commit": head.stdout.strip(),
-        "date": time.strftime("%Y-%m-%d"),
     }
 
 

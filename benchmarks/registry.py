@@ -13,8 +13,6 @@ import asyncio
 import gc
 import json
 import logging
-import os
-import platform
 import random
 import resource
 import statistics
@@ -30,9 +28,8 @@ from barrel_p2p import Atom, Node, receive, spawn
 from barrel_p2p.node.environment import wall_ms
 from barrel_p2p.registry.state import RegistryState
 from barrel_p2p.term.codec import decode, encode
-from publishing import destination
+from publishing import Record, has_defaults
 
-RESULTS = Path(__file__).parent / "results" / "registry.json"
 REGISTRATIONS = 200
 
 
@@ -242,18 +239,6 @@ def _rss() -> int:
         return int(file.read().split()[1]) * resource.getpagesize()
 
 
-def conditions(nodes: int) -> dict[str, Any]:
-    head = subprocess.run(["git", "rev-parse", "--short", "HEAD"], capture_output=True, text=True, check=False)
-    return {
-        "nodes": nodes,
-        "python": platform.python_version(),
-        "machine": f"{platform.machine()}, {os.cpu_count()} cores",
-        "load": os.getloadavg()[0],
-        "commit": head.stdout.strip(),
-        "date": time.strftime("%Y-%m-%d"),
-    }
-
-
 if __name__ == "__main__":
     logging.basicConfig(level=logging.ERROR)
     if sys.argv[1:2] == ["--child"]:
@@ -262,10 +247,11 @@ if __name__ == "__main__":
     parser = argparse.ArgumentParser(description="Measures the registry in a cluster on this machine.")
     parser.add_argument("--nodes", type=int, default=20)
     parser.add_argument("--services", type=int, default=10_000)
-    parser.add_argument("--json", type=Path, default=RESULTS)
+    parser.add_argument("--json", type=Path)
     given = parser.parse_args()
-    given.json = destination(given.json)
-    figures = {"conditions": conditions(given.nodes), **asyncio.run(main(given.nodes, given.services))}
+    if given.nodes < 6:
+        parser.error("--nodes must be at least 6")
+    record = Record("registry", given.json, full_size=has_defaults(parser, given))
+    figures = asyncio.run(main(given.nodes, given.services))
     print(json.dumps(figures, indent=1))
-    given.json.parent.mkdir(exist_ok=True)
-    given.json.write_text(json.dumps(figures, indent=1) + "\n")
+    record.write({"nodes": given.nodes, **figures})

@@ -6,8 +6,10 @@ import fnmatch
 import json
 import os
 import platform
+import shlex
 import statistics
 import subprocess
+import sys
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from pathlib import Path
@@ -34,7 +36,7 @@ class Results:
 
 def as_json(results: Results) -> dict[str, Any]:
     return {
-        **commit_and_date(),
+        **conditions(),
         "network": results.network,
         "machine": results.machine,
         "versions": results.versions,
@@ -170,8 +172,15 @@ def machine() -> dict[str, Any]:
     }
 
 
-def commit_and_date() -> dict[str, str]:
-    return {"commit": commit(), "date": datetime.now(UTC).date().isoformat()}
+def conditions() -> dict[str, Any]:
+    """What every figure must stand with. The command is for the root of the checkout."""
+    return {
+        "command": shlex.join(["python", f"benchmarks/{Path(sys.argv[0]).name}", *sys.argv[1:]]),
+        "commit": commit(),
+        "date": datetime.now(UTC).date().isoformat(),
+        "machine": machine(),
+        "python": platform.python_version(),
+    }
 
 
 def matches(name: str, patterns: str) -> bool:

@@ -11,8 +11,6 @@ import argparse
 import contextlib
 import json
 import os
-import platform
-import shlex
 import sqlite3
 import statistics
 import subprocess
@@ -36,10 +34,10 @@ from harness.net.switch import Switch
 from harness.net.wire import why_no_namespaces
 from harness.storage.postgres import Postgres, programs
 from harness.waiting import block_until
-from report import commit_and_date, machine, rounded, show, write_json
+from publishing import Record, has_defaults
+from report import rounded, show
 from savers import KEYS, POOLS
 
-RESULTS: Final = Path(__file__).parent / "results"
 STORES: Final = ("embedded", "postgres")
 PARTS: Final = ("speed", *STORES)
 HOSTS: Final = 3
@@ -226,11 +224,8 @@ def many_keys_lines(rows: Rows) -> Iterator[str]:
 
 def measure(part: str, given: argparse.Namespace) -> dict[str, Any]:
     conditions = {
-        "command": shlex.join(["python", "benchmarks/saves.py", *sys.argv[1:]]),
-        **commit_and_date(),
-        "machine": {**machine(), "file_system": file_system(given.directory)},
+        "file_system": file_system(given.directory),
         "versions": {
-            "python": platform.python_version(),
             "loop": event_loop.name(),
             "extension": "optimized" if PGO else "not optimized",
             "sqlite": sqlite3.sqlite_version,
@@ -279,21 +274,18 @@ def options() -> argparse.Namespace:
         given.runs, given.seconds, given.keys = 1, 0.05, [50, 100]
     elif file_system(given.directory) in ("tmpfs", "ramfs"):
         parser.error(f"{given.directory} is in memory, where a flush costs nothing: choose another --directory")
-    if given.json is None:
-        is_full = all(getattr(given, name) == parser.get_default(name) for name in ("runs", "seconds", "keys"))
-        given.json = RESULTS / ("saves.json" if is_full else "local/saves.json")
+    given.full_size = has_defaults(parser, given, but=("only", "directory"))
     return given
 
 
 def main() -> int:
     given = options()
-    document = json.loads(given.json.read_text()) if given.json.exists() else {}
     for part in given.only:
         print(f"--- {part}", flush=True)
-        document[part] = measure(part, given)
-        print(*(speed_lines if part == "speed" else many_keys_lines)(document[part]["rows"]), sep="\n")
-        write_json(document, given.json)
-    print(f"written: {given.json}")
+        record = Record("saves", given.json, full_size=given.full_size)
+        figures = measure(part, given)
+        print(*(speed_lines if part == "speed" else many_keys_lines)(figures["rows"]), sep="\n")
+        record.write(figures, part=part)
     return 0
 
 

@@ -1,6 +1,6 @@
 """Bulk over streams, and what it does to messages beside it: ours, aioquic, and Erlang over TLS, in the same run.
 
-    python benchmarks/streams.py [--mib 1024] [--runs 3] [--rivals] [--json results/streams.json]
+    python benchmarks/streams.py [--mib 1024] [--runs 3] [--rivals] [--json PATH]
 
 Two OS processes on loopback. The sender writes blocks of 1 MiB, the receiver reads them all and answers with their
 number. Beside it 1,000 messages a second go to a process on the other node and come back; each is timed. aioquic gets
@@ -22,7 +22,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-sys.path.insert(0, str(Path(__file__).parent))
+from publishing import Record, has_defaults
 
 MiB = 1 << 20
 BLOCK = bytes(MiB)
@@ -186,20 +186,17 @@ def main() -> None:
     if options.role:
         asyncio.run(ours_server(options.directory))
         return
-    from publishing import destination
-    from report import machine
-
-    options.json = options.json and destination(options.json)
-    found = {"machine": machine(), "mib": options.mib, "runs": []}
+    record = Record("streams", options.json, full_size=has_defaults(parser, options, but=("rivals",)))
+    runs = []
     for number in range(options.runs):
-        found["runs"].append(one_round(options.mib, options.rivals))
-        print(number + 1, json.dumps(found["runs"][-1], indent=None), flush=True)
-    for system in found["runs"][0]:
-        for row in found["runs"][0][system]:
-            values = [run[system][row] for run in found["runs"]]
+        runs.append(one_round(options.mib, options.rivals))
+        print(number + 1, json.dumps(runs[-1]), flush=True)
+        record.check()
+    for system in runs[0]:
+        for row in runs[0][system]:
+            values = [run[system][row] for run in runs]
             print(f"{system:8} {row:22} {statistics.median(values):10.2f}   [{min(values):.2f} .. {max(values):.2f}]")
-    if options.json:
-        options.json.write_text(json.dumps(found, indent=1) + "\n")
+    record.write({"mib": options.mib, "runs": runs})
 
 
 if __name__ == "__main__":

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import shutil
 import subprocess
 import sys
@@ -40,10 +41,15 @@ for target in TARGETS:
     assert judged["idle_cpu"] == ["< 0.1 % of a core", True, False]
 
 
-DESTINATION = """
-import sys, publishing
-publishing.busy_cores = lambda: float(sys.argv[1])  # the machine of the tests is never quiet
-print(publishing.destination(publishing.RESULTS / "hosts.json").parent.name)
+SCRIPT = """
+import argparse, os, pathlib, publishing
+busy = iter(os.environ["BUSY_CORES"].split())
+publishing.busy_cores = lambda: float(next(busy))  # the machine of the tests is never quiet
+parser = argparse.ArgumentParser()
+parser.add_argument("--size", type=int, default=10)
+parser.add_argument("--json", type=pathlib.Path)
+options = parser.parse_args()
+publishing.Record("latest", options.json, full_size=publishing.has_defaults(parser, options)).write({"rate": 5})
 """
 
 
@@ -52,23 +58,36 @@ def test_only_a_clean_commit_on_a_quiet_machine_is_published(tmp_path: Path) -> 
     (copy / "results").mkdir(parents=True)
     for name in ("publishing.py", "report.py", "plan.py", "results/latest.json"):
         shutil.copy(BENCHMARKS / name, copy / name)
+    (copy / "script.py").write_text(SCRIPT)
     (tmp_path / "library.py").write_text("")
 
-    def said(*command: str) -> str:
-        return subprocess.run(command, cwd=copy, capture_output=True, text=True, check=True).stdout
+    def said(*command: str, busy: str = "") -> str:
+        environment = os.environ | {"BUSY_CORES": busy}
+        return subprocess.run(command, cwd=copy, env=environment, capture_output=True, text=True, check=True).stdout
 
-    def answer(busy_cores: float) -> str:
-        return said(sys.executable, "-c", DESTINATION, str(busy_cores))
+    def answer(*arguments: str, busy: str = "0.1 0.1") -> str:
+        """``busy`` has the busy cores before the run and after it."""
+        return said(sys.executable, "script.py", *arguments, busy=busy)
 
+    published, local = copy / "results" / "latest.json", "results/local/latest.json\n"
     said("git", "init", "..")
-    assert "doesn't know the commit" in answer(0)
+    assert "doesn't know the commit" in answer()
     said("git", "add", "..")
     said("git", "-c", "user.name=a", "-c", "user.email=a@example.org", "-c", "commit.gpgsign=false", "commit", "-m.")
-    (copy / "results" / "latest.json").write_text("the table before must not stop the next one")
-    assert answer(0.1) == "results\n"
-    assert "1.5 cores busy" in (text := answer(1.5)) and text.endswith("\nlocal\n")
+    published.write_text("the table before must not stop the next one")
+    assert answer("--size", "10") == f"written: {published}\n"
+    document = json.loads(published.read_text())
+    assert document["command"] == "python benchmarks/script.py --size 10"
+    assert document["commit"] == said("git", "rev-parse", "--short=12", "HEAD").strip()
+    assert document["date"] and document["machine"]["cpu"] and document["rate"] == 5
+
+    assert answer("--size", "1").endswith(local)
+    assert answer("--size", "1", "--json", "results/latest.json").endswith(local)
+    for busy in ("1.5 0", "0 1.5"):
+        assert "1.5 cores busy" in (text := answer(busy=busy)) and text.endswith(local)
     (tmp_path / "library.py").write_text("changed")
-    assert "has changes" in (text := answer(0)) and text.endswith("\nlocal\n")
+    assert "has changes" in (text := answer()) and text.endswith(local)
+    assert json.loads(published.read_text()) == document
 
 
 HOSTS_PAGE = """
