@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from barrel_p2p.support.platform import LINUX
 from harness.net.wire import Host, Wire
 from harness.python import Python
 
@@ -74,12 +75,14 @@ def test_forged_reports_end_no_living_connection(tmp_path: Path) -> None:
         left.eval("try: raise AssertionError(await receive(timeout=1))\nexcept TimeoutError: pass")
         assert left.eval(f"await node.ping('{right.name}')") == "True"
         wire.cut()
-        subprocess.run([*forge, "10.99.0.254"], check=True)  # a firewall on the way, which rejects packets
-        left.eval("try: raise AssertionError(await receive(timeout=0.1))\nexcept TimeoutError: pass")
+        if LINUX:  # other systems don't say who sent a report
+            subprocess.run([*forge, "10.99.0.254"], check=True)  # a firewall on the way, which rejects packets
+            left.eval("try: raise AssertionError(await receive(timeout=0.1))\nexcept TimeoutError: pass")
         subprocess.run([*forge, wire.right.address], check=True)  # with silence, those of the peer's host are believed
         assert "nodedown" in left.eval("await receive(timeout=5)")
 
 
+@pytest.mark.skipif(not LINUX, reason="only Linux reports new addresses")
 @pytest.mark.parametrize("dialer", ["left", "right"])
 def test_a_host_gets_another_address_and_nothing_is_lost(tmp_path: Path, dialer: str) -> None:
     """Both nodes send all the time. Only the dialer can move a connection, and the host of either node may move."""
