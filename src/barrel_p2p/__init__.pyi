@@ -112,4 +112,4 @@ from barrel_p2p.term.types import (
 )
 from barrel_p2p.support.version import __version__ as __version__
 
-__all__: list[str]
+# No ``__all__`` here: without its value, mypy takes it for empty, and ``import *`` would bring no names.

@@ -63,7 +63,7 @@ def run(arguments: argparse.Namespace) -> int:
     member = joined.result()
     try:
         # Without ``exit``, which has to leave the shell.
-        names = {name: getattr(barrel_p2p, name) for name in barrel_p2p.__all__ if name != "exit"}
+        names = {name: getattr(barrel_p2p, name) for name in vars(barrel_p2p)["__all__"] if name != "exit"}
         names |= {"barrel_p2p": barrel_p2p, "asyncio": asyncio, "node": member.node, "target": member.target}
         names |= {"__name__": "__main__", "__builtins__": builtins}  # Python looks there when an await is missing
         return _prompt(names, member)

@@ -5,4 +5,4 @@ from barrel_p2p.testing.report import Report as Report, SimulationFailed as Simu
 from barrel_p2p.testing.scenario import Scenario as Scenario, load as load, standard as standard
 from barrel_p2p.testing.simulate import Progress as Progress, run as run
 
-__all__: list[str]
+# No ``__all__`` here: without its value, mypy takes it for empty, and ``import *`` would bring no names.
