@@ -32,7 +32,7 @@ class ConfigError(BarrelError):
 
 
 class NotInProcess(BarrelError):
-    """A function that needs a current process was called outside of any process."""
+    """A function that needs a current process was called outside of any, or a node was used from another thread."""
 
 
 class EncodeError(BarrelError, ValueError):

@@ -24,6 +24,7 @@ from __future__ import annotations
 import contextlib
 import logging
 import os
+import threading
 import time
 from collections.abc import Callable
 from pathlib import Path
@@ -239,6 +240,7 @@ class TrustStore:
         self.directory = Path(directory) / "trusted"
         self._pins: dict[Atom, bytes] = {}  # the longest unused first
         self._damaged: set[str] = set()
+        self._lock = threading.RLock()  # ``pin`` and ``unpin`` wait for the disk, so programs call them in threads
         restore_modes(Path(directory))  # a node with a cluster secret has no key store that does it
         make_private_directory(self.directory)
         self._load()
@@ -278,7 +280,8 @@ class TrustStore:
             self.unpin(unused)
             text = "forgot the key of %s, which was not here for %d days, to make room for %s: %d keys are pinned"
             _log.warning(text, unused, UNUSED_DAYS, name, MAX_PINS, extra={"peer": unused})
-        self._pin(name, key, sync=False)
+        with self._lock:
+            self._pin(name, key, sync=False)
 
     def sync(self, name: Atom) -> None:
         """Wait until the pin of ``name`` is on the disk."""
@@ -286,15 +289,16 @@ class TrustStore:
 
     def used(self, name: Atom) -> None:
         """Note that the node ``name`` is here, so that its pin stays. A derived key needs no pin any more."""
-        if self._derived is not None and name in self._pins and self._derived.is_key_of(name, self._pins[name]):
-            self.unpin(name)
-        key = self._pins.pop(name, None)
-        if key is not None:
-            self._pins[name] = key
-            path = self._path(name)
-            if _last_use(path) < time.time() - DAY:
-                with contextlib.suppress(OSError):  # such as a read-only directory
-                    os.utime(path)
+        with self._lock:
+            if self._derived is not None and name in self._pins and self._derived.is_key_of(name, self._pins[name]):
+                self.unpin(name)
+            key = self._pins.pop(name, None)
+            if key is not None:
+                self._pins[name] = key
+                path = self._path(name)
+                if _last_use(path) < time.time() - DAY:
+                    with contextlib.suppress(OSError):  # such as a read-only directory
+                        os.utime(path)
 
     def _unused(self) -> Atom | None:
         """The node that was away for the longest time, if its pin may make room for another."""
@@ -308,7 +312,8 @@ class TrustStore:
             AuthError: Another key is pinned (``key_mismatch``). Remove it first with ``unpin``.
             ConfigError: The name or the key is invalid, or the pin could not be written. Nothing was pinned.
         """
-        self._pin(name, key, sync=True)
+        with self._lock:
+            self._pin(name, key, sync=True)
 
     def _pin(self, name: str, key: bytes, *, sync: bool) -> None:
         atom = validate_node_name(name)
@@ -338,24 +343,25 @@ class TrustStore:
             AuthError: The pin has changed meanwhile.
             ConfigError: The pin could not be written. The old pin stays in force.
         """
-        old, new = chain[0].old, chain[-1].new
-        pinned = self._pins.get(name)
-        if pinned == new:
-            return
-        if pinned != old:
-            raise AuthError(
-                "key_mismatch", f"the pin of {name} changed during the check of its new key: try again", name
+        with self._lock:
+            old, new = chain[0].old, chain[-1].new
+            pinned = self._pins.get(name)
+            if pinned == new:
+                return
+            if pinned != old:
+                raise AuthError(
+                    "key_mismatch", f"the pin of {name} changed during the check of its new key: try again", name
+                )
+            write_atomic(self._path(name), new)
+            self._pins[name] = new
+            _log.warning(
+                "%s has the new key %s, which the pinned key %s endorsed%s: the new key is pinned now",
+                name,
+                fingerprint(new),
+                fingerprint(old),
+                f" through {len(chain)} changes" if len(chain) > 1 else "",
+                extra={"peer": name},
             )
-        write_atomic(self._path(name), new)
-        self._pins[name] = new
-        _log.warning(
-            "%s has the new key %s, which the pinned key %s endorsed%s: the new key is pinned now",
-            name,
-            fingerprint(new),
-            fingerprint(old),
-            f" through {len(chain)} changes" if len(chain) > 1 else "",
-            extra={"peer": name},
-        )
 
     def unpin(self, name: str) -> bool:
         """Forget the key of ``name``, and return whether one was pinned. In tofu mode its next key is then accepted.
@@ -363,16 +369,18 @@ class TrustStore:
         Raises:
             ConfigError: The name is invalid, or the pin could not be removed. The pin stays in force.
         """
-        atom = validate_node_name(name)
-        remove_file(self._path(atom))
-        sync_directory(self.directory)
-        known = self._pins.pop(atom, None) is not None or atom in self._damaged
-        self._damaged.discard(atom)
-        return known
+        with self._lock:
+            atom = validate_node_name(name)
+            remove_file(self._path(atom))
+            sync_directory(self.directory)
+            known = self._pins.pop(atom, None) is not None or atom in self._damaged
+            self._damaged.discard(atom)
+            return known
 
     def pins(self) -> dict[Atom, bytes]:
         """Return a copy of all pins, sorted by name."""
-        return dict(sorted(self._pins.items()))
+        with self._lock:
+            return dict(sorted(self._pins.items()))
 
     @staticmethod
     def _holds(path: Path, key: bytes, name: Atom) -> bool:

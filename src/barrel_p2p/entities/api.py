@@ -19,6 +19,7 @@ from barrel_p2p.entities.service import EntitiesService
 from barrel_p2p.entities.views import MAX_HOSTS
 from barrel_p2p.errors import ConfigError
 from barrel_p2p.process.gen_server import GenServer
+from barrel_p2p.process.threads import loop_only
 from barrel_p2p.storage.contract import KIND, Store
 from barrel_p2p.support.deprecated import aliases
 from barrel_p2p.term.types import Atom
@@ -27,6 +28,7 @@ IDLE_TIMEOUT_S: Final = 300.0  # not measured; long beside a pause in a conversa
 DRAIN_TIMEOUT_S: Final = 60.0  # not measured; a long answer of a language model
 
 
+@loop_only("_admin.context.runtime", but="export owner running")
 class Entities:
     """Processes that live once in the cluster, each found by its key.
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+from _thread import get_ident
 from collections.abc import Callable, Mapping, Sequence
 from contextvars import copy_context
 from functools import partial
@@ -208,9 +209,12 @@ class EntitiesService(PeerListener, NodeService):
             return self.hosts[kind].machine.views.owner(part, avoid)
         hosts = self._elsewhere.get(kind)
         if hosts is None:
-            if living := self._hosts_of(kind):
-                self._called[kind] = None
-            hosts = self._elsewhere[kind] = tuple(sorted(living.keys() - self._verdict(kind, living).aside))
+            living = self._hosts_of(kind)
+            hosts = tuple(sorted(living.keys() - self._verdict(kind, living).aside))
+            if get_ident() == self._context.runtime.thread:  # in another thread they may be outdated by now
+                self._elsewhere[kind] = hosts
+                if living:
+                    self._called[kind] = None
         if not hosts:
             return None
         owner = owners_of(hosts)[part]

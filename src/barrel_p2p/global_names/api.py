@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from _thread import get_ident
 from collections.abc import Callable
 from functools import partial
 from typing import Any
@@ -14,10 +15,12 @@ from barrel_p2p.global_names.events import ChangeAsked, Event, SyncAsked
 from barrel_p2p.global_names.wire import METHODS, ResolveName
 from barrel_p2p.process.process import RUNNING
 from barrel_p2p.process.reasons import TIMEOUT
+from barrel_p2p.process.threads import loop_only
 from barrel_p2p.term.size import size_within
 from barrel_p2p.term.types import Atom, Pid
 
 
+@loop_only("_context.runtime", but="whereis_name registered_names nodes")
 class Global:
     """Names of processes that mean the same on all connected nodes, like Erlang's ``global``.
 
@@ -103,7 +106,10 @@ class Global:
 
         Before the first use of global names on a node, it only knows its own names. ``await sync()`` gets the others.
         """
-        self._driver.wake_up()
+        if get_ident() == self._context.runtime.thread:
+            self._driver.wake_up()
+        else:
+            self._context.runtime.call_from_thread(self._driver.wake_up)
         pid = self._driver.machine.whereis(name)
         if pid is not None and pid.node == self._context.name:
             process = self._context.runtime.find(pid)

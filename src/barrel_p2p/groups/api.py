@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from _thread import get_ident
 from typing import Any
 
 from barrel_p2p.distribution.context import ServiceContext
@@ -12,10 +13,12 @@ from barrel_p2p.groups.service import DEFAULT, GroupsService
 from barrel_p2p.process.current import current_process
 from barrel_p2p.process.process import RUNNING
 from barrel_p2p.process.reasons import NOPROC
+from barrel_p2p.process.threads import loop_only
 from barrel_p2p.term.size import fits
-from barrel_p2p.term.types import Pid, Reference
+from barrel_p2p.term.types import Atom, Pid, Reference
 
 
+@loop_only("_runtime", but="members local_members which")
 class Groups:
     """Groups of processes on any nodes, as in OTP's ``pg``. Stock Erlang and Elixir nodes share them.
 
@@ -90,7 +93,7 @@ class Groups:
 
     def members(self, group: Any, *, scope: str = DEFAULT) -> list[Pid]:
         """Return the members of a group on all nodes (``pg:get_members``). It asks no other node."""
-        return self._service.members.of(group_key(self._service.scope(scope).name, group))
+        return self._service.members.of(group_key(self._started(scope), group))
 
     def local_members(self, group: Any, *, scope: str = DEFAULT) -> list[Pid]:
         """Return the members on this node (``pg:get_local_members``)."""
@@ -98,7 +101,7 @@ class Groups:
 
     def which(self, *, scope: str = DEFAULT) -> list[Any]:
         """Return the groups that have members (``pg:which_groups``)."""
-        return self._service.members.groups(self._service.scope(scope).name)
+        return self._service.members.groups(self._started(scope))
 
     # --- monitors -----------------------------------------------------------------------------------------------------
 
@@ -136,3 +139,11 @@ class Groups:
     def demonitor(self, ref: Reference) -> bool:
         """End a ``monitor`` or ``monitor_scope``. Return whether it was there. Messages that have arrived stay."""
         return self._service.monitors.remove(ref)
+
+    def _started(self, scope: str) -> Atom:
+        """The name of a scope. Its first use starts it, which only the event loop can do."""
+        if get_ident() == self._runtime.thread:
+            return self._service.scope(scope).name
+        name = Atom(scope)
+        self._runtime.call_from_thread(self._service.scope, name)
+        return name

@@ -8,12 +8,15 @@ from typing import Any
 from barrel_p2p.errors import MapClosed
 from barrel_p2p.maps.map import PREFIX, ReplicatedMap
 from barrel_p2p.maps.service import ANTI_ENTROPY_MS, MAX_VALUE_BYTES, MapOptions, MapsService, Validator
+from barrel_p2p.process.runtime import Runtime
+from barrel_p2p.process.threads import loop_only
 from barrel_p2p.replication.map_state import MAX_ENTRIES, TOMBSTONE_TTL_MS
 from barrel_p2p.replication.ormap import MAX_BYTES
 from barrel_p2p.replication.service import check_name
 from barrel_p2p.term.types import Atom
 
 
+@loop_only("_runtime", but="names")
 class Maps:
     """``node.maps``: maps that are shared by all nodes that open them, also by Erlang nodes.
 
@@ -23,7 +26,8 @@ class Maps:
         prices["apple"] = 3
     """
 
-    def __init__(self, service: MapsService) -> None:
+    def __init__(self, runtime: Runtime, service: MapsService) -> None:
+        self._runtime = runtime
         self._service = service
 
     def open(

@@ -17,6 +17,7 @@ from barrel_p2p.errors import MapClosed
 from barrel_p2p.maps.disk import MapFile
 from barrel_p2p.process.current import current_process
 from barrel_p2p.process.subscribers import Subscribers
+from barrel_p2p.process.threads import loop_only
 from barrel_p2p.replication.entry import Entry
 from barrel_p2p.replication.map_state import Announce, Commit, MapState, Put, Remove
 from barrel_p2p.replication.ormap import Change
@@ -52,6 +53,7 @@ class MapStatistics:
     refused: dict[str, int]
 
 
+@loop_only("_context.runtime", but="get statistics")
 class ReplicatedMap(MutableMapping[Any, Any]):
     """A map that is shared by all nodes that open it. ``node.maps.open`` returns one.
 

@@ -27,6 +27,7 @@ from barrel_p2p.node.node import Node
 from barrel_p2p.node.node_options import NodeOptions
 from barrel_p2p.node.settings import read_arguments
 from barrel_p2p.overlay.service import Overlay
+from barrel_p2p.process.threads import loop_only
 from barrel_p2p.term.node_name import FINGERPRINT_DIGITS, host_of
 from barrel_p2p.term.types import Atom
 
@@ -64,6 +65,7 @@ def client(**options: Unpack[NodeOptions]) -> Node:
     return Client(**options)
 
 
+@loop_only("_running")
 class Visitor(Node):
     """A client as the cluster sees it. The simulator runs this part."""
 
@@ -93,6 +95,7 @@ class Visitor(Node):
         raise ConfigError("a client can't change its key: start another client")
 
 
+@loop_only("_running")
 class Client(Visitor):
     """A visitor with a key and a temporary directory."""
 

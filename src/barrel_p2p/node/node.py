@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, contextmanager
 from pathlib import Path
 from types import ModuleType, TracebackType
-from typing import TYPE_CHECKING, Any, Unpack
+from typing import TYPE_CHECKING, Any, Final, Unpack
 
 from barrel_p2p.auth.keys import NodeKeys
 from barrel_p2p.cluster.election.api import Election
@@ -45,6 +45,7 @@ from barrel_p2p.overlay.service import Overlay
 from barrel_p2p.process.current import current_process, runtime_of
 from barrel_p2p.process.guard import refuse_in_worker
 from barrel_p2p.process.runtime import Block, Runtime
+from barrel_p2p.process.threads import loop_only
 from barrel_p2p.pubsub.api import PubSub
 from barrel_p2p.registry.api import Registry
 from barrel_p2p.replication.crdt import Replicated
@@ -58,7 +59,12 @@ from barrel_p2p.term.types import Atom, Pid
 if TYPE_CHECKING:
     from barrel_p2p.node.statistics import PeerInfo, Statistics
 
+_ANY_THREAD: Final = """
+    active_view export lifespan members nodes passive_view path_stats peer_info process statistics
+"""
 
+
+@loop_only("_running", but=_ANY_THREAD)
 class Node:
     """A member of a cluster: a name, a key, a port, and the processes that live there.
 
@@ -98,6 +104,7 @@ class Node:
         self._environment: Environment = LocalEnvironment()
         self._started: Kernel | None = None
         self._services = Services()
+        self._runs_in: Runtime | None = None  # a node that has stopped may start again in another thread
 
     # --- life -------------------------------------------------------------------------------------------------------
 
@@ -149,6 +156,8 @@ class Node:
             wall_ms=environment.wall_ms,
             references=environment.references,
         )
+        self._set_running(kernel.runtime)
+        stack.callback(self._set_running, None)
         stack.push_async_callback(kernel.connections.close)
         stack.callback(kernel.kept_peers.stop)
         await kernel.start()
@@ -162,6 +171,9 @@ class Node:
         telemetry.start()
         self._task_processes = TaskProcesses(kernel.runtime)
         self._serves = True
+
+    def _set_running(self, runtime: Runtime | None) -> None:
+        self._runs_in = self.streams._runtime = runtime
 
     async def stop(self) -> None:
         """Withdraw the services, finish running calls, end all processes and close all connections.
@@ -331,6 +343,11 @@ class Node:
     @property
     def _runtime(self) -> Runtime:
         return self._kernel.runtime
+
+    @property
+    def _running(self) -> Runtime | None:
+        """None in a forked child, where ``stop`` does nothing, whichever thread has forked."""
+        return self._runs_in if self._process == os.getpid() else None
 
     @property
     def ready(self) -> bool:

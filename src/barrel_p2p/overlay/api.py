@@ -10,9 +10,11 @@ from barrel_p2p.overlay.broadcast import BroadcastDriver
 from barrel_p2p.overlay.plumtree.wire import AROUND_PAYLOAD
 from barrel_p2p.process.current import caller_in, current_process
 from barrel_p2p.process.subscribers import Subscribers
+from barrel_p2p.process.threads import loop_only
 from barrel_p2p.term.types import Atom
 
 
+@loop_only("_context.runtime")
 class Gossip:
     """Broadcasts reach every node of the overlay once.
 

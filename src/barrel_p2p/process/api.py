@@ -105,6 +105,8 @@ async def receive(match: Callable[[Any], Any] | None = None, timeout: float | No
                 return mailbox.popleft()
     elif process.gates or process.status != RUNNING or process.should_yield():
         await _give_way(process)
+    if get_ident() != process.runtime.thread:
+        current_process()  # raises
     if match is not None and not callable(match):
         raise TypeError(f"match must be a function of a message, not {match!r}; did you mean timeout={match!r}?")
     timed_out = timeout is not None and timeout <= 0
@@ -136,8 +138,6 @@ async def receive(match: Callable[[Any], Any] | None = None, timeout: float | No
                 continue
         if timed_out:
             raise TimeoutError(f"no message within {timeout} s")
-        if get_ident() != process.runtime.thread:
-            current_process()  # raises
         if process.waiter is not None:
             raise ReceiveConflict(f"another task of {process.pid!r} waits in receive() already")
         loop = process.runtime.loop

@@ -78,9 +78,9 @@ def runtime_anywhere(node: Any) -> Runtime:
 def _wrong_thread(runtime: Runtime) -> NotInProcess:
     """``asyncio.to_thread`` copies the context, so code in a worker thread has a current process as well."""
     return NotInProcess(
-        f"this thread does not run the event loop of {runtime.name}: only send, cast and reply work in any thread. "
-        "Send the result to a process, or return it from asyncio.to_thread. Blocking programs can use "
-        "barrel_p2p.sync.client()"
+        f"this thread does not run the event loop of {runtime.name}: only reads, send, cast, reply and "
+        "pubsub.broadcast work in any thread. Send the result to a process, or return it from asyncio.to_thread. "
+        "Blocking programs can pass a coroutine to the method run of barrel_p2p.sync.client()"
     )
 
 

@@ -9,6 +9,7 @@ from barrel_p2p.errors import Refused
 from barrel_p2p.process import call as _call
 from barrel_p2p.process import multi_call as _multi_call
 from barrel_p2p.process import requests as _requests
+from barrel_p2p.process.current import runtime_of
 from barrel_p2p.process.handles import handle_class
 from barrel_p2p.process.method_calls import no_such_method
 from barrel_p2p.process.methods import methods_of, refuse_marks
@@ -176,6 +177,7 @@ class GenServer:
             StaleEpoch: this process has ended, or another one has taken over the key. This process is ended.
             StoreError: this node is the only host, and its disk refused the state.
         """
+        runtime_of(self._loop.process.runtime)  # checks the thread
         await self._loop.save(state)
 
     async def remind_after(self, name: str, seconds: float) -> None:
@@ -190,6 +192,7 @@ class GenServer:
             ValueError: an argument is wrong, or there are too many reminders.
             StateUnavailable, StoreError: the store or the disk has failed. The reminder may or may not be set.
         """
+        runtime_of(self._loop.process.runtime)  # checks the thread
         await self._loop.remind_after(name, seconds)
 
     # --- starting ---------------------------------------------------------------------------------------------------

@@ -20,11 +20,13 @@ from barrel_p2p.process.names import ServerName
 from barrel_p2p.process.reasons import NOPROC, TIMEOUT
 from barrel_p2p.process.runtime import Runtime
 from barrel_p2p.process.signals import Down, Monitor
+from barrel_p2p.process.threads import loop_only
 from barrel_p2p.term.types import Atom
 
 _LOCATION: Final = (Atom("gen_server"), Atom("send_request"))
 
 
+@loop_only("_runtime", but="done")
 class Request:
     """A request that ``send_request`` has sent. ``await request`` waits for the reply.
 
@@ -166,7 +168,7 @@ async def wait_for(requests: list[Request], timeout: float | None) -> None:
     """Wait until all requests are done, or for ``timeout`` seconds. All must belong to the same runtime."""
     if not requests:
         return
-    caller = caller_in(requests[0]._runtime)
+    caller = caller_in(runtime_of(requests[0]._runtime))
     if caller is not None and caller.bounded:
         caller.begin_selective_receive()  # a full mailbox would hold up the replies
     try:

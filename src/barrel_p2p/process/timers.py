@@ -8,12 +8,14 @@ from typing import TYPE_CHECKING, Any
 
 from barrel_p2p.errors import NoProc
 from barrel_p2p.process.current import current_process
+from barrel_p2p.process.threads import loop_only
 from barrel_p2p.term.types import Pid
 
 if TYPE_CHECKING:
     from barrel_p2p.process.runtime import Runtime
 
 
+@loop_only("_runtime")
 class Timer:
     """A message that ``send_after`` will send."""
 

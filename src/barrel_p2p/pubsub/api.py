@@ -11,6 +11,7 @@ from barrel_p2p.errors import ConfigError
 from barrel_p2p.groups.api import Groups
 from barrel_p2p.process.current import caller_in, runtime_of
 from barrel_p2p.process.process import Gate, Process
+from barrel_p2p.process.threads import loop_only
 from barrel_p2p.pubsub.exported import ExportedTopics
 from barrel_p2p.pubsub.phoenix import PhoenixPubSub
 from barrel_p2p.pubsub.topics import Topics, topic_key
@@ -32,6 +33,7 @@ class Transport(Protocol):
         """The closed gates that publishers of a topic must wait for."""
 
 
+@loop_only("_runtime", but="publish broadcast phoenix")
 class PubSub(Topics):
     """Sends messages to the subscribers of a topic on every node of the overlay.
 
@@ -128,6 +130,7 @@ class PubSub(Topics):
             shop.subscribe("orders")
         """
         if name not in self._phoenix:
+            runtime_of(self._runtime)  # checks the thread
             self._phoenix[name] = PhoenixPubSub(self._context, self._groups, name)
         return self._phoenix[name]
 

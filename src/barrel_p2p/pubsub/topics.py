@@ -15,6 +15,7 @@ from barrel_p2p.errors import EncodeError
 from barrel_p2p.process.current import current_process
 from barrel_p2p.process.process import BoundedProcess, Process
 from barrel_p2p.process.signals import Monitor
+from barrel_p2p.process.threads import loop_only
 from barrel_p2p.term.types import Atom
 
 log = logging.getLogger("barrel_p2p.pubsub")
@@ -25,6 +26,7 @@ class _Subscriber(Struct):
     topics: dict[bytes, None] = field(default_factory=dict)
 
 
+@loop_only("_runtime")
 class Topics:
     """``subscribe`` and ``unsubscribe``, and delivery on this node."""
 

@@ -12,6 +12,7 @@ from barrel_p2p.global_names.api import Global
 from barrel_p2p.process.current import current_process
 from barrel_p2p.process.names import Resolver
 from barrel_p2p.process.reasons import NOPROC
+from barrel_p2p.process.threads import loop_only
 from barrel_p2p.registry.service import RegistryService, Services, name_key
 from barrel_p2p.registry.state import Service
 from barrel_p2p.support.deprecated import aliases
@@ -22,6 +23,7 @@ MAX_WAIT_S: Final = 2.0  # likewise
 RETRIES: Final = 3  # likewise
 
 
+@loop_only("_runtime", but="lookup lookup_local list")
 class Registry:
     """Services by name. Each node offers at most one service of a name, and every node finds all of them.
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from _thread import get_ident
 from collections.abc import Callable, Hashable, Mapping, Sequence
 from functools import partial
 from itertools import islice
@@ -149,7 +150,7 @@ class RegistryService(PeerListener, NodeService):
             found.insert(0, mine)
         if len(found) > 1:  # the services of a lost node stay, because other nodes may still reach it
             found.sort(key=lambda service: self.table.lost_at(service.node))
-        if found:
+        if found and get_ident() == self._runtime.thread:  # in another thread it may be outdated by now
             self.found[name_key(name)] = found
         return found.copy()
 

@@ -8,6 +8,7 @@ from typing import Any, Final
 
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.errors import ConfigError, EncodeError
+from barrel_p2p.process.threads import loop_only
 from barrel_p2p.replication.crdt import Applied, Replicated
 from barrel_p2p.replication.service import Replication, check_anti_entropy, check_name
 from barrel_p2p.replication.wire import AROUND_DELTA
@@ -21,6 +22,7 @@ PREFIX: Final = "barrel_p2p_replica$"
 Notify = Callable[[Sequence[Any]], object]
 
 
+@loop_only("_context.runtime")
 class Replica:
     """A data type of your own that is replicated on this node. ``node.replicate`` returns one.
 

@@ -30,7 +30,9 @@ from barrel_p2p.net.quic_stream import ByteStream
 from barrel_p2p.process.api import self_pid
 from barrel_p2p.process.current import current
 from barrel_p2p.process.reasons import NOPROC, SHUTDOWN
+from barrel_p2p.process.runtime import Runtime
 from barrel_p2p.process.signals import Monitor
+from barrel_p2p.process.threads import loop_only
 from barrel_p2p.streams.stream import Stream
 from barrel_p2p.term.node_name import validate_node_name
 from barrel_p2p.term.types import Atom, Pid
@@ -66,6 +68,7 @@ class StreamStatistics:
         return cls(*(stats.get(name, 0) for name in names))
 
 
+@loop_only("_runtime", but="list_acceptors statistics")
 class Streams:
     """Accepts and opens byte streams to other nodes, beside the messages of the same connection.
 
@@ -79,6 +82,7 @@ class Streams:
     """
 
     def __init__(self, kernel: Callable[[], Kernel]) -> None:
+        self._runtime: Runtime | None = None  # while the node runs
         self._kernel = kernel
         self._acceptors: dict[bytes, Acceptor] = {}
         self._monitors: dict[bytes, Monitor] = {}

@@ -13,6 +13,7 @@ from barrel_p2p.errors import StreamClosed
 from barrel_p2p.net.quic_stream import READ_SIZE, Buffer, ByteStream
 from barrel_p2p.process.process import Process
 from barrel_p2p.process.runtime import Runtime
+from barrel_p2p.process.threads import loop_only
 from barrel_p2p.support.tasks import start_task
 from barrel_p2p.term.types import Atom, Pid
 
@@ -23,6 +24,7 @@ if TYPE_CHECKING:
 FILE_PIECE: Final = 1 << 20
 
 
+@loop_only("_runtime")
 class Stream:
     """A byte stream to a process on another node, in both directions.
 

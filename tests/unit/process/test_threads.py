@@ -96,7 +96,7 @@ async def test_a_thread_casts_and_replies(in_debug_mode: None) -> None:
     ],
 )
 async def test_everything_else_is_refused_in_a_thread(in_debug_mode: None, function: Callable[[], Any]) -> None:
-    with pytest.raises(NotInProcess, match="only send, cast and reply work in any thread"):
+    with pytest.raises(NotInProcess, match="this thread does not run the event loop"):
         await asyncio.to_thread(function)
 
 

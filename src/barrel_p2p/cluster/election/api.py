@@ -7,10 +7,13 @@ from typing import Any
 from barrel_p2p.cluster.election.service import ElectionService
 from barrel_p2p.cluster.placement import rendezvous
 from barrel_p2p.process.current import current_process
+from barrel_p2p.process.runtime import Runtime
+from barrel_p2p.process.threads import loop_only
 from barrel_p2p.term.keys import term_key
 from barrel_p2p.term.types import Pid
 
 
+@loop_only("_runtime", but="leader is_leader fence")
 class Election:
     """Elects one leader for a name among the processes that want to lead.
 
@@ -25,7 +28,8 @@ class Election:
     tokens help.
     """
 
-    def __init__(self, service: ElectionService) -> None:
+    def __init__(self, runtime: Runtime, service: ElectionService) -> None:
+        self._runtime = runtime
         self._service = service
 
     def lead(self, name: Any, priority: int = 0, *, quorum: int | None = None) -> None:

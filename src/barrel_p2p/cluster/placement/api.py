@@ -6,10 +6,13 @@ from typing import Any
 
 from barrel_p2p.cluster.placement import rendezvous
 from barrel_p2p.process.current import current_process
+from barrel_p2p.process.runtime import Runtime
 from barrel_p2p.process.subscribers import Subscribers
+from barrel_p2p.process.threads import loop_only
 from barrel_p2p.term.types import Atom
 
 
+@loop_only("_runtime", but="place owners owner is_owner partition members")
 class Placement:
     """The owner of each key. Every node computes the same one from the list of living nodes.
 
@@ -22,8 +25,9 @@ class Placement:
     ``docs/reference/placement.md`` says when that matters. Clients (``barrel_p2p.client``) own no keys.
     """
 
-    def __init__(self, name: Atom, ring: rendezvous.Ring, subscribers: Subscribers) -> None:
-        self._name = name
+    def __init__(self, runtime: Runtime, ring: rendezvous.Ring, subscribers: Subscribers) -> None:
+        self._runtime = runtime
+        self._name = runtime.name
         self._ring = ring
         self._subscribers = subscribers
 

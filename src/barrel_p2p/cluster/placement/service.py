@@ -10,6 +10,7 @@ from barrel_p2p.cluster.placement.api import Placement
 from barrel_p2p.distribution.context import NodeService
 from barrel_p2p.membership.lease_table import NodeAlive, NodeDead
 from barrel_p2p.membership.service import Membership
+from barrel_p2p.process.runtime import Runtime
 from barrel_p2p.process.subscribers import Subscribers
 from barrel_p2p.term.node_name import is_visitor
 from barrel_p2p.term.types import Atom
@@ -22,12 +23,12 @@ Watcher = Callable[[Sequence[int]], None]
 
 
 class PlacementService(NodeService):
-    def __init__(self, name: Atom, membership: Membership) -> None:
-        self._name = name
+    def __init__(self, runtime: Runtime, membership: Membership) -> None:
+        name = self._name = runtime.name
         # A client owns keys only as long as it knows no member.
         self._ring = rendezvous.Ring(name, lambda: membership.table.members() or [name])
         self._subscribers = Subscribers()
-        self.api = Placement(name, self._ring, self._subscribers)
+        self.api = Placement(runtime, self._ring, self._subscribers)
         self._watchers: list[Watcher] = []
         membership.watch(self._lease_changed)
 

@@ -15,10 +15,12 @@ from barrel_p2p.cluster.reminders.work import Handler, Schedule
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.errors import ConfigError
 from barrel_p2p.process.current import current_process
+from barrel_p2p.process.threads import loop_only
 
 MAX_NAME: Final = 200  # characters; with its prefixes it is an atom
 
 
+@loop_only("_context.runtime")
 class Reminders:
     """Reminders are messages at a time. They are on the disk of every node, and fire even if nodes die.
 

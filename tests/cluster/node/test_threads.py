@@ -1,0 +1,165 @@
+"""Each public method of a node works in another thread, or refuses before it changes anything."""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+from collections.abc import Callable
+from typing import Any
+
+import pytest
+
+from barrel_p2p import (
+    NOREPLY,
+    Applied,
+    GenServer,
+    Node,
+    NotInProcess,
+    Stream,
+    receive,
+    receive_response,
+    self_pid,
+    send,
+    send_after,
+    send_request,
+    wait_response,
+)
+from harness.cluster import Cluster
+from harness.waiting import until
+
+BOB = "bob@127.0.0.1"
+
+#: The methods that work in any thread, and their arguments. All others must refuse, so a new one is tested at once.
+WORK: dict[str, dict[str, tuple[Any, ...]]] = {
+    "Node": {
+        **dict.fromkeys(["active_view", "lifespan", "members", "nodes", "passive_view", "statistics"], ()),
+        **dict.fromkeys(["path_stats", "peer_info"], (BOB,)),
+        "export": (len,),
+    },
+    "Registry": {"list": (), "lookup": ("desk",), "lookup_local": ("desk",)},
+    "Groups": {"local_members": ("team",), "members": ("team",), "which": ()},
+    "PubSub": {"broadcast": ("news", 1), "phoenix": ("Shop",)},
+    "PhoenixPubSub": {"broadcast": ("news", 1), "push": ("news", "event", {})},
+    "Global": {"nodes": (), "registered_names": (), "whereis_name": ("desk",)},
+    "Maps": {"names": ()},
+    "ReplicatedMap": {"get": ("key",), "items": (), "keys": (), "statistics": (), "values": ()},
+    "Placement": {
+        **dict.fromkeys(["is_owner", "owner", "partition", "place"], (1,)),
+        "members": (),
+        "owners": (1, 2),
+    },
+    "Election": dict.fromkeys(["fence", "is_leader", "leader"], ("boss",)),
+    "Entities": {"export": ("cart",), "owner": ("cart", "ann"), "running": ("cart",)},
+    "Streams": {"list_acceptors": (), "statistics": ()},
+    "NodeKeys": {"pin": ("eve@127.0.0.1", bytes(32)), "unpin": ("eve@127.0.0.1",)},
+    "Request": {"done": ()},
+}
+#: The others get no arguments, because they must refuse before they look at any. These look first.
+FIRST: dict[str, tuple[Any, ...]] = {"pop": ("key",), "setdefault": ("other", 1), "publish": ("news", 1)}
+SPECIAL = ("__setitem__", "__delitem__", "__aiter__", "__aexit__")
+
+
+class Silent(GenServer):
+    async def init(self, servers: list[GenServer]) -> None:
+        servers.append(self)
+
+    async def handle_call(self, request: Any, from_: Any) -> Any:
+        return NOREPLY
+
+
+class Nothing:
+    def snapshot(self, wall_ms: int, *, python: bool) -> list[Any]:
+        return []
+
+    def tidy(self, wall_ms: int) -> Applied:
+        return Applied()
+
+    def comparable(self) -> None:
+        return None
+
+
+async def keep_open(stream: Stream) -> None:
+    await receive()
+
+
+def finish(function: Callable[..., Any], *arguments: Any) -> Any:
+    """Call a function. What is async about its result runs on an event loop of this thread."""
+
+    async def wait() -> Any:
+        if inspect.isasyncgen(result):
+            return await anext(result)
+        return await (result if inspect.isawaitable(result) else result.__aenter__())
+
+    result = function(*arguments)
+    is_async = inspect.isawaitable(result) or inspect.isasyncgen(result) or hasattr(result, "__aenter__")
+    return asyncio.run(wait()) if is_async else result
+
+
+async def test_each_public_method_works_in_a_thread_or_refuses(cluster: Cluster) -> None:
+    bob, node = await cluster.neighbours("bob", "alice")
+    bob.streams.register_acceptor("tag", keep_open)
+    silent = await Silent.start(servers := [])
+    request, prices = send_request(silent, 1), node.maps.open("prices")
+    prices["key"] = 1
+    node.registry.register("desk")
+    node.groups.join("team")
+    parts = [getattr(node, name) for name, each in vars(Node).items() if isinstance(each, property) and name[0] != "_"]
+    things = [
+        *(part for part in parts if type(part).__module__.endswith((".api", ".keys"))),
+        *(node, node.streams, node.pubsub.phoenix("Shop"), prices, request, node.replicate("nothing", Nothing())),
+        *(await node.streams.open("tag", BOB), send_after(600, self_pid(), "late")),
+    ]
+    assert WORK.keys() <= {type(thing).__name__ for thing in things}
+    refusing: list[tuple[Any, ...]] = [
+        (node.__aenter__,),
+        (node.pubsub.phoenix, "Other"),
+        (wait_response, request, 0),
+        (receive_response, request, 0),
+        (receive, lambda _: True),
+        (servers[0].save, 1),
+        (servers[0].remind_after, "name", 1),
+    ]
+    send(self_pid(), "waiting")
+    asyncio.get_running_loop().set_debug(True)  # finds calls of the loop from another thread
+    for thing in things:
+        working = WORK.get(type(thing).__name__, {})
+        for name, _ in inspect.getmembers(type(thing), inspect.isfunction):
+            if name in working:
+                await asyncio.to_thread(getattr(thing, name), *working[name])
+            elif name[0] != "_" or name in SPECIAL:
+                refusing.append((getattr(thing, name), *FIRST.get(name, ())))
+    for function, *arguments in refusing:
+        with pytest.raises(NotInProcess, match="this thread does not run the event loop of alice"):
+            await asyncio.to_thread(finish, function, *arguments)
+            pytest.fail(f"{function.__qualname__} ran in another thread")
+    assert dict(prices) == {"key": 1} and not request.done() and await receive(timeout=0) == "waiting"
+
+    made_elsewhere = await asyncio.to_thread(node.ping, BOB)  # as for ``run`` of a blocking client
+    assert await made_elsewhere
+
+
+async def test_a_read_in_a_thread_leaves_changes_to_the_event_loop(cluster: Cluster) -> None:
+    node = await cluster.node("alice")
+    node.registry.register("desk")
+    registry, entities, groups = node.registry._service, node.entities._service, node.groups._service
+    registry.found.clear()
+    asyncio.get_running_loop().set_debug(True)
+
+    assert [each.pid for each in await asyncio.to_thread(node.registry.lookup, "desk")] == [self_pid()]
+    assert await asyncio.to_thread(node.entities.owner, "cart", "ann") is None
+    assert b"desk" not in registry.found and "cart" not in entities._elsewhere
+    assert await asyncio.to_thread(node.groups.members, "team", scope="new") == []
+    await until(lambda: "new" in groups._scopes)
+
+
+async def test_a_node_that_has_stopped_can_start_in_another_thread(cluster: Cluster) -> None:
+    node = Node("alice@127.0.0.1", **cluster.options("alice"))
+
+    async def run() -> None:
+        node.streams.register_acceptor("tag", keep_open)
+        async with node:
+            assert node.streams.unregister_acceptor("tag")
+
+    await run()
+    await asyncio.to_thread(asyncio.run, run())
+    await node.stop()
