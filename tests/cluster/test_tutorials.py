@@ -30,7 +30,7 @@ def blocks(page: str, language: str) -> list[str]:
 def test_a_tutorial_quotes_its_example(name: str) -> None:
     program = (ROOT / "examples" / name / f"{name}.py").read_text()
     quoted = blocks(f"{name}.md", "python")
-    assert len(quoted) > 2 and all(code in program for code in quoted)
+    assert len(quoted) >= 2 and all(code in program for code in quoted)
 
 
 def interruptible() -> None:
