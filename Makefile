@@ -142,10 +142,10 @@ $(VENV)/.docs $(VENV)/.mutate $(VENV)/.wheel: $(VENV)/.%: pyproject.toml $(VENV)
 	@$(BIN)/python -m pip install --quiet --disable-pip-version-check -r $(VENV)/$*.txt
 	@touch $@
 
-bench: optimized bench-rivals  ## The whole benchmark, between hosts (as root) and on loopback (some 25 minutes); writes benchmarks/results
+bench: optimized bench-rivals  ## The whole benchmark, between machines (as root) and on loopback (some 25 minutes); writes benchmarks/results
 	$(BIN)/python benchmarks/run.py
 
-bench-hosts: optimized bench-rivals  ## Only the table between hosts, with its targets (some five minutes)
+bench-hosts: optimized bench-rivals  ## Only the table between machines, with its targets (some five minutes)
 	$(BIN)/python benchmarks/run.py --table hosts
 
 bench-one-core: optimized bench-rivals  ## The table of loopback on one core, to see what a slow machine does to the ratios

@@ -36,11 +36,11 @@ def three_hosts() -> Iterator[Network]:
     from harness.net.wire import do, why_no_namespaces
 
     if why := why_no_namespaces():
-        print(f"warning: {why}, so loopback stands in for the hosts", flush=True)
+        print(f"warning: {why}, so loopback stands in for the network", flush=True)
         yield LOOPBACK
         return
     with Switch(3) as switch:
         for host in switch.hosts:
             do("ip", "-n", host.namespace, "link", "set", host.device, "mtu", str(MTU))
         hosts = tuple(Host(host.address, tuple(host.inside)) for host in switch.hosts)
-        yield Network(f"between hosts (network namespaces, MTU {MTU:,})", hosts)
+        yield Network(f"between machines (network namespaces, MTU {MTU:,})", hosts)

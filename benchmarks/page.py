@@ -68,7 +68,7 @@ def _between_hosts(document: dict[str, Any] | None) -> list[str]:
         return []
     about = f"Medians, measured {document['network']}."
     rest = ["## On loopback", "All figures from here on are of loopback."]
-    return ["## Between hosts", about, *_conditions(document), headline(document), _figures(document), *rest]
+    return ["## Between machines", about, *_conditions(document), headline(document), _figures(document), *rest]
 
 
 def _on_one_core(document: dict[str, Any] | None) -> list[str]:

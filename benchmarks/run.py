@@ -3,7 +3,7 @@
     python benchmarks/run.py [--table hosts|loopback] [--quick|--tiny] [--only PATTERN,...] [--systems NAME,...]
                              [--runs N] [--json PATH] [--one-core] [--loop asyncio]
 
-The first table is measured between hosts, the second on loopback. ``--quick`` does a tenth of the work on loopback
+The first table is measured between machines, the second on loopback. ``--quick`` does a tenth of the work on loopback
 and sets its ratios beside the committed ones. Each round starts every system afresh and takes the works one by one
 through all systems, so that a change of the machine's mood hits them alike; the order of the systems turns by one
 each round. How to read it: benchmarks/README.md.
@@ -105,7 +105,7 @@ def _options() -> argparse.Namespace:
     parser.add_argument("--systems", default="*", help="systems by comma, with wildcards: ours_*,otp_tls")
     parser.add_argument("--one-core", action="store_true", help="all systems share one core: a slow machine")
     parser.add_argument("--loop", choices=["asyncio", "uvloop"], help="of all Python programs (default uvloop)")
-    parser.add_argument("--runs", type=int, help="rounds (default 3 between hosts, 5 on loopback, with --quick 1)")
+    parser.add_argument("--runs", type=int, help="rounds (default 3 between machines, 5 on loopback, with --quick 1)")
     parser.add_argument("--json", type=Path, help="for one table; default in results/, of a part in results/local/")
     options = parser.parse_args()
     options.quick = options.quick or options.tiny

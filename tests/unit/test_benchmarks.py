@@ -92,7 +92,7 @@ def test_only_a_clean_commit_on_a_quiet_machine_is_published(tmp_path: Path) -> 
 
 HOSTS_PAGE = """
 import page, plan, report
-results = report.Results("between hosts", plan.HOST_TARGETS, versions={"otp": "29"}, machine=report.machine())
+results = report.Results("between machines", plan.HOST_TARGETS, versions={"otp": "29"}, machine=report.machine())
 for system, rate in {"nats": 50_000, "ours_quic": 150_000}.items():
     results.add("pubsub_msg_s", system, rate)
 print(page.page(*page.documents()[:3], report.as_json(results)))
