@@ -142,15 +142,15 @@ class Options(MembershipOptions):
     """Look up a node's address and port in the DNS record ``_barrel-p2p._udp.NAME`` of its DNS name. Needs the ``dns``
     extra."""
     ready_file: str | Path | None = None
-    """File that exists while the node is healthy and has joined its contacts, for probes of containers. Its time is
-    renewed every 2 seconds. None: no file."""
+    """File that exists while the node is ready, for probes of containers. The node touches it every 2 seconds. None: no
+    file."""
     dist_gc_sweep_period_ms: int = 60_000
     """Time between two searches for unused channels, as in the Erlang library."""
     dist_gc_min_age_ms: int = 300_000
     """A channel to a Python node that is no neighbour is closed when it was unused for this long. The default is the
     Erlang library's."""
     lease_ms: int = 10_000
-    """How long this node counts as alive after others last heard of it. Then they drop its services. The node renews
+    """How long this node counts as alive after others last heard of it. Then they hide its services. The node renews
     its lease five times in this period. The default lets its event loop be blocked for seconds."""
     cookie: str = field(default=DEFAULT_COOKIE, repr=False)
     """Shared secret of the cluster. The default is public, and is refused over ``inet_tcp``. ``barrel cookie`` makes a
@@ -158,8 +158,9 @@ class Options(MembershipOptions):
     cookie_file: str | Path | None = None
     """File to read the cookie from, such as Erlang's ``~/.erlang.cookie``. Only its owner may have access to it."""
     cluster_secret: str | None = field(default=None, repr=False)
-    """Secret from which each node derives the keys of all members, so nobody needs pins. At least 32 characters. Given
-    two secrets with a space between them, a node uses the first and accepts both."""
+    """Secret from which each node derives the keys of all members, so nobody needs pins. It needs QUIC and at least 32
+    characters, and implies ``strict``. Given two secrets with a space between them, a node uses the first and accepts
+    both."""
     cluster_secret_file: str | Path | None = None
     """File to read ``cluster_secret`` from. Only its owner may have access to it."""
     trust_mode: Literal["tofu", "strict"] = "tofu"

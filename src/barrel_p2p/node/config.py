@@ -51,7 +51,7 @@ class CommandOptions:
     """Write each log line as one JSON object."""
     observable: bool = False
     """Let other nodes look at the node that ``barrel start`` runs, as ``barrel dashboard`` and ``barrel top`` do. They
-    see names and numbers, and can change nothing."""
+    see names, numbers and some keys of entities, and can change nothing."""
 
 
 #: All options that can be written as text.
