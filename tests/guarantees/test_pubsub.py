@@ -13,7 +13,7 @@ from guarantees.sentences import promise
 from harness.names import STATES, TEXTS
 
 NEVER_TWICE = "At most once. A subscriber never gets a message twice."
-COMPLETE = "Complete. Between living, connected nodes no message is lost."
+COMPLETE = "Complete. Between living, connected nodes no message is lost, if publishers await."
 IN_ORDER = "In order for each publishing node. The order holds across topics."
 
 
