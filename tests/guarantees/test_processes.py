@@ -13,7 +13,7 @@ from guarantees.sentences import promise
     "what-it-is",
     "Messages from one process to another arrive in the order in which they were sent.",
     "Messages are delivered at most once.",
-    "Memory is bounded. A sender that is faster than its receiver or the network has to wait.",
+    "A sender has to wait if it is faster than the network, or than a receiver with a bounded mailbox.",
 )
 async def test_a_sender_waits_for_a_slow_receiver_and_keeps_its_order(site):
     sizes = [0, 300_000, 40, 1_500, 70_000] * 400  # 150 MB
