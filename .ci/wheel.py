@@ -104,7 +104,7 @@ def try_out(wheel: Path) -> None:
         done = subprocess.run(
             [python, "-c", example[1]], cwd=directory, env=environ, stdout=subprocess.PIPE, text=True, check=True
         )
-        assert done.stdout == "42\n", done.stdout
+        assert done.stdout.splitlines() == re.findall(r"# prints: (.*)", example[1]), done.stdout
 
 
 def remote() -> str:
