@@ -47,9 +47,9 @@ def client(**options: Unpack[NodeOptions]) -> Node:
         async with barrel_p2p.client(cookie="secret") as node:
             print(await call(("counter", "bob@127.0.0.1"), "total"))
 
-    A client can do all that a node can. With ``contact_nodes`` it joins the cluster before the block begins, and finds
-    services by their names. It owns no keys of ``node.placement``. Nodes of this library don't pin its key. It forgets
-    the keys that it has pinned itself.
+    A client calls and sends as any node does. With ``contact_nodes`` it joins the cluster before the block begins, and
+    finds services by their names. It owns no keys of ``node.placement``, and doesn't vote. Nodes of this library don't
+    pin its key. It forgets the keys that it has pinned itself.
 
     A client that starts in a forked child gets a new name there. For blocking code, use ``barrel_p2p.sync.client``.
 
