@@ -106,6 +106,25 @@ async def test_a_peer_that_allows_no_stream_fails_the_dial(cluster: Cluster, mon
     await alice.connect(bob.name)
 
 
+async def test_a_dialer_that_is_turned_away_before_its_first_stream_dials_again(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A busy contact ends connections of strangers, perhaps before the dialer's task has run again."""
+    alice, bob = await cluster.node("alice"), await cluster.node("bob")
+    dial = QuicTransport.dial
+
+    async def slow_dial(self: QuicTransport, *arguments: Any, **keywords: Any) -> QuicConnection:
+        connection = await dial(self, *arguments, **keywords)
+        await until(lambda: connection.closed)
+        patch.undo()
+        return connection
+
+    with monkeypatch.context() as patch:
+        patch.setattr(QuicTransport, "dial", slow_dial)
+        patch.setattr(bob._kernel.connections._carrier._transport, "_on_accept", lambda new: new.close(0, "busy"))
+        await alice.connect(bob.name)
+
+
 async def test_a_connection_that_ends_as_it_comes_up_fails_the_dial(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:

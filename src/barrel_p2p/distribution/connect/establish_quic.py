@@ -10,6 +10,7 @@ from __future__ import annotations
 import hashlib
 import os
 import time
+from collections.abc import Callable
 from dataclasses import replace
 from typing import Any
 
@@ -27,7 +28,7 @@ from barrel_p2p.distribution.connect.establish import (
     log,
 )
 from barrel_p2p.distribution.connect.handshake import Connected
-from barrel_p2p.errors import AuthError, BarrelError
+from barrel_p2p.errors import AuthError, BarrelError, NotConnected
 from barrel_p2p.net.byte_machine import Failed
 from barrel_p2p.net.quic_connection import QuicConnection
 from barrel_p2p.term.node_name import fingerprint_in
@@ -61,8 +62,15 @@ class _KeyExchange(Establishing):
             now=self._loop.time(),
             check_pin=self._settings.trust.verdict,
         )
-        stream = self.connection.open_uni()
-        assert stream == self._auth_out, stream
+        self._open(self.connection.open_uni, self._auth_out)
+
+    def _open(self, open_stream: Callable[[], int], expected: int) -> None:
+        try:
+            stream = open_stream()
+        except NotConnected as error:  # if the peer has closed the connection, the report of its reason comes first
+            self._loop.call_soon(self._end, error)
+        else:
+            assert stream == expected, stream
 
     def stream_data(self, stream: int, data: bytes, fin: bool) -> None:
         if stream == self._auth_in:
@@ -100,8 +108,7 @@ class _KeyExchange(Establishing):
                 extra={"peer": event.peer},
             )
         if self.connection.is_dialer:
-            stream = self.connection.open_bi()
-            assert stream == CONTROL_STREAM, stream
+            self._open(self.connection.open_bi, CONTROL_STREAM)
         super()._begin()
 
     def _error(self, event: Failed) -> BarrelError:
