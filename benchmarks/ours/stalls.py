@@ -23,6 +23,7 @@ from local import freeze_imports
 import event_loop
 from barrel_p2p import Atom, Node, Pid, exit, receive, register, self_pid, send, spawn
 from barrel_p2p.maps.map import PREFIX
+from barrel_p2p.membership import owned_map
 from barrel_p2p.membership.service import Membership
 from barrel_p2p.node.environment import wall_ms
 from barrel_p2p.registry.service import REGISTRY
@@ -127,6 +128,7 @@ async def map_repair(node: Node, count: int) -> Turns:
 
 async def many_services(node: Node, count: int) -> Turns:
     """A node hears of the services of others, 1,000 of each. Then all garbage is collected."""
+    owned_map.FRESH_MS = 3_600_000  # the owners have no lease, and their entries take a while to make
     deltas = {}  # encoded, so that the collector finds nothing of the other nodes
     for first in range(0, count, 1000):
         owner = Atom(f"owner{first}@127.0.0.1")
