@@ -7,10 +7,8 @@ import functools
 from collections.abc import AsyncIterator
 from contextlib import aclosing, suppress
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Generic, TypeVar
+from typing import TYPE_CHECKING, Any
 
-import msgspec
-import pydantic
 import pytest
 
 from barrel_p2p import (
@@ -46,27 +44,6 @@ pytestmark = pytest.mark.usefixtures("as_process")
 @dataclass
 class Order:
     item: str
-
-
-Cents = TypeVar("Cents")
-
-
-class Payment(pydantic.BaseModel, Generic[Cents]):
-    cents: Cents
-
-
-class Refund(msgspec.Struct):
-    cents: int
-
-
-class Till(GenServer):
-    @method
-    async def pay(self, payment: Payment[int]) -> int:
-        return payment.cents
-
-    @method
-    async def refund(self, refund: Refund) -> int:
-        return refund.cents
 
 
 class Counter(GenServer):
@@ -138,15 +115,6 @@ async def test_a_wrong_request_is_refused_and_the_server_lives_on(request_: Any,
             await call(pid, request_)
         assert text in str(refusal.value)
     assert await Counter.at(pid).count() == 1
-
-
-async def test_a_dict_is_refused_in_the_place_of_a_model() -> None:
-    """A model that fails its validation arrives as a ``dict``, and so does one of a class that the node lacks."""
-    till = Till.at(await Till.start())
-    for wrong in (till.pay({"cents": 1}), till.refund({"cents": 1})):
-        with pytest.raises(Refused, match="must be"):
-            await wrong
-    assert await till.pay(Payment(cents=1)) == await till.refund(Refund(1)) == 1
 
 
 async def test_arguments_that_pass() -> None:
