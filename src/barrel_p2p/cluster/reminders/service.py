@@ -27,7 +27,6 @@ from barrel_p2p.membership.joining.service import JoiningService
 from barrel_p2p.membership.service import Membership
 from barrel_p2p.overlay.hyparview.events import Notification, PeerUp
 from barrel_p2p.overlay.service import Overlay
-from barrel_p2p.process.current import runtime_of
 from barrel_p2p.process.process import Process
 from barrel_p2p.registry.api import Registry
 from barrel_p2p.registry.service import RegistryService
@@ -148,7 +147,6 @@ class RemindersService(PeerDriver, NodeService):
         await self._write(Remove(self._codec.decode(self._codec.encode(key))))
 
     def _check_running(self) -> None:
-        runtime_of(self._context.runtime)  # checks the thread
         if self._stopped:
             raise ConfigError(f"{self._name} has stopped: use its reminders only while it runs")
 
