@@ -204,6 +204,9 @@ class Options(MembershipOptions):
     auto_init: bool = True
     """Let hosts of entities found the first roster of a cluster by themselves. If it is off, they wait until somebody
     runs ``barrel entities init`` once."""
+    zone: str | None = None
+    """The machine, rack or availability zone of this node. The replicas of a saved state are spread over the zones.
+    None: the host part of the node's name."""
     offload_workers: int | None = None
     """Number of OS processes that run the functions of ``offload``. None: one for each usable processor core."""
     max_message: int = 128 << 20
@@ -289,6 +292,8 @@ class Options(MembershipOptions):
         require("congestion_control", known, "'loss_tolerant' or 'cubic'")
         if not (self.entity_store is None or str(self.entity_store).startswith(("postgresql://", "postgres://"))):
             raise ConfigError("entity_store must be a URL that begins with postgresql://", "entity_store")
+        is_zone = self.zone is None or (isinstance(self.zone, str) and 0 < len(self.zone) <= 255)
+        require("zone", is_zone and (self.zone or "").isprintable(), "a text of 1 to 255 printable characters")
         between("listen_port", 0, 65535, "a port")
         between("busy_wait_us", 0, 1_000, "a whole number")
         if self.epmd_port is not None:

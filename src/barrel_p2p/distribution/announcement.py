@@ -44,6 +44,7 @@ class Feature(StrEnum):
     SPAWN_BOUND = "barrel_p2p_max_mailbox"
     STATE_ADMIN = "barrel_p2p_state_admin"
     VOTES = "barrel_p2p_votes"
+    ZONES = "barrel_p2p_zones"
 
 
 _Version = Annotated[int, Meta(ge=0, le=0xFFFF)]

@@ -131,6 +131,9 @@ ENTITIES = _gauge("entities.running", "{process}", "Entities whose process runs 
 ENTITIES_WANTED = _gauge(
     "entities.wanted", "{entity}", "Entities that somebody waits for; mostly 0, unless nodes come and go", "kind"
 )
+VOTERS = _gauge(
+    "entities.voters", "{host}", "Voters of the roster that this host knows, `up` or `missing`", "kind", "status"
+)
 LOOP_LAG = Instrument(
     "barrel_p2p.loop.lag",
     "histogram",

@@ -48,6 +48,7 @@ class NodeOptions(TypedDict, total=False):
     busy_wait_us: int
     entity_store: str | None
     auto_init: bool
+    zone: str | None
     offload_workers: int | None
     max_message: int
     max_unauthenticated: int

@@ -42,7 +42,7 @@ async def catch_up(driver: RosterDriver, roster: Roster) -> None:
         return bytes(p for p in lacking if source in present[p] and not meets_every_majority(copied, present[p]))
 
     sources = list(
-        dict.fromkeys([me, *roster.donors, *sorted(roster.present.voter_ids(), key=lambda voter_id: voter_id ^ me)])
+        dict.fromkeys([me, *roster.donors, *sorted(roster.present.holders(), key=lambda voter_id: voter_id ^ me)])
     )
     while True:
         for source in sources:

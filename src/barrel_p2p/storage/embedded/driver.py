@@ -9,6 +9,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
+from barrel_p2p.distribution.announcement import Feature
 from barrel_p2p.distribution.channel import Urgency
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.membership.table import MembershipTable
@@ -16,10 +17,12 @@ from barrel_p2p.storage.embedded import wire
 from barrel_p2p.storage.embedded.file import StateFile
 from barrel_p2p.storage.embedded.roster import events
 from barrel_p2p.storage.embedded.roster.machine import RosterMachine
+from barrel_p2p.storage.embedded.roster.messages import has_zones
 from barrel_p2p.storage.embedded.roster.peers import SILENT_S
 from barrel_p2p.storage.embedded.rounds import BATCH_BYTES, Round, Rounds
 from barrel_p2p.storage.embedded.wire import Replies, Reply, Requests
 from barrel_p2p.support.machine import Driver
+from barrel_p2p.term.node_name import host_of
 from barrel_p2p.term.types import Atom
 
 log = logging.getLogger("barrel_p2p.storage")
@@ -58,6 +61,7 @@ class RosterDriver(Driver):
     ) -> None:
         self.machine = RosterMachine(
             str(context.name),
+            zone=context.options.zone or host_of(context.name),
             replicas=max(REPLICAS, 2 * copies - 1),
             serves_alone=serves_alone,
             rng=context.rng,
@@ -111,7 +115,11 @@ class RosterDriver(Driver):
     def _perform(self, action: events.Action) -> None:
         match action:
             case events.Send(peer, message):
-                self.send(peer, message, dial=True)
+                channel = self.context.channel(Atom(peer))
+                if not has_zones(message) or (channel is not None and channel.understands(Feature.ZONES)):
+                    self.send(peer, message, dial=True)
+                elif channel is None:
+                    self.context.dial(Atom(peer), wire.SERVICE)
             case events.Persist():
                 self.file.persist(action)
             case events.Open():

@@ -102,6 +102,7 @@ class KindStore:
 
     async def close(self) -> None:
         self.founding.stop()
+        self.driver.tell(events.Stop())
         self.driver.stop()
         if self._catching_up is not None:
             self._catching_up.cancel()
@@ -111,7 +112,7 @@ class KindStore:
     # --- leaving ------------------------------------------------------------------------------------------------------
 
     async def leave(self) -> None:
-        """Leave the roster. This goes on for as long as the next voters copy."""
+        """Hand the states over, and leave the roster if it can spare a voter. This goes on while other hosts copy."""
         machine, context = self.machine, self._context
         self.driver.tell(events.Leave())
         progress, voters = context.now(), None
@@ -129,6 +130,9 @@ class KindStore:
                 self._keep_states(roster)
                 return
             await self.driver.next_change(TICK_S / 4)
+        roster = machine.record.roster
+        if roster is not None and any(voter.voter_id == machine.record.voter_id for voter in roster.present.former):
+            self._keep_states(roster)
 
     def _has_left(self) -> bool:
         """Whether the roster goes on without this host, and its living voters have that on their disks."""
@@ -136,14 +140,16 @@ class KindStore:
         if (roster := record.roster) is None:
             stays = any(not status.leaves for status in peers.statuses.values())
             return not (stays and record.has_unmerged_states and record.has_saved)
-        if record.has_unmerged_states or any(voter.voter_id == record.voter_id for voter in roster.voters()):
+        if plan.keeps_vote(roster, peers, record.voter_id):
+            return not self.machine.owes_hand_over
+        if record.has_unmerged_states or any(record.voter_id in side.voter_ids() for side in roster.sides()):
             return False
         stored = {one.voter_id for one in peers.in_step(roster).values() if one.is_stored or one.is_failing}
         return all(voter_id in stored for voter_id in roster.present.voter_ids() if voter_id in peers.names)
 
     def _leave_timeout_s(self, roster: Roster) -> float:
         peers = self.machine.peers
-        if not plan.can_change(roster, peers.living(roster)):
+        if not plan.can_step(roster, peers.living(roster)):
             return 0.0
         if peers.unheard() or not all(status.leaves for status in peers.statuses.values()):
             return LEAVE_S
@@ -153,7 +159,7 @@ class KindStore:
 
     def _keep_states(self, roster: Roster) -> None:
         record = self.machine.record
-        if record.has_saved and (record.has_unmerged_states or record.voter_id in roster.present.voter_ids()):
+        if record.has_saved and (record.has_unmerged_states or record.voter_id in roster.present.holders()):
             if is_visitor(self._context.name):
                 text = "%s stops, and no other host has taken over the saved states of %r. A client's copy is lost"
                 log.error(text, self._context.name, self.driver.kind)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Any
 
 import msgspec
@@ -17,6 +17,7 @@ from barrel_p2p.errors import ConfigError
 from barrel_p2p.membership.joining.service import JoiningService
 from barrel_p2p.membership.lease_table import NodeAlive, NodeDead
 from barrel_p2p.membership.service import Membership
+from barrel_p2p.metrics.instruments import VOTERS
 from barrel_p2p.storage.contract import KIND
 from barrel_p2p.storage.embedded import wire
 from barrel_p2p.storage.embedded.driver import RosterDriver, file_name
@@ -46,6 +47,7 @@ class EmbeddedStore(PeerListener, NodeService):
         self.known = KnownKinds(context)
         context.serve(wire.SERVICE, self._received)
         context.listen(self)
+        context.telemetry.observe(VOTERS, lambda: list(self._count_voters()))
         membership.watch(self._lease_changed)
 
     def open(
@@ -74,6 +76,14 @@ class EmbeddedStore(PeerListener, NodeService):
         for kind in self.kinds.values():
             await kind.close()
         await self.known.close()
+
+    def _count_voters(self) -> Iterator[tuple[tuple[str, str], int]]:
+        for name, kind in self.kinds.items():
+            roster = kind.machine.record.roster
+            voters = () if roster is None else roster.present.members
+            up = sum(map(kind.machine.peers.is_alive, voters))
+            yield (name, "up"), up
+            yield (name, "missing"), len(voters) - up
 
     # --- peers --------------------------------------------------------------------------------------------------------
 

@@ -22,6 +22,7 @@ class Voter:
         self.actions = []
         self.machine = RosterMachine(
             name(1),
+            zone="10.0.0.1",
             replicas=5,
             serves_alone=False,
             rng=Random(1),

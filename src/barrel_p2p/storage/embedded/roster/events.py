@@ -78,6 +78,10 @@ class Leave(Struct, frozen=True):
     """This node is about to stop."""
 
 
+class Stop(Struct, frozen=True):
+    """This is the last event."""
+
+
 class Send(Struct, frozen=True):
     """Send to another host, past earlier messages. Connect to it if necessary."""
 
@@ -116,6 +120,7 @@ Event = (
     | NoRosterFound
     | GiveUp
     | Leave
+    | Stop
     | TimerFired
 )
 Action = Send | Persist | Open | LogWarning | StartTimer

@@ -16,15 +16,27 @@ from msgspec.structs import replace
 
 from barrel_p2p.storage.embedded.roster import events, plan
 from barrel_p2p.storage.embedded.roster.agreement import Proposal, vote
-from barrel_p2p.storage.embedded.roster.messages import Accept, CatchUp, Hello, Message, Prepare, Record, Status, Vote
+from barrel_p2p.storage.embedded.roster.messages import (
+    MAX_ANCESTORS,
+    Accept,
+    CatchUp,
+    Hello,
+    Message,
+    Prepare,
+    Record,
+    Status,
+    Vote,
+)
 from barrel_p2p.storage.embedded.roster.peers import SILENT_S, Peers
 from barrel_p2p.storage.embedded.roster.roster import ID_BITS, Roster, Voter, Voters, is_majority
 from barrel_p2p.support.machine import StartTimer, TableMachine, TimerFired
 from barrel_p2p.term.node_name import is_visitor
 
 TICK_S: Final = 0.25  # The poll interval while something is unsettled.
+IDLE_TICK_S: Final = 5.0  # The interval grows to this while a voter stays dead.
 REPEAT_S: Final = 1.0  # The retry interval of unanswered hellos and of failed writes.
 TURN_S: Final = 0.5  # The delay between the voters' proposals, so that they rarely collide.
+MAX_DOUBLINGS: Final = 4  # A ballot gets up to 32 seconds: two flushes of a disk that almost counts as hung.
 MAX_HELD: Final = 1024  # So many votes wait for the disk.
 
 
@@ -32,6 +44,7 @@ class RosterMachine(TableMachine[events.Event, events.Action]):
     """One host's part in a roster.
 
     Args:
+        zone: The hosts of a zone may fail together.
         replicas: How many voters should hold each state.
         serves_alone: Replace the roster if it has no majority.
         has_lease: Whether membership counts a node as alive.
@@ -40,12 +53,14 @@ class RosterMachine(TableMachine[events.Event, events.Action]):
     Attributes:
         record: What is on the disk, or on its way there.
         is_sure: ``record.has_saved`` has been compared with a majority since the start.
+        owes_hand_over: If this host keeps its vote when it stops, the others have yet to copy from it.
     """
 
     def __init__(
         self,
         name: str,
         *,
+        zone: str,
         replicas: int,
         serves_alone: bool,
         rng: Random,
@@ -55,6 +70,7 @@ class RosterMachine(TableMachine[events.Event, events.Action]):
     ) -> None:
         super().__init__()
         self._name = name
+        self._zone = zone
         self._replicas = replicas
         self._serves_alone = serves_alone
         self._rng = rng
@@ -64,6 +80,7 @@ class RosterMachine(TableMachine[events.Event, events.Action]):
         self.record = Record(self._new_voter_id())
         self.is_sure = False
         self.is_loaded = False
+        self.owes_hand_over = False
         self._on_disk: Record | None = None
         self._founding: Record | None = None  # a new roster on its way to the disk; this host is silent meanwhile
         self._serial = 0
@@ -72,17 +89,19 @@ class RosterMachine(TableMachine[events.Event, events.Action]):
         self._failed_at: float | None = None
         self._has_rows = False
         self._leaves = is_visitor(name)  # a client has no lasting disk, so it gives way to any other host
+        self._has_stopped = False
         self._catch_up: CatchUp = "busy"
         self._told: Status | None = None
         self._proposal: Proposal | None = None
         self._next_proposal = inf
+        self._able: list[int] = []  # These voters could vote when ``_next_proposal`` was set.
         self._stepped_at = self._copying_at = self._greeted_at = -inf
         self._dead_since: dict[int, float] = {}
-        self._ticks = False
+        self._next_tick = inf
 
     def handle(self, event: events.Event, *, now: float) -> list[events.Action]:
         actions = super().handle(event, now=now)
-        if self._founding is None and (self.is_loaded or self._failed_at is not None):
+        if self._founding is None and not self._has_stopped and (self.is_loaded or self._failed_at is not None):
             self._settle()
         return actions
 
@@ -112,6 +131,9 @@ class RosterMachine(TableMachine[events.Event, events.Action]):
             leaves=self._leaves,
             replicas=self._replicas,
             catch_up=self._catch_up,
+            zone=self._zone,
+            ancestors=record.ancestors,
+            has_stopped=self._has_stopped,
         )
 
     # --- the disk -----------------------------------------------------------------------------------------------------
@@ -134,7 +156,9 @@ class RosterMachine(TableMachine[events.Event, events.Action]):
         known = self.record
         self.is_loaded, self._has_rows = True, event.has_rows
         self._on_disk, self._founding, self._failed_at, self._held = event.record, None, None, []
-        record = event.record or Record(self._new_voter_id(), known.roster, has_unmerged_states=event.has_rows)
+        record = event.record or Record(
+            self._new_voter_id(), known.roster, has_unmerged_states=event.has_rows, ancestors=known.ancestors
+        )
         self._write(replace(record, has_saved=record.has_saved or known.has_saved or event.has_rows))
 
     def _stored(self, event: events.Stored) -> None:
@@ -195,6 +219,8 @@ class RosterMachine(TableMachine[events.Event, events.Action]):
             record, answer = vote(self.record, message)
             self._write(record)
             self._held.append((self._serial, peer, answer))
+            if answer.grants:
+                self._back_off(message.ballot)
 
     def _hosts(self, event: events.Hosts) -> None:
         known = self.peers.unheard()
@@ -212,10 +238,17 @@ class RosterMachine(TableMachine[events.Event, events.Action]):
             self._catch_up = event.catch_up
 
     def _leave(self, _: events.Leave) -> None:
-        self._leaves = True
+        self._leaves, self.owes_hand_over = True, self.record.has_saved
+
+    def _stop(self, _: events.Stop) -> None:
+        """A graceful stop leaves no closed port as evidence for ``_is_survivor``, so this host gives its word."""
+        self._has_stopped = True
+        if self.record.roster is not None and len(self.record.roster.present.members) == 2 and self.is_voter():
+            for peer in self.peers.connected():
+                self._greet(peer, asks=False)
 
     def _timer_fired(self, _: TimerFired) -> None:
-        self._ticks = False
+        self._next_tick = inf
         if self._failed_at is not None and self._now - self._failed_at >= REPEAT_S and self._founding is None:
             self._failed_at = self._now
             self._write(self.record)
@@ -228,7 +261,7 @@ class RosterMachine(TableMachine[events.Event, events.Action]):
         self.peers.refresh(self._status())
         self._learn()
         self.peers.refresh(self._status())
-        is_unsettled = self._steer()
+        wait = self._steer()
         if self._founding is not None:
             return
         status = self._status()
@@ -244,9 +277,11 @@ class RosterMachine(TableMachine[events.Event, events.Action]):
             self._greeted_at = self._now
             for peer in awaited:
                 self._greet(peer, asks=True)
-        if (is_unsettled or awaited or self._failed_at is not None) and not self._ticks:
-            self._ticks = True
-            self._out.append(StartTimer("tick", self._now + TICK_S))
+        if awaited or self._failed_at is not None:
+            wait = TICK_S
+        if self._now + wait < self._next_tick:
+            self._next_tick = self._now + wait
+            self._out.append(StartTimer("tick", self._next_tick))
 
     def _learn(self) -> None:
         """Take over what other hosts know."""
@@ -256,9 +291,9 @@ class RosterMachine(TableMachine[events.Event, events.Action]):
         for name, status in statuses.items():
             if status.voter_id == self.record.voter_id and name != self._name and self._is_the_copy(name):
                 self._out.append(events.LogWarning(f"{name} has the same disk as this host, so one of them is a copy"))
-                self._become_stranger(self.record.roster, has_unmerged_states=self._has_rows)
+                self._become_stranger(self.record.roster, self.record.ancestors, has_unmerged_states=self._has_rows)
             if status.roster is not None:
-                self._meet(name, status.roster)
+                self._meet(name, status.roster, status.ancestors)
         roster = self.record.roster
         if roster is not None and not self.is_sure:
             same = [status for status in statuses.values() if status.roster and status.roster.id == roster.id]
@@ -270,19 +305,24 @@ class RosterMachine(TableMachine[events.Event, events.Action]):
         own, theirs = (Voter(self.record.voter_id, name) in voters for name in (self._name, other))
         return theirs or (not own and self._name > other)
 
-    def _meet(self, peer: str, theirs: Roster) -> None:
+    def _meet(self, peer: str, theirs: Roster, ancestors: tuple[int, ...]) -> None:
         ours = self.record.roster
-        if ours is None or (ours.id == theirs.id and theirs.number > ours.number):
-            self._step_to(theirs)
+        if ours is None:
+            self._step_to(theirs, ancestors)
+        elif ours.id == theirs.id and theirs.number > ours.number:
+            self._step_to(theirs, ancestors or self.record.ancestors)
         elif ours.id != theirs.id and theirs.outranks(ours):
-            has_unmerged_states = self.record.has_unmerged_states or (self._has_rows and theirs.parent != ours.id)
+            is_superseded = ours.id in (theirs.parent, *ancestors)
+            has_unmerged_states = self.record.has_unmerged_states or (self._has_rows and not is_superseded)
             if has_unmerged_states:
                 text = f"{peer} belongs to another roster. This host joins it, and the states of both are merged"
                 self._out.append(events.LogWarning(text))
-            self._become_stranger(theirs, has_unmerged_states=has_unmerged_states)
+            self._become_stranger(theirs, ancestors, has_unmerged_states=has_unmerged_states)
 
-    def _step_to(self, roster: Roster) -> None:
+    def _step_to(self, roster: Roster, ancestors: tuple[int, ...]) -> None:
         record = self.record
+        if roster.next == roster.present and record.voter_id in roster.donors:
+            self.owes_hand_over = False
         has_unmerged_states = record.has_unmerged_states and record.voter_id not in roster.present.voter_ids()
         generation = max(record.generation, roster.generation)
         self._write(
@@ -292,10 +332,11 @@ class RosterMachine(TableMachine[events.Event, events.Action]):
                 has_unmerged_states=has_unmerged_states,
                 has_saved=record.has_saved,
                 generation=generation,
+                ancestors=ancestors,
             )
         )
 
-    def _become_stranger(self, roster: Roster | None, *, has_unmerged_states: bool) -> None:
+    def _become_stranger(self, roster: Roster | None, ancestors: tuple[int, ...], *, has_unmerged_states: bool) -> None:
         """Take a new identity, because this host no longer stands by the votes and promises of the old one."""
         record = self.record
         generation = max(record.generation, 0 if roster is None else roster.generation)
@@ -307,6 +348,7 @@ class RosterMachine(TableMachine[events.Event, events.Action]):
                 has_unmerged_states=has_unmerged_states,
                 has_saved=record.has_saved,
                 generation=generation,
+                ancestors=ancestors,
             )
         )
 
@@ -325,13 +367,17 @@ class RosterMachine(TableMachine[events.Event, events.Action]):
         able = [(status.leaves, name) for name, status in self.peers.statuses.items() if not status.is_failing]
         return self._name == min(able, default=(False, None))[1]
 
-    def _found(self, generation: int, parent: int = 0) -> None:
+    def _found(self, generation: int, parent: Roster | None = None) -> None:
         if not self.is_loaded or self._founding is not None:
             return
         record = self.record
         voters = Voters((Voter(record.voter_id, self._name),), self._replicas)
-        roster = Roster(self._rng.randrange(1, 1 << ID_BITS), generation, self._wall_ms(), parent, 0, voters)
-        self._founding = Record(record.voter_id, roster, has_saved=record.has_saved, generation=generation)
+        roster_id = self._rng.randrange(1, 1 << ID_BITS)
+        roster = Roster(roster_id, generation, self._wall_ms(), parent.id if parent else 0, 0, voters)
+        ancestors = (parent.parent, *record.ancestors)[:MAX_ANCESTORS] if parent and parent.parent else ()
+        self._founding = Record(
+            record.voter_id, roster, has_saved=record.has_saved, generation=generation, ancestors=ancestors
+        )
         self._told = None
         self._persist(self._founding)
 
@@ -349,41 +395,47 @@ class RosterMachine(TableMachine[events.Event, events.Action]):
         to hear from this host first, and then it learns of the new roster.
         """
         both, accepted = roster.present.voter_ids(), self.record.accepted
-        if len(both) != 2 or not self.is_voter() or (accepted is not None and accepted.present.voter_ids() != both):
+        if len(both) != 2 or not self.is_voter() or roster.present.stranded:
+            return False
+        if accepted is not None and accepted.present.voter_ids() not in (both, {self.record.voter_id}):
             return False  # an accepted step may have been chosen, and may have voters that don't need this one
         return any(
             status.voter_id in both - {self.record.voter_id}
             and (status.roster is not None and status.roster.id == roster.id)  # else it has gone on without us
-            and self._has_ended(name, creation)
+            and (status.has_stopped or self._has_ended(name, creation))
             for name, (status, creation) in self.peers.lost.items()
         )
 
     # --- proposing ----------------------------------------------------------------------------------------------------
 
-    def _steer(self) -> bool:
-        """Do what the roster needs next. Return whether that may change by the passing of time alone."""
+    def _steer(self) -> float:
+        """Do what the roster needs next. Return the seconds after which that may have changed without an event."""
         roster, now = self.record.roster, self._now
         if roster is None:
-            return False
+            return inf
         living = self.peers.living(roster)
         dead = [voter.voter_id for voter in roster.voters() if voter.voter_id not in living]
         self._dead_since = {voter_id: self._dead_since.get(voter_id, now) for voter_id in dead}
         dead_for = {voter_id: now - since for voter_id, since in self._dead_since.items()}
         if self._failed_at is None and self._is_survivor(roster):
-            self._found(self.record.generation + 1, parent=roster.id)
+            self._found(self.record.generation + 1, parent=roster)
         elif self._serves_alone and not plan.can_serve(roster, living):
             if min(dead_for.values()) > SILENT_S / 2 and self._is_first():
                 self._out.append(events.LogWarning('hosts are missing, and on_partition="serve" goes on without them'))
                 self._found(self.record.generation + 1)
         elif self.is_voter() and (wish := self.record.accepted or self._wish(roster, dead_for)) is not None:
             self._propose(roster, wish)
-            return True
+            return TICK_S
         self._next_proposal = inf
-        return bool(dead) or roster.next is not None
+        if roster.next is not None:
+            return TICK_S
+        return min(max(TICK_S, min(dead_for.values()) / 10), IDLE_TICK_S) if dead else inf
 
     def _wish(self, roster: Roster, dead_for: dict[int, float]) -> Roster | None:
         if roster.next is None:
-            return plan.begin_change(roster, self.peers, dead_for)
+            wish, own = plan.begin_change(roster, self.peers, dead_for), self.record.voter_id
+            hands_over = wish is None and self.owes_hand_over and plan.keeps_vote(roster, self.peers, own)
+            return plan.hand_over(roster, own) if hands_over else wish
         if plan.is_copying(roster, self.peers, age=self._now - self._stepped_at, now=self._now):
             self._copying_at = self._now
             return plan.end_change(roster, self.peers, idle_for=None)
@@ -393,14 +445,30 @@ class RosterMachine(TableMachine[events.Event, events.Action]):
         voters = sorted(voter_id for voter_id in roster.present.voter_ids() if voter_id in self.peers.names)
         if not is_majority(voters, roster.present.voter_ids()):
             return
-        if self._next_proposal == inf:
-            turn = min(voters.index(self.record.voter_id), 4)
-            self._next_proposal = self._now + TURN_S * (turn + (self.record.accepted is not None))
+        able = [voter_id for voter_id in voters if not self.peers.statuses[self.peers.names[voter_id]].is_failing]
+        if self._next_proposal == inf or able != self._able:  # the reason for backing off may be gone
+            self._able, self._next_proposal = able, self._now + TURN_S * self._turn(roster, wish, voters)
         if self._now >= self._next_proposal:
-            self._next_proposal = self._now + 2 * TURN_S * (1 + self._rng.random())
             greatest = max(self.record.promised, 0 if self._proposal is None else self._proposal.greatest)
             self._proposal = Proposal(roster, wish, greatest + 1)
+            self._back_off(greatest + 1)
             self._ask_voters(self._proposal.request)
+
+    def _turn(self, roster: Roster, wish: Roster, voters: list[int]) -> int:
+        """How many turns this host lets pass before it proposes."""
+        own = self.record.voter_id
+        if self.record.accepted is not None:
+            return min(voters.index(own), 4) + 1
+        if wish.next == roster.present and own in wish.donors:
+            return 0  # no other voter has this wish
+        # Hosts that stop together don't hear of each other at once. Their roster should keep its size.
+        is_too_small = wish.next is not None and len(wish.next.members) < plan.MIN_VOTERS <= len(roster.present.members)
+        return min(voters.index(own), 4) + is_too_small
+
+    def _back_off(self, ballot: int) -> None:
+        """Leave a ballot its time, since a new one would end it. Each gets twice as long, until slow disks keep up."""
+        seconds = 2 * TURN_S * 2 ** min(max(ballot - 1, 0), MAX_DOUBLINGS)
+        self._next_proposal = self._now + seconds * (1 + self._rng.random())
 
     def _ask_voters(self, request: Prepare | Accept) -> None:
         assert self.roster is not None
@@ -413,10 +481,10 @@ class RosterMachine(TableMachine[events.Event, events.Action]):
         if proposal is None:
             return
         if proposal.count(answer):
-            self._next_proposal = self._now + 2 * TURN_S * (1 + self._rng.random())
+            self._back_off(proposal.request.ballot)
             self._ask_voters(proposal.request)
         elif proposal.chosen is not None:
-            self._step_to(proposal.chosen)
+            self._step_to(proposal.chosen, self.record.ancestors)
 
     _handlers: ClassVar[dict[type, Callable[[Any, Any], None]]] = {
         events.Loaded: _loaded,
@@ -432,6 +500,7 @@ class RosterMachine(TableMachine[events.Event, events.Action]):
         events.NoRosterFound: _no_roster_found,
         events.GiveUp: _give_up,
         events.Leave: _leave,
+        events.Stop: _stop,
         TimerFired: _timer_fired,
     }
 

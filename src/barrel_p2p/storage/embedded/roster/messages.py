@@ -1,14 +1,20 @@
-"""What hosts tell each other about their roster, and what each keeps on its disk. Both are MessagePack arrays."""
+"""What hosts tell each other about their roster, and what each keeps on its disk.
+
+Both are MessagePack arrays. 0.2.0 skips the fields that were appended since, and doesn't send them.
+"""
 
 from __future__ import annotations
 
-from typing import Literal
+from typing import Annotated, Final, Literal
 
-from msgspec import Struct
+from msgspec import Meta, Struct
 
-from barrel_p2p.storage.embedded.roster.roster import Number, Replicas, Roster
+from barrel_p2p.storage.embedded.roster.roster import Number, Replicas, Roster, Zone
+
+MAX_ANCESTORS: Final = 64  # A host of a roster that is forgotten becomes a donor, which is the safe side.
 
 CatchUp = Literal["busy", "stuck", "done"]
+Ancestors = Annotated[tuple[Number, ...], Meta(max_length=MAX_ANCESTORS)]
 
 
 class Record(Struct, frozen=True, array_like=True):
@@ -20,6 +26,7 @@ class Record(Struct, frozen=True, array_like=True):
         has_unmerged_states: It has states from outside the roster, which the voters have not copied yet.
         has_saved: Some host has saved a state.
         generation: The greatest of the rosters that it has known.
+        ancestors: The parent of the roster's parent, and so on. The roster has all their states.
     """
 
     voter_id: Number
@@ -30,6 +37,7 @@ class Record(Struct, frozen=True, array_like=True):
     has_unmerged_states: bool = False
     has_saved: bool = False
     generation: Number = 0
+    ancestors: Ancestors = ()
 
 
 class Status(Struct, frozen=True, array_like=True):
@@ -43,6 +51,9 @@ class Status(Struct, frozen=True, array_like=True):
         leaves: It is about to stop.
         replicas: How many replicas its program asks for.
         catch_up: How far it is with copying states, if it is one of the next voters.
+        zone: Its option ``zone``. Empty: it runs 0.2.0.
+        ancestors: Those of its ``Record``.
+        has_stopped: This is its last status. It takes no further step until it has restarted.
     """
 
     voter_id: Number
@@ -56,6 +67,9 @@ class Status(Struct, frozen=True, array_like=True):
     leaves: bool
     replicas: Replicas
     catch_up: CatchUp
+    zone: Zone = ""
+    ancestors: Ancestors = ()
+    has_stopped: bool = False
 
 
 class Hello(Struct, frozen=True, array_like=True, tag="hello"):
@@ -94,3 +108,11 @@ class Vote(Struct, frozen=True, array_like=True, tag="vote"):
 
 
 Message = Hello | Prepare | Accept | Vote
+
+
+def has_zones(message: Message) -> bool:
+    """Whether a message carries a roster that 0.2.0 would misread."""
+    match message:
+        case Hello(Status(roster=Roster() as roster)) | Accept(roster=roster) | Vote(accepted=Roster() as roster):
+            return roster.has_zones()
+    return False

@@ -1,4 +1,4 @@
-"""Which step a voter proposes next. Safety needs only ``_is_copied``; the rest is about availability."""
+"""Which step a voter proposes next. Safety needs only ``_groups_to_fill`` and its use. The rest is availability."""
 
 from __future__ import annotations
 
@@ -7,19 +7,23 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from barrel_p2p.storage.embedded.roster.messages import Status
 from barrel_p2p.storage.embedded.roster.peers import SILENT_S, Peers
 from barrel_p2p.storage.embedded.roster.roster import (
     MAX_VOTERS,
+    Group,
     Roster,
+    Stranded,
     Voter,
     Voters,
     are_majorities,
+    is_majority,
     meets_every_majority,
 )
+from barrel_p2p.term.node_name import is_visitor
 
 #: A dead voter stays for so long, unless enough others live. While it stays, its return can restore a majority.
 GONE_S: Final = 300.0
+MIN_VOTERS: Final = 3  # A smaller roster can't go on without one of its voters.
 STUCK_S: Final = 5.0  # A change is called off when nobody has copied for so long.
 
 
@@ -36,31 +40,103 @@ def can_serve(roster: Roster, voter_ids: Collection[int]) -> bool:
     return are_majorities(voter_ids, {roster.present.voter_ids(), *roster.present.groups()})
 
 
+def can_step(roster: Roster, voter_ids: Collection[int]) -> bool:
+    """Whether these voters can make a change, if need be without the partitions that have lost their majority."""
+    present = roster.present
+    return is_majority(voter_ids, present.voter_ids()) if present.zones else can_change(roster, voter_ids)
+
+
 def begin_change(roster: Roster, peers: Peers, dead_for: Mapping[int, float]) -> Roster | None:
     """Name the next voters, if hosts have come or gone. ``dead_for`` has the seconds for each dead voter."""
     living, statuses, present = peers.living(roster), peers.in_step(roster), roster.present
+    if not can_step(roster, living):
+        return None
+    voter_ids, failing = present.voter_ids(), _failing(roster, peers)
+    stranded = _stranded(present, living - failing)
+    staying, leaving = _staying_and_leaving(roster, peers)
     joining = [
-        voter_id
+        Voter(voter_id, peers.names[voter_id])
         for voter_id, status in statuses.items()
-        if voter_id not in present.voter_ids() and status.is_stored and not status.is_failing
-        if status.has_unmerged_states
-        or not status.leaves  # a host that stops joins for a moment, so that its states are copied
-    ]
-    leaving = {voter_id for voter_id in living if (status := peers.status_of(voter_id)) is not None and status.leaves}
-    failing = {voter_id for voter_id, status in statuses.items() if status.is_failing}
-    staying = [voter for voter in present.members if voter.voter_id in living - leaving - failing]
-    joining = joining[: MAX_VOTERS - len(staying)]
+        if voter_id not in voter_ids and status.is_stored and not status.is_failing
+        # A donor joins even if it stops, so that its states are copied. A stranded partition can't take them.
+        if (not stranded if status.has_unmerged_states else not status.leaves)
+    ][: MAX_VOTERS - len(staying)]
+    members = staying + joining
+    if len(members) == MIN_VOTERS - 1 and len(voter_ids) >= MIN_VOTERS:
+        members += [voter for voter in leaving if _may_return(voter, failing)][:1]
     replicas = max(status.replicas for status in peers.statuses.values())
-    timeout_s = SILENT_S if len(staying) >= max(replicas, 3) else GONE_S
-    is_overdue = any(seconds > timeout_s for seconds in dead_for.values())
-    if not (joining or leaving or is_overdue or replicas > present.replicas):
+    timeout_s = SILENT_S if len(staying) >= max(replicas, MIN_VOTERS) else GONE_S
+    is_due = (
+        joining
+        or (leaving and len(members) < len(voter_ids))
+        or any(dead_for.get(voter_id, 0) > timeout_s for voter_id in voter_ids)
+        or replicas > present.replicas
+        or not set(present.stranded).issubset(stranded)
+        or _place(present.members, present.replicas, present.stranded, present, peers).zones != present.zones
+    )
+    if not (is_due and members):
         return None
-    members = [Voter(voter.voter_id, peers.names.get(voter.voter_id, voter.name)) for voter in staying]
-    members += [Voter(voter_id, peers.names[voter_id]) for voter_id in joining]
-    if not members or not can_change(roster, living):
-        return None
-    donors = tuple(voter_id for voter_id in joining if statuses[voter_id].has_unmerged_states)
-    return replace(roster, number=roster.number + 1, next=Voters(tuple(sorted(members)), replicas), donors=donors)
+    donors = tuple(voter.voter_id for voter in joining if statuses[voter.voter_id].has_unmerged_states)
+    future = _place(tuple(sorted(members)), replicas, stranded, present, peers)
+    return replace(roster, number=roster.number + 1, next=future, donors=donors)
+
+
+def keeps_vote(roster: Roster, peers: Peers, voter_id: int) -> bool:
+    """Whether this is the one of three voters that stops. It stays a voter, so that its return restores a majority."""
+    if roster.next is not None or len(roster.present.members) != MIN_VOTERS:
+        return False
+    (staying, leaving), failing = _staying_and_leaving(roster, peers), _failing(roster, peers)
+    kept = [voter.voter_id for voter in leaving if _may_return(voter, failing)]
+    return len(staying) == MIN_VOTERS - 1 and kept == [voter_id]
+
+
+def hand_over(roster: Roster, voter_id: int) -> Roster:
+    """A change to the same voters, in which the others copy what one of them has and they lack."""
+    return replace(roster, number=roster.number + 1, next=roster.present, donors=(voter_id,))
+
+
+def _failing(roster: Roster, peers: Peers) -> set[int]:
+    return {voter_id for voter_id, status in peers.in_step(roster).items() if status.is_failing}
+
+
+def _may_return(voter: Voter, failing: Collection[int]) -> bool:
+    return voter.voter_id not in failing and not is_visitor(voter.name)
+
+
+def _staying_and_leaving(roster: Roster, peers: Peers) -> tuple[list[Voter], list[Voter]]:
+    """The living voters under their latest names. A voter whose disk fails doesn't stay."""
+    staying, leaving, failing = [], [], _failing(roster, peers)
+    for voter in filter(peers.is_alive, roster.present.members):
+        status = peers.status_of(voter.voter_id)
+        renamed = Voter(voter.voter_id, peers.names.get(voter.voter_id, voter.name))
+        if status is not None and status.leaves:
+            leaving.append(renamed)
+        elif voter.voter_id not in failing:
+            staying.append(renamed)
+    return staying, leaving
+
+
+def _stranded(present: Voters, able: set[int]) -> tuple[Stranded, ...]:
+    """The partitions that can't be copied. Zones show that the dead replicas will understand this when they return."""
+    if not present.zones or able.issuperset(present.holders()):
+        return ()
+    lost = {group for group in set(present.groups()) if not meets_every_majority(able, group)}
+    return tuple((part, group) for part, group in enumerate(present.groups()) if group in lost)
+
+
+def _place(
+    members: tuple[Voter, ...], replicas: int, stranded: tuple[Stranded, ...], present: Voters, peers: Peers
+) -> Voters:
+    """Give the voters their zones, if that can matter and each host is known to understand them."""
+    statuses = peers.statuses.values()
+    if not stranded and (len(members) <= replicas or not all(status.zone for status in statuses)):
+        return Voters(members, replicas)
+    zones = present.zones_by_id() | {status.voter_id: status.zone for status in statuses if status.zone}
+    if not present.zones and (peers.unheard() or not present.voter_ids().issubset(zones)):
+        return Voters(members, replicas)
+    held = {voter_id for _, group in stranded for voter_id in group} - {voter.voter_id for voter in members}
+    former = tuple(sorted(voter for voter in (*present.members, *present.former) if voter.voter_id in held))
+    return Voters(members, replicas, tuple(zones.get(voter.voter_id, "") for voter in members), stranded, former)
 
 
 def is_copying(roster: Roster, peers: Peers, *, age: float, now: float) -> bool:
@@ -80,15 +156,23 @@ def end_change(roster: Roster, peers: Peers, *, idle_for: float | None) -> Roste
     """Complete a change or call it off. ``idle_for``: the seconds since ``is_copying`` was true, None while it is."""
     assert roster.next is not None
     ended = replace(roster, number=roster.number + 1, next=None, donors=())
-    living = peers.living(roster)
-    if not are_majorities(living, set(roster.next.groups())):
+    living, groups = peers.living(roster), _groups_to_fill(roster.present, roster.next)
+    if not are_majorities(living, groups) or _is_pointless(roster.present, roster.next, peers):
         return ended
-    if _is_copied(roster.next, peers.in_step(roster)):
+    done = {voter_id for voter_id, status in peers.in_step(roster).items() if status.catch_up == "done"}
+    if are_majorities(done, groups):
         return replace(ended, present=roster.next) if idle_for is not None else None
     return ended if (idle_for or 0) > STUCK_S or not living.issuperset(roster.donors) else None
 
 
-def _is_copied(voters: Voters, statuses: Mapping[int, Status]) -> bool:
-    return are_majorities(
-        {voter_id for voter_id, status in statuses.items() if status.catch_up == "done"}, set(voters.groups())
-    )
+def _groups_to_fill(present: Voters, future: Voters) -> set[Group]:
+    """The next groups. A stranded partition is left out, because it stays where it is."""
+    groups = present.groups()
+    kept = {part for part, group in future.stranded if group == groups[part]}
+    return {group for part, group in enumerate(future.groups()) if part not in kept}
+
+
+def _is_pointless(present: Voters, future: Voters, peers: Peers) -> bool:
+    """Whether the roster would only shrink to voters that stop too."""
+    statuses = map(peers.status_of, future.voter_ids())
+    return future.voter_ids() < present.voter_ids() and all(status and status.leaves for status in statuses)

@@ -6,11 +6,14 @@ A renamed host is the old voter.
 A roster changes in two steps, as in RAMBO (Lynch and Shvartsman, DISC 2002). First it names its ``next`` voters beside
 the ``present`` ones. Every request then needs a majority of both, and the next voters copy the states. Then the next
 voters become the present ones. A majority of the present voters decides each step, see ``agreement``.
+
+A partition that has lost its majority can't be copied. It is *stranded*: it keeps its replicas through each change,
+even those that no longer vote, until enough of them return.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Mapping
 from functools import lru_cache
 from hashlib import blake2b
 from typing import Annotated, Final
@@ -24,7 +27,9 @@ ID_BITS: Final = 40  # of a roster's id, which has to fit into the version of a 
 
 Number = Annotated[int, Meta(ge=0, le=1 << 62)]
 Replicas = Annotated[int, Meta(ge=1, le=2 * MAX_VOTERS)]
+Zone = Annotated[str, Meta(max_length=255)]
 Group = frozenset[int]  # These voters hold a partition.
+Stranded = tuple[Annotated[int, Meta(ge=0, lt=PARTS)], Annotated[Group, Meta(min_length=1, max_length=MAX_VOTERS)]]
 
 
 class Voter(Struct, frozen=True, array_like=True, order=True):
@@ -35,17 +40,40 @@ class Voter(Struct, frozen=True, array_like=True, order=True):
 
 
 class Voters(Struct, frozen=True, array_like=True):
-    """Some voters, and how many of them hold each partition."""
+    """Some voters, and which of them hold each partition.
+
+    0.2.0 would skip the last three fields, and compute other groups. So it must never see voters that have zones.
+
+    Attributes:
+        replicas: So many voters hold a partition.
+        zones: The zone of each member. Empty if all members hold all partitions, or if a host runs 0.2.0.
+        stranded: The partitions that keep an earlier group, each with that group. Only voters with zones have any.
+        former: The replicas of stranded partitions that are not members. They hold states, but have no vote.
+    """
 
     members: Annotated[tuple[Voter, ...], Meta(min_length=1, max_length=MAX_VOTERS)]
     replicas: Replicas
+    zones: Annotated[tuple[Zone, ...], Meta(max_length=MAX_VOTERS)] = ()
+    stranded: Annotated[tuple[Stranded, ...], Meta(max_length=PARTS)] = ()
+    former: Annotated[tuple[Voter, ...], Meta(max_length=PARTS * MAX_VOTERS)] = ()
+
+    def __post_init__(self) -> None:
+        if (self.zones or self.stranded) and len(self.zones) != len(self.members):
+            raise ValueError("each voter needs one zone")
 
     def voter_ids(self) -> Group:
         return frozenset(voter.voter_id for voter in self.members)
 
+    def holders(self) -> Group:
+        """The members, and the former voters that still hold a partition."""
+        return frozenset(voter.voter_id for voter in (*self.members, *self.former))
+
+    def zones_by_id(self) -> dict[int, str]:
+        return {voter.voter_id: zone for voter, zone in zip(self.members, self.zones, strict=False)}
+
     def groups(self) -> tuple[Group, ...]:
-        """The replicas of each partition, by rendezvous hashing."""
-        return _groups(self.voter_ids(), self.replicas)
+        """The replicas of each partition."""
+        return _groups(self)
 
 
 class Roster(Struct, frozen=True, array_like=True):
@@ -57,7 +85,8 @@ class Roster(Struct, frozen=True, array_like=True):
         founded_ms: The wall time of its first step. It only breaks ties.
         parent: The roster that this one replaces, if that certainly has no state which this one lacks. Else 0.
         number: Counts the steps.
-        donors: Those of the next voters that bring states from outside this roster.
+        donors: All next voters copy from these. A donor brings states from outside this roster, or is a present voter
+            that is about to stop.
     """
 
     id: Annotated[int, Meta(ge=1, lt=1 << ID_BITS)]
@@ -80,9 +109,13 @@ class Roster(Struct, frozen=True, array_like=True):
     def sides(self) -> tuple[Voters, ...]:
         return (self.present,) if self.next is None else (self.present, self.next)
 
+    def has_zones(self) -> bool:
+        return any(side.zones for side in self.sides())
+
     def voters(self) -> list[Voter]:
-        """The present and the next voters."""
-        return list({voter.voter_id: voter for side in self.sides() for voter in side.members}.values())
+        """The present and the next voters, and the former ones that still hold a partition."""
+        voters = (voter for side in self.sides() for voter in (*side.members, *side.former))
+        return list({voter.voter_id: voter for voter in voters}.values())
 
     def groups(self) -> list[tuple[Group, ...]]:
         """For each partition, the groups of which a request needs a majority each."""
@@ -106,14 +139,23 @@ def are_majorities(voter_ids: Collection[int], groups: Iterable[Group]) -> bool:
 
 
 @lru_cache(maxsize=64)
-def _groups(voter_ids: Group, replicas: int) -> tuple[Group, ...]:
-    if len(voter_ids) <= replicas:
-        return (voter_ids,) * PARTS
+def _groups(voters: Voters) -> tuple[Group, ...]:
+    voter_ids, stranded, zones = voters.voter_ids(), dict(voters.stranded), voters.zones_by_id()
+    if len(voter_ids) <= voters.replicas:
+        return tuple(stranded.get(part, voter_ids) for part in range(PARTS))
     scores = {voter_id: _scores(voter_id) for voter_id in voter_ids}
-    return tuple(
-        frozenset(sorted(voter_ids, key=lambda voter_id: (scores[voter_id][part], voter_id))[:replicas])
-        for part in range(PARTS)
-    )
+    ranked = (sorted(voter_ids, key=lambda voter_id: (scores[voter_id][part], voter_id)) for part in range(PARTS))
+    return tuple(stranded.get(part) or _spread(order, zones, voters.replicas) for part, order in enumerate(ranked))
+
+
+def _spread(preference_list: list[int], zones: Mapping[int, str], replicas: int) -> Group:
+    """Take the first voter of each zone, then the second, and so on. Without zones this is plain rendezvous hashing."""
+    counts: dict[str | None, int] = {}
+    turns = {}
+    for voter_id in preference_list:
+        zone = zones.get(voter_id)
+        turns[voter_id] = counts[zone] = counts.get(zone, 0) + 1
+    return frozenset(sorted(preference_list, key=turns.__getitem__)[:replicas])
 
 
 @lru_cache(maxsize=2 * MAX_VOTERS)
