@@ -7,6 +7,7 @@
  *
  * Left out: how a step is chosen (agreement.pml), a second change, partitions of the keys, donors, damaged rows, new
  * rosters (survivor.pml), two takes with the same epoch (as two equal ballots in agreement.pml), and liveness.
+ * A stranded partition keeps its voters, so to complete its change is the same as to call the change off.
  * An answer is counted at once or never, and a row is copied in one move. A replica learns of a step with the first
  * request of that step; to learn it earlier only makes it refuse more, which is the same as lost requests.
  *

@@ -4,7 +4,8 @@
  * Hellos arrive in order or not at all. A write of the disk may fail and have happened all the same. A host may take
  * any time to act on a hello, since it first needs to know the sender's lease.
  *
- * Left out: further steps of the shared roster, renamed hosts, operators, on_partition="serve", and liveness. It is
+ * Left out: further steps of the shared roster, renamed hosts, operators, on_partition="serve", and liveness. A graceful
+ * stop is a crash that the process reports itself. It is
  * assumed that a machine reports the end of a process only if it has ended; NOT_ENDED shows that the rule needs that.
  *
  * Faults: NOT_ENDED, IGNORES_KNOWS_YOU, KEEPS_LOST, TALKS_WHILE_FOUNDING, IGNORES_THEIR_ROSTER, TRUSTS_FAILED_WRITE.

@@ -138,6 +138,10 @@ class NodeService:
         """Whether this part can do its work, so that an orchestrator may stop another node."""
         return True
 
+    def unready_reasons(self) -> list[str]:
+        """Say what keeps the node from being ready, and what an operator can do."""
+        return []
+
     @property
     def refused(self) -> Mapping[str, int]:
         """How much of what peers have sent was refused, as ``"instance: reason"``."""

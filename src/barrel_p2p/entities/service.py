@@ -55,7 +55,7 @@ class EntitiesService(PeerListener, NodeService):
 
     Attributes:
         hosts: The kinds that run on this node.
-        on_unready: Called when a new kind may have ended the readiness of this node.
+        on_unready: These are called when a new kind may have ended the readiness of this node.
     """
 
     def __init__(
@@ -78,7 +78,7 @@ class EntitiesService(PeerListener, NodeService):
         self._joining: dict[str, float] = {}  # These kinds may join at these times.
         self._joined: dict[str, None] = {}  # Other nodes know that these kinds run here.
         self._unready: dict[str, bool] = {}  # These kinds have not caught up. True: one may need states.
-        self.on_unready: Callable[[], None] = lambda: None
+        self.on_unready: list[Callable[[], None]] = []
         self._unsent: dict[Atom, list[tuple[str, Any]]] = {}  # These messages wait for a channel.
         self._warned: dict[tuple[str, Atom], None] = {}  # These hosts have another quorum.
         self._joins = Timers(context)  # They delay what this node tells the registry.
@@ -149,7 +149,8 @@ class EntitiesService(PeerListener, NodeService):
         else:
             self._hosts_changed()
             self._join_next()
-        self.on_unready()
+        for callback in self.on_unready:
+            callback()
 
     def _join_next(self) -> None:
         """Let one kind join, as soon as this node knows the others. Each join costs work for all kinds."""
@@ -190,6 +191,15 @@ class EntitiesService(PeerListener, NodeService):
             if kind not in self._joined or (needs_state and not self.hosts[kind].states.is_ready())
         }
         return not self._unready
+
+    def unready_reasons(self) -> list[str]:
+        kinds = () if self.is_ready() else self._unready
+        return [
+            f"it waits for the states of {kind!r}: {self.hosts[kind].states.unready_reason()}"
+            if kind in self._joined
+            else f"it has not heard yet which other nodes host {kind!r}. Check the network"
+            for kind in kinds
+        ]
 
     def _counts(self, of: Callable[[Host], int]) -> list[tuple[tuple[str], int]]:
         return [((kind,), of(host.machine)) for kind, host in self.hosts.items()]

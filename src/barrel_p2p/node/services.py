@@ -27,6 +27,7 @@ from barrel_p2p.membership.erlang_channels import ErlangChannels
 from barrel_p2p.membership.joining.file import was_used
 from barrel_p2p.membership.joining.service import JoiningService
 from barrel_p2p.membership.service import Membership
+from barrel_p2p.node.readiness_log import ReadinessLog
 from barrel_p2p.node.readings import Readings
 from barrel_p2p.node.ready_file import ReadyFile
 from barrel_p2p.node.recent import RecentEvents
@@ -69,6 +70,9 @@ class Services:
 
     def are_ready(self) -> bool:
         return all(service.is_ready() for service in self._services.values())
+
+    def unready_reasons(self) -> list[str]:
+        return [reason for service in self._services.values() for reason in service.unready_reasons()]
 
     def refused(self) -> dict[str, int]:
         return {what: count for service in self._services.values() for what, count in service.refused.items()}
@@ -123,8 +127,11 @@ async def assemble(
     add(Entities(entities, add(StateAdmin(kernel, membership, entities, initialization))))
     add(Readings(kernel, overlay, replication, services.refused))
     add(RecentEvents(membership, registry))
+    readiness_log = add(ReadinessLog(kernel, services.unready_reasons))
+    entities.on_unready.append(readiness_log.check)
     # Peers and processes are still there during these steps.
     services.drain_steps = [
+        readiness_log.drain,
         reminders.runner.finish,  # The functions of reminders may call entities, and a last host has no successor.
         entities.drain,
         reminders.drain,
@@ -133,5 +140,5 @@ async def assemble(
     ]
     if kernel.options.ready_file is not None:
         ready_file = add(ReadyFile(Path(kernel.options.ready_file), is_ready))
-        entities.on_unready = ready_file.check
+        entities.on_unready.append(ready_file.check)
         services.drain_steps.insert(0, ready_file.drain)

@@ -135,6 +135,11 @@ class StateStore:
     def is_ready(self) -> bool:
         return self._reaching is None if self.embedded is None else self.embedded.is_ready
 
+    def unready_reason(self) -> str:
+        if self.embedded is not None:
+            return self._disagreement or self.embedded.unready_reason()
+        return self._disagreement or self.unavailable_reason(probe_row(0))
+
     def unavailable_reason(self, row: bytes) -> str:
         return (self._check and self._check.reason()) or self.store.obstacle(self.kind, row)
 

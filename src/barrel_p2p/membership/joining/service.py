@@ -93,6 +93,14 @@ class JoiningService(Driver, PeerListener, NodeService):
         """Whether every contact that answers has been in the cluster of this node."""
         return self._machine.ready
 
+    def unready_reasons(self) -> list[str]:
+        if self.ready:
+            return []
+        return [
+            f"it has not joined the cluster of {', '.join(self.absent_contacts) or 'its former peers'}. Start these "
+            "nodes, and check contact_nodes, the network and the log for refused connections"
+        ]
+
     @property
     def absent_contacts(self) -> list[str]:
         """The contacts that have not been members of this node's cluster in this run. A seed has none.

@@ -18,6 +18,7 @@ from barrel_p2p.storage.embedded.roster.roster import Roster, are_majorities
 from barrel_p2p.storage.embedded.table import DropParts
 from barrel_p2p.support.tasks import start_task
 from barrel_p2p.term.node_name import is_visitor
+from barrel_p2p.term.types import Atom
 
 log = logging.getLogger("barrel_p2p.storage")
 
@@ -170,6 +171,15 @@ class KindStore:
 
     # --- for operators ------------------------------------------------------------------------------------------------
 
+    def unready_reason(self) -> str:
+        """Say why ``is_ready`` is false, and what an operator can do."""
+        roster, peers = self.machine.roster, self.machine.peers
+        if (failure := self.driver.file.unavailable_reason) is not None:
+            return failure
+        if roster is None or self.driver.awaited_hosts() or not plan.can_step(roster, peers.in_step(roster)):
+            return self.unavailable_reason(None)
+        return "the hosts are still copying states. If that doesn't end, check their disks and the network"
+
     def unavailable_reason(self, part: int | None) -> str:
         """Say why a request for a partition has to wait, and what an operator can do."""
         machine, driver, now = self.machine, self.driver, self._context.now()
@@ -205,6 +215,8 @@ class KindStore:
 
     def _absence(self, name: str, voter_id: int) -> str:
         status = self.machine.peers.statuses.get(name)
+        if status is None and self._members.alive(Atom(name)) and name not in self.machine.peers.unheard():
+            return f"{name} (it runs, but its program has to register the kind)"
         if status is None or status.voter_id == voter_id:
             return name
         damaged = self.driver.file.files_set_aside() if name == self._context.name else []

@@ -1,7 +1,9 @@
 """Which step a voter proposes."""
 
+from msgspec.structs import replace
+
 from barrel_p2p.storage.embedded.roster import plan
-from barrel_p2p.storage.embedded.roster.messages import Hello
+from barrel_p2p.storage.embedded.roster.messages import Hello, has_zones
 from barrel_p2p.storage.embedded.roster.peers import SILENT_S, Peers
 from harness.storage.rosters import name, roster, status
 
@@ -37,9 +39,11 @@ def test_a_host_joins_once_its_identity_is_on_a_working_disk():
     assert with_fourth(is_stored=False) is with_fourth(is_failing=True) is with_fourth(leaves=True) is None
 
 
-def test_a_voter_leaves_unless_nobody_stays():
+def test_one_of_three_keeps_its_vote_and_two_leave_unless_nobody_stays():
     one_leaves = peers(*healthy(THREE, 1, 2), status(3, THREE, leaves=True))
-    assert plan.begin_change(THREE, one_leaves, {}).next.voter_ids() == {1, 2}
+    assert plan.begin_change(THREE, one_leaves, {}) is None and plan.keeps_vote(THREE, one_leaves, 3)
+    two_leave = peers(status(1, THREE), *healthy(THREE, 2, 3, leaves=True))
+    assert plan.begin_change(THREE, two_leave, {}).next.voter_ids() == {1}
     assert plan.begin_change(THREE, peers(*healthy(THREE, 1, 2, 3, leaves=True)), {}) is None
 
 
@@ -71,6 +75,16 @@ def test_a_copy_for_another_step_does_not_count_and_a_stuck_change_is_called_off
 
 def test_a_change_is_called_off_at_once_if_its_voters_have_died():
     assert plan.end_change(CHANGING, peers(*healthy(CHANGING, 1, 2, 3)), idle_for=None) == roster(1, 2, 3, number=6)
+
+
+def test_zones_are_used_only_while_each_host_has_announced_one():
+    six = roster(*range(1, 7))
+    zoned = plan.begin_change(six, peers(*healthy(six, *range(1, 7), zone="a")), {})
+    assert zoned.has_zones() and has_zones(Hello(status(1, zoned), False, True))
+    assert plan.begin_change(six, peers(*healthy(six, *range(1, 6), zone="a"), status(6, six)), {}) is None
+    zoned = replace(zoned, present=zoned.next, next=None)
+    with_old_host = peers(*healthy(zoned, *range(1, 7), zone="a"), status(7, None))
+    assert plan.begin_change(zoned, with_old_host, {}).next == six.present
 
 
 def test_a_silent_host_is_not_copying():

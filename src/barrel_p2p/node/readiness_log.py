@@ -1,0 +1,44 @@
+"""A node that stays unready stalls a rolling update. So it logs why, and what to do."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from typing import Final
+
+from barrel_p2p.distribution.context import NodeService, ServiceContext
+from barrel_p2p.support.clock import Timers
+
+log = logging.getLogger("barrel_p2p.start")
+
+FIRST_S: Final = 30.0  # An ordinary start takes less, even if it waits for a lease.
+LONGEST_S: Final = 600.0  # The interval of the warning doubles up to this.
+
+
+class ReadinessLog(NodeService):
+    """``reasons`` returns what keeps the node from being ready. A ready node has no timer."""
+
+    def __init__(self, context: ServiceContext, reasons: Callable[[], list[str]]) -> None:
+        self._context = context
+        self._reasons = reasons
+        self._timers = Timers(context)
+
+    def start(self) -> None:
+        self.check()
+
+    def check(self) -> None:
+        """The node may have stopped being ready."""
+        if "log" not in self._timers:
+            self._timers.start("log", FIRST_S, self._log, FIRST_S)
+
+    def _log(self, interval_s: float) -> None:
+        if reasons := self._reasons():
+            log.warning("%s is not ready: %s", self._context.name, "; ".join(reasons))
+            interval_s = min(2 * interval_s, LONGEST_S)
+            self._timers.start("log", interval_s, self._log, interval_s)
+
+    async def drain(self) -> None:
+        self.stop()
+
+    def stop(self) -> None:
+        self._timers.close()
