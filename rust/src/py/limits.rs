@@ -3,6 +3,7 @@
 use super::errors::error;
 use super::message::Payload;
 use pyo3::prelude::*;
+use pyo3::{PyTraverseError, PyVisit};
 use std::sync::OnceLock;
 
 /// Bytes of a frame before its terms, without its length and its atoms. A first fragment has the most.
@@ -17,6 +18,10 @@ pub struct ServiceMessage {
 
 #[pymethods]
 impl ServiceMessage {
+    fn __traverse__(&self, visit: PyVisit<'_>) -> Result<(), PyTraverseError> {
+        visit.call(&self.message)
+    }
+
     #[new]
     fn new(message: Py<PyAny>) -> Self {
         Self { message }

@@ -14,6 +14,7 @@ use bytes::{Buf, Bytes};
 use pyo3::exceptions::PyMemoryError;
 use pyo3::prelude::*;
 use pyo3::types::{PyDict, PyList};
+use pyo3::{PyTraverseError, PyVisit};
 use std::io;
 use std::os::fd::{FromRawFd, OwnedFd};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -67,6 +68,10 @@ struct Writing {
 
 #[pymethods]
 impl DistStream {
+    fn __traverse__(&self, visit: PyVisit<'_>) -> Result<(), PyTraverseError> {
+        visit.call(&self.wake)
+    }
+
     /// Takes over the connected, non-blocking socket `fd`, and closes it in the end. `wake` is called when something is
     /// queued for the first time since the last flush. `tls` is taken over too.
     #[new]

@@ -41,14 +41,20 @@ pub struct Shared {
     /// The watcher may be in a `poll` of the sockets.
     polls: AtomicBool,
     stopped: AtomicBool,
+    /// None after `stop`. Python may keep a closed connection for long, and must not keep descriptors with it.
+    /// The watcher has a reference of its own, so it never holds this lock when the process forks.
+    pipes: Mutex<Option<Arc<Pipes>>>,
+    rung: AtomicBool,
+    stood_in: AtomicU64,
+}
+
+struct Pipes {
     /// The watcher waits for this. Others write to `nudge` to wake it.
     nudged: UnixStream,
     nudge: UnixStream,
     /// The loop watches this. The watcher writes to `bell` when there are events.
     alarm: UnixStream,
     bell: UnixStream,
-    rung: AtomicBool,
-    stood_in: AtomicU64,
 }
 
 /// A step panicked while it held the core, so the core can't be trusted any more.
@@ -67,18 +73,25 @@ impl Shared {
             asleep: AtomicBool::new(false),
             polls: AtomicBool::new(false),
             stopped: AtomicBool::new(false),
-            nudged,
-            nudge,
-            alarm,
-            bell,
+            pipes: Mutex::new(Some(Arc::new(Pipes {
+                nudged,
+                nudge,
+                alarm,
+                bell,
+            }))),
             rung: AtomicBool::new(false),
             stood_in: AtomicU64::new(0),
         })
     }
 
-    /// Readable when the watcher has events for the loop. Call `drive` then.
+    /// Readable when the watcher has events for the loop. Call `drive` then. -1 after `stop`.
     pub fn alarm_fd(&self) -> RawFd {
-        self.alarm.as_raw_fd()
+        let pipes = self.pipes();
+        pipes.as_ref().map_or(-1, |pipes| pipes.alarm.as_raw_fd())
+    }
+
+    fn pipes(&self) -> MutexGuard<'_, Option<Arc<Pipes>>> {
+        self.pipes.lock().unwrap_or_else(|e| e.into_inner())
     }
 
     /// How often the watcher stood in for the loop.
@@ -108,7 +121,9 @@ impl Shared {
     /// Wakes the watcher if it sleeps until something happens.
     fn rouse(&self) {
         if self.asleep.load(Ordering::SeqCst) && self.asleep.swap(false, Ordering::SeqCst) {
-            let _ = (&self.nudge).write(&[1]);
+            if let Some(pipes) = &*self.pipes() {
+                let _ = (&pipes.nudge).write(&[1]);
+            }
         }
     }
 
@@ -137,14 +152,16 @@ impl Shared {
     /// old one while `rung` is still set. Then nobody would ever ring again.
     pub fn answer(&self, _core: &mut Core) {
         if self.rung.swap(false, Ordering::AcqRel) {
-            drain(&self.alarm);
+            if let Some(pipes) = &*self.pipes() {
+                drain(&pipes.alarm);
+            }
         }
     }
 
-    fn ring(&self, _core: &mut Core) {
+    fn ring(&self, pipes: &Pipes, _core: &mut Core) {
         if !self.rung.swap(true, Ordering::AcqRel) {
             // Fails only if the pipe is full, and then the loop wakes anyway.
-            let _ = (&self.bell).write(&[1]);
+            let _ = (&pipes.bell).write(&[1]);
         }
     }
 
@@ -154,7 +171,9 @@ impl Shared {
 
     pub fn stop(&self) {
         self.stopped.store(true, Ordering::SeqCst);
-        let _ = (&self.nudge).write(&[1]);
+        if let Some(pipes) = self.pipes().take() {
+            let _ = (&pipes.nudge).write(&[1]);
+        }
     }
 
     /// Call this after `stop`. The kernel keeps a closed socket bound while a thread polls it, and a node that starts
@@ -167,26 +186,26 @@ impl Shared {
     }
 
     /// False if the watcher has to end.
-    fn pause(&self, time: Duration) -> bool {
+    fn pause(&self, pipes: &Pipes, time: Duration) -> bool {
         let until = Instant::now() + time;
         while !self.stopped.load(Ordering::SeqCst) {
             let rest = until.saturating_duration_since(Instant::now());
             if rest.is_zero() {
                 return true;
             }
-            wait([self.nudged.as_raw_fd()].into_iter(), Some(rest));
-            drain(&self.nudged);
+            wait([pipes.nudged.as_raw_fd()].into_iter(), Some(rest));
+            drain(&pipes.nudged);
         }
         false
     }
 
     /// Sleeps until a socket is readable, a timer is overdue or the event loop does something. `seen`: its calls so far.
-    fn sleep(&self, seen: u64) {
+    fn sleep(&self, pipes: &Pipes, seen: u64) {
         let (mut fds, timer) = match self.try_core() {
             Ok(Some(core)) => (core.fds().collect::<Vec<_>>(), core.timer()),
             _ => return, // the loop has the core
         };
-        fds.push(self.nudged.as_raw_fd());
+        fds.push(pipes.nudged.as_raw_fd());
         self.polls.store(true, Ordering::SeqCst);
         self.asleep.store(true, Ordering::SeqCst);
         let untouched = self.visits.load(Ordering::SeqCst) == seen
@@ -202,7 +221,7 @@ impl Shared {
     }
 
     /// Stands in for the loop if there is work that the loop should have done. True if there was.
-    fn stand_in(&self) -> bool {
+    fn stand_in(&self, pipes: &Pipes) -> bool {
         let Ok(Some(mut core)) = self.try_core() else {
             return false; // the loop has the core
         };
@@ -218,7 +237,7 @@ impl Shared {
         self.stood_in.fetch_add(1, Ordering::Relaxed);
         core.stand_in(now, dirty);
         if core.has_news() {
-            self.ring(&mut core);
+            self.ring(pipes, &mut core);
         }
         true
     }
@@ -226,27 +245,30 @@ impl Shared {
 
 /// Starts the watcher of an endpoint. It ends with `Shared::stop`.
 pub fn start(shared: &Arc<Shared>, interval: Duration) -> io::Result<()> {
+    let Some(pipes) = shared.pipes().clone() else {
+        return Ok(());
+    };
     let shared = shared.clone();
     thread::Builder::new()
         .name("barrel-quic-watcher".into())
         .spawn(move || {
             // A panic poisons the core, and the loop's next call reports it.
-            let _ = catch_unwind(AssertUnwindSafe(|| watch(&shared, interval)));
+            let _ = catch_unwind(AssertUnwindSafe(|| watch(&shared, &pipes, interval)));
         })
         .map(|_| ())
 }
 
-fn watch(shared: &Shared, interval: Duration) {
+fn watch(shared: &Shared, pipes: &Pipes, interval: Duration) {
     let mut seen = shared.visits.load(Ordering::SeqCst);
     let mut pause = interval;
     // After a long sleep, the loop probably had only one thing to do. Waiting for a second quiet pause costs a waking.
     let mut rested = false;
-    while shared.pause(pause) {
+    while shared.pause(pipes, pause) {
         let visits = shared.visits.load(Ordering::SeqCst);
-        let busy = visits - seen > QUIET || (visits == seen && shared.stand_in());
+        let busy = visits - seen > QUIET || (visits == seen && shared.stand_in(pipes));
         let began = Instant::now();
         if (visits == seen || rested) && !busy && pause == interval {
-            shared.sleep(visits);
+            shared.sleep(pipes, visits);
         }
         rested = began.elapsed() >= interval;
         seen = visits;

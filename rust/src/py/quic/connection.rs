@@ -17,6 +17,7 @@ use crate::quic::Link;
 use pyo3::exceptions::PyMemoryError;
 use pyo3::prelude::*;
 use pyo3::types::{IntoPyDict, PyDict};
+use pyo3::{PyTraverseError, PyVisit};
 use quinn_proto::Dir;
 use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
@@ -34,6 +35,10 @@ pub struct QuicConnection {
 
 #[pymethods]
 impl QuicConnection {
+    fn __traverse__(&self, visit: PyVisit<'_>) -> Result<(), PyTraverseError> {
+        visit.call(&self.handle.wake)
+    }
+
     #[getter]
     fn id(&self) -> u64 {
         self.channel().id

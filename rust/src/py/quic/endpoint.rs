@@ -15,6 +15,7 @@ use crate::quic::{Event, Link};
 use pyo3::exceptions::{PyTypeError, PyValueError};
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict, PyList};
+use pyo3::{PyTraverseError, PyVisit};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
@@ -56,6 +57,10 @@ pub struct QuicEndpoint {
 
 #[pymethods]
 impl QuicEndpoint {
+    fn __traverse__(&self, visit: PyVisit<'_>) -> Result<(), PyTraverseError> {
+        visit.call(&self.handle.wake)
+    }
+
     #[new]
     #[pyo3(signature = (codec, wake, *, certificate, private_key, reset_key, listen=None,
                         alpn=b"erlang-dist".to_vec(), options=None))]

@@ -37,6 +37,8 @@ impl Codecs {
 }
 
 /// The core of an endpoint, and the callback that asks the event loop for a flush.
+///
+/// The callback leads back to the whole node. So a class with a handle must show it to the garbage collector.
 pub struct Handle {
     pub shared: Arc<Shared>,
     pub wake: Py<PyAny>,

@@ -10,6 +10,7 @@ use pyo3::buffer::PyBuffer;
 use pyo3::exceptions::PyBufferError;
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
+use pyo3::{PyTraverseError, PyVisit};
 
 /// Copying fewer bytes costs less than keeping the object alive until the peer has acknowledged it.
 const COPY_BELOW: usize = 8 << 10;
@@ -24,6 +25,10 @@ pub struct QuicStream {
 
 #[pymethods]
 impl QuicStream {
+    fn __traverse__(&self, visit: PyVisit<'_>) -> Result<(), PyTraverseError> {
+        visit.call(&self.handle.wake)
+    }
+
     /// Queues bytes. Returns how many are now queued on the stream. A large `bytes` object is not copied.
     fn write(&self, data: &Bound<'_, PyAny>) -> PyResult<usize> {
         let py = data.py();
