@@ -48,6 +48,8 @@ class Way:
 OnAddress = Callable[[str, Address], Address | Way | Awaitable[Address | Way]]
 
 MIN_ACTIVE_SIZE: Final = 3  # with two neighbours each, nodes form rings, and two losses split a ring
+MIN_SHARE_BYTES: Final = 1 << 20
+MAX_SHARE_BYTES: Final = 160 << 20  # a service takes some 1,300 bytes, and a group membership 1,000
 MIN_MESSAGE: Final = 65_536  # many times the largest message of the overlay
 #: Bytes of a message that every node accepts, several times the largest value of a map. Peers rely on this number.
 MIN_ACCEPTED: Final = 4 << 20
@@ -212,6 +214,9 @@ class Options(MembershipOptions):
     max_message: int = 128 << 20
     """Size limit for a message, in encoded bytes. At least 64 KiB. The lower value of two nodes holds for both, and the
     sender gets ``MessageTooLarge``. The default was not measured."""
+    max_share_bytes: int = MAX_SHARE_BYTES
+    """Memory limit for the services of one node, and for its group memberships. All nodes together may take four times
+    as much. Use one value on all nodes. The default holds over 100,000 of each."""
     max_unauthenticated: int = 64
     """Limit for inbound connections that are in the handshake. A further one replaces one from the most crowded
     address, or is refused. The default was not measured."""
@@ -311,6 +316,8 @@ class Options(MembershipOptions):
             require(name, enough, f"at least {MIN_WAIT_MS} milliseconds", ": healthy peers would be given up")
         enough = self.max_message >= MIN_MESSAGE
         require("max_message", enough, f"at least {MIN_MESSAGE}", ": the node's own messages have to fit")
+        enough = self.max_share_bytes >= MIN_SHARE_BYTES
+        require("max_share_bytes", enough, f"at least {MIN_SHARE_BYTES}", ": the node's own services have to fit")
         for name in ("contact_nodes", "cookie_only_nodes", "admin_nodes"):
             value = getattr(self, name)  # each letter of a text would be taken for a node
             require(name, isinstance(value, Sequence) and not isinstance(value, (str, bytes)), "a list of texts")

@@ -71,7 +71,7 @@ def in_bytes(count: int) -> tuple[int, str]:
     return count, "bytes"
 
 
-OWNED = [owned_map.MAX_ENTRIES, in_bytes(owned_map.MAX_BYTES), in_bytes(owned_map.MAX_BYTES // owned_map.SHARES)]
+OWNED = [in_bytes(Options().max_share_bytes), in_bytes(Options().max_share_bytes * owned_map.SHARES)]
 
 #: For each anchor of the page, the numbers that its row or list item must state, in any order. A pair has a unit.
 LIMITS = {

@@ -29,7 +29,9 @@ _OF_THE_NODE = frozenset({
     "name", "app", "data_dir", "listen_host", "published", "log_level", "json_logs", "observable", "ready_file",
     "max_unauthenticated", "contact_nodes",  # with contacts it would join the cluster
 })  # fmt: skip
-_NO_ARGUMENTS = frozenset({"listen_host", "listen_port", "published", "max_unauthenticated", "ready_file"})
+_NO_ARGUMENTS = frozenset(
+    {"listen_host", "listen_port", "published", "max_share_bytes", "max_unauthenticated", "ready_file"}
+)
 _ARGUMENTS = frozenset(Options.__dataclass_fields__) - _NO_ARGUMENTS | {"log_level"}
 #: Arguments that matter to a short visit. The help leaves out the others, which are accepted as well.
 _IN_HELP = frozenset({

@@ -14,7 +14,8 @@ from typing import Any, Final
 
 from msgspec import Struct
 
-from barrel_p2p.membership.owned_map import Alive, NodeOperation, OwnedMap
+from barrel_p2p.membership.owned_map import RAISE_LIMIT, Alive, NodeOperation, OwnedMap
+from barrel_p2p.options import MAX_SHARE_BYTES
 from barrel_p2p.replication.crdt import Applied
 from barrel_p2p.replication.hlc import Clock
 from barrel_p2p.replication.map_state import MapFull, MapState
@@ -54,8 +55,18 @@ class Memberships:
     applied = memberships.write(Join((Atom("pg"), "workers", pid)), wall_ms)
     """
 
-    def __init__(self, node: Atom, wall_ms: int, *, alive: Alive | None = None, clock: Clock | None = None) -> None:
-        self.entries: Final = OwnedMap(node, wall_ms, is_name=_is_name, is_valid=_is_count, alive=alive, clock=clock)
+    def __init__(
+        self,
+        node: Atom,
+        wall_ms: int,
+        *,
+        alive: Alive | None = None,
+        clock: Clock | None = None,
+        share: int = MAX_SHARE_BYTES,
+    ) -> None:
+        self.entries: Final = OwnedMap(
+            node, wall_ms, is_name=_is_name, is_valid=_is_count, alive=alive, clock=clock, share=share
+        )
 
     def __len__(self) -> int:
         return len(self.entries)
@@ -135,10 +146,13 @@ class Memberships:
 
 def _why_full(name: Name, reason: str) -> str:
     if reason == "full":
-        return f"no process can join {name[1]!r:.200}: the groups are full with the processes of all nodes"
+        return (
+            f"no process can join {name[1]!r:.200}: the groups are full with the processes of all nodes. "
+            f"Let fewer of them join, {RAISE_LIMIT}"
+        )
     return (
         f"{name[2]} can't join {name[1]!r:.200}: with it, the processes of {name[2].node} would take too much memory "
-        "on each other node. Let fewer of them join"
+        f"on each other node. Let fewer of them join, {RAISE_LIMIT}"
     )
 
 

@@ -59,7 +59,7 @@ from barrel_p2p.term.keys import term_key
 from barrel_p2p.term.size import fits, weigh
 from barrel_p2p.term.types import Atom, Pid
 
-MAX_BYTES: Final = 16 << 20  # of memory for the members on one peer, as for one node's services in the registry
+MAX_BYTES: Final = 16 << 20  # of memory for the members on one peer: some 50,000
 DISCOVER_S: Final = 5.0  # between two questions to a node without the scope; a program takes that long to start
 DISCOVER: Final = "discover"  # the timer for them
 GROUP_BYTES: Final = 800  # of a group and its places in the tables, beside its name

@@ -38,8 +38,9 @@ class GroupsService(NodeService):
         self._context = context
         self._runtime = context.runtime
         self._table = membership.table
+        share = context.options.max_share_bytes
         self._state = Memberships(
-            context.name, context.wall_ms(), alive=membership.table.alive, clock=replication.clock
+            context.name, context.wall_ms(), alive=membership.table.alive, clock=replication.clock, share=share
         )
         self.members = Members()
         self.monitors = Monitors(context.runtime)

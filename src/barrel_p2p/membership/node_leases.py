@@ -30,6 +30,7 @@ Departures from ``erlang_leases``:
 - Time in which this node did not run doesn't count, because it heard nobody then. Its process was stopped, its event
   loop was blocked, or its host slept. A ``Tick`` counts for half a lease at most.
 - The number of a dead node is remembered for ``REMEMBER_MS``, so that late copies and broadcasts don't revive the node.
+  Clients are many, and own nothing. So they are forgotten as soon as all copies of their leases have ended.
 """
 
 from __future__ import annotations
@@ -41,12 +42,13 @@ from msgspec import Struct
 
 from barrel_p2p.membership.lease_table import MAX_NODES, LeaseTable, NodeAlive, NodeDead, NodeRestarted
 from barrel_p2p.replication.crdt import Applied
-from barrel_p2p.term.node_name import is_node_name
+from barrel_p2p.term.node_name import is_node_name, is_visitor
 from barrel_p2p.term.types import Atom
 
 MAX_LEASE_MS: Final = 3_600_000  # an hour; longer leases count as this
 MAX_AHEAD_MS: Final = 86_400_000  # a day: a number beyond that by our wall clock is no time
 REMEMBER_MS: Final = 300_000  # as long as the broadcast keeps messages (``PlumtreeConfig``)
+REMEMBER_CLIENT_MS: Final = 30_000  # three default leases
 
 Heartbeat = tuple[int, int, int]
 """The number, the milliseconds that are left of the lease, and the creation."""
@@ -86,6 +88,7 @@ class _Lease(Struct):
     creation: int
     told_by: Atom | None = None  # the neighbour that told us this number
     longest_ms: int = 0  # that a heartbeat of this creation had left; nodes can differ in ``lease_ms``
+    has_stopped: bool = False  # the last heartbeat was a goodbye
 
 
 class NodeLeases(LeaseTable):
@@ -132,6 +135,11 @@ class NodeLeases(LeaseTable):
     def knows(self, node: Atom) -> bool:
         """Whether the node has a lease, or had one a few minutes ago."""
         return node in self._leases
+
+    def has_stopped(self, node: Atom) -> bool:
+        """Whether the node has ended its lease by a goodbye."""
+        lease = self._leases.get(node)
+        return lease is not None and lease.has_stopped
 
     def creation(self, node: Atom) -> int | None:
         """The creation of a node, alive or dead, as its last heartbeat has it."""
@@ -228,7 +236,7 @@ class NodeLeases(LeaseTable):
             if alive and lease.left_ms <= 0:
                 lease.left_ms = 0
                 changes.append(NodeDead(node))
-            elif lease.left_ms <= -REMEMBER_MS:
+            elif lease.left_ms <= -REMEMBER_CLIENT_MS and (lease.left_ms <= -REMEMBER_MS or is_visitor(node)):
                 forgotten.append(node)
         for node in forgotten:
             del self._leases[node]
@@ -286,7 +294,7 @@ class NodeLeases(LeaseTable):
         if creation != former or 2 * max(known.left_ms - passed_ms, 0) < lease_ms:
             self.urgent = True
         known.number, known.left_ms, known.creation = number, lease_ms + passed_ms if lease_ms else 0, creation
-        known.told_by = peer
+        known.told_by, known.has_stopped = peer, not lease_ms
         known.longest_ms = max(lease_ms, known.longest_ms if creation == former else 0)
         self._renewed[node] = renewed[node] = None
         if known.left_ms and not was_alive:

@@ -28,6 +28,7 @@ from typing import Any, Final, Literal
 from msgspec import Struct
 
 from barrel_p2p.membership.lease_table import NodeAlive, NodeDead
+from barrel_p2p.options import MAX_SHARE_BYTES
 from barrel_p2p.replication.crdt import Applied
 from barrel_p2p.replication.entry import Entry
 from barrel_p2p.replication.hlc import Clock, pack
@@ -36,16 +37,18 @@ from barrel_p2p.replication.ormap import Change
 from barrel_p2p.replication.wire import Rules, delta_parts
 from barrel_p2p.term.codec import untrack
 from barrel_p2p.term.keys import is_same, term_key
+from barrel_p2p.term.node_name import is_visitor
 from barrel_p2p.term.types import Atom
 
 GRACE_MS: Final = 20_000  # ten heartbeats of an Erlang node; not measured
 FRESH_MS: Final = 5_000  # the age of such an entry: two heartbeats of an Erlang node, and half of the default lease
 KEEP_DEAD_MS: Final = 3_600_000  # longer than most partitions and restarts
 MAX_GONE: Final = 4096  # dead nodes whose entries were dropped; then the first is forgotten
-MAX_ENTRIES: Final = 200_000  # of all nodes, with tombstones: 20 times the largest cluster we know of
-MAX_BYTES: Final = 1 << 28  # of all entries in memory; a service without metadata takes some 1,200
-SHARES: Final = 16  # so one node's entries may take 16 MiB: 13,000 such services
+SHARES: Final = 4  # all nodes together may take so many times the memory of one
+MAX_TOMBSTONES: Final = 50_000  # some 30 MB. The owners of the entries need none, so more would only cost memory
 MAX_OVERRULED: Final = 1000  # entries between two calls of ``tidy``, so that two nodes of one name stop fighting
+
+RAISE_LIMIT: Final = "or raise max_share_bytes on all nodes"
 
 Alive = Callable[[Atom], bool]
 
@@ -76,8 +79,9 @@ class OwnedMap:
         is_valid: Whether a value may be stored under a name by a node. It gets these three.
         alive: Whether another node has a lease. None: no node has. ``apply`` must hear of each change.
         clock: The node's clock.
-        max_entries: Entries of all nodes, with removed ones.
-        max_bytes: What they may take in memory. One node's entries may take a sixteenth (``SHARES``).
+        share: What the entries of one node may take in memory, in bytes.
+        shares: How many times as much all entries may take.
+        max_entries: Entries of all nodes, with removed ones. None: only their bytes count.
     """
 
     def __init__(
@@ -89,8 +93,9 @@ class OwnedMap:
         is_valid: Callable[[Any, Any, Atom], bool],
         alive: Alive | None,
         clock: Clock | None,
-        max_entries: int = MAX_ENTRIES,
-        max_bytes: int = MAX_BYTES,
+        share: int = MAX_SHARE_BYTES,
+        shares: int = SHARES,
+        max_entries: int | None = None,
     ) -> None:
         self._node = node
         self._is_name = is_name
@@ -101,9 +106,10 @@ class OwnedMap:
             wall_ms,
             clock=clock,
             rules=Rules(check=self._check, max_value_bytes=1 << 16),
-            max_entries=max_entries,
-            max_bytes=max_bytes,
-            share=max_bytes // SHARES,
+            max_entries=max_entries or shares * share,
+            max_bytes=shares * share,
+            share=share,
+            max_tombstones=MAX_TOMBSTONES,
             writer=lambda key: key[1],
         )
         self._nodes_of: dict[Hashable, dict[Atom, Entry]] = {}  # term_key of a name -> node -> entry
@@ -312,6 +318,8 @@ class OwnedMap:
                 self._unindex(index, node)
             applied.dropped |= self.state.drop(entries.values(), node).dropped
             del self._hidden[node]
+            if not entries and is_visitor(node):
+                continue
             self._gone[node] = None
             if len(self._gone) > MAX_GONE:
                 del self._gone[next(iter(self._gone))]

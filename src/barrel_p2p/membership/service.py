@@ -15,13 +15,14 @@ from barrel_p2p.distribution.channel import Channel, Urgency
 from barrel_p2p.distribution.connect.arbiter_events import DownReason
 from barrel_p2p.distribution.connect.connections import PeerListener
 from barrel_p2p.distribution.context import NodeService, ServiceContext
+from barrel_p2p.distribution.routine import routine_level
 from barrel_p2p.membership.arrivals import Arrivals
 from barrel_p2p.membership.clock_watch import ClockWatch
 from barrel_p2p.membership.erlang_leases import HEARTBEAT_MS, ErlangLeases, Heartbeat
 from barrel_p2p.membership.lease_table import NodeAlive, NodeDead, NodeRestarted
 from barrel_p2p.membership.node_leases import Goodbye, Heard, NodeLeases, Tick, Vouched
 from barrel_p2p.membership.table import MembershipTable
-from barrel_p2p.overlay.hyparview.events import Notification, PeerUp
+from barrel_p2p.overlay.hyparview.events import ClientEnded, Notification, PeerUp
 from barrel_p2p.overlay.service import Overlay
 from barrel_p2p.replication.service import Replication
 from barrel_p2p.support.clock import Timers
@@ -41,6 +42,7 @@ NEIGHBOUR_DELAY_S: Final = 0.05  # from a new neighbour to our heartbeat for all
 URGENT_PAUSE_S: Final = 0.05  # between two messages with urgent heartbeats, so that many joins share one; not measured
 GOODBYE_PAUSE_S: Final = 0.01  # between two looks whether the goodbye has left: many round trips on one host
 GOODBYE_LOOKS: Final = 20
+SWEEP_S: Final = 30.0  # between two searches for past clients
 
 Watcher = Callable[[NodeAlive | NodeDead], None]
 NodeWatcher = Callable[[Atom], None]
@@ -81,7 +83,7 @@ class Membership(PeerListener, NodeService):
         context.serve(HEARTBEATS, self._received)
         context.listen(self)
         overlay.listen(self._view_changed)
-        self._next_urgent = context.now()
+        self._next_urgent = self._next_sweep = context.now()
         self._timers = Timers(context)
         self._each("tick", self._tick_s, self._tick)
 
@@ -179,6 +181,9 @@ class Membership(PeerListener, NodeService):
         self._clock_watch.look(monotonic_s=self._context.now(), wall_ms=self._context.wall_ms())
         self._vouch()
         self._write_tick(beat=beat, broadcast=self._replication.mixed)
+        if self._context.now() >= self._next_sweep:
+            self._next_sweep = self._context.now() + SWEEP_S
+            self.table.forget_clients()
 
     def _vouch(self) -> None:
         """Renew the leases of neighbours whose heartbeats are stuck behind other messages."""
@@ -299,8 +304,17 @@ class Membership(PeerListener, NodeService):
             log.debug("%s has a lease", node, extra={"peer": node})
             self._tell(change)
         elif isinstance(change, NodeDead) and self.table.record_lease_end(node, self._context.now()):
-            log.info("%s counts as dead: it has stopped, or its lease has ended", node, extra={"peer": node})
+            self._log_lease_end(node)
+            if is_visitor(node):
+                self._overlay.tell(ClientEnded(node))
             self._tell(change)
+
+    def _log_lease_end(self, node: Atom) -> None:
+        if self._node_leases.has_stopped(node):
+            log.log(routine_level(node), "%s has stopped", node, extra={"peer": node})
+        else:
+            level = logging.INFO if is_visitor(node) else logging.WARNING
+            log.log(level, "%s counts as dead: its lease has ended without a goodbye", node, extra={"peer": node})
 
     def _tell(self, change: NodeAlive | NodeDead) -> None:
         self._clear_loss(change.node)

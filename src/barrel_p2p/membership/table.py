@@ -177,6 +177,13 @@ class MembershipTable:
         """Forget when the leases of all other nodes ended."""
         self._lease_ends = {node: at for node, at in self._lease_ends.items() if node in nodes}
 
+    def forget_clients(self) -> None:
+        """Forget the evidence about clients that have neither a channel nor a remembered lease."""
+        tables: tuple[dict[Atom, Any], ...] = (self._lease_ends, self._lost, self._closed_ports, self._creations)
+        for table in tables:
+            for node in [node for node in table if self.creation(node) is None and is_visitor(node)]:
+                del table[node]
+
     def _has_lease(self, node: Atom) -> bool:
         """Erlang nodes hear of a node of this library for a while after its death, and so do we."""
         if self._node_leases.knows(node):

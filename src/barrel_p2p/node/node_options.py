@@ -51,6 +51,7 @@ class NodeOptions(TypedDict, total=False):
     zone: str | None
     offload_workers: int | None
     max_message: int
+    max_share_bytes: int
     max_unauthenticated: int
     none_atom: Literal["undefined", "nil"]
     on_address: OnAddress | None

@@ -24,6 +24,7 @@ from barrel_p2p.distribution.announcement import Feature
 from barrel_p2p.distribution.channel import Channel
 from barrel_p2p.distribution.kernel import Kernel
 from barrel_p2p.distribution.peer_driver import PeerDriver
+from barrel_p2p.distribution.routine import routine_level
 from barrel_p2p.metrics.instruments import REAP
 from barrel_p2p.overlay import idle_close as events
 from barrel_p2p.support.clock import Timers
@@ -150,7 +151,8 @@ class IdleChannels(PeerDriver):
                 self._say(peer, (Atom(answer), number))
                 self._settle(peer, answer == "agreed")
             case events.Close():
-                log.info("the channel to %s is closed: nobody uses it", peer, extra={"peer": peer})
+                text = "the channel to %s is closed: nobody uses it"
+                log.log(routine_level(peer), text, peer, extra={"peer": peer})
                 self._settle(peer, True)
                 self.closed += 1
                 self._context.telemetry.count(REAP, peer)

@@ -13,6 +13,7 @@ from barrel_p2p.distribution.connect.connections import PeerListener
 from barrel_p2p.distribution.context import NodeService
 from barrel_p2p.distribution.kernel import Kernel
 from barrel_p2p.distribution.peer_driver import PeerDriver
+from barrel_p2p.distribution.routine import routine_level
 from barrel_p2p.errors import BarrelError, NotConnected
 from barrel_p2p.metrics.instruments import JOINED, LEFT, PEER_DOWN, PEER_UP, PENDING_TIMEOUT, SHUFFLE
 from barrel_p2p.net.discovery.contacts import Contacts
@@ -245,14 +246,15 @@ class Overlay(PeerDriver, PeerListener, NodeService):
                 if self._alone:
                     self._alone = False
                     self._context.telemetry.count(JOINED)
-                log.info("%s is a neighbour", peer, extra={"peer": peer})
+                log.log(routine_level(peer), "%s is a neighbour", peer, extra={"peer": peer})
                 self.idle.start()
                 self._settle(None)
                 self._publish((Atom("peer_up"), Atom(peer)))
             case events.PeerDown(peer, reason):
                 self._context.telemetry.count(PEER_DOWN, peer, reason)
                 self._alone = not self._machine.active
-                log.info("%s is no neighbour any more: %s", peer, reason, extra={"peer": peer, "reason": reason})
+                text = "%s is no neighbour any more: %s"
+                log.log(routine_level(peer), text, peer, reason, extra={"peer": peer, "reason": reason})
                 self._publish((Atom("peer_down"), Atom(peer), Atom(reason)))
             case events.JoinFailed(peer, why):
                 if self._machine.active:

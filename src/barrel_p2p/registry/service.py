@@ -62,8 +62,9 @@ class RegistryService(PeerListener, NodeService):
         self._tellings = Timers(context)  # Erlang nodes that will be told of our services
         self._runtime = context.runtime
         self._context = context
+        share = context.options.max_share_bytes
         self.state = RegistryState(
-            context.name, context.wall_ms(), alive=membership.table.alive, clock=replication.clock
+            context.name, context.wall_ms(), alive=membership.table.alive, clock=replication.clock, share=share
         )
         self._providers: dict[Pid, _Provider] = {}  # the processes of our services
         self.local: dict[Any, Service] = {}  # our services, by the key of the name

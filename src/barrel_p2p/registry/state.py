@@ -16,7 +16,8 @@ from typing import Any, Final
 from msgspec import Struct, field
 
 from barrel_p2p.errors import EncodeError, NameTaken
-from barrel_p2p.membership.owned_map import MAX_BYTES, SHARES, Alive, EntryChanged, NodeOperation, OwnedMap
+from barrel_p2p.membership.owned_map import RAISE_LIMIT, Alive, EntryChanged, NodeOperation, OwnedMap
+from barrel_p2p.options import MAX_SHARE_BYTES
 from barrel_p2p.replication.crdt import Applied
 from barrel_p2p.replication.entry import Entry
 from barrel_p2p.replication.hlc import Clock
@@ -118,13 +119,11 @@ class RegistryState:
         *,
         alive: Alive | None = None,
         clock: Clock | None = None,
-        max_bytes: int = MAX_BYTES,
+        share: int = MAX_SHARE_BYTES,
     ) -> None:
         self._node = node
-        self._max_bytes = max_bytes
-        self.entries: Final = OwnedMap(
-            node, wall_ms, is_valid=_is_service, alive=alive, clock=clock, max_bytes=max_bytes
-        )
+        self._share = share
+        self.entries: Final = OwnedMap(node, wall_ms, is_valid=_is_service, alive=alive, clock=clock, share=share)
 
     def lookup(self, name: Any) -> list[Service]:
         """The services of a name, ours first, the others by the names of their nodes."""
@@ -168,10 +167,13 @@ class RegistryState:
 
     def _why_full(self, name: Any, reason: str) -> str:
         if reason == "full":
-            return f"service {name!r} is not registered: the registry is full with the services of all nodes"
+            return (
+                f"service {name!r} is not registered: the registry is full with the services of all nodes. "
+                f"Register fewer services, {RAISE_LIMIT}"
+            )
         return (
             f"service {name!r} is not registered: with it, the services of {self._node} would take more than "
-            f"{self._max_bytes // SHARES >> 20} MiB on each other node. Register fewer services, or less metadata"
+            f"{self._share >> 20} MiB on each other node. Register fewer services or less metadata, {RAISE_LIMIT}"
         )
 
     def merge(self, delta: Any, wall_ms: int) -> Applied:

@@ -17,6 +17,7 @@ as soon as a node hears of such a time, it stamps above it, and writes again wha
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Hashable, Iterable, Iterator, Mapping
+from functools import cache
 from math import ceil
 from typing import Any, Final
 
@@ -29,6 +30,7 @@ from barrel_p2p.replication.hlc import Clock, from_term, pack, successor, to_ter
 from barrel_p2p.replication.ormap import MAX_BYTES, ORMap, size_of
 from barrel_p2p.replication.version_vector import MAX_WRITERS, NOTHING, Span, VersionVector
 from barrel_p2p.replication.wire import AROUND_KEY, AROUND_VALUE, Rules, delta_parts, delta_term, read_entries
+from barrel_p2p.term.node_name import is_visitor
 from barrel_p2p.term.size import IN_MEMORY, fits, size_within, weigh
 from barrel_p2p.term.types import Atom
 
@@ -97,7 +99,9 @@ class MapState:
         max_entries: Live entries and tombstones together.
         max_bytes: What they may take in memory, roughly.
         share: What the keys of one writer may take of it.
-        writer: Returns the only node that writes a key, if there is one. A tombstone then waits only for that node.
+        max_tombstones: A lower limit than their quarter of the map.
+        writer: Returns the only node that writes a key, if there is one. A tombstone then waits only for that node, and
+            not for a client. A living writer overrules an old value by itself, and those of a dead one are hidden.
         check_size: Gets the encoded bytes of each put, and raises if other nodes could not get so many.
         adjustable: Whether the user chose the limits. Errors then name the option.
     """
@@ -114,6 +118,7 @@ class MapState:
         max_entries: int = MAX_ENTRIES,
         max_bytes: int = MAX_BYTES,
         share: int = MAX_BYTES,
+        max_tombstones: int | None = None,
         writer: Callable[[Any], Atom] | None = None,
         check_size: Callable[[int], None] = lambda size: None,
         adjustable: bool = False,
@@ -136,6 +141,9 @@ class MapState:
         self._floor = 0  # our next write is stamped above this
         self._recent: dict[Hashable, None] = {}  # keys written since our start
         self._rewrites = 0
+        self._max_tombstones = max_tombstones or max_entries
+        self._has_put = False
+        self._client_values_at: dict[Atom, int] = {}  # of the clients in the vector: when the map last had their values
         self.seen.advance(node, self._since, self._since)
 
     # --- writes -------------------------------------------------------------------------------------------------------
@@ -187,6 +195,7 @@ class MapState:
         stamp = self.stamp_over(0 if old is None else old.stamp, wall_ms)
         entry = put_over(old, key, value, self.node, stamp)
         entry.size = size
+        self._has_put = True
         if wall_ms - self._begun_ms >= RECENT_MS:
             self._recent.clear()
         elif len(self._recent) < MAX_RECENT:
@@ -245,7 +254,8 @@ class MapState:
         for entry in entries:
             self.clock.update(entry.stamp, wall_ms)
             for node, stamp in entry.dots().items():
-                self.seen.meet(node, stamp)
+                if self._writer is None or not is_visitor(node):
+                    self.seen.meet(node, stamp)
                 if node == self.node:
                     own = max(own, stamp)
         return own
@@ -304,31 +314,53 @@ class MapState:
                 self._claimed = max(self._claimed, span[1])
             self.seen.advance(node, *span)
             self.seen.meet(node, heard)
+            if is_visitor(node):
+                self._client_values_at[node] = pack(wall_ms)  # the file doesn't tell when the last one was removed
         if max(self.clock.last, self._floor) >= self._since:
             self.seen.advance(self.node, self._since, max(self.clock.last, self._floor))
         return refused
 
     def tidy(self, wall_ms: int) -> Applied:
-        """Collect tombstones."""
+        """Collect tombstones, and forget past clients."""
         self._advance(wall_ms)
+        hard = self._hard_horizon(wall_ms)
+        if self._writer is None:
+            self._forget_clients(pack(wall_ms), hard)
         if not self.map.tombstones:
             return Applied()
-        hard = pack(max(wall_ms - HARD_HORIZONS * self._ttl, 0))
         everyone = self.seen.stable(hard)
-        load = self.map.tombstone_load
+        load = max(self.map.tombstone_load, MAX_TOMBSTONES * self.map.tombstones / self._max_tombstones)
         if load > MAX_TOMBSTONES:
             excess = self.map.tombstones * (1 - 0.9 * MAX_TOMBSTONES / load)
             hard = max(hard, self.map.tombstone_stamp(ceil(excess)))
         writer = self._writer
+        before = pack(max(wall_ms - self._ttl, 0))
+
+        @cache
+        def stable_for(node: Atom) -> int:
+            return before if is_visitor(node) else self.seen.until(node, hard)
 
         def stable(entry: Entry) -> int:
-            return everyone if writer is None else self.seen.until(writer(entry.key), hard)
+            return everyone if writer is None else stable_for(writer(entry.key))
 
-        before = pack(max(wall_ms - self._ttl, 0))
         if writer is None:
             before = min(before, everyone)  # saves a call for each tombstone that has to wait
         collected = self.map.collect(before, stable, hard)
         return Applied(forgotten=[entry.key for entry in collected])
+
+    def _hard_horizon(self, wall_ms: int) -> int:
+        return pack(max(wall_ms - HARD_HORIZONS * self._ttl, 0))
+
+    def _forget_clients(self, now: int, hard: int) -> None:
+        """The span of a client keeps its removed values away. Behind the hard horizon, nothing is promised."""
+        for node, _, heard in list(self.seen.items()):
+            if node == self.node or not is_visitor(node):
+                continue
+            if self.map.has_values_of(node):
+                self._client_values_at[node] = now
+            elif max(heard, self._client_values_at.get(node, 0)) < hard:
+                self.seen.discard(node)
+        self._client_values_at = {node: at for node, at in self._client_values_at.items() if node in self.seen}
 
     # --- comparing ----------------------------------------------------------------------------------------------------
 
@@ -357,14 +389,17 @@ class MapState:
         return delta_parts(parts)
 
     def meet(self, node: Atom, wall_ms: int) -> None:
-        self.seen.meet(node, pack(wall_ms))
+        if node in self.seen or not is_visitor(node):
+            self.seen.meet(node, pack(wall_ms))
 
     def testimony(self, wall_ms: int) -> Any:
         """``#{Node => {Heard, From, To}}``, three timestamps. ``{Heard}`` is a writer whose writes were not seen."""
         self._advance(wall_ms)
+        is_writer = not is_visitor(self.node) or (self._has_put and self._writer is None)
         return {
             node: (to_term(heard),) if span == NOTHING else (to_term(heard), to_term(span[0]), to_term(span[1]))
             for node, span, heard in self.seen.items()
+            if is_writer or node != self.node
         }
 
     def heed(self, vector: Any, wall_ms: int) -> Applied:
@@ -374,10 +409,14 @@ class MapState:
         return self._stamp_above(told, wall_ms) if told > self._claimed else Applied()
 
     def believe(self, vector: Any, wall_ms: int) -> None:
+        hard = self._hard_horizon(wall_ms)
         for node, span, heard in _read_vector(vector, wall_ms + self._rules.max_ahead_ms):
-            if node != self.node:  # see ``heed``
-                self.seen.advance(node, *span)
-                self.seen.meet(node, heard)
+            if node == self.node:  # see ``heed``
+                continue
+            if is_visitor(node) and (self._writer is not None or (heard < hard and not self.map.has_values_of(node))):
+                continue
+            self.seen.advance(node, *span)
+            self.seen.meet(node, heard)
 
     def _advance(self, wall_ms: int) -> None:
         """Extend our own span up to now, since our next write is stamped above it."""

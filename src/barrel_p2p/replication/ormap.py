@@ -84,6 +84,7 @@ class ORMap:
         "_dead_bytes",
         "_dead_in",
         "_live",
+        "_live_of",
         "_max",
         "_max_bytes",
         "_root",
@@ -106,6 +107,7 @@ class ORMap:
         self._bytes = self._dead_bytes = 0
         self._bytes_of: dict[Atom, int] = {}  # of the live entries of each writer
         self._live: dict[Hashable, Entry] = {}
+        self._live_of: dict[Atom, int] = {}  # how many live entries each node wrote last
         self._dead: dict[Hashable, Entry] = {}
         self._dead_in: defaultdict[int, dict[Hashable, Entry]] = defaultdict(dict)  # by the second of their stamps
         self._buckets: defaultdict[int, dict[Hashable, Entry]] = defaultdict(dict)  # with tombstones
@@ -144,6 +146,10 @@ class ORMap:
     def view(self) -> Mapping[Hashable, Entry]:
         """The live entries by the ``term_key`` of their keys. It is always the same object, which shows each change."""
         return self._live
+
+    def has_values_of(self, node: Atom) -> bool:
+        """Whether ``node`` is the last writer of a live entry."""
+        return node in self._live_of
 
     def stamp_of(self, key: Any) -> int:
         """The stamp that a write of the key must exceed."""
@@ -295,7 +301,11 @@ class ORMap:
         self._bytes += size
         if entry.node is None:
             self._dead_bytes += size
-        elif self._writer is not None:
+            return
+        self._live_of[entry.node] = count = self._live_of.get(entry.node, 0) + (1 if size > 0 else -1)
+        if not count:
+            del self._live_of[entry.node]
+        if self._writer is not None:
             writer = self._writer(entry.key)
             self._bytes_of[writer] = left = self._bytes_of.get(writer, 0) + size
             if not left:

@@ -20,6 +20,9 @@ A tombstone is *stable* when the span of every known writer has passed it. Every
 been seen, so it may be collected. Some writers hold this up: one that fell silent, one that started a short while ago,
 and an Erlang node, which doesn't tell what it has seen. So there is a second, hard horizon. Tombstones behind it are
 collected in any case, and nobody waits for a writer that was last heard of behind it.
+
+Clients come and go all day, and most never write. ``MapState`` therefore lets a client into the vector only with its
+first value, and takes it out again when its last value is gone and the hard horizon has passed.
 """
 
 from __future__ import annotations
@@ -74,6 +77,11 @@ class VersionVector:
         if node in self._spans:
             self._spans[node] = NOTHING
 
+    def discard(self, node: Atom) -> None:
+        """Forget a writer."""
+        if node in self._spans:
+            del self._spans[node], self._heard[node]
+
     def stable(self, hard: int) -> int:
         """The stamp up to which all writes since ``hard`` have been seen. Writers silent since ``hard`` don't count."""
         return min((self.until(node, hard) for node, heard in self._heard.items() if heard >= hard), default=0)
@@ -86,6 +94,9 @@ class VersionVector:
     def items(self) -> Iterator[tuple[Atom, Span, int]]:
         """Each writer with its span, which may be ``NOTHING``, and its last sign of life."""
         return ((node, span, self._heard[node]) for node, span in self._spans.items())
+
+    def __contains__(self, node: object) -> bool:
+        return node in self._spans
 
     def __len__(self) -> int:
         return len(self._spans)

@@ -16,7 +16,7 @@ from barrel_p2p.cluster.reminders.alarms import STALE
 from barrel_p2p.cluster.reminders.service import REMINDERS
 from barrel_p2p.groups.service import GROUPS
 from barrel_p2p.maps.map import PREFIX
-from barrel_p2p.membership.owned_map import MAX_GONE, SHARES
+from barrel_p2p.membership.owned_map import MAX_GONE
 from barrel_p2p.membership.service import ERLANG_LEASES, NODE_LEASES
 from barrel_p2p.node.node import Node
 from barrel_p2p.overlay.hyparview.links import MAX_INSISTENT
@@ -47,6 +47,7 @@ TIGHT_ENTRIES: Final = 50
 STRANGERS: Final = 116  # room for the leases of nodes that a malicious member makes up; it has more names
 MAX_ENTRIES: Final = 5000  # services, candidates, reminders, and members of groups
 MAX_BYTES: Final = 16 << 20  # of all services on one node
+SHARES: Final = 16  # each node may take a sixteenth of that
 SHARE: Final = "bytes of one node's services on another one"
 KEYS: Final = tuple(range(16))  # of the shared map, which users write
 

@@ -18,7 +18,6 @@ from barrel_p2p.cluster.reminders.service import LISTENERS, REMINDERS
 from barrel_p2p.distribution.control import Op
 from barrel_p2p.entities.wire import ENTITIES
 from barrel_p2p.errors import DecodeError, EncodeError
-from barrel_p2p.membership.owned_map import SHARES
 from barrel_p2p.membership.service import ERLANG_LEASES, HEARTBEATS, NODE_LEASES
 from barrel_p2p.overlay.hyparview import events as view
 from barrel_p2p.overlay.hyparview import wire as hyparview_wire
@@ -29,7 +28,7 @@ from barrel_p2p.registry.service import REGISTRY
 from barrel_p2p.replication.service import REPLICA
 from barrel_p2p.term.codec import Codec, encode
 from barrel_p2p.term.types import Atom, ImproperList, Pid, Reference
-from barrel_p2p.testing.bounds import INSTANCES, MAX_BYTES, TIGHT, TIGHT_ENTRIES
+from barrel_p2p.testing.bounds import INSTANCES, MAX_BYTES, SHARES, TIGHT, TIGHT_ENTRIES
 from barrel_p2p.testing.cluster import Cluster, Member
 from barrel_p2p.testing.nodes import NodeMember, Nodes
 from barrel_p2p.testing.users import service_of

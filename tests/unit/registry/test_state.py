@@ -311,7 +311,8 @@ def heavy(node: Atom, number: int) -> Any:
     return entry((name, node), (Atom("service_entry"), name, pid(node), node, {1: bytes(60_000)}), node, at=NOW)
 
 
-def test_the_services_of_one_node_take_a_bounded_part_of_all_others(here: RegistryState) -> None:
+def test_the_services_of_one_node_take_a_bounded_part_of_all_others() -> None:
+    here = RegistryState(A, NOW, share=16 << 20)
     refused = [here.merge(heavy(B, number), NOW).refused for number in range(1000)]
     assert len(here) * 60_000 < 16 << 20
     assert refused[0] == {} and refused[-1] == {"share_full": 1}
@@ -323,8 +324,11 @@ def test_the_services_of_one_node_take_a_bounded_part_of_all_others(here: Regist
     assert len(here) * 60_000 < 16 << 20
 
 
-def test_a_node_learns_that_its_services_are_too_large_when_it_registers_them(here: RegistryState) -> None:
-    with pytest.raises(ValueError, match=r"service 's\d+' is not registered.* 16 MiB on each other node"):
+def test_a_node_learns_that_its_services_are_too_large_when_it_registers_them() -> None:
+    here = RegistryState(A, NOW, share=16 << 20)
+    with pytest.raises(
+        ValueError, match=r"service 's\d+' is not registered.* 16 MiB on each other node.* max_share_bytes"
+    ):
         for number in range(1000):
             here.write(Register(f"s{number}", pid(A), {1: bytes(60_000)}), NOW)
     count = len(here)
@@ -334,11 +338,11 @@ def test_a_node_learns_that_its_services_are_too_large_when_it_registers_them(he
 
 
 def test_invented_nodes_share_the_registry() -> None:
-    here = RegistryState(A, NOW, max_bytes=1 << 20)
+    here = RegistryState(A, NOW, share=1 << 18)
     for number in range(100):
         here.merge(heavy(Atom(f"nobody{number}@h"), 0), NOW)
     assert len(here) * 60_000 < 1 << 20
-    with pytest.raises(ValueError, match="full with the services of all nodes"):
+    with pytest.raises(ValueError, match=r"full with the services of all nodes.* max_share_bytes"):
         here.write(Register("mine", pid(A), {1: bytes(60_000)}), NOW)
 
 

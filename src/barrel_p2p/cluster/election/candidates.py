@@ -36,7 +36,8 @@ from barrel_p2p.term.size import fits
 from barrel_p2p.term.types import Atom, Pid
 
 MAX_CANDIDATES: Final = 20_000  # of all nodes, with those that resigned; not measured
-MAX_BYTES: Final = 64 << 20  # of memory for them; each node may take a sixteenth, as in the registry
+MAX_BYTES: Final = 64 << 20  # of memory for them
+SHARES: Final = 16  # each node may take a sixteenth
 MAX_FENCES: Final = 10_000  # names whose greatest token is remembered
 KEEP_FENCE_MS: Final = 3_600_000  # without a candidate; then every clock has passed the token
 MAX_NAME: Final = 4096  # bytes, roughly
@@ -138,7 +139,8 @@ class Candidates:
             alive=alive,
             clock=clock,
             max_entries=max_candidates,
-            max_bytes=MAX_BYTES,
+            share=MAX_BYTES // SHARES,
+            shares=SHARES,
         )
         self._node = node
         self._last_token = 0  # of our candidates, also in earlier creations

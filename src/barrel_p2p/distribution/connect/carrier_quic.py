@@ -17,6 +17,7 @@ from barrel_p2p.distribution.connect.establish import HandshakeOwner, MakeChanne
 from barrel_p2p.distribution.connect.establish_quic import QuicAccepting, QuicDialing, QuicSettings
 from barrel_p2p.distribution.connect.handshake import Framing
 from barrel_p2p.distribution.flags import Flags
+from barrel_p2p.distribution.routine import routine_level
 from barrel_p2p.errors import ConfigError, NotConnected
 from barrel_p2p.net import certificate, reset_key
 from barrel_p2p.net.discovery.dns import ServiceRecords
@@ -152,7 +153,8 @@ class QuicCarrier(Carrier):
         fd = None if way.socket is None else way.socket.fileno()
         connection = await self._transport.dial(*way.address, timeout=self._options.setup_timeout_ms / 1000, fd=fd)
         connection.address = address
-        log.info(
+        log.log(
+            routine_level(name),
             "QUIC connection to %s at %s:%d: encrypted with TLS 1.3 after %.1f ms",
             name,
             *connection.peer_address,

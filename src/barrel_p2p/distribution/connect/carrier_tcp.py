@@ -21,6 +21,7 @@ from barrel_p2p.distribution.connect.establish import (
 )
 from barrel_p2p.distribution.connect.handshake import Framing
 from barrel_p2p.distribution.flags import Flags
+from barrel_p2p.distribution.routine import routine_level
 from barrel_p2p.errors import BarrelError, ConfigError, HandshakeError, NotConnected
 from barrel_p2p.net.byte_machine import Failed
 from barrel_p2p.net.discovery.epmd import Epmd, Registration
@@ -138,5 +139,6 @@ class TcpCarrier(Carrier):
             server_name=self._options.tls_server_name or host_of(name),
         )
         how = "TLS follows" if self._uses_tls else "not encrypted"
-        log.info("TCP connection to %s at %s:%d: %s", name, *connection.peer_address, how, extra={"peer": name})
+        text = "TCP connection to %s at %s:%d: %s"
+        log.log(routine_level(name), text, name, *connection.peer_address, how, extra={"peer": name})
         return connection

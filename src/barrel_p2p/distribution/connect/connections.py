@@ -21,6 +21,7 @@ from barrel_p2p.distribution.connect.carrier import Carrier
 from barrel_p2p.distribution.connect.establish import Accepting, Attempt, Dialing, Yielded
 from barrel_p2p.distribution.connect.penalties import Penalties
 from barrel_p2p.distribution.pending import OnTooLarge, Pending
+from barrel_p2p.distribution.routine import routine_level
 from barrel_p2p.errors import BarrelError, MigrationError, NotConnected
 from barrel_p2p.net.connection import CloseKind, CloseReason
 from barrel_p2p.net.quic_connection import QuicConnection
@@ -358,7 +359,7 @@ class Connections(Driver):
         away = self._away.pop(name, None)
         if away is not None:
             lost = f"; queued messages lost meanwhile: {away.lost}" if away.lost else ""
-            log.info("%s is back%s", name, lost, extra={"peer": name})
+            log.log(logging.INFO if lost else routine_level(name), "%s is back%s", name, lost, extra={"peer": name})
         pending = self._pending.pop(name, None)
         try:
             if pending is not None:
@@ -374,7 +375,7 @@ class Connections(Driver):
         lost = not agreed and action.reason in _LOST
         if lost:
             self._note_away(action.name, f"the connection was lost: {action.why}")
-        log.info("%s is down: %s", action.name, action.why, extra={"peer": action.name})
+        log.log(routine_level(action.name), "%s is down: %s", action.name, action.why, extra={"peer": action.name})
         self._announce(lambda listener: listener.peer_down(channel, action.reason, lost=lost))
         self._want(action.name)
 
@@ -389,6 +390,7 @@ class Connections(Driver):
         quiet = (self._closing and not lost) or fault == INCOMPATIBLE  # see ``log_incompatible``
         # Visitors come and go, also while a node dials them.
         left = is_visitor(name) and (isinstance(error, NotConnected) or fault == "closed")
+        quiet |= left and not lost
         log.log(
             logging.DEBUG if quiet or not news else logging.WARNING if (lost or fault) and not left else logging.INFO,
             "no connection to %s: %s%s",

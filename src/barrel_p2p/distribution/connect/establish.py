@@ -30,6 +30,7 @@ from barrel_p2p.distribution.connect.handshake import (
 from barrel_p2p.distribution.connect.handshake_counts import HandshakeCounts, Role
 from barrel_p2p.distribution.flags import Flags
 from barrel_p2p.distribution.limits import largest_frame
+from barrel_p2p.distribution.routine import routine_level
 from barrel_p2p.errors import BarrelError, HandshakeError, InternalError, NotConnected
 from barrel_p2p.net.byte_machine import ByteMachine, Failed, NeedData
 from barrel_p2p.net.connection import GAVE_WAY, CloseReason, Connection
@@ -266,7 +267,8 @@ class Establishing:
         self.connection.handler = channel
         took = self._loop.time() - self._started_at
         self._settings.counts.succeeded(self._role, took)
-        log.info(
+        log.log(
+            routine_level(event.peer),
             "%s is connected: cookies agree, the channel is up after %.1f ms",
             event.peer,
             took * 1000,

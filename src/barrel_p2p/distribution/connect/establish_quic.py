@@ -28,6 +28,7 @@ from barrel_p2p.distribution.connect.establish import (
     log,
 )
 from barrel_p2p.distribution.connect.handshake import Connected
+from barrel_p2p.distribution.routine import routine_level
 from barrel_p2p.errors import AuthError, BarrelError, NotConnected
 from barrel_p2p.net.byte_machine import Failed
 from barrel_p2p.net.quic_connection import QuicConnection
@@ -98,9 +99,15 @@ class _KeyExchange(Establishing):
         self._settings.counts.authenticated(self._role, self._loop.time() - self._started_at)
         self.connection.finish(self._auth_out)
         if event.public_key is None:
-            log.info("%s may connect with the cookie alone", event.peer, extra={"peer": event.peer})
+            log.log(
+                routine_level(event.peer),
+                "%s may connect with the cookie alone",
+                event.peer,
+                extra={"peer": event.peer},
+            )
         else:
-            log.info(
+            log.log(
+                routine_level(event.peer),
                 "%s proved its identity: Ed25519 key %s, %s",
                 event.peer,
                 fingerprint(event.public_key),

@@ -115,6 +115,12 @@ class PeerLost(Struct, frozen=True):
     peer: str
 
 
+class ClientEnded(Struct, frozen=True):
+    """The lease of the client ``peer`` has ended. If it is only cut off, it comes back by itself."""
+
+    peer: str
+
+
 class MessageReceived(Struct, frozen=True):
     """``peer`` sent ``message``, which ``HyParViewWire`` has checked."""
 
@@ -134,7 +140,7 @@ class LeaveRequested(Struct, frozen=True):
 
 Event = (
     Started | JoinRequested | ContactsFound | PeerConnected | ConnectFailed | PeerLost | MessageReceived | TrafficSeen
-    | LinkRequested | TimerFired | LeaveRequested
+    | ClientEnded | LinkRequested | TimerFired | LeaveRequested
 )  # fmt: skip
 
 # --- notifications ----------------------------------------------------------------------------------------------------

@@ -64,6 +64,7 @@ from collections.abc import Callable
 from typing import Any, ClassVar, Final
 
 from barrel_p2p.overlay.hyparview.events import (
+    ClientEnded,
     ConnectFailed,
     ContactsFound,
     Disconnect,
@@ -99,6 +100,7 @@ from barrel_p2p.overlay.hyparview.links import (
 from barrel_p2p.overlay.hyparview.passive import one_of, some_of
 from barrel_p2p.overlay.hyparview.wire import MAX_NAMES
 from barrel_p2p.support.machine import StartTimer, StopTimer, TimerFired
+from barrel_p2p.term.node_name import is_visitor
 
 WALKS_INTERVAL: Final = 1.0  # seconds between two JOINs of a peer that start random walks; not measured
 MAX_NAMES_TOLD: Final = NAME_ROUNDS * MAX_NAMES  # names of a contact that are remembered while we join
@@ -184,8 +186,12 @@ class HyParView(Links):
             self._remove(peer, "nodedown")
             self._passive.add(peer, self._now)
             self._passive.failed(peer, self._now)
-            self._lost.add(peer, self._now)
+            if not is_visitor(peer):  # clients would push out the members that can heal a split
+                self._lost.add(peer, self._now)
         self._fill()
+
+    def _client_ended(self, event: ClientEnded) -> None:
+        self._passive.bury(event.peer, self._now)
 
     def _traffic_seen(self, event: TrafficSeen) -> None:
         peer = event.peer
@@ -412,6 +418,7 @@ class HyParView(Links):
         PeerConnected: _peer_connected,
         ConnectFailed: _connect_failed,
         PeerLost: _peer_lost,
+        ClientEnded: _client_ended,
         MessageReceived: _received,
         TrafficSeen: _traffic_seen,
         TimerFired: _timer_fired,

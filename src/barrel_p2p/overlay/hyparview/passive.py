@@ -7,8 +7,10 @@ from random import Random
 from typing import Final
 
 from barrel_p2p.options import MembershipOptions
+from barrel_p2p.term.node_name import is_visitor
 
-CLEANUP_PERIOD: Final = 60.0  # seconds; the Erlang library's value
+CLEANUPS: Final = 5  # per ``passive_max_age_ms``; by default one a minute, as in the Erlang library
+MIN_BURIAL: Final = 60.0  # seconds; with a few shuffle periods, nodes would take turns in remembering a name
 MAX_BACKOFF: Final = 300.0  # seconds; the Erlang library's value
 MAX_BURIED: Final = 256  # forgotten names to remember: in a larger cluster a name seldom comes twice
 MAX_LOST: Final = 8  # lost neighbours to remember: more than an active view has, fewer than a passive one
@@ -24,6 +26,7 @@ class PassiveView:
 
     Only a sign of life from the peer itself renews its name. Otherwise nodes would remind each other of a stopped node
     for ever. A name that was dropped for its age is ignored in messages of others, until they have dropped it as well.
+    The same holds for a client whose lease has ended.
     """
 
     __slots__ = ("_age", "_backoff", "_buried", "_cleaned_at", "_faults", "_max_fails", "_rng", "_size", "names")
@@ -45,7 +48,8 @@ class PassiveView:
         ``sent`` are the names that the other side of a shuffle got for this one (the paper's rule).
         """
         names = self.names
-        if hearsay and (peer in names or now < self._buried.get(peer, now)):
+        is_buried = now < self._buried.get(peer, now)
+        if (hearsay and peer in names) or (is_buried and (hearsay or is_visitor(peer))):
             return
         self._buried.pop(peer, None)
         if peer not in names and len(names) >= self._size:
@@ -112,18 +116,22 @@ class PassiveView:
         return some_of(pool, count, without, self._rng)
 
     def expire(self, now: float) -> list[str]:
-        """Forget the peers that gave no sign of life for long, and return them. It only looks once a minute."""
-        if now - self._cleaned_at < CLEANUP_PERIOD:
+        """Forget the peers that gave no sign of life for long, and return them. It looks only now and then."""
+        if now - self._cleaned_at < self._age / CLEANUPS:
             return []
         self._cleaned_at = now
         self._buried = {peer: until for peer, until in self._buried.items() if now < until}
         silent = [peer for peer, heard in self.names.items() if now - heard >= self._age]
         for peer in silent:
-            self.discard(peer)
-            self._buried[peer] = now + 2 * self._age
-        while len(self._buried) > MAX_BURIED:
-            del self._buried[next(iter(self._buried))]
+            self.bury(peer, now)
         return silent
+
+    def bury(self, peer: str, now: float) -> None:
+        """Forget ``peer``, and ignore for a while what others say about it."""
+        self.discard(peer)
+        self._buried[peer] = now + max(2 * self._age, MIN_BURIAL)
+        if len(self._buried) > MAX_BURIED:
+            del self._buried[next(iter(self._buried))]
 
     def clear(self) -> None:
         self.names.clear()

@@ -1,0 +1,12 @@
+"""The log level of a peer's arrival and exit."""
+
+from __future__ import annotations
+
+import logging
+
+from barrel_p2p.term.node_name import is_visitor
+
+
+def routine_level(peer: str) -> int:
+    """Scripts and web workers come and go all day, and would drown the lines about members."""
+    return logging.DEBUG if is_visitor(peer) else logging.INFO
