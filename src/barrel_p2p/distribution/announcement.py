@@ -25,6 +25,7 @@ class Feature(StrEnum):
     So each value has our prefix, which keeps it apart from the names of users.
     """
 
+    COPIES = "barrel_p2p_copies"
     DEADLINES = "barrel_p2p_deadlines"
     ENTITIES = "barrel_p2p_entities"
     FOUNDING = "barrel_p2p_founding"

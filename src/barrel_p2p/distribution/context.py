@@ -103,6 +103,9 @@ class ServiceContext(Clock, Protocol):
     async def rpc(self, peer: Atom, module: str, function: str, args: list[Any], timeout: float | None) -> Any:
         """Run an exported function on a peer, as ``Node.rpc`` does."""
 
+    async def ping(self, peer: Atom, timeout: float) -> bool:
+        """Return whether a peer answers in time. It is dialled if necessary, and answers after all earlier messages."""
+
     def listen(self, listener: PeerListener) -> None:
         """Tell ``listener`` of peers that come and go."""
 

@@ -7,7 +7,7 @@ and a str has its UTF-8 bytes.
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Iterable, Iterator, Mapping, MutableMapping
+from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping, MutableMapping, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass
 from typing import Any, Final, NoReturn
@@ -22,6 +22,7 @@ from barrel_p2p.replication.entry import Entry
 from barrel_p2p.replication.map_state import Announce, Commit, MapState, Put, Remove
 from barrel_p2p.replication.ormap import Change
 from barrel_p2p.replication.service import Replication, in_steps
+from barrel_p2p.replication.syncing import catch_up
 from barrel_p2p.replication.wire import PART_ENTRIES, delta_slices
 from barrel_p2p.term.keys import term_key
 from barrel_p2p.term.types import Atom, Pid, Port, Reference
@@ -80,6 +81,7 @@ class ReplicatedMap(MutableMapping[Any, Any]):
         replication: Replication,
         file: MapFile | None,
         anti_entropy_ms: int,
+        peers: Callable[[], Sequence[Atom] | None],
     ) -> None:
         self.name = name
         self._state = state
@@ -87,6 +89,7 @@ class ReplicatedMap(MutableMapping[Any, Any]):
         self._view: Mapping[Hashable, Entry] = state.map.view
         self._subscribers = Subscribers()
         self._file = file
+        self._peers = peers
         self._context = context
         self._unsent: dict[Hashable, None] = {}  # written, and not broadcast yet
         self._replication = replication
@@ -258,6 +261,22 @@ class ReplicatedMap(MutableMapping[Any, Any]):
         self._subscribers.tell((EVENT, self.name, what))
 
     # --- life ---------------------------------------------------------------------------------------------------------
+
+    async def synced(self) -> None:
+        """Wait until this copy has caught up with the cluster.
+
+        ::
+
+            prices = node.maps.open("prices")
+            await prices.synced()
+
+        It waits while this node hasn't joined its ``contact_nodes``. Writes that are under way can still be missing.
+
+        Raises:
+            MapClosed: The map is closed, or is closed meanwhile.
+        """
+        await catch_up(self._context, self._replica, self._peers)
+        self._check_open()
 
     def statistics(self) -> MapStatistics:
         """Return the figures of this moment."""

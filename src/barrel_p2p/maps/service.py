@@ -13,12 +13,14 @@ from barrel_p2p.distribution.context import NodeService, ServiceContext
 from barrel_p2p.errors import ConfigError
 from barrel_p2p.maps.disk import MAP_FORMAT, MapFile
 from barrel_p2p.maps.map import ReplicatedMap
+from barrel_p2p.membership.joining.service import JoiningService
 from barrel_p2p.membership.lease_table import NodeAlive, NodeDead
 from barrel_p2p.membership.service import Membership
 from barrel_p2p.replication.map_state import MAX_ENTRIES, TOMBSTONE_TTL_MS, MapState, Prune
 from barrel_p2p.replication.ormap import MAX_BYTES
 from barrel_p2p.replication.service import Replication, check_anti_entropy
 from barrel_p2p.replication.wire import Rules
+from barrel_p2p.term.node_name import is_visitor
 from barrel_p2p.term.types import Atom
 
 ANTI_ENTROPY_MS: Final = 30_000  # as in the Erlang library
@@ -51,7 +53,11 @@ class MapOptions(Struct, frozen=True):
 
 
 class MapsService(NodeService):
-    def __init__(self, context: ServiceContext, replication: Replication, membership: Membership) -> None:
+    def __init__(
+        self, context: ServiceContext, replication: Replication, membership: Membership, joining: JoiningService
+    ) -> None:
+        self._table = membership.table
+        self._joining = joining
         self._context = context
         self._replication = replication
         self.opened: dict[Atom, tuple[ReplicatedMap, MapOptions]] = {}
@@ -85,10 +91,21 @@ class MapsService(NodeService):
             if options.persist:
                 file = MapFile(self._context, _file_name(name), MAP_FORMAT, state)
                 yield from file.load()
-            opened = ReplicatedMap(self._context, name, state, self._replication, file, options.anti_entropy_ms)
+            opened = ReplicatedMap(
+                self._context, name, state, self._replication, file, options.anti_entropy_ms, self._peers
+            )
             self.opened[name] = opened, options
         finally:
             del self._opening[name]
+
+    def _peers(self) -> list[Atom] | None:
+        """The neighbours, and then the other members. None: this node is not in its cluster."""
+        name, neighbours = self._context.name, self._replication.neighbours
+        members = [node for node in self._table.members() if node != name]
+        is_lost_client = is_visitor(name) and self._context.options.contact_nodes and not neighbours
+        if not self._joining.ready or is_lost_client:
+            return None
+        return list(dict.fromkeys([*sorted(neighbours, key=is_visitor), *members]))
 
     def close(self, name: Atom) -> None:
         if name in self._opening:

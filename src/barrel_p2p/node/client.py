@@ -23,12 +23,15 @@ from barrel_p2p.auth.fingerprint import fingerprint_hex
 from barrel_p2p.auth.keys import Identity, KeyStore
 from barrel_p2p.disk.directory import DataDir
 from barrel_p2p.errors import ConfigError
+from barrel_p2p.groups.service import GROUPS
 from barrel_p2p.node.config import without_those_of_the_node
 from barrel_p2p.node.node import Node
 from barrel_p2p.node.node_options import NodeOptions
 from barrel_p2p.node.settings import read_arguments
 from barrel_p2p.overlay.service import Overlay
 from barrel_p2p.process.threads import loop_only
+from barrel_p2p.registry.service import REGISTRY
+from barrel_p2p.replication.service import Replication
 from barrel_p2p.term.node_name import FINGERPRINT_DIGITS, host_of
 from barrel_p2p.term.types import Atom
 
@@ -36,6 +39,7 @@ LOOPBACK: Final = "127.0.0.1"
 ELSEWHERE: Final = "192.0.2.1"  # an address of RFC 5737 that belongs to nobody: packets to it take the default route
 PREFIX: Final = "barrel-p2p-client-"  # of temporary directories
 JOIN_S: Final = 10  # enough for nodes that start at the same time; not measured
+COPY_S: Final = 1.0  # for the services and groups; some ten thousand arrive in that time, and the rest follows
 RETRY_MS: Final = 1_000  # until the contacts are tried again
 NEW_S: Final = 60  # a client locks its directory much sooner
 
@@ -91,6 +95,10 @@ class Visitor(Node):
         await self._service(Overlay).join_contacts(JOIN_S)
         for _ in range(2):  # replicas compare in two round trips, and a peer answers in order
             await asyncio.gather(*map(self.ping, self.active_view()))
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(COPY_S):
+                for name in (REGISTRY, GROUPS):
+                    await self._service(Replication).filled(name)
 
     async def rotate_identity(self) -> None:
         """Raises ConfigError, because the name of a client belongs to its key."""

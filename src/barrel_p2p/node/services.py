@@ -107,7 +107,7 @@ async def assemble(
     membership = add(Membership(kernel, overlay, replication))
     add(ErlangChannels(kernel, membership))
     joining = add(JoiningService(kernel, overlay, membership, has_run=has_run))
-    add(Maps(kernel.runtime, add(MapsService(kernel, replication, membership))))
+    add(Maps(kernel.runtime, add(MapsService(kernel, replication, membership, joining))))
     registry = add(RegistryService(kernel, overlay, replication, membership))
     registry_api = add(Registry(kernel, registry, add(global_.api)))
     groups = add(GroupsService(kernel, replication, membership))

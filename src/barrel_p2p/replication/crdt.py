@@ -34,6 +34,7 @@ class Applied(Struct):
         merged: Deltas that bring a copy on disk up to date.
         forgotten: Parts that a copy on disk can delete, by key or whatever names them.
         refused: How many parts of the input were refused, by reason.
+        corrections: As ``answers``, but no other node needs them.
     """
 
     changes: list[Any] = field(default_factory=list)
@@ -45,6 +46,7 @@ class Applied(Struct):
     merged: list[Any] = field(default_factory=list)
     forgotten: list[Any] = field(default_factory=list)
     refused: Mapping[str, int] = field(default_factory=dict)
+    corrections: list[Any] = field(default_factory=list)
 
 
 class Comparable(Protocol):

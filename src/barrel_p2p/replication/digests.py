@@ -39,6 +39,18 @@ def read_numbers(data: Any) -> list[int] | None:
     return list(unpack(f">{len(data) >> 3}Q", data))
 
 
+def write_sparse(sums: Mapping[int, int]) -> bytes:
+    """The digests of some of ``MAX_COUNT`` buckets, each behind its bucket."""
+    return write_numbers([number for pair in sums.items() for number in pair])
+
+
+def read_sparse(data: Any) -> dict[int, int] | None:
+    numbers = read_numbers(data) if data.__class__ is bytes and len(data) <= 16 * MAX_COUNT else None
+    if numbers is None or len(numbers) % 2 or any(bucket >= MAX_COUNT for bucket in numbers[::2]):
+        return None
+    return dict(zip(numbers[::2], numbers[1::2], strict=True))
+
+
 def _is_count(count: Any) -> bool:
     return count.__class__ is int and 1 <= count <= MAX_COUNT and not count & (count - 1)
 

@@ -25,7 +25,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from barrel_p2p.replication.crdt import Applied
-from barrel_p2p.replication.entry import Entry, bucket_shift, entry_digest, put_over, tombstone
+from barrel_p2p.replication.entry import BUCKETS, Entry, bucket_shift, entry_digest, put_over, tombstone
 from barrel_p2p.replication.hlc import Clock, from_term, pack, successor, to_term
 from barrel_p2p.replication.ormap import MAX_BYTES, ORMap, size_of
 from barrel_p2p.replication.version_vector import MAX_WRITERS, NOTHING, Span, VersionVector
@@ -243,6 +243,8 @@ class MapState:
         if merged.removed_before:
             read.refuse("removed_before", len(merged.removed_before))
             applied.answers = list(delta_parts(merged.removed_before))
+        if merged.outdated:
+            applied.corrections = list(delta_parts(merged.outdated))
         if merged.changes:
             applied.merged.append(delta_term([change.new for change in merged.changes if change.new is not None]))
         applied.changes, applied.refused = merged.changes, read.refused
@@ -366,6 +368,26 @@ class MapState:
 
     def snapshot(self, wall_ms: int, *, python: bool) -> Iterator[Any]:
         return delta_parts(list(self.map.entries()))
+
+    def shares_tombstones(self, peer: Atom) -> bool:
+        """Whether a Python node gets the tombstones of values that it doesn't have.
+
+        Members keep a removed value away for each other, also after all of them were replaced. Clients rely on that.
+        """
+        return self._writer is None and not is_visitor(peer) and not is_visitor(self.node)
+
+    def differences(self, theirs: Mapping[int, int], peer: Atom) -> Iterator[Any]:
+        """The entries that ``peer`` may lack, if it has these ``ORMap.used_sums``."""
+        ours, with_tombstones = self.map.used_sums(), self.shares_tombstones(peer)
+        differ = [bucket for bucket in sorted(ours.keys() | theirs.keys()) if ours.get(bucket) != theirs.get(bucket)]
+        if not theirs:  # in their order, which users see
+            return delta_parts(list(self.map.entries() if with_tombstones else self.map.view.values()))
+        return delta_parts(
+            entry
+            for bucket in differ
+            for entry in self.map.entries_in([bucket], BUCKETS)
+            if entry.live or with_tombstones or bucket in theirs
+        )
 
     def comparable(self) -> MapState:
         return self

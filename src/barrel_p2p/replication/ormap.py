@@ -62,6 +62,7 @@ class Change(NamedTuple):
 class Merged(Struct):
     changes: list[Change]  # in the order of the entries
     removed_before: list[Entry]  # tombstones for offered values that were removed; the sender should get them
+    outdated: list[Entry] = field(default_factory=list)  # our tombstones that offered values have lost to
     refused: dict[str, int] = field(default_factory=dict)  # entries without room, by the reason of ``lacks_room``
 
 
@@ -219,6 +220,7 @@ class ORMap:
             if mine is None or mine.node is None:
                 if entry.node is not None:
                     if mine is not None and entry.stamp < mine.stamp:
+                        merged.outdated.append(mine)
                         continue
                     if seen is not None and seen.covers(entry.node, entry.stamp):
                         merged.removed_before.append(tombstone(entry.key, successor(entry.stamp)))
@@ -327,6 +329,10 @@ class ORMap:
         """The digests of ``count`` buckets (a power of two up to ``BUCKETS``)."""
         width = BUCKETS // count
         return [reduce(xor, self._sums[start : start + width]) for start in range(0, BUCKETS, width)]
+
+    def used_sums(self) -> dict[int, int]:
+        """The digests of those of ``BUCKETS`` buckets that have live entries."""
+        return {bucket: digest for bucket, digest in enumerate(self._sums) if digest} if self._live else {}
 
     def entries_in(self, buckets: Iterable[int], count: int) -> list[Entry]:
         """The entries of some of ``count`` buckets, tombstones first."""

@@ -25,6 +25,9 @@ for each entry of a bucket that differs. An empty replica is sent the whole stat
 vector of a replica (``replication.version_vector``). It grows with the number of nodes, so it is sent only every
 ``VECTOR_PERIOD_S``. The other side merges it if the copies are equal.
 
+A new replica of a map first pulls the state from one neighbour (``pulls``). Tombstones travel only between replicas
+that need them (``MapState.shares_tombstones``), and in answer to a removed value.
+
 Departures from the Erlang library, beside the digests:
 
 - A write has one stamp, here and in the broadcast. Its echo therefore changes nothing.
@@ -56,14 +59,19 @@ from barrel_p2p.replication.digests import (
     is_too_coarse,
     read_held,
     read_numbers,
+    read_sparse,
     read_sums,
     write_held,
     write_numbers,
 )
+from barrel_p2p.replication.map_state import MapState
+from barrel_p2p.replication.pulls import Pulls
 from barrel_p2p.replication.replica_events import (
     Action,
     Broadcast,
     BroadcastReceived,
+    CaughtUp,
+    CopyAsked,
     DirectReceived,
     Drained,
     Event,
@@ -71,12 +79,15 @@ from barrel_p2p.replication.replica_events import (
     PeerDown,
     PeerUp,
     Persist,
+    PullAsked,
     SendTo,
     Started,
     WriteAsked,
 )
 from barrel_p2p.replication.send_queues import MAX_QUEUED, Message, SendQueues
+from barrel_p2p.replication.values_only import ValuesOnly
 from barrel_p2p.support.machine import StartTimer, TableMachine, TimerFired
+from barrel_p2p.term.node_name import is_visitor
 from barrel_p2p.term.types import Atom
 
 ANTI_ENTROPY_S: Final = 30.0  # as in the Erlang library: replica_anti_entropy_ms
@@ -91,6 +102,7 @@ TIDY: Final = "tidy"
 
 class _Peer(Struct):
     python: bool
+    since: float
     vector_merged: float = -inf  # when the peer's version vector was last merged
 
 
@@ -138,18 +150,41 @@ class Replica(TableMachine[Event, Action]):
         self._peers: dict[Atom, _Peer] = {}
         self._rounds: dict[Atom, _Round] = {}
         self._queues = SendQueues(self._refuse)
+        ours = state.comparable()
+        self._map = ours if isinstance(ours, MapState) else None
+        self._values = None if self._map is None else ValuesOnly(self._map)
+        self._pulls = None if self._map is None else Pulls(self._map, rng, lambda action: self._out.append(action))
+        self._started_at = inf
+        self._has_compared = False  # this copy has been equal to another one
+        self.parts_merged = 0  # of copies
         self.refused: dict[str, int] = {}  # parts of messages, by reason
 
     def handle(self, event: Event, *, now: float, wall_ms: int) -> list[Action]:  # type: ignore[override]
         """As for every machine. ``wall_ms`` is the wall time in Unix milliseconds."""
         self._wall_ms = wall_ms
-        return super().handle(event, now=now)
+        was_filling = self.is_filling
+        actions = super().handle(event, now=now)
+        if was_filling and not self.is_filling:
+            self._rounds.clear()  # their peers' answers were ignored
+            for peer in self._peers:
+                self._compare(peer)
+        return actions
+
+    @property
+    def is_filling(self) -> bool:
+        """Whether this replica is new, and still pulls its first copy."""
+        return self._pulls is not None and self._pulls.is_filling
 
     @property
     def size(self) -> int | None:
         """About how many parts the state has, if its type can tell."""
         ours = self._state.comparable()
         return None if ours is None else ours.size()
+
+    def _seen_by(self, peer: Atom) -> Comparable | None:
+        if self._map is None or self._map.shares_tombstones(peer):
+            return self._state.comparable()
+        return self._values
 
     def _refuse(self, reason: str, count: int = 1) -> None:
         self.refused[reason] = self.refused.get(reason, 0) + count
@@ -197,6 +232,7 @@ class Replica(TableMachine[Event, Action]):
     # --- neighbours and timers ----------------------------------------------------------------------------------------
 
     def _started(self, event: Started) -> None:
+        self._started_at = self._now
         self._out.append(StartTimer(TIDY, self._now + TIDY_S, relaxed=True))
         self._start_anti_entropy()
 
@@ -207,6 +243,8 @@ class Replica(TableMachine[Event, Action]):
 
     def _timer_fired(self, event: TimerFired) -> None:
         if event.timer == TIDY:
+            if self._pulls is not None:
+                self._pulls.expire(self._now)
             applied = self._state.tidy(self._wall_ms)
             self._follow_up(applied)
             done = len(applied.forgotten) < FORGOTTEN_AT_ONCE
@@ -224,9 +262,11 @@ class Replica(TableMachine[Event, Action]):
         peer = event.peer
         if peer == self._name:
             return
-        self._peer_down(PeerDown(peer))  # what was under way is lost
-        self._peers[peer] = _Peer(event.python)
+        self._rounds.pop(peer, None)
+        self._peers[peer] = _Peer(event.python, self._peers[peer].since if peer in self._peers else self._now)
         self._meet(peer)
+        if event.answers_pulls and self._pulls is not None and self._pulls.wants_copy:
+            self._pulls.add(peer, None, self._now)
         if not self._compare(peer):
             self._send_whole(peer)
             self._request_sync(peer)
@@ -235,6 +275,41 @@ class Replica(TableMachine[Event, Action]):
         self._peers.pop(event.peer, None)
         self._rounds.pop(event.peer, None)
         self._queues.drop(event.peer)
+        if self._pulls is not None:
+            self._pulls.lost(event.peer, self._now)
+
+    # --- pulls --------------------------------------------------------------------------------------------------------
+
+    def _pull_asked(self, event: PullAsked) -> None:
+        assert self._pulls is not None
+        self._pulls.add(event.peer, event.ticket, self._now)
+
+    def _copy_asked(self, event: CopyAsked) -> None:
+        self._request_sync(event.peer)
+
+    def _caught_up(self, event: CaughtUp) -> None:
+        assert self._pulls is not None
+        self._pulls.is_complete = True
+
+    def _pull(self, peer: Atom, number: Any, data: Any) -> None:
+        theirs = read_sparse(data)
+        if theirs is None:
+            self._refuse("bad_digest")
+        else:
+            self._send(peer, self._answer_to_pull(peer, number, theirs))
+
+    def _answer_to_pull(self, peer: Atom, number: Any, theirs: dict[int, int]) -> Iterator[Message]:
+        outcome = "absent"
+        if self._map is not None and self._pulls is not None:
+            # A member that has compared its copy for a while has had what its neighbours have.
+            is_settled = self._now - self._started_at >= ANTI_ENTROPY_S and not is_visitor(self._name)
+            outcome = "complete" if self._pulls.is_complete or (is_settled and self._has_compared) else "partial"
+            yield from self._syncs(self._map.differences(theirs, peer))
+        yield (Atom("pulled"), self._name, number, Atom(outcome))
+
+    def _pulled(self, peer: Atom, number: Any, outcome: Any) -> None:
+        if self._pulls is not None and outcome in ("complete", "partial", "absent"):
+            self._pulls.answered(peer, number, outcome, self._now)
 
     # --- messages -----------------------------------------------------------------------------------------------------
 
@@ -243,13 +318,18 @@ class Replica(TableMachine[Event, Action]):
         kind = None
         if message.__class__ is tuple and message and message[0].__class__ is Atom:
             kind = message[0], len(message)
-        ours = self._state.comparable() if kind in self._of_rounds else None
+        ours = self._seen_by(peer) if kind in self._of_rounds else None
         if kind == ("full_sync", 3):
             self._full_sync(peer, message[2])
         elif kind == ("request_sync", 2):
             self._send_whole(peer)
+        elif kind == ("pull", 4):
+            self._pull(peer, *message[2:])
+        elif kind == ("pulled", 4):
+            self._pulled(peer, *message[2:])
         elif ours is not None:
-            self._of_rounds[kind](self, peer, ours, *message[2:])
+            if not self.is_filling:  # else a round with each neighbour follows
+                self._of_rounds[kind](self, peer, ours, *message[2:])
         else:
             self._refuse("unknown_message")
 
@@ -261,6 +341,10 @@ class Replica(TableMachine[Event, Action]):
         applied.broadcast += applied.answers  # the peer may have offered it to others as well
         if peer in self._rounds:
             self._rounds[peer].began = self._now
+        if self._pulls is not None:
+            self._pulls.heard(peer, self._now)
+        self.parts_merged += 1
+        self._out += [SendTo(peer, message) for message in self._syncs(iter(applied.corrections))]
         self._follow_up(applied)
 
     def _digest(self, peer: Atom, ours: Comparable, number: Any, root: Any, vector: Any) -> None:
@@ -270,17 +354,18 @@ class Replica(TableMachine[Event, Action]):
         if mine is not None and mine.fresh and self._now - mine.began < ROUND_S and self._name < peer:
             # Both began at once, and one round is enough for both: ours goes on. Or the peer opened its replica after
             # our digest had come. So the digest is sent again, and either of the two may be answered.
-            self._send(peer, self._digest_when_sent(mine, vector is not None))
+            self._send(peer, self._digest_when_sent(peer, mine, vector is not None))
         elif root != ours.root():
             self._answer(peer, "buckets", number, write_numbers(ours.sums(bucket_count(ours.size()))))
         elif vector is None:
             self._answer(peer, "agreed", number, None)
         else:
-            self._answer(peer, "agreed", number, ours.testimony(self._wall_ms))
+            self._answer(peer, "agreed", number, self._vector_for(peer, ours))
             self._merge_vector(peer, ours, vector)
 
     def _merge_vector(self, peer: Atom, ours: Comparable, vector: Any) -> None:
         ours.believe(vector, self._wall_ms)
+        self._has_compared = True
         if peer in self._peers:
             self._peers[peer].vector_merged = self._now
 
@@ -379,7 +464,7 @@ class Replica(TableMachine[Event, Action]):
         if not self._peers[peer].python or self._state.comparable() is None:
             return False
         mine = self._rounds.get(peer)
-        if mine is None or self._now - mine.began >= ROUND_S:
+        if not self.is_filling and (mine is None or self._now - mine.began >= ROUND_S):
             self._begin(peer, last=False)
         return True
 
@@ -394,15 +479,23 @@ class Replica(TableMachine[Event, Action]):
         # Not counted from 1: an answer to an earlier replica of this name, closed since, must not end our round. We
         # would merge what the peer has seen without having its entries, and take them for removed when they come.
         mine = self._rounds[peer] = _Round(self._rng.getrandbits(30), self._now, last)
-        self._send(peer, self._digest_when_sent(mine, self._now - self._peers[peer].vector_merged >= VECTOR_PERIOD_S))
+        with_vector = self._now - self._peers[peer].vector_merged >= VECTOR_PERIOD_S
+        self._send(peer, self._digest_when_sent(peer, mine, with_vector))
 
-    def _digest_when_sent(self, mine: _Round, with_vector: bool) -> Iterator[Message]:
+    def _digest_when_sent(self, peer: Atom, mine: _Round, with_vector: bool) -> Iterator[Message]:
         """The digest of the moment when it is sent, which comes after all that waits before it."""
         ours = self._state.comparable()
         assert ours is not None
         mine.began = self._now
-        vector = ours.testimony(self._wall_ms) if with_vector else None
+        vector = self._vector_for(peer, ours) if with_vector else None
         yield (Atom("digest"), self._name, mine.number, ours.root(), vector)
+
+    def _vector_for(self, peer: Atom, ours: Comparable) -> Any:
+        """A client hears of other clients only if it stays. It may then be the only link between two members."""
+        vector, known = ours.testimony(self._wall_ms), self._peers.get(peer)
+        if self._map is None or not is_visitor(peer) or (known and self._now - known.since >= VECTOR_PERIOD_S):
+            return vector
+        return {node: row for node, row in vector.items() if node in (peer, self._name) or not is_visitor(node)}
 
     def _round(self, peer: Atom, number: Any) -> _Round | None:
         """The round that an answer belongs to."""
@@ -420,7 +513,11 @@ class Replica(TableMachine[Event, Action]):
     def _copy_when_sent(self, peer: Atom) -> Iterator[Message]:
         """The whole state. A snapshot lists all entries, so a request that is refused must not make one."""
         python = peer in self._peers and self._peers[peer].python
-        yield from self._syncs(self._state.snapshot(self._wall_ms, python=python))
+        ours = self._seen_by(peer)
+        if python and isinstance(ours, ValuesOnly):
+            yield from self._syncs(ours.snapshot())
+        else:
+            yield from self._syncs(self._state.snapshot(self._wall_ms, python=python))
 
     def _syncs(self, deltas: Iterator[Any]) -> Iterator[Message]:
         return ((Atom("full_sync"), self._name, delta) for delta in deltas)
@@ -442,6 +539,9 @@ class Replica(TableMachine[Event, Action]):
         PeerUp: _peer_up,
         PeerDown: _peer_down,
         Drained: _drained,
+        PullAsked: _pull_asked,
+        CopyAsked: _copy_asked,
+        CaughtUp: _caught_up,
         TimerFired: _timer_fired,
     }
     _of_rounds: ClassVar[dict[Any, Callable[..., None]]] = {

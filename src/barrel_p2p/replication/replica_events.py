@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any
+from typing import Any, Literal
 
 from msgspec import Struct
 
 from barrel_p2p.support.machine import StartTimer, TimerFired
 from barrel_p2p.term.types import Atom
+
+#: How a pull has ended. The peer has a complete copy, may lack entries itself, has no such replica, or didn't answer.
+Outcome = Literal["complete", "partial", "absent", "failed"]
 
 # --- events -----------------------------------------------------------------------------------------------------------
 
@@ -37,10 +40,11 @@ class DirectReceived(Struct, frozen=True):
 
 
 class PeerUp(Struct, frozen=True):
-    """``peer`` is a neighbour now. Only a Python node knows digests."""
+    """``peer`` is a neighbour now. Only a Python node knows digests, and 0.2.0 answers no pulls."""
 
     peer: Atom
     python: bool
+    answers_pulls: bool = False
 
 
 class PeerDown(Struct, frozen=True):
@@ -55,7 +59,27 @@ class Drained(Struct, frozen=True):
     peer: Atom
 
 
-Event = Started | WriteAsked | BroadcastReceived | DirectReceived | PeerUp | PeerDown | Drained | TimerFired
+class PullAsked(Struct, frozen=True):
+    """The user wants what ``peer`` has. ``Pulled`` returns the ticket."""
+
+    peer: Atom
+    ticket: Any
+
+
+class CopyAsked(Struct, frozen=True):
+    """The same for a peer that answers no pulls."""
+
+    peer: Atom
+
+
+class CaughtUp(Struct, frozen=True):
+    """This replica has merged the copies of all members."""
+
+
+Event = (
+    Started | WriteAsked | BroadcastReceived | DirectReceived | PeerUp | PeerDown | Drained | PullAsked | CopyAsked
+    | CaughtUp | TimerFired
+)  # fmt: skip
 
 # --- actions ----------------------------------------------------------------------------------------------------------
 
@@ -91,4 +115,19 @@ class Notify(Struct, frozen=True):
     changes: Sequence[Any]
 
 
-Action = Persist | Broadcast | SendTo | AwaitDrain | Notify | StartTimer
+class Pull(Struct, frozen=True):
+    """Send a pull to ``peer``, in such a way that it answers even without this replica."""
+
+    peer: Atom
+    number: int
+    sums: bytes
+
+
+class Pulled(Struct, frozen=True):
+    """This answers ``PullAsked``."""
+
+    ticket: Any
+    outcome: Outcome
+
+
+Action = Persist | Broadcast | SendTo | AwaitDrain | Notify | Pull | Pulled | StartTimer

@@ -1,4 +1,11 @@
-"""The replicated states of a node. A ``Replica`` for each runs over the broadcast and the channels to neighbours."""
+"""The replicated states of a node. A ``Replica`` for each runs over the broadcast and the channels to neighbours.
+
+A copy goes at the pace of its receiver, so that other messages never wait behind much of it. The sender puts a mark
+behind each few parts, the receiver returns the mark when it has merged them, and ``WINDOW`` marks may be under way.
+These messages go to the name ``barrel_p2p_copies``, because they need an answer even if the replica is closed::
+
+    {mark, Replica}  {marked, Replica}  {pull, Replica, Number, Sums}
+"""
 
 from __future__ import annotations
 
@@ -9,7 +16,10 @@ from functools import partial
 from itertools import islice
 from typing import Any, Final, TypeVar
 
+from barrel_p2p.distribution.announcement import Feature
 from barrel_p2p.distribution.channel import Channel
+from barrel_p2p.distribution.connect.arbiter_events import DownReason
+from barrel_p2p.distribution.connect.connections import PeerListener
 from barrel_p2p.distribution.context import NodeService, ServiceContext
 from barrel_p2p.distribution.peer_driver import PeerDriver
 from barrel_p2p.errors import ConfigError, EncodeError
@@ -26,6 +36,8 @@ from barrel_p2p.term.types import Atom
 log = logging.getLogger("barrel_p2p.replica")
 
 REPLICA = Atom("$barrel_p2p_replica")
+COPIES: Final = Atom(Feature.COPIES.value)
+WINDOW: Final = 4  # marks, which are 400 entries. Merging them takes some ten milliseconds
 _WITH_DELTA: Final = ("delta", "full_sync")
 
 Slices = Callable[[Any], Iterator[Any] | None]
@@ -33,7 +45,7 @@ Slices = Callable[[Any], Iterator[Any] | None]
 Item = TypeVar("Item")
 
 
-class Replication(NodeService):
+class Replication(PeerListener, NodeService):
     """Opens and closes the replicas of one node.
 
     It must be made before the overlay starts, because it keeps a list of the neighbours.
@@ -49,6 +61,8 @@ class Replication(NodeService):
         self._replicas: dict[Atom, ReplicaDriver] = {}
         self._neighbours: dict[Atom, bool] = {}  # whether it is a Python node
         self.clock = Clock()
+        context.serve(COPIES, self._received)
+        context.listen(self)
 
     def open(
         self,
@@ -80,7 +94,7 @@ class Replication(NodeService):
         self._broadcasts.handle(name, replica.broadcast_received)
         replica.tell(events.Started())
         for peer, python in self._neighbours.items():
-            replica.tell(events.PeerUp(peer, python))
+            replica.tell(self._peer_up(peer, python))
         return replica
 
     def close(self, name: Atom) -> None:
@@ -130,7 +144,7 @@ class Replication(NodeService):
         match what:
             case PeerUp(peer, kind):
                 self._neighbours[Atom(peer)] = kind == "python"
-                self._tell_all(events.PeerUp(Atom(peer), kind == "python"))
+                self._tell_all(self._peer_up(Atom(peer), kind == "python"))
             case PeerDown(peer):
                 self._neighbours.pop(Atom(peer), None)
                 self._tell_all(events.PeerDown(Atom(peer)))
@@ -138,6 +152,30 @@ class Replication(NodeService):
                 neighbours, self._neighbours = self._neighbours, {}
                 for peer in neighbours:
                     self._tell_all(events.PeerDown(peer))
+
+    def _peer_up(self, peer: Atom, python: bool) -> events.PeerUp:
+        channel = self._context.channel(peer)
+        return events.PeerUp(peer, python, channel is not None and channel.understands(Feature.COPIES))
+
+    def peer_down(self, channel: Channel, reason: DownReason, *, lost: bool) -> None:
+        for replica in list(self._replicas.values()):
+            replica.channel_lost(channel.name)
+
+    def _received(self, channel: Channel, term: Any) -> None:
+        match term:
+            case ("mark", Atom() as name):
+                self._context.send(channel.name, COPIES, (Atom("marked"), name))
+            case ("marked", Atom() as name) if name in self._replicas:
+                self._replicas[name].marked(channel.name)
+            case ("pull", Atom() as name, int() as number, sums) if name in self._replicas:
+                self._replicas[name].received(channel, (REPLICA, (Atom("pull"), channel.name, number, sums)))
+            case ("pull", Atom() as name, int() as number, _):
+                answer = (Atom("pulled"), self._context.name, number, Atom("absent"))
+                self._context.send(channel.name, name, (REPLICA, answer))
+
+    async def filled(self, name: Atom) -> None:
+        """Wait while a new replica pulls its first copy."""
+        await self._replicas[name].filled.wait()
 
     def _tell_all(self, event: events.Event) -> None:
         for replica in list(self._replicas.values()):
@@ -164,6 +202,31 @@ class ReplicaDriver(PeerDriver):
         self._notify = notify
         self._persist = persist
         self._slices = slices
+        self._marks: dict[Atom, int] = {}  # under way to each peer
+        self._tickets: dict[asyncio.Future[events.Outcome], None] = {}
+        self.filled = asyncio.Event()  # clear while ``Replica.is_filling``
+
+    @property
+    def is_closed(self) -> bool:
+        return self._stopped
+
+    def stop(self) -> None:
+        super().stop()
+        self.filled.set()
+        for ticket in self._tickets:
+            self._perform(events.Pulled(ticket, "failed"))
+
+    async def pull(self, peer: Atom) -> events.Outcome:
+        """Merge what a connected node with ``Feature.COPIES`` has."""
+        if self._stopped:
+            return "failed"
+        ticket: asyncio.Future[events.Outcome] = self._context.runtime.loop.create_future()
+        self._tickets[ticket] = None
+        try:
+            self.tell(events.PullAsked(peer, ticket))
+            return await ticket
+        finally:
+            del self._tickets[ticket]
 
     def write(self, operation: Any) -> None:
         """Apply a write of the user. If the state raises an exception, the caller gets it and nothing has changed.
@@ -224,7 +287,12 @@ class ReplicaDriver(PeerDriver):
         return None if parts is None else ((kind, node, part) for part in parts)
 
     def _handle(self, event: Any) -> Sequence[Any]:
-        return self.machine.handle(event, now=self._context.now(), wall_ms=self._context.wall_ms())
+        actions = self.machine.handle(event, now=self._context.now(), wall_ms=self._context.wall_ms())
+        if self.machine.is_filling:
+            self.filled.clear()
+        else:
+            self.filled.set()
+        return actions
 
     def _perform(self, action: Any) -> None:
         match action:
@@ -239,6 +307,10 @@ class ReplicaDriver(PeerDriver):
                 self._await_drain(peer)
             case events.Notify(changes):
                 self._notify(changes)
+            case events.Pull(peer, number, sums):
+                self._context.send(peer, COPIES, (Atom("pull"), self._name, number, sums))
+            case events.Pulled(ticket, outcome) if not ticket.done():
+                ticket.set_result(outcome)
 
     def _send_what_fits(self, peer: Atom, message: tuple[Any, ...]) -> None:
         """An entry that a peer can't take must not hold back the others. It may be older than that peer's limits."""
@@ -258,10 +330,28 @@ class ReplicaDriver(PeerDriver):
         drained = partial(self.tell, events.Drained(peer))
         if channel is None:
             self.tell(events.PeerDown(peer))
-        elif channel.gate.closed:
+            return
+        if channel.understands(Feature.COPIES):
+            self._context.send(peer, COPIES, (Atom("mark"), self._name))
+            self._marks[peer] = self._marks.get(peer, 0) + 1
+            if self._marks[peer] >= WINDOW:
+                return
+        if channel.gate.closed:
             channel.gate.future().add_done_callback(lambda _: self._context.defer(drained))
         else:
             self._context.defer(drained)
+
+    def marked(self, peer: Atom) -> None:
+        """``peer`` has merged all parts before a mark."""
+        marks = self._marks.pop(peer, 0)
+        if marks > 1:
+            self._marks[peer] = marks - 1
+        if marks >= WINDOW:
+            self._context.defer(partial(self.tell, events.Drained(peer)))
+
+    def channel_lost(self, peer: Atom) -> None:
+        self._marks.pop(peer, None)
+        self.tell(events.PeerDown(peer))
 
 
 async def in_steps(items: Iterable[Item], size: int) -> AsyncIterator[list[Item]]:

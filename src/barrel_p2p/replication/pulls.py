@@ -1,0 +1,106 @@
+"""How a replica of a map catches up: it *pulls* from one peer at a time.
+
+::
+
+    A  {pull, A, Number, Sums}            these are the digests of my buckets that aren't empty
+    B  {full_sync, B, Map} ...            this is what I have in the buckets that differ
+    B  {pulled, B, Number, Outcome}       that was all
+
+A round of anti-entropy costs less between large copies. But each neighbour would send a new replica the whole state,
+and nobody would know when the last part has come. So a replica that is nearly empty pulls from its first neighbour, and
+takes part in no round meanwhile. Every node answers a pull, even without the map, so no two replicas wait for each
+other.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable
+from random import Random
+from typing import Any, Final
+
+from msgspec import Struct
+
+from barrel_p2p.replication.digests import write_sparse
+from barrel_p2p.replication.map_state import MapState
+from barrel_p2p.replication.replica_events import Action, Outcome, Pull, Pulled
+from barrel_p2p.term.types import Atom
+
+NEARLY_EMPTY: Final = 1000  # entries; with more, a round with each neighbour costs less than a pull
+SILENCE_S: Final = 10.0  # until a pull counts as lost, as for a round
+
+
+class _Pull(Struct):
+    peer: Atom
+    ticket: Any  # None: nobody asked for it
+    number: int = 0
+    heard_at: float = 0.0
+
+
+class Pulls:
+    """The pulls of one replica. ``emit`` takes its actions.
+
+    Attributes:
+        is_complete: A peer with a complete copy has answered a pull.
+        is_filling: The replica was nearly empty when the present series of pulls began.
+    """
+
+    def __init__(self, state: MapState, rng: Random, emit: Callable[[Action], None]) -> None:
+        self._state = state
+        self._rng = rng
+        self._emit = emit
+        self._queue: deque[_Pull] = deque()  # the first one is under way
+        self.is_complete = False
+        self.is_filling = False
+
+    @property
+    def wants_copy(self) -> bool:
+        """Whether a new neighbour should be pulled from."""
+        return self.is_filling or (not self.is_complete and len(self._state.map) < NEARLY_EMPTY)
+
+    def add(self, peer: Atom, ticket: Any, now: float) -> None:
+        """Pull from ``peer`` after the others. With a ticket, ``Pulled`` reports the end."""
+        if ticket is None and any(pull.peer == peer for pull in self._queue):
+            return
+        self.is_filling = self.wants_copy
+        self._queue.append(_Pull(peer, ticket))
+        if len(self._queue) == 1:
+            self._begin(now)
+
+    def heard(self, peer: Atom, now: float) -> None:
+        """``peer`` has sent entries."""
+        if self._queue and self._queue[0].peer == peer:
+            self._queue[0].heard_at = now
+
+    def answered(self, peer: Atom, number: Any, outcome: Outcome, now: float) -> None:
+        if self._queue and self._queue[0].peer == peer and self._queue[0].number == number:
+            self._end(outcome, now)
+
+    def lost(self, peer: Atom, now: float) -> None:
+        """What ``peer`` was about to send is lost."""
+        if self._queue:
+            first = self._queue.popleft()
+            self._queue = deque([first, *(pull for pull in self._queue if pull.peer != peer or pull.ticket)])
+            if first.peer == peer:
+                self._end("failed", now)
+
+    def expire(self, now: float) -> None:
+        if self._queue and now - self._queue[0].heard_at >= SILENCE_S:
+            self._end("failed", now)
+
+    def _begin(self, now: float) -> None:
+        pull = self._queue[0]
+        pull.number, pull.heard_at = self._rng.getrandbits(30), now
+        self._emit(Pull(pull.peer, pull.number, write_sparse(self._state.map.used_sums())))
+
+    def _end(self, outcome: Outcome, now: float) -> None:
+        ticket = self._queue.popleft().ticket
+        if ticket is not None:
+            self._emit(Pulled(ticket, outcome))
+        if outcome == "complete":
+            self.is_complete, self.is_filling = True, False
+            self._queue = deque(pull for pull in self._queue if pull.ticket is not None)
+        if self._queue:
+            self._begin(now)
+        else:
+            self.is_filling = False

@@ -1,0 +1,34 @@
+"""A map as a peer sees it that needs no tombstones."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator
+from typing import Any
+
+from barrel_p2p.replication.entry import entry_digest
+from barrel_p2p.replication.map_state import MapState
+from barrel_p2p.replication.wire import delta_parts
+
+
+class ValuesOnly:
+    """A ``Comparable`` without the tombstones of ``state``. A peer that offers a removed value gets its tombstone."""
+
+    def __init__(self, state: MapState) -> None:
+        self._map = state.map
+        self.root = state.root
+        self.sums = state.sums
+        self.bucket_of = state.bucket_of
+        self.deltas = state.deltas
+        self.meet = state.meet
+        self.testimony = state.testimony
+        self.heed = state.heed
+        self.believe = state.believe
+
+    def size(self) -> int:
+        return len(self._map)
+
+    def versions(self, buckets: Collection[int], count: int) -> dict[int, Any]:
+        return {entry_digest(entry): entry for entry in self._map.entries_in(buckets, count) if entry.live}
+
+    def snapshot(self) -> Iterator[Any]:
+        return delta_parts(list(self._map.view.values()))
