@@ -8,6 +8,7 @@ from barrel_p2p import Atom, receive, spawn
 from barrel_p2p.pubsub import history, outbox, wire
 from barrel_p2p.pubsub.chunks import Packer, unpack
 from barrel_p2p.pubsub.messages import MAX_TOPICS, Ack, Addressee, Frame, Interest, key_of
+from barrel_p2p.pubsub.topic_set import joined
 from barrel_p2p.pubsub.service import PubSubService
 from barrel_p2p.term.codec import Codec
 from harness.stories import story
@@ -456,7 +457,9 @@ async def test_malformed_messages_harm_no_other_publisher(world):
             chunks = [type(chunk)(2 * number, chunk.topic, chunk.times, chunk.data)]
             valid = (
                 wire.of_frame(Frame(theirs, 5.0, 7, [Addressee(ours, 0, 0, 1, 1.0)], chunks)),
-                wire.of_interests([Interest(world.rng.choice((theirs, ours)), number, 1.0, key_of(b"prices"))]),
+                wire.of_interests(
+                    [Interest(world.rng.choice((theirs, ours)), number, 1.0, joined([key_of(b"prices")]))]
+                ),
                 wire.of_acks([Ack(ours, theirs, 0, 1, True)]),
             )
             carol.node._kernel.send(ours[0], wire.NAME, spoiled(valid[number % 3], world.rng))

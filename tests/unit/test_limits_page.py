@@ -39,7 +39,7 @@ from barrel_p2p.overlay.hyparview import passive
 from barrel_p2p.overlay.hyparview import wire as hyparview_wire
 from barrel_p2p.overlay.plumtree.machine import PlumtreeConfig
 from barrel_p2p.process import method_calls, process, streamed
-from barrel_p2p.pubsub import exported, history, inbox, messages, outbox, phoenix
+from barrel_p2p.pubsub import exported, history, inbox, known_topics, outbox, phoenix
 from barrel_p2p.registry import proxies, search, search_driver
 from barrel_p2p.replication import entry, hlc, map_state, ormap, send_queues, version_vector
 from barrel_p2p.replication import wire as replication_wire
@@ -123,7 +123,7 @@ LIMITS = {
     "pg": [in_bytes(pg.MAX_BYTES)],
     "history": [in_bytes(history.KEPT_BYTES), (history.KEPT_TICKS * history.TICK_S, "s")],
     "direct-dials": [outbox.MAX_DIRECT],
-    "topics": [messages.MAX_TOPICS, inbox.MAX_PUBLISHERS],
+    "topics": [known_topics.MAX_KEYS, lease_table.MAX_NODES, inbox.MAX_PUBLISHERS],
     "erlang-subscriptions": [exported.MAX_SUBSCRIPTIONS, exported.MAX_TOPIC, exported.MAX_WAITING],
     "phoenix": [phoenix.MAX_POOL, phoenix.MAX_WAITING],
     "fence-tokens": [candidates.MAX_FENCES, votes.MAX_BALLOTS],

@@ -40,6 +40,7 @@ class Feature(StrEnum):
     REFUSAL_CLASSES = "barrel_p2p_refusals"
     REMINDERS = "barrel_p2p_reminders"
     TERM_NAMES = "barrel_p2p_term_names"
+    TOPIC_CHANGES = "barrel_p2p_topic_changes"
     TOPICS = "barrel_p2p_topics"
     ROSTER = "barrel_p2p_roster"
     SPAWN_BOUND = "barrel_p2p_max_mailbox"

@@ -7,7 +7,7 @@ subscription.
 from __future__ import annotations
 
 from collections import OrderedDict, deque
-from collections.abc import Container
+from collections.abc import Collection, Container
 from typing import Final
 
 from msgspec import Struct
@@ -29,7 +29,7 @@ class Held(Struct, gc=False, eq=False):
     """A chunk in memory. The history and the queues of all readers share it."""
 
     chunk: Chunk
-    key: bytes
+    key: int
     end: int
     size: int
     tick: int
@@ -48,8 +48,8 @@ class History:
 
     def __init__(self) -> None:
         self._kept: deque[Held] = deque()
-        self._keys: dict[bytes, int] = {}  # how many of them have each key
-        self._marks: OrderedDict[bytes, Held] = OrderedDict()  # without data, so that a late subscriber sees its loss
+        self._keys: dict[int, int] = {}  # how many of them have each key
+        self._marks: OrderedDict[int, Held] = OrderedDict()  # without data, so that a late subscriber sees its loss
         self._tick = 0
         self.bytes = 0
         self.total = 0
@@ -76,11 +76,11 @@ class History:
         if not held.holders:
             self.total -= held.size
 
-    def of(self, keys: frozenset[bytes] | None, start: int, now: float) -> list[Held]:
+    def of(self, keys: Collection[int] | None, start: int, now: float) -> list[Held]:
         """Return the marks and chunks of these keys from the number ``start`` on. None: of all keys."""
         marks = self._marks.values() if keys is None else [self._marks[key] for key in keys if key in self._marks]
         fresh = [mark for mark in marks if last_time_of(mark.chunk) > now - MARK_S]
-        wanted: Container[bytes] = self._keys if keys is None else keys & self._keys.keys()
+        wanted: Container[int] = self._keys if keys is None else {key for key in keys if key in self._keys}
         kept = [held for held in self._kept if held.key in wanted] if wanted else []
         return [held for held in (*fresh, *kept) if held.end > start]
 

@@ -48,10 +48,10 @@ class Deliver(Struct, frozen=True):
 
 
 class Answer(Struct, frozen=True):
-    """``outdated``: the publisher needs our interest first."""
+    """``outdated``: the publisher has this old version of our interest, and needs the present one first."""
 
     ack: Ack
-    outdated: bool
+    outdated: int | None
 
 
 class _Publisher(Struct):
@@ -80,7 +80,8 @@ class Inbox(TableMachine[Arrived, Deliver | Answer]):
                 break
             publisher.cursor = chunk.end
             self._out.append(Deliver(frame.publisher, chunk, offset))
-        self._out.append(Answer(Ack(frame.publisher, to.run, to.round, publisher.cursor, again), outdated and again))
+        ack = Ack(frame.publisher, to.run, to.round, publisher.cursor, again)
+        self._out.append(Answer(ack, to.version if outdated and again else None))
 
     def _publisher(self, run: Run) -> _Publisher:
         publisher = self._publishers.get(run)

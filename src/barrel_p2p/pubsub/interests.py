@@ -4,11 +4,15 @@ Each node describes itself in one ``Interest`` with a version. Interests are flo
 (RFC 2328, section 13): a node passes each new one to its neighbours, and gives a new neighbour all that it has.
 Channels lose nothing, so nothing has to be repeated, and a cluster without subscribers sends nothing at all.
 
+A node with more than ``FEW_TOPICS`` tells only what has changed, so a login costs the same with any number of topics.
+``known_topics.py`` puts the changes together.
+
 A node that is *absent* has no lease and no channel. Its interest is not passed on, and is forgotten after a while.
 If the node comes back before, its interest is flooded again, because others may lack it by now.
 
-Erlang nodes don't flood. Their neighbours set ``border``. In such a *mixed* cluster each node also broadcasts its own
-interest, when that changes and when a node arrives.
+Erlang nodes don't flood. Nodes of 0.2.0 know no changes. The neighbours of both set ``border``. In such a *mixed*
+cluster each node also broadcasts its own interest, when that changes and when a node arrives. The interest then names
+up to ``MAX_TOPICS``, or else asks for all messages.
 """
 
 from __future__ import annotations
@@ -18,30 +22,33 @@ from math import inf
 from typing import Any, ClassVar, Final
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from barrel_p2p.membership.lease_table import MAX_NODES
-from barrel_p2p.pubsub.messages import MAX_TOPICS, Interest, Run
+from barrel_p2p.pubsub.messages import KEY_BYTES, MANY, MAX_TOPICS, Change, Interest, Run
+from barrel_p2p.pubsub.topic_set import TopicSet, joined, keys_in
 from barrel_p2p.support.machine import StartTimer, TableMachine, TimerFired
 from barrel_p2p.term.types import Atom
 
 PAUSE_S: Final = 0.02  # between two floods of one node, so that many changes share one; not measured
 BROADCAST_PAUSE_S: Final = 0.1  # the same for broadcasts, which cost more
 FORGET_S: Final = 60.0  # after which an absent node is forgotten: twice as long as publishers keep messages for it
-AT_ONCE: Final = 3  # interests in one message; the largest fit the lowest ``max_message``
-SMALL_AT_ONCE: Final = 100  # the same for interests with few topics
-SMALL_BYTES: Final = 256
+MESSAGE_BYTES: Final = 3 * (MAX_TOPICS * KEY_BYTES + 400)  # of the interests in one message: below any ``max_message``
+INTEREST_BYTES: Final = 400  # without the keys, at most
+FEW_TOPICS: Final = 64  # which take about as many bytes as the rest of a message
 
 
 class TopicChanged(Struct, frozen=True):
     """A topic of this node has got its first subscriber, or has lost its last one."""
 
-    key: bytes
+    key: int
     subscribed: bool
 
 
 class NeighbourUp(Struct, frozen=True):
     peer: Atom
     floods: bool
+    knows_changes: bool = True
 
 
 class NeighbourDown(Struct, frozen=True):
@@ -66,6 +73,7 @@ class Outdated(Struct, frozen=True):
     """``peer`` has sent a frame by an old interest of ours."""
 
     peer: Atom
+    version: int
 
 
 class Stopping(Struct, frozen=True):
@@ -86,12 +94,18 @@ class Changed(Struct, frozen=True):
     present: bool
 
 
+class Repeated(Struct, frozen=True):
+    """A change that is not the latest one. It may close a gap."""
+
+    interest: Interest
+
+
 class Forgotten(Struct, frozen=True):
     run: Run
 
 
 Event = TopicChanged | NeighbourUp | NeighbourDown | Heard | NodeChanged | Outdated | Stopping | TimerFired
-Action = Tell | Changed | Forgotten | StartTimer
+Action = Tell | Changed | Repeated | Forgotten | StartTimer
 
 
 class Interests(TableMachine[Event, Action]):
@@ -102,28 +116,36 @@ class Interests(TableMachine[Event, Action]):
 
     Attributes:
         needed: The first version of our own interest that has all topics of this node.
+        own: Our latest interest.
+        topics: Its topics, while it has a ``Change``.
     """
 
     def __init__(self, run: Run, is_present: Callable[[Run], bool]) -> None:
         super().__init__()
         self._is_present = is_present
-        self._own = Interest(run, 0, 0.0, b"")
-        self._keys: dict[bytes, int] = {}  # how many of our topics have each key
-        self._is_current = True  # whether ``_own`` is
+        self.own = Interest(run, 0, 0.0, b"")
+        self._keys: dict[int, int] = {}  # how many of our topics have each key
+        self.topics: TopicSet | None = None
+        self._touched: dict[int, None] = {}  # the keys in which ``topics`` may differ from them
+        self._is_current = True  # whether ``own`` is
         self._has_left = False  # then it wants nothing
         self.needed = 0
         self._known: dict[Atom, dict[int, Interest]] = {}  # by name and creation
         self._count = 0
         self._absent: dict[Run, float] = {}  # since when, the longest first
         self._borders: dict[Run, None] = {}  # of present nodes
-        self._neighbours: dict[Atom, bool] = {}  # whether it floods
-        self._news: dict[Run, Atom | None] = {}  # to be flooded, with the peer that has it already
+        self._neighbours: dict[Atom, NeighbourUp] = {}
+        self._news: dict[Run, list[tuple[Interest, Atom | None]]] = {}  # to be flooded, with the peer that has it
         self._due: dict[str, None] = {}  # timers that run
         self._flooded_at = -inf
 
     @property
     def mixed(self) -> bool:
-        return bool(self._borders) or not all(self._neighbours.values())
+        return bool(self._borders) or self._is_border
+
+    @property
+    def _is_border(self) -> bool:
+        return not all(up.floods and up.knows_changes for up in self._neighbours.values())
 
     def all(self) -> list[Changed]:
         return [Changed(one, one.run not in self._absent) for runs in self._known.values() for one in runs.values()]
@@ -134,32 +156,57 @@ class Interests(TableMachine[Event, Action]):
         count = self._keys[event.key] = self._keys.get(event.key, 0) + (1 if event.subscribed else -1)
         if not count:
             del self._keys[event.key]
-        if self._own.keys is not None:
+        if self.topics is not None:
+            self._touched[event.key] = None
+        if self.own.keys is not None:
             if event.subscribed:
-                self.needed = self._own.version + 1
+                self.needed = self.own.version + 1
             self._own_changed()
         elif len(self._keys) <= MAX_TOPICS // 2:  # not sooner, or a node near the limit would change all the time
             self._own_changed()
 
     def _own_changed(self) -> None:
         self._is_current = False
-        self._spread(self._own.run, None)
+        self._flood_soon()
         self._broadcast_soon()
 
     def _current(self, above: int = 0) -> Interest:
         if not self._is_current:
-            keys = b"".join(self._keys) if len(self._keys) <= MAX_TOPICS else None
-            keys = b"" if self._has_left else keys
-            version = max(self._own.version, above) + 1
-            self._own = Interest(self._own.run, version, self._now, keys, not all(self._neighbours.values()))
+            version = max(self.own.version, above) + 1
+            keys = self._own_keys(follows=not above)
+            self.own = Interest(self.own.run, version, self._now, keys, self._is_border)
+            if isinstance(keys, Change) and keys.is_known and self.topics is not None:
+                self.topics.apply(self.own, keys)
+            self._touched.clear()
             self._is_current = True
-        return self._own
+            self._spread(self.own, None)
+        return self.own
+
+    @property
+    def _tells_changes(self) -> bool:
+        return len(self._keys) > FEW_TOPICS and not self._has_left and not self.mixed
+
+    def _own_keys(self, *, follows: bool) -> bytes | Change | None:
+        """The keys of our next interest. ``follows``: its version is the next one."""
+        if not self._tells_changes:
+            self.topics = None
+            return b"" if self._has_left else joined(self._keys) if len(self._keys) <= MAX_TOPICS else None
+        if isinstance(self.own.keys, bytes):  # so that nobody has to ask when a node gets many topics
+            self.topics = TopicSet(keys_in(self.own.keys))
+            self._touched = dict.fromkeys((*keys_in(self.own.keys), *self._keys))
+        if self.topics is None or not follows or len(self._touched) > MAX_TOPICS:
+            self.topics = TopicSet(self._keys)
+            return MANY
+        added = (key for key in self._touched if key in self._keys)
+        return Change(joined(added), joined(key for key in self._touched if key not in self._keys))
 
     def _outdated(self, event: Outdated) -> None:
-        self._out.append(Tell(event.peer, [self._current()]))
+        own = self._current()
+        changes = None if self.topics is None else self.topics.changes_after(event.version)
+        self._out += tellings(event.peer, changes or [own])
 
     def _stopping(self, event: Stopping) -> None:
-        if self._keys or self._own.keys != b"":
+        if self._keys or self.own.keys != b"":
             self._keys.clear()
             self._own_changed()
         self._flood()
@@ -169,12 +216,13 @@ class Interests(TableMachine[Event, Action]):
     # --- neighbours ---------------------------------------------------------------------------------------------------
 
     def _neighbour_up(self, event: NeighbourUp) -> None:
-        self._neighbours[event.peer] = event.floods
+        self._neighbours[event.peer] = event
         self._set_left(False)
         self._check_border()
         if event.floods:
-            own = [self._own] if self._current().version else []
-            self._tell(event.peer, own + [known.interest for known in self.all() if known.present])
+            own = [self.own] if self._current().version else []
+            known = own + [known.interest for known in self.all() if known.present]
+            self._out += tellings(event.peer, list(map(_without_change, known)))
         else:
             self._broadcast_soon()
 
@@ -189,12 +237,12 @@ class Interests(TableMachine[Event, Action]):
     def _set_left(self, has_left: bool) -> None:
         """A node without neighbours can't flood. Publishers hear of the change because their frames are outdated."""
         if has_left != self._has_left and self._keys:
-            self.needed = self._own.version + 1
+            self.needed = self.own.version + 1
             self._own_changed()
         self._has_left = has_left
 
     def _check_border(self) -> None:
-        if self._own.border == all(self._neighbours.values()):
+        if self.own.border != self._is_border or isinstance(self.own.keys, Change) != self._tells_changes:
             self._own_changed()
 
     # --- other nodes --------------------------------------------------------------------------------------------------
@@ -202,8 +250,8 @@ class Interests(TableMachine[Event, Action]):
     def _heard(self, event: Heard) -> None:
         for interest in event.interests:
             name, creation = run = interest.run
-            if name == self._own.run[0]:
-                if run == self._own.run and interest.version >= self._own.version and interest != self._own:
+            if name == self.own.run[0]:
+                if run == self.own.run and self._is_forged(interest):
                     self._own_changed()  # it is forged, and would hide our subscribers
                     self.needed = self._current(above=interest.version).version
                 continue
@@ -211,8 +259,16 @@ class Interests(TableMachine[Event, Action]):
             if interest.version > known.version if known is not None else self._make_room():
                 self._count += known is None
                 self._known.setdefault(name, {})[creation] = interest
-                self._spread(run, event.peer)
+                self._spread(interest, event.peer)
                 self._judge(interest)
+            elif isinstance(interest.keys, Change):
+                self._out.append(Repeated(interest))
+
+    def _is_forged(self, interest: Interest) -> bool:
+        own = self.own
+        if isinstance(own.keys, Change) and interest.keys in (MANY, None):
+            own = replace(own, keys=interest.keys)
+        return interest.version >= own.version and interest != own
 
     def _make_room(self) -> bool:
         if self._count >= MAX_NODES and self._absent:
@@ -226,7 +282,7 @@ class Interests(TableMachine[Event, Action]):
             present = self._is_present(interest.run)
             if present == (interest.run in self._absent):
                 if present:
-                    self._spread(interest.run, None)
+                    self._spread(interest, None)
                 self._judge(interest)
 
     def _judge(self, interest: Interest) -> None:
@@ -241,7 +297,8 @@ class Interests(TableMachine[Event, Action]):
         elif run not in self._absent:
             self._absent[run] = self._now
             self._start("forget", self._now + FORGET_S)
-        if not was_mixed:
+        if self.mixed != was_mixed:
+            self._check_border()
             self._broadcast_soon()
         self._out.append(Changed(interest, present))
 
@@ -256,27 +313,24 @@ class Interests(TableMachine[Event, Action]):
 
     # --- spreading ----------------------------------------------------------------------------------------------------
 
-    def _spread(self, run: Run, source: Atom | None) -> None:
-        self._news[run] = source
+    def _spread(self, interest: Interest, source: Atom | None) -> None:
+        """A change needs those before it. Any other interest replaces them."""
+        if not (isinstance(interest.keys, Change) and interest.keys.is_known):
+            self._news.pop(interest.run, None)
+        self._news.setdefault(interest.run, []).append((interest, source))
+        self._flood_soon()
+
+    def _flood_soon(self) -> None:
         self._start("flood", max(self._now, self._flooded_at + PAUSE_S))
 
     def _flood(self) -> None:
-        own = self._own.run
-        news = [
-            (self._current() if run == own else self._known[run[0]][run[1]], source)
-            for run, source in self._news.items()
-        ]
+        self._current()
+        news = [one for of_run in self._news.values() for one in of_run]
         self._news.clear()
         self._flooded_at = self._now
-        for peer, floods in self._neighbours.items():
-            if floods:
-                self._tell(peer, [interest for interest, source in news if peer not in (source, interest.run[0])])
-
-    def _tell(self, peer: Atom, interests: list[Interest]) -> None:
-        small = [interest for interest in interests if len(interest.keys or b"") <= SMALL_BYTES]
-        large = [interest for interest in interests if len(interest.keys or b"") > SMALL_BYTES]
-        for some, step in ((small, SMALL_AT_ONCE), (large, AT_ONCE)):
-            self._out += [Tell(peer, some[at : at + step]) for at in range(0, len(some), step)]
+        for peer, up in self._neighbours.items():
+            if up.floods:
+                self._out += tellings(peer, [one for one, source in news if peer not in (source, one.run[0])])
 
     def _broadcast_soon(self) -> None:
         if self.mixed:
@@ -288,12 +342,12 @@ class Interests(TableMachine[Event, Action]):
             self._out.append(StartTimer(timer, at, relaxed=timer == "forget"))
 
     def _timer_fired(self, event: TimerFired) -> None:
-        del self._due[event.timer]
         if event.timer == "flood":
-            self._flood()
-        elif event.timer == "broadcast":
+            self._flood()  # while its timer still counts as running, so that it starts no other
+        del self._due[event.timer]
+        if event.timer == "broadcast":
             self._out.append(Tell(None, [self._current()]))
-        else:
+        elif event.timer == "forget":
             for run, since in list(self._absent.items()):
                 if self._now < since + FORGET_S:
                     self._start("forget", since + FORGET_S)
@@ -310,3 +364,21 @@ class Interests(TableMachine[Event, Action]):
         Stopping: _stopping,
         TimerFired: _timer_fired,
     }
+
+
+def tellings(peer: Atom, interests: list[Interest]) -> list[Tell]:
+    """The messages that carry some interests, in their order."""
+    messages: list[Tell] = []
+    room = 0
+    for interest in interests:
+        room -= INTEREST_BYTES + interest.size
+        if room < 0:
+            messages.append(Tell(peer, []))
+            room = MESSAGE_BYTES - INTEREST_BYTES - interest.size
+        messages[-1].interests.append(interest)
+    return messages
+
+
+def _without_change(interest: Interest) -> Interest:
+    """A new neighbour has no use for the last change."""
+    return replace(interest, keys=MANY) if isinstance(interest.keys, Change) else interest

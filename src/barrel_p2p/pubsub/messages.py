@@ -10,7 +10,7 @@ from msgspec import Struct
 from barrel_p2p.term.types import Atom
 
 KEY_BYTES: Final = 4  # of the hash of a topic. If two topics collide, a node gets messages that it ignores
-MAX_TOPICS: Final = 4096  # that a node names to others. With more it asks for all messages
+MAX_TOPICS: Final = 4096  # in one interest
 TIME_BYTES: Final = 8  # of the time of one message, a big-endian double
 CHUNK_BYTES: Final = 32 << 10  # a chunk is closed at this size
 FRAME_BYTES: Final = 128 << 10  # of the chunks of a frame, unless it has only one. A subscriber takes a millisecond
@@ -19,8 +19,19 @@ FRAME_BYTES: Final = 128 << 10  # of the chunks of a frame, unless it has only o
 Run = tuple[Atom, int]
 
 
-def key_of(topic: bytes) -> bytes:
-    return crc32(topic).to_bytes(KEY_BYTES, "big")
+def key_of(topic: bytes) -> int:
+    return crc32(topic)
+
+
+class Change(Struct, frozen=True, gc=False):
+    """How the topics of a node differ from those of the version before, as joined keys."""
+
+    added: bytes = b""
+    removed: bytes = b""
+    is_known: bool = True
+
+
+MANY: Final = Change(is_known=False)  # whoever needs the topics must ask for them
 
 
 class Interest(Struct, frozen=True, gc=False):
@@ -29,23 +40,39 @@ class Interest(Struct, frozen=True, gc=False):
     Attributes:
         version: A greater one replaces it.
         taken_at: When this was true, by the monotonic clock of that node.
-        keys: The ``key_of`` each topic, joined. None: all topics.
-        border: The node has a neighbour that doesn't speak this protocol.
+        keys: The ``key_of`` each topic, joined. A ``Change`` if there are many. None: all topics.
+        border: The node has a neighbour that doesn't speak this protocol, or knows no changes.
     """
 
     run: Run
     version: int
     taken_at: float
-    keys: bytes | None
+    keys: bytes | Change | None
     border: bool = False
 
-    def wants(self, key: bytes) -> bool:
-        """A match across two keys is as rare as a collision, and as harmless."""
-        return self.keys is None or key in self.keys
+    @property
+    def size(self) -> int:
+        """The bytes of its keys."""
+        keys = self.keys
+        return len(keys.added) + len(keys.removed) if isinstance(keys, Change) else len(keys or b"")
 
-    def key_set(self) -> frozenset[bytes]:
-        keys = self.keys or b""
-        return frozenset(keys[at : at + KEY_BYTES] for at in range(0, len(keys), KEY_BYTES))
+
+class Ask(Struct, frozen=True, gc=False):
+    """The sender needs the topics of ``run``. It has those of ``version``, or none if that is 0."""
+
+    run: Run
+    version: int
+
+
+class Piece(Struct, frozen=True, gc=False):
+    """A part of the joined keys of a version of an ``Interest``, which begins at the byte ``offset``."""
+
+    run: Run
+    version: int
+    taken_at: float
+    offset: int
+    keys: bytes
+    is_last: bool
 
 
 class Chunk(Struct, frozen=True, gc=False):

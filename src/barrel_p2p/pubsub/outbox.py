@@ -18,7 +18,7 @@ they take half of it, each reader gets an equal share of another quarter. Publis
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable
 from heapq import merge
 from operator import attrgetter
 from typing import Any, ClassVar, Final, Literal
@@ -26,8 +26,9 @@ from typing import Any, ClassVar, Final, Literal
 from msgspec import Struct, field
 
 from barrel_p2p.pubsub.history import TICK_S, Held, History
-from barrel_p2p.pubsub.interests import Changed, Forgotten
-from barrel_p2p.pubsub.messages import FRAME_BYTES, Ack, Addressee, Chunk, Interest, Run
+from barrel_p2p.pubsub.interests import Forgotten
+from barrel_p2p.pubsub.known_topics import Topics, Wanted
+from barrel_p2p.pubsub.messages import FRAME_BYTES, Ack, Addressee, Chunk, Run
 from barrel_p2p.support.machine import StartTimer, TableMachine, TimerFired
 from barrel_p2p.term.types import Atom
 
@@ -77,10 +78,10 @@ class Dial(Struct, frozen=True):
 
 
 class Congested(Struct, frozen=True):
-    """Publishers of the topics of ``interest`` must wait. None: they may go on."""
+    """Publishers of these topics must wait. None: they may go on."""
 
     run: Run
-    interest: Interest | None
+    topics: Topics | None
 
 
 class Dropped(Struct, frozen=True):
@@ -92,12 +93,12 @@ class Dropped(Struct, frozen=True):
     first: bool
 
 
-Event = Published | Joined | Changed | Forgotten | Ack | LinkChanged | Refused | TimerFired
+Event = Published | Joined | Wanted | Forgotten | Ack | LinkChanged | Refused | TimerFired
 Action = Send | Dial | Congested | Dropped | StartTimer
 
 
 class _Reader(Struct, eq=False):
-    interest: Interest
+    topics: Topics
     present: bool = False
     flying: deque[Held] = field(default_factory=deque)  # sent in this round, and not acknowledged
     waiting: deque[Held] = field(default_factory=deque)
@@ -134,7 +135,7 @@ class Outbox(TableMachine[Event, Action]):
         self.progress = 0
         self._awaited = 0  # bytes of the chunks that present readers hold
         self._readers: dict[Run, _Reader] = {}
-        self._routes: dict[bytes, list[_Reader]] = {}
+        self._routes: dict[int, list[_Reader]] = {}
         self._in_tree: dict[_Reader, None] = {}  # their next frame is a broadcast
         self._due: dict[str, None] = {}  # timers that run
 
@@ -145,7 +146,7 @@ class Outbox(TableMachine[Event, Action]):
     def undelivered(self) -> dict[Atom, int]:
         """How many messages each present node has not acknowledged."""
         readers = (reader for reader in self._readers.values() if reader.present)
-        counts = {reader.interest.run[0]: _messages((*reader.flying, *reader.waiting)) for reader in readers}
+        counts = {reader.topics.run[0]: _messages((*reader.flying, *reader.waiting)) for reader in readers}
         return {name: count for name, count in counts.items() if count}
 
     # --- events -------------------------------------------------------------------------------------------------------
@@ -170,17 +171,18 @@ class Outbox(TableMachine[Event, Action]):
     def _joined(self, event: Joined) -> None:
         self.history.erase_past()
 
-    def _changed(self, event: Changed) -> None:
-        interest = event.interest
-        reader = self._readers.get(interest.run)
+    def _wanted(self, event: Wanted) -> None:
+        topics, added = event.topics, event.added
+        reader = self._readers.get(topics.run)
         if reader is None:
             if not event.present:  # it may not exist. If it arrives, the history serves it
                 return
-            reader = self._readers[interest.run] = _Reader(Interest(interest.run, -1, 0.0, b""))
-        old, reader.interest = reader.interest, interest
-        if interest.keys != old.keys:
+            reader, added = _Reader(topics), None
+            self._readers[topics.run] = reader
+        old, reader.topics = reader.topics, topics
+        if added is None or old != topics:
             self._routes.clear()
-            self._requeue(reader, old)
+            self._requeue(reader, added)
         if reader.present != event.present:
             reader.present = event.present
             for held in (*reader.flying, *reader.waiting):
@@ -188,17 +190,14 @@ class Outbox(TableMachine[Event, Action]):
             reader.silent, reader.dialled, reader.unreachable = 0, False, False
             self._rewind(reader)
         if reader.congested:
-            self._out.append(Congested(interest.run, interest))
+            self._out.append(Congested(topics.run, topics))
         self._serve_soon(reader)
 
-    def _requeue(self, reader: _Reader, old: Interest) -> None:
-        """Make the queue fit the topics of a new interest."""
-        new = reader.interest
-        added = None if new.keys is None else new.key_set() - old.key_set()
+    def _requeue(self, reader: _Reader, added: Collection[int] | None) -> None:
+        """Make the queue fit new topics. Messages of the former ones are queued, or below the cursor."""
         before = [*reader.flying, *reader.waiting]
-        earlier = [] if old.keys is None else self.history.of(added, reader.cursor, self._now)
-        queue = {held.end: held for held in earlier}
-        queue |= {held.end: held for held in before if new.wants(held.key)}
+        earlier = self.history.of(added, reader.cursor, self._now)
+        queue = {held.end: held for held in (*earlier, *before) if reader.topics.wants(held.key)}
         after = sorted(queue.values(), key=_END)
         if after != before:
             self._replace_queue(reader, after)
@@ -265,7 +264,7 @@ class Outbox(TableMachine[Event, Action]):
                 continue
             reader.silent += 1
             if reader.silent % PROBE_TICKS == SILENT_TICKS:
-                connected = self._is_connected(reader.interest.run[0])
+                connected = self._is_connected(reader.topics.run[0])
                 if reader.dialled and not connected:  # a dial can take long to fail
                     reader.dialled, reader.unreachable = False, True
                 if reader.flying and connected:
@@ -280,12 +279,12 @@ class Outbox(TableMachine[Event, Action]):
 
     # --- sending ------------------------------------------------------------------------------------------------------
 
-    def _readers_of(self, key: bytes) -> list[_Reader]:
+    def _readers_of(self, key: int) -> list[_Reader]:
         readers = self._routes.get(key)
         if readers is None:
             if len(self._routes) >= MAX_ROUTES:
                 self._routes.clear()
-            readers = self._routes[key] = [reader for reader in self._readers.values() if reader.interest.wants(key)]
+            readers = self._routes[key] = [reader for reader in self._readers.values() if reader.topics.wants(key)]
         return readers
 
     def _serve_soon(self, reader: _Reader) -> None:
@@ -299,7 +298,7 @@ class Outbox(TableMachine[Event, Action]):
         """Send what the window of a reader allows, or choose the way there."""
         self._in_tree.pop(reader, None)
         if reader.present and reader.bytes:
-            if self._is_connected(reader.interest.run[0]):
+            if self._is_connected(reader.topics.run[0]):
                 while reader.waiting and reader.flying_bytes < self._window:
                     frame = _fill(reader.waiting)
                     self._out.append(Send([_address(reader)], [held.chunk for held in frame], broadcast=False))
@@ -311,14 +310,14 @@ class Outbox(TableMachine[Event, Action]):
             limit = min(limit, self._max_bytes // (4 * len(self._readers)))
         if reader.congested != (reader.present and reader.bytes > limit):
             reader.congested = not reader.congested
-            self._out.append(Congested(reader.interest.run, reader.interest if reader.congested else None))
+            self._out.append(Congested(reader.topics.run, reader.topics if reader.congested else None))
 
     def _find_way(self, reader: _Reader) -> None:
         held = (reader.waiting or reader.flying)[0]
         wide = len(self._readers_of(held.key)) > MAX_DIRECT and held.size <= MAX_IN_TREE
         if not wide and not reader.dialled:
             reader.dialled = True
-            self._out.append(Dial(reader.interest.run[0]))
+            self._out.append(Dial(reader.topics.run[0]))
         if wide or reader.unreachable:
             self._in_tree[reader] = None
 
@@ -394,13 +393,13 @@ class Outbox(TableMachine[Event, Action]):
 
     def _report(self, reader: _Reader, lost: Iterable[Held], reason: Reason) -> None:
         if count := _messages(lost):
-            self._out.append(Dropped(reader.interest.run[0], count, reason, not reader.has_lost))
+            self._out.append(Dropped(reader.topics.run[0], count, reason, not reader.has_lost))
             reader.has_lost = True
 
     _handlers: ClassVar[dict[type, Callable[[Any, Any], None]]] = {
         Published: _published,
         Joined: _joined,
-        Changed: _changed,
+        Wanted: _wanted,
         Forgotten: _forgotten,
         Ack: _acknowledged,
         LinkChanged: _link_changed,
@@ -410,8 +409,8 @@ class Outbox(TableMachine[Event, Action]):
 
 
 def _address(reader: _Reader) -> Addressee:
-    interest = reader.interest
-    return Addressee(interest.run, reader.round, reader.after, interest.version, interest.taken_at)
+    topics = reader.topics
+    return Addressee(topics.run, reader.round, reader.after, topics.version, topics.taken_at)
 
 
 def _fill(queue: Iterable[Held]) -> list[Held]:

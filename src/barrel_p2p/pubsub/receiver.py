@@ -37,9 +37,11 @@ ACKS_AT_ONCE: Final = 100  # fit the lowest ``max_message``
 
 
 class Receiver(Driver):
-    """``outdated(publisher)`` gives our interest to a publisher that lacks it."""
+    """``outdated(publisher, version)`` gives our interest to a publisher that lacks it."""
 
-    def __init__(self, context: ServiceContext, subscribers: Subscribers, outdated: Callable[[Atom], None]) -> None:
+    def __init__(
+        self, context: ServiceContext, subscribers: Subscribers, outdated: Callable[[Atom, int], None]
+    ) -> None:
         super().__init__(Inbox(), context)
         self._context = context
         self._subscribers = subscribers
@@ -114,8 +116,8 @@ class Receiver(Driver):
         if blocking:
             return
         if self._context.is_connected(publisher[0]):
-            if answer.outdated:
-                self._outdated(publisher[0])
+            if answer.outdated is not None:
+                self._outdated(publisher[0], answer.outdated)
             self._context.send(publisher[0], wire.NAME, wire.of_acks([answer.ack]))
         else:
             self.pass_on(answer.ack)

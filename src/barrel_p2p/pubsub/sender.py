@@ -12,7 +12,8 @@ from barrel_p2p.overlay.broadcast import BroadcastDriver
 from barrel_p2p.process.process import Gate
 from barrel_p2p.pubsub import outbox, wire
 from barrel_p2p.pubsub.chunks import Packer
-from barrel_p2p.pubsub.messages import Frame, Interest, Run, key_of
+from barrel_p2p.pubsub.known_topics import Topics
+from barrel_p2p.pubsub.messages import Frame, Run, key_of
 from barrel_p2p.support.machine import Driver
 from barrel_p2p.term.codec import Codec
 from barrel_p2p.term.types import Atom
@@ -42,7 +43,7 @@ class Sender(Driver):
     A frame costs as much as a hundred small messages, so a steady publisher should fill it.
 
     Attributes:
-        congested: The interests of the nodes that publishers must wait for, each with its gate.
+        congested: The topics of the nodes that publishers must wait for, each with its gate.
         flushed_at: When the last message went into the ``Outbox``.
     """
 
@@ -56,7 +57,7 @@ class Sender(Driver):
         self._packer = Packer(Codec(max_bytes=(1 << 32) - 1))  # each message was checked against the limits
         self._collects = False
         self._added = False  # in this turn
-        self.congested: dict[Run, tuple[Interest, Gate]] = {}
+        self.congested: dict[Run, tuple[Topics, Gate]] = {}
         self.flushed_at = context.now()
 
     def add(self, topic: bytes, body: bytes) -> bool:
@@ -74,7 +75,7 @@ class Sender(Driver):
     def gates(self, topic: bytes) -> list[Gate]:
         """The closed gates of the nodes that subscribe to a topic."""
         key = key_of(topic)
-        return [gate for interest, gate in self.congested.values() if interest.wants(key)]
+        return [gate for topics, gate in self.congested.values() if topics.wants(key)]
 
     def flush(self) -> None:
         if chunks := self._packer.take():
@@ -111,12 +112,12 @@ class Sender(Driver):
                 self._context.dial(peer, wire.NAME)
             case outbox.Congested(run, None):
                 self.congested.pop(run)[1].open()
-            case outbox.Congested(run, Interest() as interest):
+            case outbox.Congested(run, Topics() as topics):
                 if run in self.congested:  # its topics have changed, so its publishers must look again
                     self.congested[run][1].open()
                 gate = Gate()
                 gate.closed = True
-                self.congested[run] = (interest, gate)
+                self.congested[run] = (topics, gate)
             case outbox.Dropped(peer, count, reason, first):
                 self._dropped(peer, count, reason, first=first)
 

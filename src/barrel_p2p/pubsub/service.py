@@ -29,11 +29,13 @@ from barrel_p2p.process.process import Gate
 from barrel_p2p.pubsub import interests, wire
 from barrel_p2p.pubsub.exported import ExportedTopics
 from barrel_p2p.pubsub.inbox import Arrived
+from barrel_p2p.pubsub.known_topics import PieceReceived, Publishing
 from barrel_p2p.pubsub.messages import Run, key_of
 from barrel_p2p.pubsub.outbox import Joined, LinkChanged
 from barrel_p2p.pubsub.receiver import Receiver
 from barrel_p2p.pubsub.sender import Sender, epoch_ms
 from barrel_p2p.pubsub.subscribers import Subscribers
+from barrel_p2p.pubsub.topics_driver import TopicsDriver
 from barrel_p2p.support.shown import Shown
 from barrel_p2p.term.node_name import is_visitor
 from barrel_p2p.term.types import Atom
@@ -59,7 +61,8 @@ class PubSubService(PeerDriver, PeerListener, NodeService):
         self.subscribers = Subscribers(kernel, self._topic_changed, lambda process: self._receiver.release(process))
         self.exported = ExportedTopics(kernel, self.subscribers, self.publish)
         self._sender: Sender | None = None  # until this node publishes
-        self._receiver = Receiver(kernel, self.subscribers, lambda peer: self.tell(interests.Outdated(peer)))
+        self._receiver = Receiver(kernel, self.subscribers, lambda *known: self.tell(interests.Outdated(*known)))
+        self._topics = TopicsDriver(kernel, overlay, self._interests, self._tell_sender)
         self._standing: Literal["new", "member", "left"] = "new"
         self._published = 0
         self._paced = 0  # calls of ``publish``
@@ -83,7 +86,7 @@ class PubSubService(PeerDriver, PeerListener, NodeService):
         finally:
             super().stop()
             self._overlay.broadcasts.handle(wire.NAME, None)
-            for part in (self._sender, self._receiver):
+            for part in (self._sender, self._receiver, self._topics):
                 if part is not None:
                     part.stop()
 
@@ -145,9 +148,14 @@ class PubSubService(PeerDriver, PeerListener, NodeService):
 
     def _start_sender(self) -> Sender:
         sender = self._sender = Sender(self._kernel, self._overlay.broadcasts)
-        for known in self._interests.all():
+        for known in self._topics.machine.all():
             sender.tell(known)
+        self._topics.tell(Publishing())
         return sender
+
+    def _tell_sender(self, event: Any) -> None:
+        if self._sender is not None:
+            self._sender.tell(event)
 
     # --- nodes that come and go ---------------------------------------------------------------------------------------
 
@@ -166,7 +174,9 @@ class PubSubService(PeerDriver, PeerListener, NodeService):
                     self._sender.tell(Joined())
                 self._standing = "member"
                 channel = self._kernel.channels.get(Atom(peer))
-                self.tell(interests.NeighbourUp(Atom(peer), channel is None or channel.understands(Feature.TOPICS)))
+                floods = channel is None or channel.understands(Feature.TOPICS)
+                knows_changes = channel is None or channel.understands(Feature.TOPIC_CHANGES)
+                self.tell(interests.NeighbourUp(Atom(peer), floods, knows_changes))
             case PeerDown(peer):
                 self.tell(interests.NeighbourDown(Atom(peer)))
             case Left():
@@ -212,6 +222,10 @@ class PubSubService(PeerDriver, PeerListener, NodeService):
                             self._sender.tell(ack)
                 case (Atom() as kind, rows) if kind == wire.INTERESTS:
                     self.tell(interests.Heard(peer, wire.interests_in(rows)))
+                case (Atom() as kind, run, version) if kind == wire.ASK and channel is not None:
+                    self._topics.answer(channel, wire.ask_in(run, version))
+                case (Atom() as kind, *fields) if kind == wire.PIECE and channel is not None:
+                    self._topics.tell(PieceReceived(peer, wire.piece_in(fields)))
                 case _:
                     raise wire.Malformed("unknown message")
         except wire.Malformed as error:
@@ -230,9 +244,10 @@ class PubSubService(PeerDriver, PeerListener, NodeService):
 
     def _perform(self, action: interests.Action) -> None:
         if not isinstance(action, interests.Tell):
-            if self._sender is not None:
-                self._sender.tell(action)
+            self._topics.tell(action)
         elif action.peer is None:
             self._overlay.broadcasts.publish(wire.NAME, wire.of_interests(action.interests))
         else:
-            self._send(action.peer, wire.of_interests(action.interests))
+            channel = self._kernel.channels.get(action.peer)
+            changes = channel is not None and channel.understands(Feature.TOPIC_CHANGES)
+            self._send(action.peer, wire.of_interests(action.interests, changes=changes))

@@ -1,10 +1,12 @@
 """The messages of publish/subscribe as terms. A run of a node is ``{Name, Creation}``::
 
-    {interests, [{Run, Version, TakenAt, Keys | all, Border}]}
+    {interests, [{Run, Version, TakenAt, Keys | all | many | {Added, Removed}, Border}]}
     {frame, Run, SentAt, EpochMs, [{Run, Round, After, Version, TakenAt}], [{First, Topic, Times, Data}]}
     {acks, [{Publisher, Reader, Round, Cursor, Again, Hops}]}
+    {ask, Run, Version}  {piece, Run, Version, TakenAt, Offset, Keys, IsLast}
 
-They go to the name ``barrel_p2p_topics``. The first two also travel as broadcasts with that tag.
+They go to the name ``barrel_p2p_topics``. The first two also travel as broadcasts with that tag. The last two, and
+interests with changes, go only to nodes with ``Feature.TOPIC_CHANGES``.
 """
 
 from __future__ import annotations
@@ -20,13 +22,17 @@ from barrel_p2p.pubsub.messages import (
     CHUNK_BYTES,
     FRAME_BYTES,
     KEY_BYTES,
+    MANY,
     MAX_TOPICS,
     TIME_BYTES,
     Ack,
     Addressee,
+    Ask,
+    Change,
     Chunk,
     Frame,
     Interest,
+    Piece,
     Run,
 )
 from barrel_p2p.term.node_name import is_node_name
@@ -36,7 +42,10 @@ NAME: Final = Atom(Feature.TOPICS.value)
 INTERESTS: Final = Atom("interests")
 FRAME: Final = Atom("frame")
 ACKS: Final = Atom("acks")
+ASK: Final = Atom("ask")
+PIECE: Final = Atom("piece")
 ALL: Final = Atom("all")
+_MANY: Final = Atom("many")
 
 MAX_ITEMS: Final = 2 * MAX_NODES  # of a list. Each node may appear with two runs
 
@@ -45,9 +54,23 @@ class Malformed(ValueError):
     """A peer sent a term that is no message of this protocol."""
 
 
-def of_interests(interests: Sequence[Interest]) -> tuple[Any, ...]:
-    rows = [(i.run, i.version, i.taken_at, ALL if i.keys is None else i.keys, i.border) for i in interests]
-    return (INTERESTS, rows)
+def of_interests(interests: Sequence[Interest], *, changes: bool = False) -> tuple[Any, ...]:
+    """Without ``changes``, a node with many topics asks for all."""
+
+    def keys(of: bytes | Change | None) -> Any:
+        if isinstance(of, Change) and changes:
+            return (of.added, of.removed) if of.is_known else _MANY
+        return of if isinstance(of, bytes) else ALL
+
+    return (INTERESTS, [(i.run, i.version, i.taken_at, keys(i.keys), i.border) for i in interests])
+
+
+def of_ask(ask: Ask) -> tuple[Any, ...]:
+    return (ASK, *astuple(ask))
+
+
+def of_piece(piece: Piece) -> tuple[Any, ...]:
+    return (PIECE, *astuple(piece))
 
 
 def of_frame(frame: Frame) -> tuple[Any, ...]:
@@ -67,6 +90,17 @@ def acks_in(rows: Any) -> list[Ack]:
     return [_ack(row) for row in _list(rows)]
 
 
+def ask_in(run: Any, version: Any) -> Ask:
+    return Ask(_run(run), _number(version))
+
+
+def piece_in(fields: Sequence[Any]) -> Piece:
+    match fields:
+        case (run, version, float() as taken_at, offset, keys, bool() as is_last):
+            return Piece(_run(run), _number(version), taken_at, _number(offset), _keys(keys, 2 * MAX_TOPICS), is_last)
+    raise Malformed("not a piece")
+
+
 def frame_in(fields: Sequence[Any], reader: Run) -> Frame:
     """Return the frame with only its part for ``reader``, which may be nothing."""
     match fields:
@@ -81,11 +115,23 @@ def frame_in(fields: Sequence[Any], reader: Run) -> Frame:
 def _interest(row: Any) -> Interest:
     match row:
         case (run, version, float() as taken_at, keys, bool() as border):
-            if type(keys) is Atom and keys == ALL:
-                return Interest(_run(run), _number(version), taken_at, None, border)
-            if type(keys) is bytes and len(keys) <= MAX_TOPICS * KEY_BYTES:
-                return Interest(_run(run), _number(version), taken_at, keys, border)
+            return Interest(_run(run), _number(version), taken_at, _topics(keys), border)
     raise Malformed("not an interest")
+
+
+def _topics(term: Any) -> bytes | Change | None:
+    match term:
+        case Atom() if term in (ALL, _MANY):
+            return None if term == ALL else MANY
+        case (bytes() as added, removed):
+            return Change(_keys(added, MAX_TOPICS), _keys(removed, MAX_TOPICS - len(added) // KEY_BYTES))
+    return _keys(term, MAX_TOPICS)
+
+
+def _keys(term: Any, limit: int) -> bytes:
+    if type(term) is not bytes or len(term) > limit * KEY_BYTES or len(term) % KEY_BYTES:
+        raise Malformed("not the keys of topics")
+    return term
 
 
 def _addressee(row: Any) -> Addressee:

@@ -12,7 +12,7 @@ from barrel_p2p.pubsub.messages import Interest, key_of
 from barrel_p2p.support.machine import StartTimer, TimerFired
 
 ALICE, BOB, CAROL, DAVE = (Atom(f"{name}@10.0.0.1") for name in ("alice", "bob", "carol", "dave"))
-PRICES = key_of(b"prices")
+PRICES = key_of(b"prices").to_bytes(4, "big")
 
 
 class Alice:
@@ -56,7 +56,7 @@ def test_news_go_to_the_other_neighbours_once_and_again_when_their_node_is_back(
 
 def test_beside_a_node_that_does_not_flood_the_own_interest_is_a_broadcast() -> None:
     alice = Alice()
-    alice.tell(NeighbourUp(BOB, True), TopicChanged(PRICES, True))
+    alice.tell(NeighbourUp(BOB, True), TopicChanged(key_of(b"prices"), True))
     for event in (Heard(BOB, [Interest((BOB, 1), 1, 0.0, b"", border=True)]), NodeChanged(DAVE, True)):
         assert [(peer, interest.keys) for peer, interest in alice.tell(event)] == [(None, PRICES)]
     alice.tell(Heard(BOB, [Interest((BOB, 1), 2, 0.0, b"")]))
@@ -66,7 +66,7 @@ def test_beside_a_node_that_does_not_flood_the_own_interest_is_a_broadcast() -> 
 
 def test_a_forged_interest_of_this_node_is_replaced() -> None:
     alice = Alice()
-    alice.tell(NeighbourUp(BOB, True), TopicChanged(PRICES, True))
+    alice.tell(NeighbourUp(BOB, True), TopicChanged(key_of(b"prices"), True))
     ((_, own),) = alice.tell(Heard(BOB, [Interest((ALICE, 1), 70, 0.0, b"")]))
     assert own.version > 70 and own.keys == PRICES
 

@@ -1,0 +1,228 @@
+"""Follows the topics of other nodes, from their interests.
+
+The interest of a node with many topics has only a change. A node that lacks the topics, or has missed a change, asks a
+neighbour for them, and after that the node itself. It gets the missing changes, or else all topics in pieces. Until
+then the other node counts as subscribing to all topics, so nothing is lost.
+
+A client passes changes on, but asks for topics only once it publishes.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, ClassVar, Final
+
+from msgspec import Struct, field
+
+from barrel_p2p.pubsub.interests import Changed, Forgotten, Repeated
+from barrel_p2p.pubsub.messages import KEY_BYTES, MAX_TOPICS, Ask, Change, Interest, Piece, Run
+from barrel_p2p.pubsub.topic_set import TopicSet, keys_in
+from barrel_p2p.support.machine import StartTimer, StopTimer, TableMachine, TimerFired
+from barrel_p2p.term.types import Atom
+
+MAX_KEYS: Final = 1 << 24  # of all nodes, 64 MiB. A node whose topics don't fit gets all messages
+WAIT_S: Final = 0.5  # for an answer. It doubles each time. Publishers keep all messages for four times as long
+MAX_WAIT_S: Final = 60.0
+
+
+class Topics(Struct, frozen=True):
+    """What a node subscribes to, by a version of its ``Interest``. ``keys`` may have later changes. None: all."""
+
+    run: Run
+    version: int
+    taken_at: float
+    keys: TopicSet | None
+
+    def wants(self, key: int) -> bool:
+        return self.keys is None or key in self.keys
+
+
+class Publishing(Struct, frozen=True):
+    """This node needs the topics of others from now on."""
+
+
+class PieceReceived(Struct, frozen=True):
+    peer: Atom
+    piece: Piece
+
+
+class Wanted(Struct, frozen=True):
+    """The topics of a node are new, or the node has come or gone. ``added`` are its new keys. None: any may be."""
+
+    topics: Topics
+    present: bool
+    added: tuple[int, ...] | None
+
+
+class Request(Struct, frozen=True):
+    peer: Atom
+    ask: Ask
+
+
+Event = Changed | Repeated | Forgotten | Publishing | PieceReceived | TimerFired
+Action = Wanted | Forgotten | Request | StartTimer | StopTimer
+
+
+class _Node(Struct):
+    latest: Interest
+    topics: Topics
+    present: bool = False
+    asked: Atom | None = None
+    wait_s: float = 0.0
+    has_progress: bool = False  # since the timer was started
+    pieces: bytearray = field(default_factory=bytearray)
+    pieces_version: int = -1
+
+    @property
+    def is_behind(self) -> bool:
+        if self.topics.keys is None:
+            return isinstance(self.latest.keys, Change)
+        return self.topics.version < self.latest.version
+
+
+class KnownTopics(TableMachine[Event, Action]):
+    """The topics of the other nodes.
+
+    Args:
+        is_needed: Whether this node asks for topics before it publishes.
+        helper: Returns a neighbour that may know the topics of a node, or else that node.
+    """
+
+    def __init__(self, *, is_needed: bool, helper: Callable[[Atom], Atom]) -> None:
+        super().__init__()
+        self._is_needed = is_needed
+        self._helper = helper
+        self._nodes: dict[Run, _Node] = {}
+
+    def all(self) -> list[Wanted]:
+        return [Wanted(node.topics, node.present, None) for node in self._nodes.values()]
+
+    def of(self, run: Run) -> Topics | None:
+        node = self._nodes.get(run)
+        return None if node is None else node.topics
+
+    def _changed(self, event: Changed) -> None:
+        interest = event.interest
+        node = self._nodes.get(interest.run)
+        if node is None:
+            node = self._nodes[interest.run] = _Node(interest, Topics(interest.run, 0, 0.0, TopicSet()))
+        node.latest, node.present = interest, event.present
+        if not self._take(node, interest):
+            self._out.append(Wanted(node.topics, node.present, ()))
+        self._check(node)
+
+    def _repeated(self, event: Repeated) -> None:
+        node = self._nodes.get(event.interest.run)
+        if node is not None and self._take(node, event.interest):
+            self._check(node)
+
+    def _take(self, node: _Node, interest: Interest) -> bool:
+        """Return whether the topics have got a new version."""
+        old, keys = node.topics, interest.keys
+        if interest.version <= old.version:
+            return False
+        if isinstance(keys, bytes):
+            self._replace(node, interest.version, interest.taken_at, keys)
+        elif keys is not None and old.keys is not None and keys.is_known and interest.version == old.version + 1:
+            if keys.added and self._room() <= 0:
+                self._replace(node, interest.version, interest.taken_at, None)
+                return True
+            old.keys.apply(interest, keys)
+            node.topics, node.has_progress = Topics(old.run, interest.version, interest.taken_at, old.keys), True
+            self._out.append(Wanted(node.topics, node.present, keys_in(keys.added)))
+        elif keys is None or old.keys is None or not old.version or not self._is_needed:
+            self._replace(node, interest.version, interest.taken_at, None)
+        else:
+            return False  # the former topics serve until the missing changes have come
+        return True
+
+    def _replace(self, node: _Node, version: int, taken_at: float, data: bytes | None) -> None:
+        old, keys = node.topics.keys, None if data is None else keys_in(data)
+        node.topics = Topics(node.topics.run, version, taken_at, None if keys is None else TopicSet(keys))
+        added: tuple[int, ...] | None = ()
+        if old is not None:
+            is_few = keys is not None and len(keys) <= MAX_TOPICS
+            added = tuple(key for key in keys or () if key not in old) if is_few else None
+        self._out.append(Wanted(node.topics, node.present, added))
+
+    def _room(self) -> int:
+        return MAX_KEYS - sum(
+            len(node.topics.keys or ()) + len(node.pieces) // KEY_BYTES for node in self._nodes.values()
+        )
+
+    def _forgotten(self, event: Forgotten) -> None:
+        if self._nodes.pop(event.run, None) is not None:
+            self._out += [StopTimer(event.run), event]
+
+    # --- asking -------------------------------------------------------------------------------------------------------
+
+    def _publishing(self, event: Publishing) -> None:
+        self._is_needed = True
+        for node in self._nodes.values():
+            self._check(node)
+
+    def _check(self, node: _Node) -> None:
+        run = node.topics.run
+        if self._is_needed and node.present and node.is_behind:
+            if node.asked is None:
+                node.wait_s = WAIT_S
+                self._ask(node, self._helper(run[0]))
+        elif node.asked is not None:
+            node.asked = None
+            node.pieces.clear()
+            self._out.append(StopTimer(run))
+
+    def _ask(self, node: _Node, peer: Atom) -> None:
+        topics = node.topics
+        node.asked, node.has_progress = peer, False
+        self._out.append(Request(peer, Ask(topics.run, 0 if topics.keys is None else topics.version)))
+        self._out.append(StartTimer(topics.run, self._now + node.wait_s))
+
+    def _timer_fired(self, event: TimerFired) -> None:
+        node = self._nodes.get(event.timer)
+        if node is None or node.asked is None:
+            return
+        if not node.has_progress:
+            node.wait_s = min(2 * node.wait_s, MAX_WAIT_S)
+            node.pieces.clear()
+            if node.topics.keys is not None:
+                self._replace(node, node.latest.version, node.latest.taken_at, None)
+        if node.pieces:
+            node.has_progress = False
+            self._out.append(StartTimer(event.timer, self._now + node.wait_s))
+        else:
+            name = node.topics.run[0]
+            self._ask(node, self._helper(name) if node.asked == name else name)
+
+    def _piece_received(self, event: PieceReceived) -> None:
+        piece = event.piece
+        node = self._nodes.get(piece.run)
+        if node is None or node.asked != event.peer:
+            return
+        if not piece.offset:
+            node.pieces.clear()
+            node.pieces_version = piece.version
+        if (piece.version, piece.offset) != (node.pieces_version, len(node.pieces)):
+            return
+        if len(piece.keys) // KEY_BYTES > self._room():
+            node.pieces.clear()
+            node.has_progress = False
+            return
+        node.pieces += piece.keys
+        node.has_progress = True
+        if piece.is_last:
+            data, node.pieces = bytes(node.pieces), bytearray()
+            if node.topics.keys is None or piece.version > node.topics.version:
+                self._replace(node, piece.version, piece.taken_at, data)
+                node.asked = None  # changes may have passed the pieces
+                self._out.append(StopTimer(piece.run))
+                self._check(node)
+
+    _handlers: ClassVar[dict[type, Callable[[Any, Any], None]]] = {
+        Changed: _changed,
+        Repeated: _repeated,
+        Forgotten: _forgotten,
+        Publishing: _publishing,
+        PieceReceived: _piece_received,
+        TimerFired: _timer_fired,
+    }

@@ -1,0 +1,63 @@
+"""Drives ``KnownTopics``, and answers the nodes that ask for topics."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+from barrel_p2p.distribution.announcement import Feature
+from barrel_p2p.distribution.channel import Channel
+from barrel_p2p.distribution.context import ServiceContext
+from barrel_p2p.overlay.service import Overlay
+from barrel_p2p.pubsub import wire
+from barrel_p2p.pubsub.interests import Interests, tellings
+from barrel_p2p.pubsub.known_topics import KnownTopics, Request, Topics
+from barrel_p2p.pubsub.messages import Ask, Piece
+from barrel_p2p.support.machine import Driver
+from barrel_p2p.term.node_name import is_visitor
+from barrel_p2p.term.types import Atom
+
+
+class TopicsDriver(Driver):
+    """``changed`` gets the events for the ``Outbox``."""
+
+    def __init__(
+        self, context: ServiceContext, overlay: Overlay, interests: Interests, changed: Callable[[Any], None]
+    ) -> None:
+        self.machine = KnownTopics(is_needed=not is_visitor(context.name), helper=self._helper)
+        super().__init__(self.machine, context)
+        self._context = context
+        self._overlay = overlay
+        self._interests = interests
+        self._changed = changed
+
+    def answer(self, channel: Channel, ask: Ask) -> None:
+        """Send the changes that the peer lacks, or else all topics. A peer that gets nothing asks another node."""
+        own = self._interests.own
+        topics = self.machine.of(ask.run)
+        if ask.run == own.run:
+            topics = Topics(own.run, own.version, own.taken_at, self._interests.topics)
+        if topics is None or topics.keys is None or topics.version <= ask.version or channel.gate.closed:
+            return
+        changes = topics.keys.changes_after(ask.version) if ask.version else None
+        for told in tellings(channel.name, changes or []):
+            self._context.send(channel.name, wire.NAME, wire.of_interests(told.interests, changes=True))
+        pieces, offset = [] if changes else topics.keys.pieces(), 0
+        for number, keys in enumerate(pieces, 1):
+            piece = Piece(ask.run, topics.version, topics.taken_at, offset, keys, number == len(pieces))
+            self._context.send(channel.name, wire.NAME, wire.of_piece(piece))
+            offset += len(keys)
+
+    def _helper(self, node: Atom) -> Atom:
+        """Members know the topics of all nodes, so a node seldom needs another connection."""
+        members = [peer for peer in self._overlay.active if not is_visitor(peer)]
+        return node if not members or self._context.is_connected(node) else self._context.rng.choice(members)
+
+    def _perform(self, action: Any) -> None:
+        if not isinstance(action, Request):
+            self._changed(action)
+        elif (channel := self._context.channel(action.peer)) is None:
+            if action.peer == action.ask.run[0]:  # only a node that knows changes has them in its interest
+                self._context.send(action.peer, wire.NAME, wire.of_ask(action.ask), dial=True)
+        elif channel.understands(Feature.TOPIC_CHANGES):
+            self._context.send(action.peer, wire.NAME, wire.of_ask(action.ask))
