@@ -102,6 +102,9 @@ chaos-entities: setup postgres  ## Append to lists on real hosts while things br
 chaos-times: setup  ## How soon each kind of fault is noticed and healed, as a table (root only, some ten minutes)
 	PYTHONPATH=tests $(BIN)/python -m chaos.times
 
+soak: setup  ## Real nodes with steady churn of keys, names and clients; nothing may grow (Linux; MINUTES=60)
+	PYTHONPATH=tests $(BIN)/python -m soak.run $(if $(MINUTES),--minutes $(MINUTES))
+
 pubsub-million: setup  ## A million published messages to three hosts, of which one pauses (root only)
 	TEST_PUBSUB_MESSAGES=1000000 $(BIN)/python -m pytest tests/guarantees/test_pubsub.py -k long_stream
 

@@ -5,11 +5,12 @@ import logging
 import zlib
 
 from barrel_p2p import Atom, receive, spawn
+from barrel_p2p.overlay.service import Overlay
 from barrel_p2p.pubsub import history, outbox, wire
 from barrel_p2p.pubsub.chunks import Packer, unpack
 from barrel_p2p.pubsub.messages import MAX_TOPICS, Ack, Addressee, Frame, Interest, key_of
-from barrel_p2p.pubsub.topic_set import joined
 from barrel_p2p.pubsub.service import PubSubService
+from barrel_p2p.pubsub.topic_set import joined
 from barrel_p2p.term.codec import Codec
 from harness.stories import story
 
@@ -305,6 +306,8 @@ async def test_idle_connections_close_and_lose_nothing(world):
     await asyncio.sleep(10)
     bob = stranger_to(alice, others)
     got = listen(bob, "prices")
+    for host in (alice, bob):  # a node that chooses a new neighbour may choose the other one
+        host.node._service(Overlay)._timers.cancel("shuffle")
     closed = 0
     for number in range(12):
         await alice.run(burst, alice, [number])

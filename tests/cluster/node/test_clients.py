@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import gc
+import logging
 import os
 import subprocess
 import sys
 import tempfile
+import weakref
 from pathlib import Path
 from typing import Any
 
@@ -172,3 +175,30 @@ async def test_a_client_leaves_the_directory_the_port_and_the_ready_file_to_the_
     assert barrel_p2p.client(**load() | {"listen_port": 9200}).options.listen_port == 9200
     with pytest.raises(ConfigError, match="a client keeps no data"):
         barrel_p2p.client(**load() | {"data_dir": "other"})
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="it reads /proc")
+async def test_two_hundred_clients_leave_the_process_as_ten_do(cluster: Cluster, temporary: Path) -> None:
+    async def visit() -> weakref.ref[Node]:
+        async with client(cluster) as node:
+            assert await node.ping(bob.name)
+            return weakref.ref(node)
+
+    def resources() -> tuple[int, int]:
+        return len(os.listdir("/proc/self/fd")), len(os.listdir("/proc/self/task"))
+
+    def blocks() -> int:
+        gc.collect()
+        return sys.getallocatedblocks()
+
+    bob = await cluster.member("bob")
+    logging.disable()  # pytest keeps the records
+    try:
+        stopped = [await visit() for _ in range(10)]
+        before, blocks_before = resources(), blocks()
+        stopped += [await visit() for _ in range(190)]
+    finally:
+        logging.disable(logging.NOTSET)
+    await until(lambda: all(now <= then for now, then in zip(resources(), before, strict=True)))
+    await until(lambda: blocks() and not any(node() for node in stopped))
+    assert blocks() - blocks_before < 190 * 20  # a node has many thousands

@@ -9,6 +9,7 @@ from hypothesis import given
 
 from barrel_p2p.groups.memberships import MAX_TIMES, Counted, Join, Leave, Memberships
 from barrel_p2p.membership.lease_table import NodeAlive, NodeDead
+from barrel_p2p.options import MAX_SHARE_BYTES
 from barrel_p2p.replication.hlc import pack, to_term
 from barrel_p2p.term.codec import decode, encode
 from barrel_p2p.term.keys import term_map
@@ -80,3 +81,12 @@ def test_no_term_harms_the_memberships(term: Any) -> None:
         here.merge(term_map([(key, (Atom("value"), term, {(B, to_term(pack(NOW))): True}))]), NOW)
     here.write(Join(name(A)), NOW)
     assert here.times(name(A)) == 1
+
+
+def test_the_default_share_holds_100_000_members_and_the_error_names_its_option() -> None:
+    node = Atom("web-1@10.100.100.100")
+    memberships = Memberships(node, 1, share=MAX_SHARE_BYTES // 100)
+    with pytest.raises(ValueError, match="raise max_share_bytes"):
+        for number in range(10_000):
+            memberships.write(Join((Atom("pg"), f"user:{number}", Pid(node, number, 0, 1))), 1)
+    assert len(memberships) > 1000

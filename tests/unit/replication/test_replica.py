@@ -522,6 +522,7 @@ def test_nonsense_is_counted_and_harmless(make: Any) -> None:
             told(one, BroadcastReceived((Atom("custom"), B, message)))
     for message in NONSENSE * 5:
         if message.__class__ is tuple and len(message) > 2:
+            told(one, PeerDown(B))
             first = told(one, PeerUp(B, python=True))[0]  # begins a round, which the message answers
             number = first.message[2] if isinstance(first, SendTo) and len(first.message) == 5 else 1
             told(one, DirectReceived(B, (*message[:2], number, *message[3:])))

@@ -1,0 +1,35 @@
+"""The short form of ``make soak``: three days, in which nothing grows after the first one."""
+
+import asyncio
+
+from barrel_p2p.term.node_name import FINGERPRINT_DIGITS
+from barrel_p2p.testing.world import World
+from soak import load
+
+HOURS, STEP_S = 72, 30
+
+
+def test_nothing_grows_in_three_days():
+    """Each step is an hour for the wall clocks, which decide on tombstones and writers. Timers get only ``STEP_S``."""
+
+    async def soak(world):
+        hosts = await world.cluster(3, load.prepare_host)
+        samples = []
+        for hour in range(HOURS):
+            for host in hosts:
+                host.jump_clock(3600)
+            if hour == 10:
+                await hosts[2].restart()
+            for number in range(2):
+                visitor = world.host(f"client-{world.rng.randbytes(FINGERPRINT_DIGITS // 2).hex()}")
+                visitor.jump_clock(3600 * (hour + 1))
+                await visitor.start(contact_nodes=[host.name for host in hosts])
+                await visitor.run(load.visit, visitor.node, f"visitor {hour} {number}")
+                await visitor.stop()
+            await asyncio.gather(*(host.run(load.log_in, host.node, f"{host.name} {hour}") for host in hosts))
+            await asyncio.sleep(STEP_S)
+            if hour >= 40 and not hour % 4:
+                samples.append(load.table_sizes(hosts[0].node))
+        return load.grown(samples[:2], samples[-2:], margin=10)
+
+    assert World().play(soak, limit=10_000) == []
