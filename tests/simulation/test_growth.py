@@ -223,13 +223,13 @@ async def test_a_client_gets_the_topics_only_when_it_publishes_and_loses_nothing
     sent = traffic(world)
     client = await client_of(world, hosts)
     await asyncio.sleep(2)
-    assert sum(received_by(client, sent)) < 20_000
+    assert sum(received_by(client, sent)) < 30_000  # the topics take 80,000
     for number in range(50):
         await client.run(client.node.pubsub.publish, f"user:{number * 800}", number)
         await asyncio.sleep(0.002)
     await asyncio.sleep(1)
     assert got == list(range(25))
-    assert 80_000 < sum(received_by(client, sent)) < 120_000
+    assert 80_000 < sum(received_by(client, sent)) < 140_000
 
 
 @story

@@ -6,7 +6,7 @@ from barrel_p2p.term.node_name import FINGERPRINT_DIGITS
 from barrel_p2p.testing.world import World
 from soak import load
 
-HOURS, STEP_S = 72, 30
+HOURS, STEP_S = 72, 20
 
 
 def test_nothing_grows_in_three_days():
@@ -32,4 +32,5 @@ def test_nothing_grows_in_three_days():
                 samples.append(load.table_sizes(hosts[0].node))
         return load.grown(samples[:2], samples[-2:], margin=10)
 
-    assert World().play(soak, limit=10_000) == []
+    grown = World().play(soak, limit=10_000)
+    assert not grown, "\n".join(grown)

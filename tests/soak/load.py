@@ -10,7 +10,9 @@ from barrel_p2p import Entity, Node, method, receive, spawn
 from barrel_p2p.membership.service import Membership
 from barrel_p2p.testing.growth import tables
 
-TOMBSTONES = ("._dead", "._dead_in", "._dead_in[]", "._buckets", "._buckets[]")  # the ends of their tables' paths
+TOMBSTONES = ("._dead", "._dead_in", "._dead_in[]", "._buckets[]")  # the ends of their tables' paths
+#: Tables with a fixed bound that a soak doesn't reach: the buckets of a map, and the heap with replaced reminders.
+BOUNDED = ("._buckets", "._alarms")
 
 
 class Ticket(Entity):
@@ -93,7 +95,8 @@ def table_sizes(node: Node) -> dict[str, int]:
             roots[f"{type(part).__name__}.{name}"] = getattr(part, name, None)
     sizes: Counter[str] = Counter()
     for path, size in tables(roots):
-        sizes[path] = max(sizes[path], size)
+        if not path.endswith(BOUNDED):
+            sizes[path] = max(sizes[path], size)
     return sizes
 
 

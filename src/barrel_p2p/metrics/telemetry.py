@@ -18,11 +18,12 @@ from msgspec import Struct
 
 from barrel_p2p.metrics.instruments import CATALOGUE, LOOP_LAG, NODE_ATTRIBUTES, Instrument
 from barrel_p2p.support.machine import BEAT, next_beat
+from barrel_p2p.term.node_name import is_visitor
 
 log = logging.getLogger("barrel_p2p.metrics")
 
-#: Sets of attribute values of one instrument. Further peers count together as "other". Not measured; it bounds the
-#: memory here and the number of time series in the user's database.
+#: Sets of attribute values of one instrument. Further peers count together as "other", as clients do. Not measured;
+#: it bounds the memory here and the number of time series in the user's database.
 MAX_SERIES: Final = 1_024
 OTHER: Final = "other"
 
@@ -93,7 +94,7 @@ class Telemetry:
         series = self._counts.get(counter)
         if series is None:
             series = self._counts[counter] = {}
-        if values not in series and len(series) >= MAX_SERIES:
+        if values not in series and (len(series) >= MAX_SERIES or any(map(is_visitor, values))):
             values = without_names(counter, values)
         series[values] = series.get(values, 0) + by
 

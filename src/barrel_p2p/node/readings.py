@@ -1,6 +1,6 @@
 """Lets the telemetry of a node read the counts that its parts keep anyhow.
 
-A counter must not fall when a channel closes. The counts of closed channels are therefore kept for each peer.
+A counter must not fall when a channel closes. The counts of closed channels are therefore kept for each member.
 """
 
 from __future__ import annotations
@@ -19,6 +19,7 @@ from barrel_p2p.metrics.telemetry import OTHER, Values
 from barrel_p2p.overlay.service import Overlay
 from barrel_p2p.registry.search import PROCESS as SEARCH
 from barrel_p2p.replication.service import Replication
+from barrel_p2p.term.node_name import is_visitor
 
 #: Closed channels whose counts are kept apart, by peer. The peers that were lost first count together as "other". Not
 #: measured; it bounds the number of time series.
@@ -76,7 +77,7 @@ class Readings(PeerListener, NodeService):
         observe(i.LONGEST_MAILBOX, lambda: _one(max(mailboxes(), default=0)))
 
     def peer_down(self, channel: Channel, reason: DownReason, *, lost: bool) -> None:
-        self._keep(channel.name, _counts(channel))
+        self._keep(OTHER if is_visitor(channel.name) else channel.name, _counts(channel))
         if len(self._past) > MAX_PEERS:
             first = next(name for name in self._past if name != OTHER)
             self._keep(OTHER, self._past.pop(first))

@@ -109,5 +109,6 @@ class History:
             mark = Chunk(held.end - 1, held.chunk.topic, held.chunk.times[-TIME_BYTES:], b"")
             self._marks[held.key] = Held(mark, held.key, held.end, mark.size + HELD_BYTES, held.tick)
             self._marks.move_to_end(held.key)
-            if len(self._marks) > MAX_MARKS:
+            oldest = last_time_of(mark) - MARK_S
+            while len(self._marks) > MAX_MARKS or last_time_of(next(iter(self._marks.values())).chunk) < oldest:
                 self._marks.popitem(last=False)

@@ -16,6 +16,7 @@ as soon as a node hears of such a time, it stamps above it, and writes again wha
 
 from __future__ import annotations
 
+from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Collection, Hashable, Iterable, Iterator, Mapping
 from functools import cache
 from math import ceil
@@ -354,14 +355,19 @@ class MapState:
         return pack(max(wall_ms - HARD_HORIZONS * self._ttl, 0))
 
     def _forget_clients(self, now: int, hard: int) -> None:
-        """The span of a client keeps its removed values away. Behind the hard horizon, nothing is promised."""
-        for node, _, heard in list(self.seen.items()):
+        """The span of a client keeps its removed values away. It is kept up to the hard horizon, and for as long
+        as a member is away that left while the map had these values."""
+        away = sorted(heard for node, _, heard in self.seen.items() if heard < hard and not is_visitor(node))
+        margin = pack(self._ttl)
+        for node, span, heard in list(self.seen.items()):
             if node == self.node or not is_visitor(node):
                 continue
             if self.map.has_values_of(node):
                 self._client_values_at[node] = now
-            elif max(heard, self._client_values_at.get(node, 0)) < hard:
-                self.seen.discard(node)
+            elif (last := max(heard, self._client_values_at.get(node, 0))) < hard:
+                first = span[0] or heard
+                if bisect_left(away, first - margin) == bisect_right(away, last + margin):
+                    self.seen.discard(node)
         self._client_values_at = {node: at for node, at in self._client_values_at.items() if node in self.seen}
 
     # --- comparing ----------------------------------------------------------------------------------------------------

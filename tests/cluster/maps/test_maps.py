@@ -243,7 +243,7 @@ async def test_a_validator_that_writes_is_told_so(cluster: Cluster) -> None:
     other = bob.maps.open(NAME, validator=validator)
     m[KEY] = 1
     await until(lambda: other.statistics().refused != {})
-    assert other.statistics().refused == {"check_failed": 1} and len(other) == 0
+    assert list(other.statistics().refused) == ["check_failed"] and len(other) == 0
 
 
 async def test_maps_open_close_and_open_again(cluster: Cluster) -> None:

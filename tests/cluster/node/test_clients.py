@@ -178,7 +178,7 @@ async def test_a_client_leaves_the_directory_the_port_and_the_ready_file_to_the_
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="it reads /proc")
-async def test_two_hundred_clients_leave_the_process_as_ten_do(cluster: Cluster, temporary: Path) -> None:
+async def test_two_hundred_clients_leave_the_process_as_ten_do(cluster: Cluster) -> None:
     async def visit() -> weakref.ref[Node]:
         async with client(cluster) as node:
             assert await node.ping(bob.name)

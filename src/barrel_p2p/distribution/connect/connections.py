@@ -49,6 +49,7 @@ _DOWN_REASONS: Final[dict[CloseKind, events.DownReason]] = {
 _LOST: Final = ("connection_closed", "net_tick_timeout")
 
 MAX_AWAY: Final = 1024  # unreachable nodes that are remembered, so that each is logged once
+MAX_AWAY_CLIENTS: Final = 32  # of these
 MAX_WHY: Final = 1000  # characters of the reason that is remembered of each; not measured
 PROBE_SECONDS: Final = 1.0  # not measured; chosen as many round trips, yet short for a peer that waits to be let in
 FOLLOW_SECONDS: Final = 1.0  # for the same reason
@@ -422,6 +423,9 @@ class Connections(Driver):
             self._away[name] = _Away(why, fault, lost)
             if len(self._away) > MAX_AWAY:
                 del self._away[next(iter(self._away))]
+            if is_visitor(name):  # most have ended, and must not push out the members
+                for past in list(filter(is_visitor, self._away))[:-MAX_AWAY_CLIENTS]:
+                    del self._away[past]
             return True
         news = bool((fault and fault != known.fault) or (lost and not known.lost))
         known.why = why
