@@ -18,6 +18,7 @@ pytestmark = pytest.mark.timeout(600)
 
 NAMES = [BERLIN, LISBON, OSAKA] = ["shop-berlin@127.0.0.1", "shop-lisbon@127.0.0.1", "shop-osaka@127.0.0.1"]
 QUITO = "shop-quito@127.0.0.1"
+MORE = ["shop-accra@127.0.0.1", "shop-lima@127.0.0.1", "shop-perth@127.0.0.1"]
 
 
 class Hosts:
@@ -25,7 +26,7 @@ class Hosts:
 
     def __init__(self, directory, stack):
         self._directory, self._stack = directory, stack
-        self._peers = addresses([*NAMES, QUITO])
+        self._peers = addresses([*NAMES, *MORE, QUITO])
         self._programs = []
         self._lives = {}  # of the running nodes
         self._rounds = {}  # by life
@@ -122,6 +123,17 @@ def test_a_host_of_the_last_release_joins_and_stops_or_dies(hosts, last_release)
     hosts.running.pop(QUITO).kill()
     for program in hosts.running.values():
         program.ask("see_hosts", list(hosts.running))
+    hosts.check()
+
+
+def test_a_host_of_the_last_release_joins_a_roster_with_zones_and_is_upgraded(hosts, last_release):
+    for zone, *names in zip("abc", NAMES, MORE, strict=True):
+        hosts.options |= {"zone": zone, "contact_nodes": [BERLIN]}
+        hosts.add(TODAY, *names)
+    del hosts.options["zone"]
+    hosts.add(last_release, QUITO)
+    hosts.replace(QUITO, TODAY, keeps_disk=True)
+    hosts.rest_all()
     hosts.check()
 
 

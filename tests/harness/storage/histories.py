@@ -7,12 +7,15 @@ from contextlib import suppress
 from dataclasses import dataclass
 
 from barrel_p2p import BarrelError, GenServer, call, entity
+from barrel_p2p.storage.embedded.roster.plan import GONE_S
 from barrel_p2p.storage.embedded.service import EmbeddedStore
 from barrel_p2p.testing.scenario import Clocks, Network
 from barrel_p2p.testing.world import World
 
 KIND = "order_lines"
 KEYS = [f"customer-{number}" for number in range(5)]
+COLD = {bytes((part, 1)): b"cold" if part % 2 else None for part in range(0, 256, 43)}  # None: saved, and then deleted
+OUTAGE = 600.0
 LEASE = 10.0
 RECOVERY = LEASE + 3  # after a fault that leaves a majority
 
@@ -53,6 +56,11 @@ def is_settled(hosts, kind=KIND):
     return rosters[0].present.voter_ids() == disks
 
 
+def machine_of(host) -> str:
+    """The hosts share three machines."""
+    return f"machine-{int(host.name.rpartition('.')[2]) % 3}"
+
+
 @dataclass
 class Answer:
     line: int | None
@@ -64,18 +72,20 @@ class Histories:
 
     def __init__(self, world: World) -> None:
         self.world, self.rng = world, world.rng
-        self.hosts = [world.host(f"orders-{number}") for number in range(self.rng.choice((2, 3, 3, 3, 4, 5, 7)))]
+        self.hosts = [world.host(f"orders-{number}") for number in range(self.rng.choice((2, 3, 3, 3, 3, 4, 5, 7)))]
         self.has_seed = self.rng.random() < 0.5
         self.answers: dict[str, list[Answer]] = {key: [] for key in KEYS}
         self.problems: list[str] = []
         self.faults: list[str] = []
         self.count = 0
+        self.quiet_until = 0.0
         self.is_over = self.is_overlapping = False
 
     async def play(self) -> list[str]:
         for host in self.hosts:
             await self.start(host)
         await self.settle()
+        await asyncio.gather(*map(self.leave_cold, COLD))
         callers = asyncio.gather(*map(self.keep_calling, KEYS))
         await self.rng.choice(self.SINGLE)(self, self.rng.choice(self.hosts))
         await self.settle()
@@ -85,6 +95,8 @@ class Histories:
         await self.settle()
         self.is_over = True
         await callers
+        await self.recovers(self.hosts)
+        await asyncio.gather(*map(self.check_cold, COLD))
         for key, answers in self.answers.items():
             self.check(key, answers, await self.rng.choice(self.hosts).run(call, entity(KIND, key), None, 30))
         await self.rivals()
@@ -97,13 +109,15 @@ class Histories:
         if not host.running:
             contacts = self.hosts[:1] if self.has_seed else self.hosts
             try:
-                await host.start(app, contact_nodes=[other.name for other in contacts])
+                await host.start(app, contact_nodes=[other.name for other in contacts], zone=machine_of(host))
             except BarrelError:
                 if not (host.disk.unreadable or host.disk.full or self.is_overlapping):
                     raise
 
     async def settle(self) -> None:
-        await self.world.until(lambda: all(host.node.ready for host in self.hosts) and is_settled(self.hosts), 200)
+        """Beside two hosts, a third one that has stopped for good keeps its vote for a while."""
+        within = 200 + (GONE_S if len(self.hosts) == 2 else 0)
+        await self.world.until(lambda: all(host.node.ready for host in self.hosts) and is_settled(self.hosts), within)
 
     # --- callers ------------------------------------------------------------------------------------------------------
 
@@ -121,7 +135,20 @@ class Histories:
         while not self.is_over:
             if self.live():
                 await self.append(self.rng.choice(self.live()), key, self.rng.choice((1, 5, 20)))
-            await asyncio.sleep(self.rng.random() ** 3 * 8)
+            await asyncio.sleep(max(self.rng.random() ** 3 * 8, self.quiet_until - self.world.now))
+
+    async def leave_cold(self, key: bytes) -> None:
+        """Nobody touches this key during the faults, so only the roster's changes carry it along."""
+        host = self.rng.choice(self.hosts)
+        claim, _ = await host.run(store_of(host).take, KIND, key)
+        await host.run(store_of(host).write, claim, b"cold")
+        if COLD[key] is None:
+            await host.run(store_of(host).delete, claim)
+
+    async def check_cold(self, key: bytes) -> None:
+        host = self.rng.choice(self.hosts)
+        if (state := await host.run(store_of(host).read, KIND, key)) != COLD[key]:
+            self.problems.append(f"the cold key {key.hex()} has {state} instead of {COLD[key]}")
 
     def check(self, key: str, answers: list[Answer], final: list[int]) -> None:
         """Each answer is a beginning of the final list. So an acknowledged line is there, in its place."""
@@ -268,7 +295,28 @@ class Histories:
         await (self.recovers(self.hosts, 3) if len(others) > 1 else asyncio.sleep(RECOVERY))
         host.disk.full = False
 
-    SINGLE = (kill, power_off, restart, replace_all, replace_contact, cut_off, block, cut_link, fill_disk)
+    async def fail_machine(self, host, seconds: float = 0.0) -> None:
+        self.others(host, f"fail_machine for {seconds:.0f} s of")
+        failed = self.neighbours(host)
+        for one in failed:
+            one.power_off()
+        await (self.recovers(self.live()) if 2 * len(failed) < len(self.hosts) else asyncio.sleep(RECOVERY))
+        self.quiet_until = self.world.now + seconds - LEASE  # calls would only cost time
+        await asyncio.sleep(seconds)
+        for one in failed:
+            await self.start(one)
+
+    async def outage(self, host) -> None:
+        await self.fail_machine(host, OUTAGE)
+
+    def neighbours(self, host):
+        return [one for one in self.hosts if machine_of(one) == machine_of(host)]
+
+    SINGLE = (
+        *(kill, power_off, restart, replace_all, replace_contact, cut_off, block, cut_link, fill_disk, fail_machine)
+        * 2,
+        outage,
+    )
 
     # --- several at once ----------------------------------------------------------------------------------------------
 
@@ -286,6 +334,8 @@ class Histories:
                 await self.start(host)
             case "stop_all" | "power_off_all":
                 await asyncio.gather(*(self.bounce(one, fault == "stop_all", seconds) for one in self.hosts))
+            case "power_off_machine":
+                await asyncio.gather(*(self.bounce(one, False, seconds) for one in self.neighbours(host)))
             case "partition" | "one_way":
                 some = rng.sample(self.hosts, rng.randint(1, len(self.hosts) - 1))
                 world.partition(some, [one for one in self.hosts if one not in some], one_way=fault == "one_way")
@@ -309,7 +359,18 @@ class Histories:
                 await self.start(new)
 
     OVERLAPPING = (
-        *("kill", "kill", "power_off", "stop", "stop", "stop_all", "power_off_all", "join", "join"),
+        *(
+            "kill",
+            "kill",
+            "power_off",
+            "stop",
+            "stop",
+            "stop_all",
+            "power_off_all",
+            "power_off_machine",
+            "join",
+            "join",
+        ),
         *("partition", "one_way", "cut_link", "block", "freeze", "full", "unreadable", "delay", "jump_clock"),
     )
 
