@@ -28,7 +28,7 @@ from soak import load
 
 HOSTS = ("ann", "bob", "cy")
 CLIENTS = "clients"
-PAUSE_S = {"login": 0.5, "purchase": 0.5, "client": 2.0}
+PAUSE_S = {"login": 1.0, "purchase": 3.0, "client": 3.0}
 MAP = {"tombstone_ttl_ms": 10_000}  # so that its tombstones go within four minutes
 BLOCKS_OF_TOMBSTONE = 20
 MARGINS = {"tables": 100, "resources": 4, "blocks": 5000, "join": 2000}
