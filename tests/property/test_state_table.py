@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from barrel_p2p.storage.embedded import versions
-from barrel_p2p.storage.embedded.table import Merge, Order
+from barrel_p2p.storage.embedded.orders import Doubt, Order
 from barrel_p2p.storage.embedded.wire import Check, Promise, Row, Write
 from harness.storage.table import Table
 
@@ -18,7 +18,7 @@ SMALL = st.integers(1, 3)
 VERSIONS = st.builds(versions.version, SMALL, SMALL, st.sampled_from([11, 12, 1 << 63]))
 WRITES = st.builds(Write, KEYS, VERSIONS, st.just(b"") | VERSIONS, st.sampled_from([b"", b"tea", b"milk"]))
 PROMISES = st.builds(Promise, KEYS, st.integers(0, 3), st.just(versions.NO_VERSION))
-DAMAGE = st.builds(lambda key, version: Merge([Row(key, 0, version, is_damaged=True)]), KEYS, VERSIONS)
+DAMAGE = st.builds(lambda key, version: Doubt([Row(key, 0, version, is_damaged=True)]), KEYS, VERSIONS)
 
 
 def outcome(past: list[Order], writes: list[Order], *others: Order) -> list[Any]:
@@ -27,7 +27,7 @@ def outcome(past: list[Order], writes: list[Order], *others: Order) -> list[Any]
             database.perform([order, *others])
         replies = database.perform([*writes, *others])[: len(writes)]
         tables = [sorted(database.execute(f"SELECT * FROM {name}")) for name in ("states", "discarded")]
-        return [replies, database.batch.discarded, database.batch.has_written, tables]
+        return [replies, database.batch.discarded, database.batch.rows.has_written, tables]
 
 
 @given(st.lists(WRITES | PROMISES | DAMAGE, max_size=4), st.lists(WRITES | PROMISES, max_size=3))

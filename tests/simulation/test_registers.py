@@ -3,8 +3,8 @@
 import asyncio
 
 from barrel_p2p.storage.embedded import versions
+from barrel_p2p.storage.embedded.orders import Merge
 from barrel_p2p.storage.embedded.service import EmbeddedStore
-from barrel_p2p.storage.embedded.table import Merge
 from barrel_p2p.storage.embedded.wire import Row
 from harness.storage.histories import KIND, app, is_settled, roster_of
 from harness.stories import story

@@ -27,6 +27,7 @@ class Feature(StrEnum):
 
     COPIES = "barrel_p2p_copies"
     DEADLINES = "barrel_p2p_deadlines"
+    DIGESTS = "barrel_p2p_digests"
     ENTITIES = "barrel_p2p_entities"
     FOUNDING = "barrel_p2p_founding"
     GROUPS = "barrel_p2p_groups"

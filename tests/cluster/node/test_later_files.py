@@ -55,7 +55,7 @@ def execute(path: Path, script: str):
 
 
 def other_tables(path: Path):
-    execute(path, "ALTER TABLE rows RENAME TO records; DROP TABLE notes; PRAGMA user_version = 3")
+    execute(path, "ALTER TABLE rows RENAME TO records; DROP TABLE notes; PRAGMA user_version = 99")
 
 
 def unreadable_pages(path: Path):
@@ -66,7 +66,7 @@ def unreadable_pages(path: Path):
 
 def upgrade_and_die(path: Path):
     file = sqlite3.connect(path, isolation_level=None)
-    file.execute("PRAGMA user_version = 3")
+    file.execute("PRAGMA user_version = 99")
     os.kill(os.getpid(), signal.SIGKILL)
 
 
@@ -84,7 +84,7 @@ def version_in_the_log_only(path: Path):
     [
         ("maps/prices.db", "maps up to version 1"),
         ("reminders.db", "reminders up to version 1"),
-        (STATES, "entity states up to version 2"),
+        (STATES, "entity states up to version 3"),
         ("kinds.db", "kinds with saved states up to version 1"),
     ],
 )

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from barrel_p2p.storage.embedded.file import StateFile
-from barrel_p2p.storage.embedded.table import Merge
+from barrel_p2p.storage.embedded.orders import Merge
 from barrel_p2p.storage.embedded.versions import version
 from barrel_p2p.storage.embedded.wire import Row
 from harness.cluster import Cluster

@@ -1,7 +1,7 @@
 """The table of a replica in memory, without a thread or an event loop."""
 
 from barrel_p2p.disk.database import Database
-from barrel_p2p.storage.embedded import table
+from barrel_p2p.storage.embedded import schema
 from barrel_p2p.storage.embedded.table import Batch
 
 
@@ -10,7 +10,7 @@ class Table(Database):
 
     def __init__(self):
         super().__init__(None)
-        table.prepare(self, table.FORMAT.version)
+        schema.prepare(self, schema.FORMAT.version)
 
     def perform(self, orders):
         async def execute(script):

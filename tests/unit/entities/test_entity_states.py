@@ -13,9 +13,9 @@ from barrel_p2p.entities.keys import Key, owners_of, preference_list
 from barrel_p2p.storage.contract import PARTS
 from barrel_p2p.storage.embedded import file as file_module
 from barrel_p2p.storage.embedded.file import StateFile
-from barrel_p2p.storage.embedded.table import Compare, Merge
+from barrel_p2p.storage.embedded.orders import Compare, Merge
 from barrel_p2p.storage.embedded.versions import NO_VERSION, version
-from barrel_p2p.storage.embedded.wire import Get, List, Reply, Row
+from barrel_p2p.storage.embedded.wire import DAMAGED_COPY, Get, List, Reply, Row
 from barrel_p2p.term.keys import key_hash, term_key
 from barrel_p2p.term.types import Atom
 from harness.cluster import Cluster
@@ -109,5 +109,5 @@ async def test_a_damaged_state_and_a_full_disk_are_reported(cluster: Cluster, mo
         database.execute("UPDATE states SET data = data || x'00'")
     monkeypatch.setattr(file_module, "MAX_BYTES", 1 << 18)
     async with opened(alice) as file:
-        assert [row.is_damaged for row in (await file.perform(Get(key))).rows] == [True]
+        assert await file.perform(Get(key)) is DAMAGED_COPY
         assert "full" in str((await merge(file, key, version(1, 1, ALICE), bytes(1 << 20))).failure)

@@ -6,9 +6,11 @@ import pytest
 
 from barrel_p2p.storage.contract import MAX_STATE
 from barrel_p2p.storage.embedded import versions
-from barrel_p2p.storage.embedded.table import INLINE, SLICE, Compare, DropParts, Merge
+from barrel_p2p.storage.embedded.orders import Compare, DropParts, Merge
+from barrel_p2p.storage.embedded.rows import INLINE
+from barrel_p2p.storage.embedded.table import SLICE
 from barrel_p2p.storage.embedded.versions import NO_VERSION
-from barrel_p2p.storage.embedded.wire import PAGE, Check, Copy, Get, List, Promise, Row, Write
+from barrel_p2p.storage.embedded.wire import DAMAGED_COPY, PAGE, Check, Copy, Get, List, Promise, Row, Write
 from harness.storage.table import Table
 
 ANN = b"\x07ann"
@@ -93,7 +95,7 @@ def test_an_ancestor_is_no_other_history(grants, database):
 def test_a_damaged_state_is_not_empty_and_a_write_mends_it(grants, database):
     grants(write(1, 1, b"tea"))
     database.execute("UPDATE states SET data = x'746562'")
-    assert stored(database).is_damaged and stored(database).data is None
+    assert database.perform([Get(ANN), Promise(ANN, 2, NO_VERSION)]) == [DAMAGED_COPY] * 2
     grants(write(2, 1, b"tea"))
     assert stored(database).data == b"tea"
 
@@ -146,9 +148,10 @@ def test_a_batch_takes_one_script_or_two_if_it_writes_after_reading(database):
 
 def test_a_large_batch_runs_in_slices_and_commits_once(database):
     orders = [write(1, 1, b"tea", b"\x07%d" % number) for number in range(3 * SLICE)]
+    database.perform([Promise(order.key, 1, NO_VERSION) for order in orders])
     orders[SLICE + 5] = write(0, 1, b"late", orders[0].key)
     assert [reply.grants for reply in database.perform(orders)] == [place != SLICE + 5 for place in range(3 * SLICE)]
     statements = [statement for script in database.scripts for statement in script]
     assert max(len(statement.parameters) for statement in statements) == SLICE
     assert [statement.sql for statement in statements].count("COMMIT") == 1
-    assert database.execute("SELECT count(*) FROM states") == [(3 * SLICE - 1,)]
+    assert database.execute("SELECT count(*) FROM states WHERE length(data)") == [(3 * SLICE - 1,)]

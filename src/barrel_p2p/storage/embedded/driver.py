@@ -15,11 +15,12 @@ from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.membership.table import MembershipTable
 from barrel_p2p.storage.embedded import wire
 from barrel_p2p.storage.embedded.file import StateFile
-from barrel_p2p.storage.embedded.roster import events
+from barrel_p2p.storage.embedded.roster import events, plan
 from barrel_p2p.storage.embedded.roster.machine import RosterMachine
 from barrel_p2p.storage.embedded.roster.messages import has_zones
 from barrel_p2p.storage.embedded.roster.peers import SILENT_S
 from barrel_p2p.storage.embedded.rounds import BATCH_BYTES, Round, Rounds
+from barrel_p2p.storage.embedded.rows import is_unknown
 from barrel_p2p.storage.embedded.wire import Replies, Reply, Requests
 from barrel_p2p.support.machine import Driver
 from barrel_p2p.term.node_name import host_of
@@ -99,14 +100,22 @@ class RosterDriver(Driver):
                 awaited.append(name)
         return awaited
 
+    def compares(self, voter_id: int) -> bool:
+        """Whether a voter understands ``Digest``."""
+        name = self.machine.peers.names.get(voter_id)
+        channel = None if name is None else self.context.channel(Atom(name))
+        return channel is not None and channel.understands(Feature.DIGESTS)
+
     # --- the roster ---------------------------------------------------------------------------------------------------
 
     def _take(self, event: Any) -> None:
         super()._take(event)
         roster, own = self.machine.roster, self.machine.record.voter_id
         self.file.has_others = roster is not None and any(voter.voter_id != own for voter in roster.voters())
-        reachable = () if roster is None else self.machine.peers.in_step(roster)
-        self.rounds.set_voters(roster, own, reachable)
+        statuses = {} if roster is None else self.machine.peers.in_step(roster)
+        able = {voter_id for voter_id, status in statuses.items() if voter_id != own and not status.is_failing}
+        self.file.is_spare = roster is not None and plan.can_serve(roster, able)
+        self.rounds.set_voters(roster, own, statuses)
         self._advance_rounds()
         self._change.set()
         self._change.clear()
@@ -169,6 +178,8 @@ class RosterDriver(Driver):
         items: list[tuple[int, Reply]] = []
         size = 0
         for item in zip(numbers, replies, strict=True):
+            if any(map(is_unknown, item[1].rows)) and self._is_earlier_release(peer):
+                item = item[0], wire.DAMAGED_COPY  # it would take the row for an old one
             items.append(item)
             for row in item[1].rows:
                 size += len(row.key) + len(row.data or b"")
@@ -177,6 +188,10 @@ class RosterDriver(Driver):
                 items, size = [], 0
         if items:
             self.send(peer, Replies(voter_id, self.machine.record.has_saved, items))
+
+    def _is_earlier_release(self, peer: str) -> bool:
+        channel = self.context.channel(Atom(peer))
+        return channel is not None and not channel.understands(Feature.DIGESTS)
 
     # --- asking replicas ----------------------------------------------------------------------------------------------
 

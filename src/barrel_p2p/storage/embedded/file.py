@@ -15,10 +15,12 @@ from msgspec import Struct
 from barrel_p2p.disk.store import Store, set_note
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.errors import ConfigError, StoreError
-from barrel_p2p.storage.embedded import table
+from barrel_p2p.storage.embedded import schema
+from barrel_p2p.storage.embedded.orders import READS, Order
 from barrel_p2p.storage.embedded.roster import events
 from barrel_p2p.storage.embedded.roster.messages import Record
-from barrel_p2p.storage.embedded.table import FORMAT, READS, Batch, Order
+from barrel_p2p.storage.embedded.schema import FORMAT, WITH_ROSTER
+from barrel_p2p.storage.embedded.table import Batch
 from barrel_p2p.storage.embedded.wire import Check, Copy, Get, Reply, Write, failed
 from barrel_p2p.support.clock import Timers
 from barrel_p2p.support.tasks import start_task
@@ -29,6 +31,7 @@ MAX_BYTES: Final = 64 << 30  # of one file, so that no other host can fill the d
 MAX_WAITING: Final = 65_536  # orders; each other host keeps a few hundred under way
 MAX_WAITING_BYTES: Final = 128 << 20  # the full windows of 32 hosts
 HUNG_S: Final = 8.0  # for one transaction, after which other hosts go on without this disk; below the default lease
+MAX_DAMAGED: Final = 10_000  # keys; further damaged rows are found again later
 RECORD: Final = "roster"  # the name of the note
 
 
@@ -49,6 +52,9 @@ class StateFile:
     Attributes:
         unavailable_reason: Why the last write has failed, if it has.
         has_others: Other voters can stand in if the disk hangs. Its orders then fail, though they may take effect.
+        is_spare: The other voters can serve every key, so a broken file is replaced even if it is only read.
+        damaged: The keys whose rows are known to be damaged.
+        to_restore: Those of them that are new, or that a request waits for. ``found_damage`` announces them.
 
     Raises:
         ConfigError: A later release made the file, or it can't be read.
@@ -60,7 +66,11 @@ class StateFile:
         context.disk.refuse_later(name, FORMAT)
         self.name = name
         self.unavailable_reason: str | None = None
-        self.has_others = False
+        self.has_others = self.is_spare = False
+        self.damaged: set[bytes] = set()
+        self.to_restore: set[bytes] = set()
+        self.found_damage: Callable[[], None] = lambda: None
+        self._is_beyond_repair = False
         self._timers = Timers(context)
         self._hangs = False
         self._disk = context.disk
@@ -159,7 +169,8 @@ class StateFile:
             self.unavailable_reason = str(outcome.error)
             self._tell(events.DiskFailed())
         if outcome.loaded is not None:
-            self._was_open = True
+            self._was_open, self._is_beyond_repair = True, False
+            self.damaged.clear()
             self._record, self._has_rows, self.unavailable_reason = None, outcome.loaded.has_rows, None
             self._tell(outcome.loaded)
         elif outcome.error is None and record is not None:
@@ -167,9 +178,10 @@ class StateFile:
             self._tell(events.Stored(record.serial))
         if outcome.batch is None:
             return
-        if outcome.batch.has_written and not self._has_rows:
+        if outcome.batch.rows.has_written and not self._has_rows:
             self._has_rows = True
             self._tell(events.RowsWritten())
+        self._note_damage(outcome.batch)
         for key, version in outcome.batch.discarded:
             log.error(
                 "%s had two histories, and the shorter one is discarded. Its last state is kept in %s: "
@@ -177,7 +189,35 @@ class StateFile:
                 *(self._describe(key), self.name, key.hex(), version.hex()),
             )
 
+    def _note_damage(self, batch: Batch) -> None:
+        if self.damaged:
+            self.damaged -= batch.rows.whole - batch.rows.damaged
+        if not batch.rows.damaged:
+            return
+        if new := sorted(batch.rows.damaged - self.damaged)[: MAX_DAMAGED - len(self.damaged)]:
+            text = "%s has %d damaged rows, such as that of the key x'%s'. Other hosts' copies will replace them"
+            log.error(text, self.name, len(new), new[0][:100].hex())
+        self.damaged.update(new)
+        self.to_restore.update(new, self.damaged.intersection(batch.blocked))
+        self.found_damage()
+
     async def _perform(self, record: events.Persist | None, orders: Sequence[Order]) -> _Outcome:
+        outcome = await self._try(record, orders)
+        error = outcome.error
+        if self._store is None or not (isinstance(error, StoreError) and error.corrupt):
+            return outcome
+        if not self._is_beyond_repair and await self._worker.run(self._mend):
+            log.error("%s. Its indexes were built again", error)
+            loaded, outcome = outcome.loaded, await self._try(record, orders)
+            outcome.loaded, error = loaded, outcome.error
+            if not (isinstance(error, StoreError) and error.corrupt):
+                return outcome
+        self._is_beyond_repair = True
+        if self.is_spare or record is not None or not all(isinstance(order, READS) for order in orders):
+            return await self._worker.run(self._begin_anew, error, len(orders))
+        return outcome
+
+    async def _try(self, record: events.Persist | None, orders: Sequence[Order]) -> _Outcome:
         loaded = None
         notes = [] if record is None else [set_note(RECORD, msgspec.msgpack.encode(record.record))]
         writes = record is not None or not all(isinstance(order, READS) for order in orders)
@@ -191,8 +231,6 @@ class StateFile:
                 batch = Batch(partial(self._worker.execute, database))
                 return _Outcome(await batch.perform(orders, *notes), batch=batch, loaded=loaded)
         except (StoreError, ConfigError) as error:
-            if self._store is not None and isinstance(error, StoreError) and error.corrupt and writes:
-                return await self._worker.run(self._begin_anew, error, len(orders))
             return _Outcome(await self._only_read(orders, failed(str(error))), error, loaded=loaded)
 
     async def _only_read(self, orders: Sequence[Order], failure: Reply) -> list[Reply]:
@@ -214,10 +252,11 @@ class StateFile:
             store.flush_each_write()
             store.limit(MAX_BYTES)
             with store.database(writes=True) as database, store.transaction():
-                table.prepare(database, store.version)
-                note, has_rows = store.note(RECORD), table.has_rows(database)
-            if store.version < FORMAT.version:
+                schema.prepare(database, store.version)
+                note, has_rows = store.note(RECORD), schema.has_rows(database)
+            if store.version < WITH_ROSTER.version:
                 has_rows = True  # even without rows, because other hosts have been told to wait for this file
+            if store.version < FORMAT.version:
                 store.shrink()
             record = None if note is None else msgspec.msgpack.decode(note, type=Record)
         except (StoreError, msgspec.DecodeError) as error:
@@ -229,6 +268,15 @@ class StateFile:
             return self._open()
         self._store = store
         return events.Loaded(record, has_rows)
+
+    def _mend(self) -> bool:
+        assert self._store is not None
+        try:
+            with self._store.database(writes=True) as database, self._store.transaction():
+                schema.mend(database)
+        except StoreError:
+            return False
+        return True
 
     def _begin_anew(self, error: StoreError, count: int) -> _Outcome:
         """Set a damaged file aside. This host then joins the roster as a new voter, and copies the states."""

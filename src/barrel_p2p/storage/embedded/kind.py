@@ -12,10 +12,11 @@ from barrel_p2p.storage.contract import PARTS
 from barrel_p2p.storage.embedded.catch_up import catch_up
 from barrel_p2p.storage.embedded.driver import TICK_S, RosterDriver
 from barrel_p2p.storage.embedded.founding import Founding, forget_command
+from barrel_p2p.storage.embedded.orders import DropParts
 from barrel_p2p.storage.embedded.register import Registers
+from barrel_p2p.storage.embedded.repair import Repair
 from barrel_p2p.storage.embedded.roster import events, plan
 from barrel_p2p.storage.embedded.roster.roster import Roster, are_majorities
-from barrel_p2p.storage.embedded.table import DropParts
 from barrel_p2p.support.tasks import start_task
 from barrel_p2p.term.node_name import is_visitor
 from barrel_p2p.term.types import Atom
@@ -46,6 +47,7 @@ class KindStore:
         self.machine = driver.machine
         self.founding = founding
         self.registers = Registers(driver, self.unavailable_reason, founding.incomplete_reason)
+        self.repair = Repair(driver, changed)
         driver.changed = self._follow
 
     @property
@@ -64,7 +66,7 @@ class KindStore:
         if machine.is_sure and not machine.record.has_saved:
             return True
         has_joined = machine.roster is not None if is_visitor(self._context.name) else machine.is_voter()
-        return has_joined and not self.driver.awaited_hosts()
+        return has_joined and not self.driver.awaited_hosts() and self.repair.is_current()
 
     def set_hosts(self, names: Collection[str], *, is_complete: bool) -> None:
         self.founding.knows_hosts = is_complete
@@ -83,6 +85,7 @@ class KindStore:
                 groups = roster.present.groups()
                 if foreign := [part for part in range(PARTS) if voter_id not in groups[part]]:
                     driver.file.submit([DropParts(foreign)], lambda _: None)
+        self.repair.follow()
         self.founding.check()
         self._warn_of_last_copy()
         self._changed()
@@ -105,6 +108,7 @@ class KindStore:
         self.founding.stop()
         self.driver.tell(events.Stop())
         self.driver.stop()
+        await self.repair.close()
         if self._catching_up is not None:
             self._catching_up.cancel()
             await asyncio.wait([self._catching_up])

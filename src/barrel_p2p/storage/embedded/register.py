@@ -17,10 +17,10 @@ from barrel_p2p.errors import StaleEpoch, StoreError
 from barrel_p2p.storage.contract import PARTS, Claim, Store, unavailable
 from barrel_p2p.storage.embedded import versions
 from barrel_p2p.storage.embedded.driver import TICK_S, RosterDriver
-from barrel_p2p.storage.embedded.roster.roster import Roster, are_majorities, meets_every_majority
+from barrel_p2p.storage.embedded.roster.roster import Roster, are_majorities
 from barrel_p2p.storage.embedded.rounds import Round
 from barrel_p2p.storage.embedded.versions import NO_VERSION
-from barrel_p2p.storage.embedded.wire import PAGE, Check, Get, List, Promise, Request, Row, Write
+from barrel_p2p.storage.embedded.wire import DAMAGED_COPY, PAGE, Check, Get, List, Promise, Request, Row, Write
 
 LAST_VERSION: Final = b"\xff" * versions.SIZE
 
@@ -68,9 +68,7 @@ class Registers(Store):
             if round.result == "granted":
                 newest = self._newest(round, known)
                 claim = _Claim(kind, key, epoch, _History(newest.version, newest.ancestry))
-                holders = [
-                    voter_id for voter_id, row in _rows(round) if row.version == newest.version and not row.is_damaged
-                ]
+                holders = [voter_id for voter_id, row in _rows(round) if row.version == newest.version]
                 is_last = versions.epoch_of(newest.version) == epoch - 1
                 if newest.version == NO_VERSION or (is_last and are_majorities(holders, round.groups)):
                     return claim, newest.data or None
@@ -109,6 +107,8 @@ class Registers(Store):
         return (await self._until_answered(Check(claim.key, claim.epoch), claim.key[0])).result == "granted"
 
     async def read(self, kind: str, key: bytes) -> bytes | None:
+        if key in self._driver.file.damaged:
+            await self._local(key)
         return self._newest(await self._until_answered(Get(key), key[0]), Row(key)).data or None
 
     async def keys(self, kind: str) -> AsyncIterator[bytes]:
@@ -143,7 +143,16 @@ class Registers(Store):
         return machine.record.has_saved
 
     def obstacle(self, kind: str, key: bytes) -> str:
+        if damaged := self._driver.rounds.damaged(key):
+            return self._damage(key, damaged)
         return self._unavailable_reason(key[0])
+
+    def _damage(self, key: bytes, voter_ids: list[int]) -> str:
+        names = ", ".join(sorted(self._machine.peers.names.get(voter_id, "?") for voter_id in voter_ids))
+        return (
+            f"the saved state is damaged on {names}, in {self._driver.file.name}. Bring the other hosts back, or "
+            f"accept the loss and run this in the file with sqlite3: DELETE FROM states WHERE id = x'{key.hex()}'"
+        )
 
     # --- steps --------------------------------------------------------------------------------------------------------
 
@@ -159,12 +168,22 @@ class Registers(Store):
     async def _local(self, key: bytes) -> Row:
         """Our own copy, which saves sending the state and usually knows the epoch."""
         reply = await self._driver.file.perform(Get(key))
-        row = reply.rows[0] if reply.rows else Row(key)
-        return Row(key, row.promise) if row.is_damaged else row
+        if reply is DAMAGED_COPY:
+            self._require_other_replicas(key)
+        return reply.rows[0] if reply.rows else Row(key)
+
+    def _require_other_replicas(self, key: bytes) -> None:
+        """Our copy is damaged. Waiting is of no use if there is no other copy."""
+        driver, own = self._driver, self._machine.record.voter_id
+        if self._machine.roster is not None and driver.rounds.groups(key[0]) == (frozenset((own,)),):
+            raise unavailable(self._damage(key, [own]))
 
     async def _ask(self, request: Request, part: int | None) -> Round:
         round = await self._driver.ask(request, part=part, copies=self._driver.copies if type(request) is Write else 1)
         if round.result == "no_quorum":
+            damaged = [voter_id for voter_id, text in round.failures.items() if text == DAMAGED_COPY.failure]
+            if damaged and isinstance(request, (Get, Promise, Write, Check)):
+                raise unavailable(self._damage(request.key, damaged))
             raise unavailable(self._unavailable_reason(part))
         return round
 
@@ -180,19 +199,12 @@ class Registers(Store):
             raise unavailable(reason)
 
     def _newest(self, round: Round, known: Row) -> Row:
-        readable = {voter_id: row for voter_id, row in _rows(round) if not row.is_damaged}
-        if all(meets_every_majority(readable, group) for group in round.groups):
-            newest = max([known, *readable.values()], key=lambda row: (row.version, row.data is not None))
-            if newest.version == NO_VERSION:
-                self._require_all_states()
-            if len(newest.data or b"") == newest.size:
-                return newest
-        names = self._machine.peers.names
-        damaged = ", ".join(sorted(names.get(voter_id, "?") for voter_id in round.grants if voter_id not in readable))
-        raise unavailable(
-            f"the saved state is damaged on {damaged}, in {self._driver.file.name}. Bring the other hosts back, or "
-            f"accept the loss and run this in the file with sqlite3: DELETE FROM states WHERE id = x'{known.key.hex()}'"
-        )
+        newest = max([known, *(row for _, row in _rows(round))], key=lambda row: (row.version, row.data is not None))
+        if newest.version == NO_VERSION:
+            self._require_all_states()
+        if len(newest.data or b"") != newest.size or len(_rows(round)) < len(round.grants):
+            raise unavailable("a replica has answered without the state. Check that all hosts run this library")
+        return newest
 
 
 def _rows(round: Round) -> list[tuple[int, Row]]:

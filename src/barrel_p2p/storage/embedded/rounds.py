@@ -12,7 +12,17 @@ from typing import Any, Final, Literal
 from msgspec import Struct, field
 
 from barrel_p2p.storage.embedded.roster.roster import Group, Roster, are_majorities
-from barrel_p2p.storage.embedded.wire import MAX_BATCH, Check, Promise, Reply, Request, Requests, Write
+from barrel_p2p.storage.embedded.wire import (
+    DAMAGED_COPY,
+    MAX_BATCH,
+    Check,
+    Get,
+    Promise,
+    Reply,
+    Request,
+    Requests,
+    Write,
+)
 
 WINDOW: Final = 4 << 20  # So many bytes are in flight to one replica. A slow replica misses further writes.
 SMALL: Final = 4 << 10  # Each request counts so many bytes.
@@ -175,6 +185,8 @@ class Rounds:
             round = self._rounds.get(number)
             if round is None:
                 continue
+            if reply.rows and reply.rows[0].is_damaged and isinstance(round.request, (Get, Promise)):
+                reply = DAMAGED_COPY  # 0.2.0 answers with the damaged row
             if reply.failure is not None:
                 round.failures[voter_id] = reply.failure
                 self._failing[number] = round
@@ -213,6 +225,13 @@ class Rounds:
     def failures(self, part: int) -> dict[int, str]:
         """What replicas of a partition have last given as their reasons."""
         return next((round.failures for round in self._failing.values() if round.part == part), {})
+
+    def damaged(self, key: bytes) -> list[int]:
+        """The replicas whose damaged copies of a key keep a round from its majority."""
+        for round in self._failing.values():
+            if getattr(round.request, "key", None) == key and not self._may_reach_quorum(round):
+                return [voter_id for voter_id, text in round.failures.items() if text == DAMAGED_COPY.failure]
+        return []
 
     def _expected(self, round: Round) -> set[int]:
         """The replicas that may still grant."""

@@ -25,7 +25,7 @@ from barrel_p2p.storage.embedded.founding import Founding, refused_nodes
 from barrel_p2p.storage.embedded.kind import KindStore
 from barrel_p2p.storage.embedded.known import KnownKinds
 from barrel_p2p.storage.embedded.roster import events
-from barrel_p2p.storage.embedded.table import FORMAT
+from barrel_p2p.storage.embedded.schema import WITH_ROSTER
 from barrel_p2p.term.types import Atom
 
 log = logging.getLogger("barrel_p2p.storage")
@@ -120,7 +120,7 @@ class EmbeddedStore(PeerListener, NodeService):
             is_read = kind.machine.is_loaded or kind.driver.file.unavailable_reason is not None
             return wire.Known(hosts) if is_read else None
         try:  # 0.1.0 has left states here, and the program may be about to register the kind
-            has_states = KIND.fullmatch(name) and self._context.disk.is_earlier(file_name(name), FORMAT)
+            has_states = KIND.fullmatch(name) and self._context.disk.is_earlier(file_name(name), WITH_ROSTER)
         except ConfigError:
             return None
         return wire.Known(hosts or ((str(self._context.name),) if has_states else ()))

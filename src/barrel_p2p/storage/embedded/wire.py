@@ -19,6 +19,7 @@ from barrel_p2p.term.types import Atom
 
 SERVICE: Final = Atom(Feature.ROSTER.value)
 PAGE: Final = 256  # rows of a list; with the longest keys, about as large as the largest state
+DIGESTS: Final = 16  # pages in one reply; reading them takes a few milliseconds
 MAX_BATCH: Final = 1024  # requests or replies in one message
 
 Key = Annotated[bytes, Meta(min_length=1, max_length=MAX_KEY)]
@@ -88,7 +89,17 @@ class Copy(Struct, frozen=True, array_like=True, tag=6):
     keys: Annotated[list[Key], Meta(min_length=1, max_length=PAGE)]
 
 
-Request = Get | Promise | Write | Check | List | Copy
+class Digest(Struct, frozen=True, array_like=True, tag=7):
+    """As ``List``, but reply with one row for each of the next pages: its last key, and its digest as the data.
+
+    It needs ``Feature.DIGESTS``.
+    """
+
+    after: Annotated[bytes, Meta(max_length=MAX_KEY)]
+    parts: Annotated[bytes, Meta(max_length=PARTS)]
+
+
+Request = Get | Promise | Write | Check | List | Copy | Digest
 
 
 class Reply(Struct, frozen=True, array_like=True, gc=False):
@@ -101,6 +112,7 @@ class Reply(Struct, frozen=True, array_like=True, gc=False):
 
 GRANTED: Final = Reply(True)
 REFUSED: Final = Reply(False)
+DAMAGED_COPY: Final = Reply(False, failure="its copy is damaged")
 
 
 def failed(text: str) -> Reply:

@@ -1,0 +1,103 @@
+"""How a replica takes over what another one has: pages of rows are compared by digests, and only differences travel."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Sequence
+
+from barrel_p2p.storage.embedded.driver import RosterDriver
+from barrel_p2p.storage.embedded.orders import Compare, Differ, Doubt, Merge, Order, Restore
+from barrel_p2p.storage.embedded.roster.roster import Roster, meets_every_majority
+from barrel_p2p.storage.embedded.wire import DIGESTS, Copy, Digest, List, Request, Row
+
+
+class Interrupted(Exception):
+    """The source or our own disk has failed."""
+
+
+async def pull(
+    driver: RosterDriver,
+    source: int,
+    parts: bytes,
+    *,
+    pause_s: float = 0.0,
+    progress: Callable[[], None] = lambda: None,
+) -> list[Row]:
+    """Take over the promises and the newer states of a source. Return those of its rows that were damaged."""
+    if not driver.compares(source):
+        return await _pull_range(driver, source, parts, b"", None, progress)
+    after, damaged = b"", []
+    while pages := await _ask(driver, source, Digest(after, parts)):
+        differing = {page.key for page in await perform(driver, Differ(after, parts, pages))}
+        progress()
+        for page in pages:
+            if page.key <= after:
+                raise Interrupted
+            if page.key in differing:
+                damaged += await _pull_range(driver, source, parts, after, page.key, progress)
+            after = page.key
+        if len(pages) < DIGESTS:
+            break
+        await driver.context.sleep(pause_s)
+    return damaged
+
+
+async def restore(driver: RosterDriver, roster: Roster, key: bytes, doubt: Row | None = None) -> None:
+    """Read a key whose row is damaged somewhere from all its replicas, and keep the newest whole copy.
+
+    Whole copies of half of the replicas have every save and every promise that a majority has acknowledged. With fewer,
+    a damaged row here stays unless its version is known. ``doubt`` is the damaged row of a source, which then counts.
+    """
+    group = sorted(roster.present.groups()[key[0]])
+    rounds = await asyncio.gather(*(driver.ask(Copy([key]), only=voter_id) for voter_id in group))
+    found = {voter_id: row for one in rounds for voter_id, reply in one.grants.items() for row in reply.rows}
+    whole = {voter_id: row for voter_id, row in found.items() if row.key == key and _is_whole(row)}
+    has_outsiders = not roster.present.voter_ids().issuperset(roster.donors)
+    rows = sorted(whole.values(), key=lambda row: row.version, reverse=True)
+    if meets_every_majority(whole, frozenset(group)) and not has_outsiders:
+        await perform(driver, Restore(rows))
+        return
+    await perform(driver, Merge(rows))
+    if doubt is not None and not (has_outsiders and any(row.size for row in rows)):
+        await perform(driver, Doubt([doubt]))
+
+
+async def perform(driver: RosterDriver, order: Order) -> Sequence[Row]:
+    reply = await driver.file.perform(order)
+    if reply.failure is not None:
+        raise Interrupted
+    return reply.rows
+
+
+async def _pull_range(
+    driver: RosterDriver, source: int, parts: bytes, after: bytes, last: bytes | None, progress: Callable[[], None]
+) -> list[Row]:
+    damaged: list[Row] = []
+    while (last is None or after < last) and (heads := await _ask(driver, source, List(after, parts))):
+        damaged += [row for row in heads if row.is_damaged]
+        wanted = [row.key for row in await perform(driver, Compare([row for row in heads if not row.is_damaged]))]
+        progress()
+        while wanted:
+            rows = await _ask(driver, source, Copy(wanted))
+            is_complete = all(row.is_damaged or _is_whole(row) for row in rows)
+            if not rows or [row.key for row in rows] != wanted[: len(rows)] or not is_complete:
+                raise Interrupted
+            await perform(driver, Merge(rows))
+            damaged += [row for row in rows if row.is_damaged]
+            wanted = wanted[len(rows) :]
+        if heads[-1].key <= after:
+            raise Interrupted
+        after = heads[-1].key
+    # 0.2.0 has one checksum for the version and the state, so the version of its damaged row means nothing.
+    return damaged if driver.compares(source) else [Row(row.key, is_damaged=True) for row in damaged]
+
+
+def _is_whole(row: Row) -> bool:
+    return not row.is_damaged and len(row.data or b"") == row.size
+
+
+async def _ask(driver: RosterDriver, source: int, request: Request) -> Sequence[Row]:
+    round = await driver.ask(request, only=source)
+    if round.result != "granted":
+        raise Interrupted
+    return round.grants[source].rows

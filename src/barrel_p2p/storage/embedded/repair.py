@@ -1,0 +1,121 @@
+"""Keeps the copies on this host whole and up to date, between the changes of the roster."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Final
+
+from barrel_p2p.storage.contract import PARTS
+from barrel_p2p.storage.embedded.compare import Interrupted, perform, pull, restore
+from barrel_p2p.storage.embedded.driver import RosterDriver
+from barrel_p2p.storage.embedded.wire import Copy, List
+from barrel_p2p.support.tasks import start_task
+
+INTERVAL_S: Final = 900.0  # The mean time between two comparisons in the background.
+SCRUB_EVERY: Final = 24  # Every row is read after so many of them, and after the first.
+PAUSE_S: Final = 0.2  # between two slices in the background
+AT_ONCE: Final = 32  # So many damaged rows are restored together.
+
+
+class Repair:
+    """Compares this host with each replica that connects and with all now and then, and restores damaged rows.
+
+    Args:
+        changed: Called when ``is_current`` may have changed.
+    """
+
+    def __init__(self, driver: RosterDriver, changed: Callable[[], None]) -> None:
+        self._driver = driver
+        self._changed = changed
+        self._compared: set[int] = set()  # since they connected
+        self._tasks: dict[str, asyncio.Task[None]] = {}
+        self._is_closed = False
+        self._has_caught_up = False
+        driver.file.found_damage = self.follow
+
+    def is_current(self) -> bool:
+        """Whether this host has compared itself with the replicas that answer, at some time since its start."""
+        return self._has_caught_up or self._sources() <= self._compared
+
+    def follow(self) -> None:
+        """Start what the present state of the roster and the file calls for."""
+        driver, roster = self._driver, self._driver.machine.roster
+        if roster is None or self._is_closed:
+            return
+        self._compared &= set() if driver.file.unavailable_reason else driver.machine.peers.names.keys()
+        is_behind = bool(self._sources() - self._compared)
+        for name, is_due, work in (
+            ("background", True, self._in_background),
+            ("catch up", is_behind and not driver.file.unavailable_reason, self._catch_up),
+            ("restore", bool(driver.file.to_restore), self._restore),
+        ):
+            if is_due and (name not in self._tasks or self._tasks[name].done()):
+                self._tasks[name] = start_task(work(), driver.context.runtime.loop)
+
+    async def close(self) -> None:
+        self._is_closed = True
+        for task in self._tasks.values():
+            task.cancel()
+        if self._tasks:
+            await asyncio.wait(self._tasks.values())
+
+    def _sources(self) -> set[int]:
+        machine = self._driver.machine
+        if machine.roster is None or not machine.record.has_saved or not machine.is_voter():
+            return set()
+        in_step = machine.peers.in_step(machine.roster).keys()
+        return in_step & machine.roster.present.voter_ids() - {machine.record.voter_id}
+
+    async def _catch_up(self) -> None:
+        driver = self._driver
+        while not driver.file.unavailable_reason and (sources := sorted(self._sources() - self._compared)):
+            step = driver.machine.roster
+            await self._pull(sources[0], PAUSE_S if self._has_caught_up else 0.0)
+            if driver.machine.roster == step:  # a source that has failed gets its next turn in the background
+                self._compared.add(sources[0])
+        self._has_caught_up |= not driver.awaited_hosts() and not driver.file.unavailable_reason
+        driver.file.to_restore |= driver.file.damaged
+        self.follow()
+        self._changed()
+
+    async def _pull(self, source: int, pause_s: float) -> None:
+        machine = self._driver.machine
+        groups = () if machine.roster is None else machine.roster.present.groups()
+        if parts := bytes(part for part, group in enumerate(groups) if {source, machine.record.voter_id} <= group):
+            with suppress(Interrupted):
+                await pull(self._driver, source, parts, pause_s=pause_s)
+
+    async def _restore(self) -> None:
+        file = self._driver.file
+        while file.to_restore and (roster := self._driver.machine.roster) is not None:
+            keys = sorted(file.to_restore)[:AT_ONCE]
+            file.to_restore.difference_update(keys)
+            results = await asyncio.gather(*(restore(self._driver, roster, k) for k in keys), return_exceptions=True)
+            for result in results:
+                if result is not None and not isinstance(result, Interrupted):
+                    raise result
+
+    async def _in_background(self) -> None:
+        driver, context, passes = self._driver, self._driver.context, 0
+        while True:
+            await context.sleep(INTERVAL_S * (0.8 + 0.4 * context.rng.random()))
+            for source in sorted(self._sources()):
+                if driver.compares(source):
+                    await self._pull(source, PAUSE_S)
+            if passes % SCRUB_EVERY == 0:
+                with suppress(Interrupted):
+                    await self._scrub()
+            passes += 1
+            driver.file.to_restore |= driver.file.damaged
+            self.follow()
+
+    async def _scrub(self) -> None:
+        """Read every row. The file reports the damaged ones."""
+        after = b""
+        while heads := await perform(self._driver, List(after, bytes(range(PARTS)))):
+            keys, after = [row.key for row in heads], heads[-1].key
+            while keys:
+                keys = keys[len(await perform(self._driver, Copy(keys))) :]
+                await self._driver.context.sleep(PAUSE_S)

@@ -1,0 +1,249 @@
+"""Reads and writes the rows of one transaction, and notices their damage. The statements run without the GIL.
+
+Changes are collected, and go to the disk in one script with the next read or with the commit.
+
+A damaged row keeps its promise and its version if only its state is damaged. Otherwise it has ``NO_VERSION``, and
+nothing but its key is known. If an index disagrees with the table, the transaction ends as with a corrupt file.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from hashlib import blake2b
+from itertools import groupby
+from typing import Any, Final, NoReturn
+from zlib import crc32
+
+from msgspec.structs import replace
+
+from barrel_p2p.disk.database import BEGIN, COMMIT, Outcome, Statement, Value
+from barrel_p2p.storage.embedded import schema, versions
+from barrel_p2p.storage.embedded.schema import DAMAGED, INSERT, Columns
+from barrel_p2p.storage.embedded.versions import NO_VERSION, epoch_of
+from barrel_p2p.storage.embedded.wire import DIGESTS, PAGE, Row
+
+INLINE: Final = 16 << 10  # bytes; a larger state is read on its own, so that a slice holds a bounded amount
+
+# Damage can change the type of a column.
+_HEAD: Final = "promise, promise_copy, CAST(version AS BLOB), CAST(ancestry AS BLOB), octet_length(data), sum, seal"
+# The outer query compares the key in the row itself, since a damaged index may lead to the row of another key.
+_THIS_ROW: Final = "rowid = (SELECT rowid FROM states INDEXED BY keys WHERE id = ?1) AND +id = ?1"
+_LOAD: Final = f"""SELECT ?1, is_indexed AND id IS ?1, {_HEAD},
+    CASE WHEN version > ?2 AND octet_length(data) <= {INLINE} THEN CAST(data AS BLOB) END
+    FROM (
+        SELECT rowid AS place, 1 AS is_indexed FROM states INDEXED BY keys WHERE id = ?1
+        UNION ALL SELECT rowid, 0 FROM states INDEXED BY spare_keys WHERE id = ?1 LIMIT 1
+    ) LEFT JOIN states ON states.rowid = place"""
+_UPDATE: Final = (
+    "UPDATE states SET promise = ?2, promise_copy = ?2, version = ?3, ancestry = ?4, sum = ?5, seal = ?6, data = ?7 "
+    f"WHERE {_THIS_ROW}"
+)
+# The usual write: no later epoch, a later version, and no history that could be lost.
+_UPDATE_IF_USUAL: Final = (
+    f"{_UPDATE} AND promise <= ?2 AND promise = promise_copy AND version < ?3 "
+    f"AND (substr(version, -8) = substr(?3, -8) OR (octet_length(data) = 0 AND sum != {DAMAGED}))"
+)
+_RANGE: Final = "WHERE id >= ?1 AND id <= ?2 AND id != ?3 AND instr(?4, substr(id, 1, 1)) ORDER BY id LIMIT ?5"
+_PLACES: Final = f"SELECT rowid AS place, id AS key FROM states INDEXED BY keys {_RANGE}"
+_SPARE_KEYS: Final = f"SELECT id AS key FROM states INDEXED BY spare_keys {_RANGE}"
+_JOINED: Final = f"({_PLACES}) LEFT JOIN states ON states.rowid = place"
+_LIST: Final = f"SELECT key, id IS key, {_HEAD} FROM {_JOINED} ORDER BY key"
+_SPAN: Final = f"SELECT count(*), max(key) FROM ({_SPARE_KEYS})"
+_DIGEST: Final = f"""SELECT count(*), max(key),
+    CAST(group_concat(concat_ws(' ', id IS key, promise, promise_copy, seal, hex(version))) AS BLOB) FROM {_JOINED}"""
+
+Execute = Callable[[Sequence[Statement]], Awaitable[list[Outcome]]]
+
+
+class Rows:
+    """The rows as one transaction sees them.
+
+    Attributes:
+        heads: The rows that ``load`` has read, without data.
+        damaged: The keys of the rows that were found damaged, and have not been overwritten.
+        whole: The keys whose states were found whole, or were overwritten.
+        has_written: Whether a row has changed.
+    """
+
+    def __init__(self, execute: Execute) -> None:
+        self._execute = execute
+        self._script: list[Statement] = []  # not run yet
+        self._writes = False
+        self._stored: set[bytes] = set()  # These heads have rows.
+        self._data: dict[bytes, bytes] = {}  # as far as it is at hand and whole
+        self.heads: dict[bytes, Row] = {}
+        self.damaged: set[bytes] = set()
+        self.whole: set[bytes] = set()
+        self.has_written = False
+
+    def begin(self, *statements: Statement) -> None:
+        self._writes, self._script = True, [BEGIN, *statements]
+
+    async def commit(self) -> None:
+        if self._writes:
+            await self._run(COMMIT)
+
+    # --- reading ------------------------------------------------------------------------------------------------------
+
+    async def load(self, wanted: Mapping[bytes, bytes | None]) -> None:
+        """Read the heads of these keys. Read a small state too, if its version is above the value of its key."""
+        self.heads, self._data, self._stored = {key: Row(key) for key in wanted}, {}, set()
+        if not wanted:
+            return
+        ((found, _),) = await self._run(Statement(_LOAD, list(wanted.items())))
+        for key, is_in_place, *head, data in found:
+            if not is_in_place:
+                await self._fail()
+            self.heads[key] = self._head(key, *head)
+            self._stored.add(key)
+            if data is not None:
+                self._check_data(key, data, head[-2])
+
+    def has(self, key: bytes) -> bool:
+        return key in self._stored
+
+    async def get(self, key: bytes, known: bytes = NO_VERSION) -> Row:
+        """Return a loaded row, with its data if its version is above ``known``."""
+        head = self.heads[key]
+        if head.is_damaged or head.version <= known:
+            return head
+        if key not in self._data:
+            found = await self.select(f"SELECT CAST(data AS BLOB), sum FROM states WHERE {_THIS_ROW}", key)
+            self._check_data(key, *found[0])
+        return replace(head, data=self._data[key]) if key in self._data else self.heads[key]
+
+    async def page(self, after: bytes, parts: bytes) -> tuple[Row, ...]:
+        if not parts:
+            return ()
+        bounds = [_bounds(after, parts, PAGE)]
+        (found, _), (keys, _) = await self._run(Statement(_LIST, bounds), Statement(_SPARE_KEYS, bounds))
+        if [row[:2] for row in found] != [(key, 1) for (key,) in keys]:
+            await self._fail()
+        return tuple(self._head(key, *head) for key, _, *head in found)
+
+    async def digests(self, after: bytes, parts: bytes) -> tuple[Row, ...]:
+        """Return the last key and the digest of each of the next pages."""
+        pages: list[Row] = []
+        count = PAGE if parts else 0
+        while count == PAGE and len(pages) < DIGESTS:
+            bounds = [_bounds(after, parts, PAGE)]
+            (found, _), (span, _) = await self._run(Statement(_DIGEST, bounds), Statement(_SPAN, bounds))
+            count, after, text = found[0]
+            if span != [(count, after)] or (count and type(after) is not bytes):
+                await self._fail()
+            if count:
+                pages.append(Row(after, data=_digest(text)))
+        return tuple(pages)
+
+    async def differing(self, after: bytes, parts: bytes, pages: Sequence[Row]) -> tuple[Row, ...]:
+        """Return those digests of another replica that the same ranges of keys don't have here."""
+        starts = [after, *(page.key for page in pages)]
+        bounds = [_bounds(start, parts, PAGE + 1, page.key) for start, page in zip(starts, pages, strict=False)]
+        ((found, _),) = await self._run(Statement(_DIGEST, bounds))
+        return tuple(page for page, (_, _, text) in zip(pages, found, strict=True) if _digest(text) != page.data)
+
+    async def select(self, sql: str, *parameters: Value) -> list[tuple[Any, ...]]:
+        return (await self._run(Statement(sql, [parameters])))[0][0]
+
+    # --- writing ------------------------------------------------------------------------------------------------------
+
+    async def write_unread(self, rows: Sequence[Columns], *, commit: bool) -> int:
+        """Store usual writes, and promises for new keys. Return how many rows came before the first unusual one."""
+        script = [
+            Statement(INSERT if is_promise else _UPDATE_IF_USUAL, list(some), must_change=True)
+            for is_promise, some in groupby(rows, lambda row: row[2] == NO_VERSION)
+        ]
+        outcomes = await (self._run(*script, COMMIT) if commit else self._run(*script))
+        count = sum(changes for _, changes in outcomes[: len(script)])
+        self.has_written |= count > 0
+        return count
+
+    def put(self, row: Row) -> None:
+        """Replace a loaded row. Its promise never falls."""
+        key, data = row.key, None if row.is_damaged else row.data or b""
+        promise = max(row.promise, self.heads[key].promise, epoch_of(row.version))
+        if is_unknown(row):
+            columns, self.heads[key] = schema.unknown(key), Row(key, is_damaged=True)
+        else:
+            columns = schema.columns(key, promise, row.version, row.ancestry, data)
+            self.heads[key] = Row(key, promise, row.version, row.ancestry, len(data or b""), None, row.is_damaged)
+        self._script.append(Statement(_UPDATE if self.has(key) else INSERT, [columns]))
+        self._stored.add(key)
+        self.has_written = True
+        if data is None:
+            self._data.pop(key, None)
+            self.damaged.add(key)
+        else:
+            self._data[key] = data
+            self.damaged.discard(key)
+            self.whole.add(key)
+
+    def set_promise(self, key: bytes, epoch: int) -> None:
+        if not self.has(key):
+            self.put(Row(key, epoch))
+            return
+        sql = f"UPDATE states SET promise = ?2, promise_copy = ?2 WHERE {_THIS_ROW}"
+        self._script.append(Statement(sql, [(key, epoch)]))
+        self.heads[key] = replace(self.heads[key], promise=epoch)
+        self.has_written = True
+
+    def drop(self, parts: Sequence[int]) -> None:
+        bounds = [(bytes((part,)), _last_key(part)) for part in parts]
+        self._script.append(Statement("DELETE FROM states INDEXED BY keys WHERE id >= ? AND id <= ?", bounds))
+        self._forget([key for key in self.heads if key[0] in parts])
+
+    # --- helpers ------------------------------------------------------------------------------------------------------
+
+    def _forget(self, keys: Iterable[bytes]) -> None:
+        for key in keys:
+            self.heads[key] = Row(key)
+            self._stored.discard(key)
+
+    def _head(
+        self, key: bytes, promise: Any, copy: Any, version: Any, ancestry: Any, size: Any, checksum: Any, seal: Any
+    ) -> Row:
+        has_types = type(promise) is type(checksum) is type(size) is int and type(version) is type(ancestry) is bytes
+        if has_types and promise == copy and len(version) == versions.SIZE:
+            is_lost = checksum == DAMAGED or (size == 0 and checksum != crc32(version))
+            if seal == schema.seal(key, version, ancestry, checksum):
+                if is_lost:
+                    self.damaged.add(key)
+                return Row(key, promise, version, ancestry, size, None, is_lost)
+        self.damaged.add(key)
+        return Row(key, is_damaged=True)
+
+    def _check_data(self, key: bytes, data: bytes | None, checksum: int) -> None:
+        head = self.heads[key]
+        if not head.is_damaged and data is not None and crc32(data, crc32(head.version)) == checksum:
+            self._data[key] = data
+            self.whole.add(key)
+        else:
+            self.heads[key] = replace(head, is_damaged=True)
+            self.damaged.add(key)
+
+    async def _fail(self) -> NoReturn:
+        if self._writes:
+            await self._execute([Statement("ROLLBACK")])
+        raise schema.corrupt("an index disagrees with the table of states")
+
+    async def _run(self, *statements: Statement) -> list[Outcome]:
+        """Run statements after the changes so far, and return their outcomes."""
+        changes, self._script = self._script, []
+        return (await self._execute([*changes, *statements]))[len(changes) :]
+
+
+def is_unknown(row: Row) -> bool:
+    """Whether a row is so damaged that neither its promise nor its version is known."""
+    return row.is_damaged and row.version == NO_VERSION
+
+
+def _bounds(after: bytes, parts: bytes, limit: int, last: bytes | None = None) -> tuple[Value, ...]:
+    return max(after, bytes((min(parts),))), last or _last_key(max(parts)), after, parts, limit
+
+
+def _last_key(part: int) -> bytes:
+    return bytes((part,)) + b"\xff" * 5000
+
+
+def _digest(text: bytes | None) -> bytes:
+    return blake2b(text or b"", digest_size=12).digest()
