@@ -134,6 +134,10 @@ ENTITIES_WANTED = _gauge(
 VOTERS = _gauge(
     "entities.voters", "{host}", "Voters of the roster that this host knows, `up` or `missing`", "kind", "status"
 )
+LAGGING_REPLICAS = _gauge(
+    "entities.replicas.lagging", "{node}", "Voters that miss saves: absent, failing, or this node catching up", "kind"
+)
+DAMAGED_ROWS = _gauge("entities.rows.damaged", "{row}", "Damaged rows on this node that are not restored yet", "kind")
 LOOP_LAG = Instrument(
     "barrel_p2p.loop.lag",
     "histogram",

@@ -39,12 +39,22 @@ class Repair:
         """Whether this host has compared itself with the replicas that answer, at some time since its start."""
         return self._has_caught_up or self._sources() <= self._compared
 
+    def count_lagging(self) -> int:
+        machine = self._driver.machine
+        if machine.roster is None:
+            return 0
+        able = {voter_id for voter_id, one in machine.peers.in_step(machine.roster).items() if not one.is_failing}
+        if not self.is_current():
+            able.discard(machine.record.voter_id)
+        return len(machine.roster.present.voter_ids() - able)
+
     def follow(self) -> None:
         """Start what the present state of the roster and the file calls for."""
         driver, roster = self._driver, self._driver.machine.roster
         if roster is None or self._is_closed:
             return
         self._compared &= set() if driver.file.unavailable_reason else driver.machine.peers.names.keys()
+        self._has_caught_up |= driver.machine.is_sure and not driver.machine.record.has_saved  # nothing to catch up on
         is_behind = bool(self._sources() - self._compared)
         for name, is_due, work in (
             ("background", True, self._in_background),

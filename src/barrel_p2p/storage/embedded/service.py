@@ -17,7 +17,7 @@ from barrel_p2p.errors import ConfigError
 from barrel_p2p.membership.joining.service import JoiningService
 from barrel_p2p.membership.lease_table import NodeAlive, NodeDead
 from barrel_p2p.membership.service import Membership
-from barrel_p2p.metrics.instruments import VOTERS
+from barrel_p2p.metrics.instruments import DAMAGED_ROWS, LAGGING_REPLICAS, VOTERS
 from barrel_p2p.storage.contract import KIND
 from barrel_p2p.storage.embedded import wire
 from barrel_p2p.storage.embedded.driver import RosterDriver, file_name
@@ -49,6 +49,8 @@ class EmbeddedStore(PeerListener, NodeService):
         context.listen(self)
         context.telemetry.observe(VOTERS, lambda: list(self._count_voters()))
         membership.watch(self._lease_changed)
+        context.telemetry.observe(LAGGING_REPLICAS, lambda: self._counts(lambda kind: kind.repair.count_lagging()))
+        context.telemetry.observe(DAMAGED_ROWS, lambda: self._counts(lambda kind: len(kind.driver.file.damaged)))
 
     def open(
         self,
@@ -84,6 +86,9 @@ class EmbeddedStore(PeerListener, NodeService):
             up = sum(map(kind.machine.peers.is_alive, voters))
             yield (name, "up"), up
             yield (name, "missing"), len(voters) - up
+
+    def _counts(self, count: Callable[[KindStore], int]) -> list[tuple[tuple[str], int]]:
+        return [((name,), count(kind)) for name, kind in self.kinds.items()]
 
     # --- peers --------------------------------------------------------------------------------------------------------
 
