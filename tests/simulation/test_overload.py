@@ -7,6 +7,7 @@ import pytest
 
 from barrel_p2p import Atom, CallError, CallTimeout, Entity, StateUnavailable, cast, entity, method
 from barrel_p2p.distribution.announcement import Feature
+from barrel_p2p.entities.hosting.machine import Host
 from barrel_p2p.entities.hosting.process import EntityLoop
 from barrel_p2p.entities.hosts.table import HostTable
 from barrel_p2p.entities.keys import Key
@@ -179,6 +180,30 @@ async def test_a_rush_of_new_keys_is_served_at_capacity(world, place, load):
     assert are_refusals(filter(None, late))
     assert not any(calm[35:])
     assert seen["casts"] == [0, 1, 2]
+
+
+@story
+async def test_a_refused_node_refuses_most_of_the_excess_itself(world, monkeypatch):
+    _, caller, database, _ = await shop(world)
+    rush, asked = caller.run(offer, range(3600), 300), []
+    await asyncio.sleep(8)
+    monkeypatch.setattr(Host, "_find_all", spy(Host._find_all, asked))
+    patient = caller.run(offer, range(-20, 0), 10, 60)
+    late = (await rush)[2400:]
+    assert late.count(None) >= 0.8 * 4 / (2 * database.request_s)
+    assert are_refusals(filter(None, late))
+    assert len(set(asked)) < len(late) / 3
+    assert not any(await patient)
+    await asyncio.sleep(5)
+    assert await caller.run(offer, range(-220, -20)) == [None] * 200
+
+
+def spy(find_all, asked):
+    def noted(host, asker, lag, keys, timeouts):
+        asked.extend(key.term for key in keys)
+        find_all(host, asker, lag, keys, timeouts)
+
+    return noted
 
 
 @story

@@ -33,7 +33,7 @@ class StartQueue:
         self._quickest_s = inf  # since the host was last idle
         self._latest_s = 0.0
         self._moved_at = 0.0
-        self._meter = QueueMeter()
+        self._meter = QueueMeter(in_burst=0.75, standing=0.2)  # The call itself needs time too.
 
     def __len__(self) -> int:
         return len(self._awaited) + len(self._others)

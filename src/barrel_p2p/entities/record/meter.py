@@ -11,17 +11,22 @@ from math import inf
 from typing import Final
 
 BURST_SHARE: Final = 0.1  # Nobody is refused until the queue has stood for this share of the timeout.
-WAIT_SHARE: Final = 0.5  # A queue that has stood for this share of the timeout may delay a call by no more.
+STANDING_SHARE: Final = 0.5  # A queue that has stood for this share of the timeout is no burst.
 SAMPLE_S: Final = 0.5  # The throughput is measured over this time.
 PAUSE_S: Final = 2.0  # A queue has stopped if nothing has left it for so long.
 
 
 class QueueMeter:
-    """Measures how long a queue has stood, and how fast it moves."""
+    """Measures how long a queue has stood, and how fast it moves.
 
-    __slots__ = ("_count", "_counted_since", "_moved_at", "_rate", "_stands_since")
+    Args:
+        in_burst, standing: By which share of its timeout the queue may delay a call.
+    """
 
-    def __init__(self) -> None:
+    __slots__ = ("_count", "_counted_since", "_moved_at", "_rate", "_shares", "_stands_since")
+
+    def __init__(self, *, in_burst: float, standing: float) -> None:
+        self._shares = in_burst, standing
         self._moved_at = -inf
         self._stands_since = self._counted_since = self._rate = 0.0
         self._count = 0
@@ -45,4 +50,4 @@ class QueueMeter:
         stood = now - self._stands_since
         if not self.is_standing(now) or stood < timeout * BURST_SHARE:
             return False
-        return length / self._rate > (timeout if stood < timeout * WAIT_SHARE else timeout * WAIT_SHARE)
+        return length / self._rate > timeout * self._shares[stood >= timeout * STANDING_SHARE]

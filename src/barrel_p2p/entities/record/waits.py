@@ -58,7 +58,7 @@ class StoreWaits:
         self._failed = failed
         self._waiting: dict[int, OrderedDict[Wait, None]] = {}  # by partition, whose keys have the same replicas
         self._count = 0
-        self._meter = QueueMeter()
+        self._meter = QueueMeter(in_burst=1.0, standing=0.5)
         self._mean_s = 0.0  # The moving average of the time that the store takes for a request.
         self._served_at = -inf
         self._timers = Timers(context)

@@ -120,8 +120,11 @@ class Router(Driver, Resolver):
                 self.tell(PeerLost(pid.node))
             else:
                 self.tell(routes.Missed(kind, known, pid))
+        now = self._context.now()
+        if timeout is not None and self._routes.refuses(kind, known, timeout, now):
+            raise overloaded(entity(kind, known.term))
         found: asyncio.Future[Pid] = self._runtime.loop.create_future()
-        self.tell(routes.Wanted(kind, known, found, inf if timeout is None else self._context.now() + timeout))
+        self.tell(routes.Wanted(kind, known, found, inf if timeout is None else now + timeout))
         try:
             async with self._context.timeout(timeout):
                 return await found

@@ -24,6 +24,7 @@ from typing import Any, ClassVar, Final
 from msgspec import Struct, field
 
 from barrel_p2p.entities.keys import Key
+from barrel_p2p.entities.routing.windows import Windows
 from barrel_p2p.entities.wire import (
     FAILED,
     FORGOTTEN,
@@ -147,6 +148,7 @@ Action = Ask | Send | Deliver | Fail | Refuse | StartTimer
 class _Search(Struct):
     kind: str
     key: Key
+    began: float
     through: Atom | None = None  # This host ran the process that has ended.
     host: Atom | None = None  # This host was asked last.
     asked: float = 0.0
@@ -196,6 +198,7 @@ class Routes(TableMachine[Event, Action]):
         self._reasons: OrderedDict[Id, tuple[str, float]] = OrderedDict()  # the oldest first
         self._stalls: dict[tuple[str, Atom], _Stall] = {}
         self._hosts: set[Atom] = set()  # Only these nodes may be in the other tables.
+        self._windows = Windows()
         self._ticks = False
         self.pids: OrderedDict[Id, Pid] = OrderedDict()  # the oldest first
 
@@ -216,6 +219,12 @@ class Routes(TableMachine[Event, Action]):
         stall = self._stalls.get((kind, host))
         return stall is not None and stall.is_slow and now < stall.until
 
+    def refuses(self, kind: str, key: Key, timeout: float, now: float) -> bool:
+        """Whether a call needs a question for which the overloaded owner has no room."""
+        if not self._windows or (kind, key.id) in self._searches:
+            return False
+        return self._windows.is_full((kind, self._owner(kind, key.part, None)), timeout, now)
+
     # --- searches -----------------------------------------------------------------------------------------------------
 
     def _wanted(self, event: Wanted) -> None:
@@ -227,7 +236,7 @@ class Routes(TableMachine[Event, Action]):
         search = self._searches.get(id)
         if search is None:
             through = self._left.pop(id, None) or self._left_before.pop(id, None)
-            search = self._searches[id] = _Search(event.kind, event.key, through)
+            search = self._searches[id] = _Search(event.kind, event.key, self._now, through)
         search.items[event.item] = event.deadline
         search.deadline = max(search.deadline, event.deadline)
         if event.repeats:
@@ -239,8 +248,10 @@ class Routes(TableMachine[Event, Action]):
 
     def _ask(self, search: _Search, *, avoid: Atom | None = None, repeats: int = 0) -> None:
         id = (search.kind, search.key.id)
-        self._asked[search.repeats].pop(id, None)
+        if self._asked[search.repeats].pop(id, None) is not None:
+            self._windows.closed((search.kind, search.host))
         host = search.host = search.through or self._owner(search.kind, search.key.part, avoid)
+        self._windows.opened((search.kind, host))
         search.asked = self._now
         search.repeats = repeats if repeats and (host is None or self._keeps_questions(host)) else 0
         self._asked[search.repeats][id] = search
@@ -257,6 +268,7 @@ class Routes(TableMachine[Event, Action]):
         search = self._searches.pop(id, None)
         if search is not None:
             del self._asked[search.repeats][id]
+            self._windows.closed((search.kind, search.host))
         return search
 
     def _dropped(self, event: Dropped) -> None:
@@ -298,6 +310,7 @@ class Routes(TableMachine[Event, Action]):
             if len(self.pids) >= MAX_PIDS:
                 self.pids.popitem(last=False)
             self.pids[id] = detail
+            self._windows.started((event.kind, event.peer), self._now)
             self._hosts.add(event.peer)
             self._out += [Deliver(search.kind, search.key, detail, item) for item in search.items]
         elif what == FAILED:
@@ -318,10 +331,13 @@ class Routes(TableMachine[Event, Action]):
         search = self._searches.get(id)
         if search is None or search.host != host or timeout == inf:
             return
-        last = self._now + timeout
+        last, patience = self._now + timeout, search.deadline - search.began
         self._out += [Refuse(search.kind, search.key, item) for item, at in search.items.items() if at <= last]
         if self._keep_items(search, {item: at for item, at in search.items.items() if at > last}):
             self._tell_host(search)
+        else:
+            self._windows.refused((search.kind, host), patience, self._now)
+            self._keep_ticking()
 
     def _missed(self, event: Missed) -> None:
         self._forget((event.kind, event.key.id), event.pid)
@@ -367,7 +383,8 @@ class Routes(TableMachine[Event, Action]):
             while self._reasons and next(iter(self._reasons.values()))[1] <= self._now:
                 self._reasons.popitem(last=False)
             self._stalls = {source: stall for source, stall in self._stalls.items() if self._now < stall.until}
-            if self._left_before or self._reasons or self._stalls or self._searches:
+            self._windows.expire(self._now)
+            if self._left_before or self._reasons or self._stalls or self._searches or self._windows:
                 self._keep_ticking()
         self._repeat()
 
