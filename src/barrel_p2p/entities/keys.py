@@ -5,11 +5,12 @@ from __future__ import annotations
 from collections.abc import Hashable
 from contextlib import suppress
 from functools import lru_cache
+from hashlib import sha256
 from typing import Any, Final
 
 from barrel_p2p.cluster.placement import rendezvous
 from barrel_p2p.errors import DecodeError
-from barrel_p2p.storage.contract import PARTS
+from barrel_p2p.storage.contract import KIND, PARTS
 from barrel_p2p.term.codec import Codec
 from barrel_p2p.term.keys import key_bytes, term_key
 from barrel_p2p.term.size import fits, size_within
@@ -80,6 +81,12 @@ def next_owner(hosts: tuple[Atom, ...], part: int, owner: Atom) -> Atom:
 def probe_row(part: int) -> bytes:
     """A row of a partition that no key has."""
     return bytes((part,)) + b"probe"
+
+
+def ledger_kind(kind: str) -> str:
+    """The kind under which a named store has the reminders of a kind."""
+    name = f"barrel_reminders.{kind}"
+    return name if KIND.fullmatch(name) else f"barrel_reminders.{sha256(kind.encode()).hexdigest()}"
 
 
 def describe(kind: str, row: bytes) -> str:

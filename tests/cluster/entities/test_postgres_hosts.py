@@ -3,6 +3,7 @@
 import pytest
 
 from barrel_p2p import ConfigError, GenServer, call, entity
+from barrel_p2p.entities.record import store as store_module
 from barrel_p2p.storage.postgres import PostgresStore
 from harness.storage.postgres import USER, Postgres
 from harness.waiting import until
@@ -74,4 +75,20 @@ async def test_states_move_from_the_disk_to_a_database_as_the_error_says(cluster
         node.entities.register("cart", Cart, store=server.new_schema())
         await until(lambda: "in another database" in caplog.text, 60)
         assert not node.ready
+        await node.stop()
+
+
+async def test_hosts_erase_deleted_keys_from_the_database(cluster, monkeypatch):
+    monkeypatch.setattr(store_module, "FIRST_COLLECTION_S", 0.0)
+    monkeypatch.setattr(store_module, "COLLECTION_S", 0.05)
+    with Postgres() as server:
+        url = server.new_schema()
+        rows = f"SELECT count(*) FROM {url.rpartition('=')[2]}.barrel_entities WHERE kind = 'cart' AND key LIKE '%ann%'"
+        node = await cluster.node("shop")
+        node.entities.register("cart", Cart, store=url)
+        assert await call(entity("cart", "ann"), "tea", 30, node=node) == ["tea"]
+        assert int(server.sql(rows)) == 1
+        await node.entities.delete("cart", "ann")
+        await until(lambda: int(server.sql(rows)) == 0, 60)
+        assert await call(entity("cart", "ann"), "milk", 30, node=node) == ["milk"]
         await node.stop()

@@ -20,7 +20,7 @@ from barrel_p2p.storage.postgres import batches, session
 from barrel_p2p.storage.postgres import store as store_module
 from harness.async_tests import async_fixture
 from harness.net.wire import Wire, skip_without_namespaces
-from harness.storage.postgres import PASSWORD, Postgres
+from harness.storage.postgres import PASSWORD, USER, Postgres
 from harness.storage.relay import Link, Relay
 from harness.waiting import until
 
@@ -261,6 +261,7 @@ async def test_a_claim_ends_with_its_row_even_if_its_epoch_returns(
 ) -> None:
     store = new_store()
     old, _ = await store.take("cart", b"ann")
+    await store.write(old, b"milk")
     await operator.execute("DELETE FROM barrel_entities")  # as if an older backup was restored
     with pytest.raises(StaleEpoch):
         await store.write(old, b"tea")
@@ -594,3 +595,66 @@ def test_a_server_in_another_namespace_without_fsync_works_with_a_warning() -> N
             command = [*here.inside, sys.executable, "-c", code, server.new_database()]
             done = subprocess.run(command, capture_output=True, text=True)
     assert done.stdout == "1\n" and "runs with fsync=off" in done.stderr
+
+
+# --- deleted keys -----------------------------------------------------------------------------------------------------
+
+
+async def rows_of(url, kind):
+    connection = await asyncpg.connect(url)
+    try:
+        return sorted(row[0] for row in await connection.fetch("SELECT key FROM barrel_entities WHERE kind = $1", kind))
+    finally:
+        await connection.close()
+
+
+async def test_collection_leaves_only_the_states_of_its_kind(new_store, url):
+    store = new_store()
+    keys = [b"%04d" % number + bytes(600 * (number % 2)) for number in range(1200)]
+    claims = [claim for claim, _ in await asyncio.gather(*(store.take("cart", key) for key in keys))]
+    await asyncio.gather(*(store.write(claim, b"tea") for claim in claims[::3]))
+    await asyncio.gather(*(store.delete(claim) for claim in claims[::9]))
+    await store.take("order", b"17")
+    await store.collect("cart", keep=keys[1])
+    assert await rows_of(url, "cart") == sorted({keys[1], *keys[::3]} - set(keys[::9]))
+    assert await rows_of(url, "order") == [b"17"]
+
+
+@pytest.mark.parametrize("has_deleted", [False, True])
+async def test_a_claim_without_a_state_outlives_its_row(new_store, has_deleted):
+    store = new_store()
+    claim, _ = await store.take("cart", b"ann")
+    if has_deleted:
+        await store.write(claim, b"old")
+        await store.delete(claim)
+    await store.collect("cart", keep=b"")
+    assert await store.holds(claim)
+    await asyncio.gather(*(store.write(claim, b"%d" % number) for number in range(5)))
+    assert await store.read("cart", b"ann") == b"4"
+
+
+async def test_a_replaced_claim_brings_no_state_back(new_store):
+    store = new_store()
+    empty, _ = await store.take("cart", b"ann")
+    old, _ = await store.take("cart", b"ann")
+    await store.write(old, b"tea")
+    await store.delete((await store.take("cart", b"ann"))[0])
+    await store.collect("cart", keep=b"")
+    assert not await store.holds(old)
+    with pytest.raises(StaleEpoch):
+        await store.write(old, b"tea and milk")
+    new, state = await store.take("cart", b"ann")
+    assert state is None and new.epoch == empty.epoch
+    with pytest.raises(StaleEpoch):
+        await store.write(empty, b"milk")
+    await store.write(new, b"bread")
+    assert await store.read("cart", b"ann") == b"bread"
+
+
+async def test_a_role_that_may_not_delete_is_told_so_and_goes_on(new_store, server, url, caplog):
+    store = new_store()
+    claim, _ = await store.take("cart", b"ann")
+    server.sql(f"REVOKE DELETE ON {url.rpartition('=')[2]}.barrel_entities FROM {USER}")
+    await store.collect("cart", keep=b"")
+    assert "grant its role DELETE" in caplog.text
+    await store.write(claim, b"tea")

@@ -13,7 +13,6 @@ import asyncio
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Container
 from contextvars import Context
-from hashlib import sha256
 from typing import Any, Final
 from weakref import WeakValueDictionary
 
@@ -22,14 +21,14 @@ from barrel_p2p.cluster.reminders.service import RemindersService
 from barrel_p2p.cluster.reminders.timetable import advice_for
 from barrel_p2p.cluster.reminders.work import Handler
 from barrel_p2p.distribution.context import ServiceContext
-from barrel_p2p.entities.keys import MAX_KEY, Key
+from barrel_p2p.entities.keys import MAX_KEY, Key, ledger_kind
 from barrel_p2p.entities.record.store import StateStore
 from barrel_p2p.errors import BarrelError, DecodeError, Refused, StaleEpoch
 from barrel_p2p.process.call import GEN_CALL, gen_call
 from barrel_p2p.process.gen_server import GenServer
 from barrel_p2p.process.names import entity
 from barrel_p2p.process.results import Stop
-from barrel_p2p.storage.contract import KIND, PARTS, Store, unavailable
+from barrel_p2p.storage.contract import PARTS, Store, unavailable
 from barrel_p2p.support.tasks import start_task
 from barrel_p2p.term.keys import term_key
 from barrel_p2p.term.size import fits
@@ -62,9 +61,7 @@ class Ledger:
     def __init__(self, context: ServiceContext, store: Store, kind: str) -> None:
         self._codec = context.codec
         self._store = store
-        self._kind = f"barrel_reminders.{kind}"
-        if not KIND.fullmatch(self._kind):
-            self._kind = f"barrel_reminders.{sha256(kind.encode()).hexdigest()}"
+        self._kind = ledger_kind(kind)
         self._turns: WeakValueDictionary[bytes, asyncio.Lock] = WeakValueDictionary()
 
     async def times(self, key: Key) -> dict[str, int]:

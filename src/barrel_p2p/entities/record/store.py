@@ -7,20 +7,24 @@ import logging
 from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 from functools import partial
-from typing import Any
+from typing import Any, Final
 
 from barrel_p2p.distribution.context import ServiceContext
-from barrel_p2p.entities.keys import describe, probe_row
+from barrel_p2p.entities.keys import describe, ledger_kind, probe_row
 from barrel_p2p.entities.record.store_check import RETRY_S as RETRY_S
 from barrel_p2p.entities.record.store_check import StoreCheck
 from barrel_p2p.errors import ConfigError, StaleEpoch, StateUnavailable
 from barrel_p2p.storage.contract import Store, unavailable
 from barrel_p2p.storage.embedded.kind import KindStore
+from barrel_p2p.storage.postgres import PostgresStore
 from barrel_p2p.storage.service import Stores, mark, refuse_marked
 from barrel_p2p.support.tasks import start_task
 from barrel_p2p.term.types import Atom
 
 log = logging.getLogger("barrel_p2p.entities")
+
+FIRST_COLLECTION_S: Final = 300.0
+COLLECTION_S: Final = 1500.0  # Two attempts fit into the hour within which a deleted key is gone.
 
 
 class StateStore:
@@ -60,6 +64,10 @@ class StateStore:
         self.completed = 0  # So many requests of entities have succeeded.
         self._reaching: asyncio.Task[None] | None = None  # It runs until a named store is in use.
         self._agreed = asyncio.Event()  # It is set while all hosts are known, and have the same store.
+        self._collects = False  # One host does it for all.
+        self._collecting: asyncio.Task[None] | None = None
+        if isinstance(store, PostgresStore):
+            self._collecting = start_task(self._collect(store), context.runtime.loop)
         if store is None:
             refuse_marked(context.disk, kind)
             self.embedded = stores.embedded.open(
@@ -89,6 +97,16 @@ class StateStore:
         if not check.is_remembered:
             await mark(self._context.disk, self.kind, check.identity)
         self._reaching = None
+
+    async def _collect(self, store: PostgresStore) -> None:
+        """Remove the rows of deleted keys. The row of the probe stays, as the evidence that the kind is in use here."""
+        await self._context.sleep(FIRST_COLLECTION_S)
+        while True:
+            if self._collects and self.is_ready():
+                with suppress(StateUnavailable):  # the store logs its outages
+                    for kind in self.kind, ledger_kind(self.kind):
+                        await store.collect(kind, keep=probe_row(0))
+            await self._context.sleep(COLLECTION_S)
 
     async def reach(self, part: int) -> None:
         while not await self.answers(part, None):
@@ -158,6 +176,8 @@ class StateStore:
         if self.embedded is not None:
             self.embedded.set_hosts(hosts, is_complete=is_complete)
         if self._check is not None:
+            # A process of 0.2.0 would take the loss of its row for the end of its claim. Its hosts register no stage.
+            self._collects = all(host >= self._context.name and "stage" in settings.get(host, ()) for host in hosts)
             self._check.set_hosts(hosts, settings, agree=self._agreed.is_set())
 
     def _compare_settings(self, settings: Mapping[Atom, Mapping[Any, Any]]) -> None:
@@ -180,7 +200,8 @@ class StateStore:
             await self.embedded.leave()
 
     def stop(self) -> None:
-        if self._reaching is not None:
-            self._reaching.cancel()
+        for task in self._reaching, self._collecting:
+            if task is not None:
+                task.cancel()
         if self._check is not None:
             self._check.stop()

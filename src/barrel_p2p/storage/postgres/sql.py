@@ -9,6 +9,9 @@ A row has the state of a key and its claim. Three columns decide whether a write
 
 So every statement is idempotent, and a retry resolves a commit whose answer was lost.
 
+Rows without a state are collected. That ends their claims, so a replaced process can't bring a state back. Only a claim
+that knows of no state may make its row again, since it is as good as a new one.
+
 A statement serves a batch of requests. Each parameter is an array with one element for each request. The first
 parameter is a tag, and the first column of a result is the tag of its request.
 """
@@ -139,4 +142,34 @@ FROM unnest($1::bigint[], $2::text[], $3::bytea[], $4::bytea[]) AS asked (tag, k
     WHERE kind = asked.kind AND head >= asked.head AND key >= asked.key AND state IS NOT NULL
     ORDER BY head, key LIMIT {PAGE}
 ) AS page
+"""
+
+MAY_DELETE: Final = "SELECT ($1::bigint[])[1], has_table_privilege('barrel_entities', 'DELETE') AS may"
+
+# It deletes the rows without a state in one page, and returns the last row of that page. It waits for no lock.
+COLLECT: Final = f"""
+WITH page AS (
+    SELECT ctid, head, hash, state IS NULL AND key <> ($5::bytea[])[1] AS is_garbage FROM barrel_entities
+    WHERE kind = ($2::text[])[1] AND (head, hash) > (($3::bytea[])[1], ($4::bytea[])[1])
+    ORDER BY head, hash LIMIT {PAGE}
+), deleted AS (
+    DELETE FROM barrel_entities WHERE state IS NULL AND ctid = ANY (ARRAY(
+        SELECT ctid FROM barrel_entities WHERE ctid = ANY (ARRAY(SELECT ctid FROM page WHERE is_garbage))
+        FOR UPDATE SKIP LOCKED
+    ))
+)
+SELECT ($1::bigint[])[1], head, hash FROM page ORDER BY head DESC, hash DESC LIMIT 1
+"""
+
+# It makes the row of a claim again, unless somebody else has. The write that follows waits for the disk.
+RENEW: Final = """
+INSERT INTO barrel_entities (holder, kind, head, hash, key, epoch, serial)
+SELECT holder, kind, head, hash, key, epoch, serial
+FROM unnest($1::bigint[], $2::text[], $3::bytea[], $4::bytea[], $5::bytea[], $6::bigint[], $7::bigint[])
+    WITH ORDINALITY AS asked (holder, kind, head, hash, key, epoch, serial, place)
+WHERE set_config('lock_timeout', '250ms', true) IS NOT NULL
+ORDER BY place
+ON CONFLICT (kind, head, hash) DO UPDATE SET serial = barrel_entities.serial
+WHERE (barrel_entities.holder, barrel_entities.epoch) = (excluded.holder, excluded.epoch)
+RETURNING holder
 """

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import itertools
+import logging
 import secrets
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator
 from dataclasses import dataclass, field
 from typing import Any, Final
 
@@ -15,14 +16,22 @@ from barrel_p2p.storage.postgres import sql
 from barrel_p2p.storage.postgres.address import Address, fault_of
 from barrel_p2p.storage.postgres.batches import UNKNOWN_FATE, Batches, Request
 
+log = logging.getLogger("barrel_p2p.storage")
+
 PATIENCE_S: Final = 15.0  # longer than a restart of the database
 _LARGEST_STATE: Final = 1 << 20
+
+
+@dataclass(slots=True)
+class _Writes:
+    empty_at: int | None  # The key has had no state since the write with this serial. None: it may have one.
+    serial: int = 0
 
 
 @dataclass(frozen=True)
 class _Claim(Claim):
     holder: int
-    serials: Iterator[int] = field(default_factory=lambda: itertools.count(1), compare=False, repr=False)
+    writes: _Writes = field(compare=False, repr=False)
 
 
 class PostgresStore(IdentifiedStore):
@@ -54,7 +63,7 @@ class PostgresStore(IdentifiedStore):
         deadline, holder, row = _deadline(), secrets.randbits(63), _row(kind, key)
         request = Request(sql.CHANGE, (holder, *row, key, 1, 0, None), row, len(key))
         (taken,) = await self._batches.ask(request, deadline)
-        claim = _Claim(kind, key, taken["epoch"], holder)
+        claim = _Claim(kind, key, taken["epoch"], holder, _Writes(0 if taken["size"] is None else None))
         if taken["size"] is None:
             return claim, None
         # Only a later claim can change the state between the two statements, and then this claim can't write.
@@ -71,7 +80,9 @@ class PostgresStore(IdentifiedStore):
 
     async def holds(self, claim: Claim) -> bool:
         found = await self._look_up(_row(claim.kind, claim.key), 0, _deadline())
-        return found is not None and (found["holder"], found["epoch"]) == (_ours(claim).holder, claim.epoch)
+        if found is None:
+            return _ours(claim).writes.empty_at is not None
+        return (found["holder"], found["epoch"]) == (_ours(claim).holder, claim.epoch)
 
     async def read(self, kind: str, key: bytes) -> bytes | None:
         found = await self._look_up(_row(kind, key), _LARGEST_STATE, _deadline())
@@ -95,6 +106,18 @@ class PostgresStore(IdentifiedStore):
         (found,) = await self._batches.ask(request, _deadline())
         return Identity(found["state"].decode(), found["is_unused"])
 
+    async def collect(self, kind: str, keep: bytes) -> None:
+        """Delete the rows of a kind that have no state, except that of the key ``keep``. Hosts do this regularly."""
+        (right,) = await self._batches.ask(Request(sql.MAY_DELETE, (next(self._tags),), ()), _deadline())
+        if not right["may"]:
+            log.warning("deleted keys stay in %s: grant its role DELETE on barrel_entities", self._address)
+            return
+        after: tuple[bytes, ...] = b"", b""
+        while last := await self._batches.ask(
+            Request(sql.COLLECT, (next(self._tags), kind, *after, keep), ()), _deadline()
+        ):
+            after = last[0]["head"], last[0]["hash"]
+
     def obstacle(self, kind: str, key: bytes) -> str:
         return self._batches.obstacle(_row(kind, key))
 
@@ -103,15 +126,25 @@ class PostgresStore(IdentifiedStore):
 
     async def _replace(self, claim: Claim, state: bytes | None) -> None:
         claim, row = _ours(claim), _row(claim.kind, claim.key)
-        arguments = (claim.holder, *row, claim.key, claim.epoch, next(claim.serials), state)
-        request = Request(sql.CHANGE, arguments, row, len(claim.key) + len(state or b""), writes=True)
-        if await self._batches.ask(request, _deadline()):
-            return
-        if request.in_doubt:
-            raise unavailable(
-                f"An answer of {self._address} was lost, and another process has taken the key since. {UNKNOWN_FATE}"
-            )
-        raise StaleEpoch(f"another process has taken this key of {claim.kind!r}, so nothing was stored")
+        writes, deadline, holding = claim.writes, _deadline(), (claim.holder, *row, claim.key, claim.epoch)
+        serial = writes.serial = writes.serial + 1
+        try:
+            while True:
+                size = len(claim.key) + len(state or b"")
+                request = Request(sql.CHANGE, (*holding, serial, state), row, size, writes=True)
+                if await self._batches.ask(request, deadline):
+                    break
+                if request.in_doubt:
+                    text = f"An answer of {self._address} was lost, and another process has taken the key since."
+                    raise unavailable(f"{text} {UNKNOWN_FATE}")
+                if writes.empty_at is None or not await self._batches.ask(
+                    Request(sql.RENEW, (*holding, writes.empty_at), row, len(claim.key)), deadline
+                ):
+                    raise StaleEpoch(f"another process has taken this key of {claim.kind!r}, so nothing was stored")
+        finally:
+            writes.empty_at = None
+        if state is None and serial == writes.serial:
+            writes.empty_at = serial
 
     async def _look_up(self, row: tuple[str, bytes, bytes], size: int, deadline: float) -> Any:
         """Return the columns of a row, or None. ``size`` is the expected size of the state, or 0 to leave it out."""
