@@ -2,16 +2,14 @@
 
 import asyncio
 
-from barrel_p2p import call, entity
+import pytest
+
+from barrel_p2p import StateUnavailable, call, entity
 from barrel_p2p.storage.embedded.repair import INTERVAL_S
-from harness.storage.histories import KIND, app, is_settled
+from harness.storage.histories import KIND, app, file_of, is_settled
 from harness.stories import story
 
 DAMAGES = ["data = data || x'00'", "version = x'7f' || substr(version, 2)", "promise = promise + 64", "seal = seal + 1"]
-
-
-def file_of(host):
-    return host.disk.open[f"entities/{KIND}.db"]
 
 
 def rows(host):
@@ -53,3 +51,34 @@ async def test_a_host_lags_while_it_is_away_and_has_caught_up_when_it_is_ready(w
     await world.until(lambda: away.node.ready)
     assert rows(away) == rows(first) != []
     assert gauge(away, "replicas.lagging") == 0
+
+
+@story
+async def test_a_change_of_the_roster_waits_for_the_replica_that_can_outvote_a_damaged_row(world):
+    first, damaged, away = hosts = await three_hosts(world)
+    await first.run(call, entity(KIND, "ann"), "tea", 20)
+    await asyncio.sleep(10)
+    whole = rows(first)
+    away.kill()
+    file_of(damaged).execute("UPDATE states SET seal = seal + 1")
+    new = await world.start("new", app, contact_nodes=[first.name])
+    await asyncio.sleep(30)
+    assert rows(first) == whole
+    assert await first.run(call, entity(KIND, "bob"), "milk", 20) == ["milk"]
+    await away.start()
+    await world.until(lambda: is_settled([*hosts, new]))
+    assert await new.run(call, entity(KIND, "ann"), None, 20) == ["tea"]
+
+
+@story
+async def test_a_change_of_the_roster_does_not_wait_for_a_wiped_replica(world):
+    first, damaged, wiped = hosts = await three_hosts(world)
+    await first.run(call, entity(KIND, "ann"), "tea", 20)
+    await asyncio.sleep(10)
+    wiped.kill()
+    wiped.disk.wipe()
+    file_of(damaged).execute("UPDATE states SET seal = seal + 1")
+    await wiped.start()
+    await world.until(lambda: is_settled(hosts))
+    with pytest.raises(StateUnavailable, match="damaged"):  # the one whole copy may have missed a save
+        await first.run(call, entity(KIND, "ann"), None, 20)

@@ -7,15 +7,20 @@ from contextlib import suppress
 from dataclasses import dataclass
 
 from barrel_p2p import BarrelError, GenServer, call, entity
+from barrel_p2p.storage.embedded.repair import INTERVAL_S
 from barrel_p2p.storage.embedded.roster.plan import GONE_S
 from barrel_p2p.storage.embedded.service import EmbeddedStore
 from barrel_p2p.testing.scenario import Clocks, Network
 from barrel_p2p.testing.world import World
+from harness.storage.bits import copy_of, flip_value, query
 
 KIND = "order_lines"
+FILE = f"entities/{KIND}.db"
 KEYS = [f"customer-{number}" for number in range(5)]
 COLD = {bytes((part, 1)): b"cold" if part % 2 else None for part in range(0, 256, 43)}  # None: saved, and then deleted
 OUTAGE = 600.0
+HOUR = 3600.0  # rows without a state are collected within this time
+IDLE_EVERY = 50  # seeds; an idle hour costs as much as five other runs
 LEASE = 10.0
 RECOVERY = LEASE + 3  # after a fault that leaves a majority
 
@@ -39,6 +44,14 @@ def store_of(host):
     return host.node._service(EmbeddedStore).kinds[KIND].registers
 
 
+def file_of(host):
+    return host.disk.open[FILE]
+
+
+def stored_keys(host) -> list[bytes]:
+    return sorted(key for (key,) in query(file_of(host), "SELECT CAST(id AS BLOB) FROM states NOT INDEXED"))
+
+
 def has_flushed(host, state: bytes) -> bool:
     return any(state in content for content in host.disk.flushed.values())
 
@@ -47,13 +60,16 @@ def roster_of(host, kind=KIND):
     return host.node._service(EmbeddedStore).kinds[kind].machine.roster
 
 
+def voter_id_of(host, kind=KIND) -> int:
+    return host.node._service(EmbeddedStore).kinds[kind].machine.record.voter_id
+
+
 def is_settled(hosts, kind=KIND):
     """Whether these hosts are the voters, and all of them know it."""
     rosters = [roster_of(host, kind) for host in hosts]
     if any(roster is None or roster.next is not None or roster != rosters[0] for roster in rosters):
         return False
-    disks = {host.node._service(EmbeddedStore).kinds[kind].machine.record.voter_id for host in hosts}
-    return rosters[0].present.voter_ids() == disks
+    return rosters[0].present.voter_ids() == {voter_id_of(host, kind) for host in hosts}
 
 
 def machine_of(host) -> str:
@@ -77,6 +93,7 @@ class Histories:
         self.answers: dict[str, list[Answer]] = {key: [] for key in KEYS}
         self.problems: list[str] = []
         self.faults: list[str] = []
+        self.flipped: set[bytes] = set()
         self.count = 0
         self.quiet_until = 0.0
         self.is_over = self.is_overlapping = False
@@ -89,16 +106,23 @@ class Histories:
         callers = asyncio.gather(*map(self.keep_calling, KEYS))
         await self.rng.choice(self.SINGLE)(self, self.rng.choice(self.hosts))
         await self.settle()
-        await asyncio.gather(*(self.overlapping() for _ in range(self.rng.randint(2, 5))))
+        if self.world.seed % IDLE_EVERY == 0:
+            await self.idle()
+        faults = self.rng.choices(self.OVERLAPPING, k=self.rng.randint(2, 5))
+        flips_late = self.may_shrink_to_one(faults)
+        await asyncio.gather(*map(self.overlapping, faults), *([] if flips_late else [self.flip_bits(4)]))
         for host in self.hosts:
             await self.start(host)
         await self.settle()
+        if flips_late:
+            await self.flip_bits(0.5)
         self.is_over = True
         await callers
         await self.recovers(self.hosts)
         await asyncio.gather(*map(self.check_cold, COLD))
         for key, answers in self.answers.items():
             self.check(key, answers, await self.rng.choice(self.hosts).run(call, entity(KIND, key), None, 30))
+        await self.check_copies()
         await self.rivals()
         return [f"{problem} (after {', '.join(self.faults)})" for problem in self.problems]
 
@@ -149,6 +173,24 @@ class Histories:
         host = self.rng.choice(self.hosts)
         if (state := await host.run(store_of(host).read, KIND, key)) != COLD[key]:
             self.problems.append(f"the cold key {key.hex()} has {state} instead of {COLD[key]}")
+
+    async def check_copies(self) -> None:
+        """A replica that has missed a write may have to wait for its next comparison in the background."""
+        await asyncio.sleep(0.3)
+        deadline, began = self.world.now + 1.3 * INTERVAL_S, self.world.now
+        while (keys := self.incomplete_keys()) and self.world.now < deadline:  # noqa: ASYNC110
+            await asyncio.sleep(1 + (self.world.now - began) / 5)
+        self.problems += [f"the key {key.hex()} lacks a whole copy, or has one though it is deleted" for key in keys]
+
+    def incomplete_keys(self) -> list[bytes]:
+        hosts = {voter_id_of(host): host for host in self.hosts}
+        groups, incomplete = roster_of(self.hosts[0]).present.groups(), []
+        for key in sorted({key for host in self.hosts for key in stored_keys(host)}):
+            copies = {copy_of(file_of(hosts[voter_id]), key) for voter_id in groups[key[0]]}
+            has_state = any(copy and copy[0] for copy in copies)
+            if has_state and (len(copies) > 1 or COLD.get(key, b"") is None):
+                incomplete.append(key)
+        return incomplete
 
     def check(self, key: str, answers: list[Answer], final: list[int]) -> None:
         """Each answer is a beginning of the final list. So an acknowledged line is there, in its place."""
@@ -320,12 +362,36 @@ class Histories:
 
     # --- several at once ----------------------------------------------------------------------------------------------
 
-    async def overlapping(self) -> None:
+    async def idle(self) -> None:
+        """One host sleeps through the hour in which the others forget the deleted keys."""
+        host = self.rng.choice(self.hosts)
+        self.others(host, "an idle hour without")
+        host.power_off()
+        self.quiet_until = self.world.now + HOUR
+        await asyncio.sleep(HOUR)
+        await self.start(host)
+        await self.settle()
+
+    def may_shrink_to_one(self, faults: list[str]) -> bool:
+        """Whether one voter may be left. A damaged copy would then be the majority."""
+        return "stop_all" in faults or len(self.hosts) - 2 * faults.count("stop") < 3
+
+    async def flip_bits(self, pause_s: float) -> None:
+        """Damage rows on two disks, but at most one copy of each key. No disk is wiped after this."""
+        for host in self.rng.sample(self.hosts, 2):
+            await asyncio.sleep(self.rng.random() ** 2 * pause_s)
+            if FILE in host.disk.open and not file_of(host).native.in_transaction():
+                self.others(host, "flip_bits of")
+                for key in stored_keys(host):
+                    if key not in self.flipped and self.rng.random() < 0.5:
+                        self.flipped.add(key)
+                        flip_value(file_of(host), key, self.rng)
+
+    async def overlapping(self, fault: str) -> None:
         self.is_overlapping = True
         rng, world = self.rng, self.world
         await asyncio.sleep(rng.random() ** 2 * 8)
         host, seconds = rng.choice(self.hosts), rng.random() ** 2 * 2.5 * LEASE
-        fault = rng.choice(self.OVERLAPPING)
         others = self.others(host, f"{fault} for {seconds:.1f} s of")
         match fault:
             case "kill" | "power_off" | "stop":
@@ -386,4 +452,4 @@ class Histories:
 
 def problems(seed: int) -> list[str]:
     world = World(seed, network=Network(latency_ms=(1, 20), jitter_ms=2, loss=0.005), clocks=Clocks(drift_ppm=10_000))
-    return world.play(lambda world: Histories(world).play())
+    return world.play(lambda world: Histories(world).play(), limit=3 * HOUR)

@@ -8,6 +8,7 @@ from collections.abc import Callable, Sequence
 from barrel_p2p.storage.embedded.driver import RosterDriver
 from barrel_p2p.storage.embedded.orders import Compare, Differ, Doubt, Merge, Order, Restore
 from barrel_p2p.storage.embedded.roster.roster import Roster, meets_every_majority
+from barrel_p2p.storage.embedded.rows import is_unknown
 from barrel_p2p.storage.embedded.wire import DIGESTS, Copy, Digest, List, Request, Row
 
 
@@ -58,8 +59,13 @@ async def restore(driver: RosterDriver, roster: Roster, key: bytes, doubt: Row |
         await perform(driver, Restore(rows))
         return
     await perform(driver, Merge(rows))
-    if doubt is not None and not (has_outsiders and any(row.size for row in rows)):
-        await perform(driver, Doubt([doubt]))
+    if doubt is None or (has_outsiders and any(row.size for row in rows)):
+        return
+    is_outdone = not is_unknown(doubt) and any(row.version >= doubt.version for row in rows)
+    absent = (voter for voter in roster.voters() if voter.voter_id in group and voter.voter_id not in found)
+    if not is_outdone and not all(map(driver.machine.peers.has_other_disk, absent)):
+        raise Interrupted  # an absent replica may have the whole copy, and the change would go on without it
+    await perform(driver, Doubt([doubt]))
 
 
 async def perform(driver: RosterDriver, order: Order) -> Sequence[Row]:

@@ -97,6 +97,10 @@ class Peers:
         """A voter behind a broken link is alive. One whose host has come back with another disk is not."""
         return voter.voter_id in self.names or (voter.name in self._hosts and voter.name not in self._connected)
 
+    def has_other_disk(self, voter: Voter) -> bool:
+        """Whether the host of a voter has come back as another voter, so that nobody should wait for the old one."""
+        return voter.voter_id not in self.names and voter.name in self.statuses
+
     def living(self, roster: Roster) -> set[int]:
         return {voter.voter_id for voter in roster.voters() if self.is_alive(voter)}
 
