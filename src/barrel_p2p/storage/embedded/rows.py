@@ -45,9 +45,9 @@ _UPDATE_IF_USUAL: Final = (
 )
 _RANGE: Final = "WHERE id >= ?1 AND id <= ?2 AND id != ?3 AND instr(?4, substr(id, 1, 1)) ORDER BY id LIMIT ?5"
 _PLACES: Final = f"SELECT rowid AS place, id AS key FROM states INDEXED BY keys {_RANGE}"
-_SPARE_KEYS: Final = f"SELECT id AS key FROM states INDEXED BY spare_keys {_RANGE}"
+_SPARE_KEYS: Final = f"SELECT rowid AS place, id AS key FROM states INDEXED BY spare_keys {_RANGE}"
 _JOINED: Final = f"({_PLACES}) LEFT JOIN states ON states.rowid = place"
-_LIST: Final = f"SELECT key, id IS key, {_HEAD} FROM {_JOINED} ORDER BY key"
+_LIST: Final = f"SELECT place, key, id IS key, {_HEAD} FROM {_JOINED} ORDER BY key"
 _SPAN: Final = f"SELECT count(*), max(key) FROM ({_SPARE_KEYS})"
 _DIGEST: Final = f"""SELECT count(*), max(key),
     CAST(group_concat(concat_ws(' ', id IS key, promise, promise_copy, seal, hex(version))) AS BLOB) FROM {_JOINED}"""
@@ -117,9 +117,9 @@ class Rows:
             return ()
         bounds = [_bounds(after, parts, PAGE)]
         (found, _), (keys, _) = await self._run(Statement(_LIST, bounds), Statement(_SPARE_KEYS, bounds))
-        if [row[:2] for row in found] != [(key, 1) for (key,) in keys]:
+        if [row[:3] for row in found] != [(*entry, 1) for entry in keys]:
             await self._fail()
-        return tuple(self._head(key, *head) for key, _, *head in found)
+        return tuple(self._head(key, *head) for _, key, _, *head in found)
 
     async def digests(self, after: bytes, parts: bytes) -> tuple[Row, ...]:
         """Return the last key and the digest of each of the next pages."""
