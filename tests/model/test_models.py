@@ -33,6 +33,7 @@ def search(directory: Path, model: str, macros: str) -> str:
     ("model", "macros"),
     [
         ("agreement", ""),
+        ("collection", ""),
         ("survivor", ""),
         ("founding", ""),
         ("founding", "AUTO_INIT"),
@@ -52,6 +53,7 @@ def test_no_state_violates_the_model(tmp_path, model, macros):
         ("agreement", "NO_FLUSH", ""),
         ("agreement", "IGNORES_ACCEPTED", ""),
         ("agreement", "IGNORES_PROMISE", ""),
+        *(("collection", fault, "") for fault in ("NO_FLOOR", "ONLY_MAJORITY", "LATE_COPY", "KEEPS_ROWS")),
         ("founding", "NO_WAIT", "AUTO_INIT"),
         ("founding", "SLOW_DIALS", "AUTO_INIT"),
         ("founding", "KEEPS_WAIT", "AUTO_INIT"),

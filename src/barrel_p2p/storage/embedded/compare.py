@@ -103,7 +103,11 @@ def _is_whole(row: Row) -> bool:
 
 
 async def _ask(driver: RosterDriver, source: int, request: Request) -> Sequence[Row]:
-    round = await driver.ask(request, only=source)
-    if round.result != "granted":
-        raise Interrupted
-    return round.grants[source].rows
+    """Ask again if rows were collected meanwhile, because the answer could bring a deleted state back."""
+    while True:
+        collections = driver.file.collections
+        round = await driver.ask(request, only=source)
+        if round.result != "granted":
+            raise Interrupted
+        if isinstance(request, Digest) or driver.file.collections == collections:
+            return round.grants[source].rows

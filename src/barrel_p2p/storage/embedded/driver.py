@@ -17,7 +17,7 @@ from barrel_p2p.storage.embedded import wire
 from barrel_p2p.storage.embedded.file import StateFile
 from barrel_p2p.storage.embedded.roster import events, plan
 from barrel_p2p.storage.embedded.roster.machine import RosterMachine
-from barrel_p2p.storage.embedded.roster.messages import has_zones
+from barrel_p2p.storage.embedded.roster.messages import needs_zones
 from barrel_p2p.storage.embedded.roster.peers import SILENT_S
 from barrel_p2p.storage.embedded.rounds import BATCH_BYTES, Round, Rounds
 from barrel_p2p.storage.embedded.rows import is_unknown
@@ -125,7 +125,7 @@ class RosterDriver(Driver):
         match action:
             case events.Send(peer, message):
                 channel = self.context.channel(Atom(peer))
-                if not has_zones(message) or (channel is not None and channel.understands(Feature.ZONES)):
+                if not needs_zones(message) or (channel is not None and channel.understands(Feature.ZONES)):
                     self.send(peer, message, dial=True)
                 elif channel is None:
                     self.context.dial(Atom(peer), wire.SERVICE)
@@ -171,6 +171,8 @@ class RosterDriver(Driver):
         reply = partial(self._reply, peer, requests.voter_id, [number for number, _ in requests.items])
         if roster is None or roster.step != requests.step or requests.voter_id != machine.record.voter_id:
             reply([wire.failed("it is at another step of the roster")] * len(requests.items))
+        elif any(type(one) is wire.Collect and one.step != roster.step for _, one in requests.items):
+            reply([wire.failed("the sweep has ended")] * len(requests.items))
         else:
             self.file.submit([request for _, request in requests.items], reply)
 

@@ -11,7 +11,9 @@ from typing import Final
 
 import msgspec
 from msgspec import Struct
+from msgspec.structs import replace
 
+from barrel_p2p.disk.database import Statement
 from barrel_p2p.disk.store import Store, set_note
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.errors import ConfigError, StoreError
@@ -21,7 +23,7 @@ from barrel_p2p.storage.embedded.roster import events
 from barrel_p2p.storage.embedded.roster.messages import Record
 from barrel_p2p.storage.embedded.schema import FORMAT, WITH_ROSTER
 from barrel_p2p.storage.embedded.table import Batch
-from barrel_p2p.storage.embedded.wire import Check, Copy, Get, Reply, Write, failed
+from barrel_p2p.storage.embedded.wire import Check, Collect, Copy, Get, Reply, Write, failed
 from barrel_p2p.support.clock import Timers
 from barrel_p2p.support.tasks import start_task
 
@@ -54,6 +56,7 @@ class StateFile:
         has_others: Other voters can stand in if the disk hangs. Its orders then fail, though they may take effect.
         is_spare: The other voters can serve every key, so a broken file is replaced even if it is only read.
         damaged: The keys whose rows are known to be damaged.
+        collections: Counts the orders that collect rows.
         to_restore: Those of them that are new, or that a request waits for. ``found_damage`` announces them.
 
     Raises:
@@ -70,6 +73,8 @@ class StateFile:
         self.damaged: set[bytes] = set()
         self.to_restore: set[bytes] = set()
         self.found_damage: Callable[[], None] = lambda: None
+        self.collections = 0
+        self._floor = 0
         self._is_beyond_repair = False
         self._timers = Timers(context)
         self._hangs = False
@@ -90,7 +95,9 @@ class StateFile:
         self._has_rows = False
 
     def persist(self, record: events.Persist) -> None:
-        self._record = record
+        if self._record is not None and self._record.drops_rows:
+            record = replace(record, drops_rows=True)
+        self._record, self._floor = record, _floor_of(record.record)
         self.wake()
 
     def submit(self, orders: Sequence[Order], done: Callable[[Sequence[Reply]], None]) -> None:
@@ -99,6 +106,7 @@ class StateFile:
             return
         self._orders += orders
         self._bytes += sum(map(_size, orders))
+        self.collections += Collect in map(type, orders)
         self._callbacks.append((len(orders), done))
         self.wake()
 
@@ -220,6 +228,8 @@ class StateFile:
     async def _try(self, record: events.Persist | None, orders: Sequence[Order]) -> _Outcome:
         loaded = None
         notes = [] if record is None else [set_note(RECORD, msgspec.msgpack.encode(record.record))]
+        if record is not None and record.drops_rows:
+            notes.append(Statement("DELETE FROM states"))
         writes = record is not None or not all(isinstance(order, READS) for order in orders)
         try:
             if self._store is None:
@@ -228,7 +238,7 @@ class StateFile:
                     return _Outcome([failed("its file was damaged")] * len(orders), loaded=loaded)
             assert self._store is not None
             with self._store.database(writes=writes) as database:
-                batch = Batch(partial(self._worker.execute, database))
+                batch = Batch(partial(self._worker.execute, database), self._floor)
                 return _Outcome(await batch.perform(orders, *notes), batch=batch, loaded=loaded)
         except (StoreError, ConfigError) as error:
             return _Outcome(await self._only_read(orders, failed(str(error))), error, loaded=loaded)
@@ -239,7 +249,8 @@ class StateFile:
         places = [place for place, order in enumerate(orders) if isinstance(order, (Get, Check))]
         if self._store is not None and places:
             with contextlib.suppress(StoreError), self._store.database(writes=False) as database:
-                read = await Batch(partial(self._worker.execute, database)).perform([orders[at] for at in places])
+                batch = Batch(partial(self._worker.execute, database), self._floor)
+                read = await batch.perform([orders[at] for at in places])
                 for place, reply in zip(places, read, strict=True):
                     replies[place] = reply
         return replies
@@ -252,12 +263,15 @@ class StateFile:
             store.flush_each_write()
             store.limit(MAX_BYTES)
             with store.database(writes=True) as database, store.transaction():
+                database.execute("PRAGMA secure_delete = FAST")  # It overwrites deleted rows, at no cost in writes.
                 schema.prepare(database, store.version)
                 note, has_rows = store.note(RECORD), schema.has_rows(database)
             if store.version < WITH_ROSTER.version:
                 has_rows = True  # even without rows, because other hosts have been told to wait for this file
-            if store.version < FORMAT.version:
-                store.shrink()
+            with store.database(writes=True) as database:
+                if store.version < FORMAT.version or database.execute("PRAGMA auto_vacuum") == [(0,)]:
+                    database.execute("PRAGMA auto_vacuum = INCREMENTAL")  # It takes effect with the next line.
+                    store.shrink()
             record = None if note is None else msgspec.msgpack.decode(note, type=Record)
         except (StoreError, msgspec.DecodeError) as error:
             if isinstance(error, StoreError) and not error.corrupt:
@@ -293,6 +307,10 @@ class StateFile:
                 store.close()
         except StoreError as error:
             log.error("%s", error)
+
+
+def _floor_of(record: Record) -> int:
+    return 0 if record.roster is None else record.roster.floor
 
 
 def _size(order: Order) -> int:

@@ -38,11 +38,18 @@ class Doubt(_Fetched, frozen=True):
     """These rows are damaged elsewhere, and no whole copy is in reach. Refuse their keys, unless ours are as new."""
 
 
+class FindEmpty(Struct, frozen=True):
+    """Look through some rows after a key. Reply with those that have no state, and then with the last key of all."""
+
+    after: bytes
+    parts: bytes
+
+
 class DropParts(Struct, frozen=True):
     """Delete all rows of these partitions."""
 
     parts: Sequence[int]
 
 
-Order = Request | Differ | Compare | Merge | Restore | Doubt | DropParts
-READS: Final = (Get, Check, List, Copy, Digest, Differ)
+Order = Request | Differ | Compare | Merge | Restore | Doubt | FindEmpty | DropParts
+READS: Final = (Get, Check, List, Copy, Digest, Differ, FindEmpty)

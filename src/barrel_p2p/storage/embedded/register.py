@@ -3,10 +3,14 @@
 ``take`` gets a promise and the newest state from a majority. It writes that state back, so that nobody finds another
 one later: an older one, or a failed write of an epoch in between. That is needless if a majority has the state and
 there is no such epoch. Each write then needs a majority that has promised no later epoch.
+
+A replica without a row refuses the epochs below the floor (see ``collection``), also if nobody has taken the key. The
+claim then gets a new epoch, provided that the key is still as the claim has left it.
 """
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import AsyncIterator, Callable
 from dataclasses import dataclass, field
 from typing import Final
@@ -26,11 +30,30 @@ LAST_VERSION: Final = b"\xff" * versions.SIZE
 
 
 class _History(Struct, gc=False):
-    """The last version of a claim, the number of its writes, and its ancestry."""
+    """What a claim has done.
 
+    Attributes:
+        epoch: It differs from that of the claim once it was renewed.
+        version: The last one, with its ``ancestry``.
+        found: The version that the take or the renewal has found.
+        is_empty: The key has no state, as far as the claim knows for certain.
+        renewal: It ends when the present attempt to renew the claim does.
+    """
+
+    epoch: int
     version: bytes
     ancestry: bytes
+    found: bytes
+    is_empty: bool
     writes: int = 0
+    renewal: asyncio.Event | None = None
+
+    def knows(self, rows: list[Row]) -> bool:
+        """Whether the rows of a majority show no write of another claim."""
+        newest = max((row.version for row in rows), default=LAST_VERSION)
+        if newest == NO_VERSION:
+            return self.is_empty
+        return newest == self.found or versions.epoch_of(newest) == self.epoch
 
 
 @dataclass(frozen=True)
@@ -67,12 +90,13 @@ class Registers(Store):
             round = await self._ask(Promise(key, epoch, known.version), key[0])
             if round.result == "granted":
                 newest = self._newest(round, known)
-                claim = _Claim(kind, key, epoch, _History(newest.version, newest.ancestry))
+                history = _History(epoch, newest.version, newest.ancestry, newest.version, not newest.size)
+                claim = _Claim(kind, key, epoch, history)
                 holders = [voter_id for voter_id, row in _rows(round) if row.version == newest.version]
                 is_last = versions.epoch_of(newest.version) == epoch - 1
                 if newest.version == NO_VERSION or (is_last and are_majorities(holders, round.groups)):
                     return claim, newest.data or None
-                if await self._write(claim, newest.data or b""):
+                if await self._write(claim, newest.data or b"", renews=False):
                     return claim, newest.data or None
             epoch = max([epoch, *(row.promise for reply in round.refusals.values() for row in reply.rows)])
             attempts += 1
@@ -82,29 +106,70 @@ class Registers(Store):
 
     async def write(self, claim: Claim, state: bytes) -> None:
         assert isinstance(claim, _Claim)
-        if not await self._write(claim, state):
+        history, number = claim.history, claim.history.writes + 1
+        try:
+            is_stored = await self._write(claim, state, renews=True)
+        finally:
+            history.is_empty = False
+        if not is_stored:
             raise StaleEpoch("another process has taken over the key")
+        history.is_empty = not state and history.writes == number
 
     async def delete(self, claim: Claim) -> None:
         await self.write(claim, b"")
 
-    async def _write(self, claim: _Claim, state: bytes) -> bool:
+    async def _write(self, claim: _Claim, state: bytes, *, renews: bool) -> bool:
         history = claim.history
         history.writes = number = history.writes + 1
         while True:
             roster = self._machine.roster or await self._roster(claim.key[0])
             if versions.lineage(history.version) != roster.id:
                 history.ancestry = versions.extended(history.ancestry, history.version)
-            version = versions.version(claim.epoch, number, roster.id)
-            history.version = versions.version(claim.epoch, history.writes, roster.id)
+            epoch = history.epoch
+            version = versions.version(epoch, number, roster.id)
+            history.version = versions.version(epoch, history.writes, roster.id)
             round = await self._ask(Write(claim.key, version, history.ancestry, state), claim.key[0])
             if round.result == "failed":
                 raise StoreError("; ".join(round.failures.values()))
-            if round.result != "replaced":
-                return round.result == "granted"
+            if round.result == "granted":
+                return True
+            if round.result == "refused" and not (renews and await self._renew(claim, epoch)):
+                return False
 
     async def holds(self, claim: Claim) -> bool:
-        return (await self._until_answered(Check(claim.key, claim.epoch), claim.key[0])).result == "granted"
+        assert isinstance(claim, _Claim)
+        epoch = claim.history.epoch
+        round = await self._until_answered(Check(claim.key, epoch), claim.key[0])
+        return round.result == "granted" or await self._renew(claim, epoch)
+
+    async def _renew(self, claim: _Claim, refused: int) -> bool:
+        """Return whether the claim has a later epoch than the refused one. Concurrent writes share one attempt."""
+        history = claim.history
+        while history.renewal is not None:
+            await history.renewal.wait()
+        if history.epoch == refused and refused < self._floor():
+            history.renewal = asyncio.Event()
+            try:
+                await self._take_again(claim.key, history)
+            finally:
+                history.renewal.set()
+                history.renewal = None
+        return history.epoch != refused
+
+    async def _take_again(self, key: bytes, history: _History) -> None:
+        """Read first, because a promise would end the claim of a process that has replaced this one."""
+        rows = [row for _, row in _rows(await self._until_answered(Get(key, LAST_VERSION), key[0]))]
+        floor = self._floor()
+        taken = (row.promise > (floor if row.version == NO_VERSION else history.epoch) for row in rows)
+        if any(taken) or not history.knows(rows):
+            return
+        round = await self._until_answered(Promise(key, floor + 1, LAST_VERSION), key[0])
+        if round.result == "granted" and history.knows(rows := [row for _, row in _rows(round)]):
+            history.epoch, history.found = floor + 1, max(row.version for row in rows)
+
+    def _floor(self) -> int:
+        roster = self._machine.record.roster
+        return 0 if roster is None else roster.floor
 
     async def read(self, kind: str, key: bytes) -> bytes | None:
         if key in self._driver.file.damaged:
@@ -199,7 +264,10 @@ class Registers(Store):
             raise unavailable(reason)
 
     def _newest(self, round: Round, known: Row) -> Row:
-        newest = max([known, *(row for _, row in _rows(round))], key=lambda row: (row.version, row.data is not None))
+        rows = [row for _, row in _rows(round)]
+        if versions.epoch_of(known.version) < self._floor() and all(row.version == NO_VERSION for row in rows):
+            known = Row(known.key)  # The key may have been deleted and collected since our copy was read.
+        newest = max([known, *rows], key=lambda row: (row.version, row.data is not None))
         if newest.version == NO_VERSION:
             self._require_all_states()
         if len(newest.data or b"") != newest.size or len(_rows(round)) < len(round.grants):

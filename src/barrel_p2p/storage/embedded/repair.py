@@ -5,9 +5,11 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from typing import Final
 
 from barrel_p2p.storage.contract import PARTS
+from barrel_p2p.storage.embedded.collection import keep_collecting
 from barrel_p2p.storage.embedded.compare import Interrupted, perform, pull, restore
 from barrel_p2p.storage.embedded.driver import RosterDriver
 from barrel_p2p.storage.embedded.wire import Copy, List
@@ -58,6 +60,7 @@ class Repair:
         is_behind = bool(self._sources() - self._compared)
         for name, is_due, work in (
             ("background", True, self._in_background),
+            ("collection", True, partial(keep_collecting, driver)),
             ("catch up", is_behind and not driver.file.unavailable_reason, self._catch_up),
             ("restore", bool(driver.file.to_restore), self._restore),
         ):

@@ -52,6 +52,10 @@ _SPAN: Final = f"SELECT count(*), max(key) FROM ({_SPARE_KEYS})"
 _DIGEST: Final = f"""SELECT count(*), max(key),
     CAST(group_concat(concat_ws(' ', id IS key, promise, promise_copy, seal, hex(version))) AS BLOB) FROM {_JOINED}"""
 
+_EMPTY: Final = (
+    f"SELECT key, {_HEAD} FROM {_JOINED} WHERE octet_length(data) = 0 AND id IS key ORDER BY key LIMIT {PAGE - 1}"
+)
+
 Execute = Callable[[Sequence[Statement]], Awaitable[list[Outcome]]]
 
 
@@ -59,14 +63,15 @@ class Rows:
     """The rows as one transaction sees them.
 
     Attributes:
-        heads: The rows that ``load`` has read, without data.
+        heads: The rows that ``load`` has read, without data. A key without a row has ``floor`` as its promise.
         damaged: The keys of the rows that were found damaged, and have not been overwritten.
         whole: The keys whose states were found whole, or were overwritten.
         has_written: Whether a row has changed.
     """
 
-    def __init__(self, execute: Execute) -> None:
+    def __init__(self, execute: Execute, floor: int) -> None:
         self._execute = execute
+        self.floor = floor
         self._script: list[Statement] = []  # not run yet
         self._writes = False
         self._stored: set[bytes] = set()  # These heads have rows.
@@ -87,7 +92,7 @@ class Rows:
 
     async def load(self, wanted: Mapping[bytes, bytes | None]) -> None:
         """Read the heads of these keys. Read a small state too, if its version is above the value of its key."""
-        self.heads, self._data, self._stored = {key: Row(key) for key in wanted}, {}, set()
+        self.heads, self._data, self._stored = {key: Row(key, self.floor) for key in wanted}, {}, set()
         if not wanted:
             return
         ((found, _),) = await self._run(Statement(_LOAD, list(wanted.items())))
@@ -142,6 +147,17 @@ class Rows:
         ((found, _),) = await self._run(Statement(_DIGEST, bounds))
         return tuple(page for page, (_, _, text) in zip(pages, found, strict=True) if _digest(text) != page.data)
 
+    async def find_empty(self, after: bytes, parts: bytes) -> tuple[Row, ...]:
+        """Look through the next pages. Return their rows without a state, and then the last key that was examined."""
+        bounds = [_bounds(after, parts, DIGESTS * PAGE)]
+        (found, _), (((count, last),), _) = await self._run(Statement(_EMPTY, bounds), Statement(_SPAN, bounds))
+        if not count:
+            return ()
+        if not all(type(key) is bytes and key > after for key in (last, *(row[0] for row in found))):
+            await self._fail()
+        rows = [self._head(*row) for row in found]
+        return *(row for row in rows if not row.is_damaged), Row(rows[-1].key if len(rows) == PAGE - 1 else last)
+
     async def select(self, sql: str, *parameters: Value) -> list[tuple[Any, ...]]:
         return (await self._run(Statement(sql, [parameters])))[0][0]
 
@@ -159,9 +175,9 @@ class Rows:
         return count
 
     def put(self, row: Row) -> None:
-        """Replace a loaded row. Its promise never falls."""
+        """Replace a loaded row. Its promise never falls. The floor doesn't apply, since the row was not collected."""
         key, data = row.key, None if row.is_damaged else row.data or b""
-        promise = max(row.promise, self.heads[key].promise, epoch_of(row.version))
+        promise = max(row.promise, self.heads[key].promise if self.has(key) else 0, epoch_of(row.version))
         if is_unknown(row):
             columns, self.heads[key] = schema.unknown(key), Row(key, is_damaged=True)
         else:
@@ -187,6 +203,14 @@ class Rows:
         self.heads[key] = replace(self.heads[key], promise=epoch)
         self.has_written = True
 
+    def delete(self, key: bytes) -> None:
+        self._script.append(Statement(f"DELETE FROM states WHERE {_THIS_ROW}", [(key,)]))
+        self._forget([key])
+
+    def give_back_pages(self) -> None:
+        """Let the file shrink by a slice of its unused pages."""
+        self._script.append(Statement(f"PRAGMA incremental_vacuum({PAGE})"))
+
     def drop(self, parts: Sequence[int]) -> None:
         bounds = [(bytes((part,)), _last_key(part)) for part in parts]
         self._script.append(Statement("DELETE FROM states INDEXED BY keys WHERE id >= ? AND id <= ?", bounds))
@@ -196,7 +220,7 @@ class Rows:
 
     def _forget(self, keys: Iterable[bytes]) -> None:
         for key in keys:
-            self.heads[key] = Row(key)
+            self.heads[key] = Row(key, self.floor)
             self._stored.discard(key)
 
     def _head(

@@ -16,6 +16,7 @@ from barrel_p2p.storage.embedded.orders import (
     Differ,
     Doubt,
     DropParts,
+    FindEmpty,
     Merge,
     Order,
     Restore,
@@ -29,6 +30,7 @@ from barrel_p2p.storage.embedded.wire import (
     PAGE,
     REFUSED,
     Check,
+    Collect,
     Copy,
     Digest,
     Get,
@@ -43,8 +45,8 @@ from barrel_p2p.storage.embedded.wire import (
 MAX_READ: Final = 64 * MAX_STATE  # bytes of replies in one transaction; the window of one host allows as many
 SLICE: Final = 512  # rows between two turns of the event loop; takes a few milliseconds
 
-_WITH_ROWS: Final = (Compare, Merge, Restore, Doubt)
-_PAGED: Final = (List, Copy, Digest, Differ, *_WITH_ROWS)
+_WITH_ROWS: Final = (Compare, Merge, Restore, Doubt, Collect)
+_PAGED: Final = (List, Copy, Digest, Differ, FindEmpty, *_WITH_ROWS)
 
 
 class Batch:
@@ -57,8 +59,8 @@ class Batch:
         blocked: The keys for which a request has failed, because their rows are damaged.
     """
 
-    def __init__(self, execute: Execute) -> None:
-        self.rows = Rows(execute)
+    def __init__(self, execute: Execute, floor: int = 0) -> None:
+        self.rows = Rows(execute, floor)
         self._read_bytes = 0
         self.discarded: list[tuple[bytes, bytes]] = []
         self.blocked: list[bytes] = []
@@ -116,6 +118,13 @@ class Batch:
                 return Reply(True, await rows.differing(after, parts, pages))
             case Compare() | Merge() | Restore() | Doubt():
                 return await self._take_over(order)
+            case FindEmpty(after, parts):
+                return Reply(True, await rows.find_empty(after, parts))
+            case Collect(_, deletes, empty):
+                kept = [row for row in empty if not await self._collect(row, deletes=deletes)]
+                if deletes:
+                    rows.give_back_pages()
+                return Reply(True, tuple(kept))
             case DropParts(parts):
                 rows.drop(parts)
         return GRANTED
@@ -129,7 +138,7 @@ class Batch:
             if isinstance(order, Write) and order.version != NO_VERSION:
                 rows.append(columns(order.key, epoch_of(order.version), order.version, order.ancestry, order.data))
                 replies.append(GRANTED)
-            elif isinstance(order, Promise) and order.known == NO_VERSION and order.epoch:
+            elif isinstance(order, Promise) and order.known == NO_VERSION and order.epoch > self.rows.floor:
                 rows.append(columns(order.key, order.epoch, NO_VERSION, b"", b""))
                 replies.append(Reply(True, (Row(order.key, order.epoch),)))
             else:
@@ -210,8 +219,21 @@ class Batch:
 
     def _raise_promise(self, theirs: Row) -> None:
         ours = self.rows.heads[theirs.key]
-        if not is_unknown(ours) and theirs.promise > ours.promise:
+        if not is_unknown(ours) and theirs.promise > (ours.promise if self.rows.has(theirs.key) else 0):
             self.rows.set_promise(theirs.key, theirs.promise)
+
+    async def _collect(self, theirs: Row, *, deletes: bool) -> bool:
+        """Return whether our row is the same as one without a state, and the floor can stand in for it."""
+        if theirs.size or theirs.is_damaged:
+            return False
+        if not deletes:
+            await self._merge(theirs)
+        ours = self.rows.heads[theirs.key]
+        if ours.is_damaged or ours.size or ours.version != theirs.version or ours.promise >= self.rows.floor:
+            return False
+        if deletes:
+            self.rows.delete(theirs.key)
+        return True
 
     async def _loses_history(self, winner: Row, loser: Row) -> bool:
         if not loser.size or is_unknown(winner) or versions.descends(winner.version, winner.ancestry, loser.version):

@@ -99,7 +99,18 @@ class Digest(Struct, frozen=True, array_like=True, tag=7):
     parts: Annotated[bytes, Meta(max_length=PARTS)]
 
 
-Request = Get | Promise | Write | Check | List | Copy | Digest
+class Collect(Struct, frozen=True, array_like=True, tag=8):
+    """Store these rows without states, or delete them. Reply with those that have to stay. See ``collection``.
+
+    It holds only during the sweep ``step``, which no host of 0.2.0 knows.
+    """
+
+    step: tuple[Number, Number]
+    deletes: bool
+    rows: Annotated[tuple[Row, ...], Meta(max_length=PAGE)]
+
+
+Request = Get | Promise | Write | Check | List | Copy | Digest | Collect
 
 
 class Reply(Struct, frozen=True, array_like=True, gc=False):

@@ -3,7 +3,7 @@
 from msgspec.structs import replace
 
 from barrel_p2p.storage.embedded.roster import plan
-from barrel_p2p.storage.embedded.roster.messages import Hello, has_zones
+from barrel_p2p.storage.embedded.roster.messages import Hello, needs_zones
 from barrel_p2p.storage.embedded.roster.peers import SILENT_S, Peers
 from harness.storage.rosters import name, roster, status
 
@@ -80,7 +80,7 @@ def test_a_change_is_called_off_at_once_if_its_voters_have_died():
 def test_zones_are_used_only_while_each_host_has_announced_one():
     six = roster(*range(1, 7))
     zoned = plan.begin_change(six, peers(*healthy(six, *range(1, 7), zone="a")), {})
-    assert zoned.has_zones() and has_zones(Hello(status(1, zoned), False, True))
+    assert zoned.has_zones() and needs_zones(Hello(status(1, zoned), False, True))
     assert plan.begin_change(six, peers(*healthy(six, *range(1, 6), zone="a"), status(6, six)), {}) is None
     zoned = replace(zoned, present=zoned.next, next=None)
     with_old_host = peers(*healthy(zoned, *range(1, 7), zone="a"), status(7, None))

@@ -74,6 +74,12 @@ class GiveUp(Struct, frozen=True):
     """An operator says that the dead voters are gone for good."""
 
 
+class Sweep(Struct, frozen=True):
+    """This host wants a step that raises the floor to this epoch. 0: it wants none."""
+
+    floor: int
+
+
 class Leave(Struct, frozen=True):
     """This node is about to stop."""
 
@@ -90,10 +96,11 @@ class Send(Struct, frozen=True):
 
 
 class Persist(Struct, frozen=True):
-    """Write and flush the record, before any later write of a state."""
+    """Write and flush the record, before any later write of a state. ``drops_rows``: delete all rows with it."""
 
     record: Record
     serial: int
+    drops_rows: bool = False
 
 
 class Open(Struct, frozen=True):
@@ -119,6 +126,7 @@ Event = (
     | CaughtUp
     | NoRosterFound
     | GiveUp
+    | Sweep
     | Leave
     | Stop
     | TimerFired

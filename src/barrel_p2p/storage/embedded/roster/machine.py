@@ -81,6 +81,7 @@ class RosterMachine(TableMachine[events.Event, events.Action]):
         self.is_sure = False
         self.is_loaded = False
         self.owes_hand_over = False
+        self.wanted_floor = 0
         self._on_disk: Record | None = None
         self._founding: Record | None = None  # a new roster on its way to the disk; this host is silent meanwhile
         self._serial = 0
@@ -139,17 +140,18 @@ class RosterMachine(TableMachine[events.Event, events.Action]):
     # --- the disk -----------------------------------------------------------------------------------------------------
 
     def _write(self, record: Record) -> None:
+        drops_rows = self._has_rows and _has_missed_sweep(self.record, record)
         if record.roster != self.record.roster:
             self._stepped_at = self._copying_at = self._now
             self._catch_up, self._proposal, self._next_proposal = "busy", None, inf
         self.record = record
         if self.is_loaded:
-            self._persist(record)
+            self._persist(record, drops_rows=drops_rows)
 
-    def _persist(self, record: Record) -> None:
+    def _persist(self, record: Record, *, drops_rows: bool = False) -> None:
         self._serial += 1
         self._written[self._serial] = record
-        self._out.append(events.Persist(record, self._serial))
+        self._out.append(events.Persist(record, self._serial, drops_rows))
 
     def _loaded(self, event: events.Loaded) -> None:
         """This also happens when a damaged file is replaced by an empty one."""
@@ -372,8 +374,8 @@ class RosterMachine(TableMachine[events.Event, events.Action]):
             return
         record = self.record
         voters = Voters((Voter(record.voter_id, self._name),), self._replicas)
-        roster_id = self._rng.randrange(1, 1 << ID_BITS)
-        roster = Roster(roster_id, generation, self._wall_ms(), parent.id if parent else 0, 0, voters)
+        roster_id, floor = self._rng.randrange(1, 1 << ID_BITS), record.roster.floor if record.roster else 0
+        roster = Roster(roster_id, generation, self._wall_ms(), parent.id if parent else 0, 0, voters, floor=floor)
         ancestors = (parent.parent, *record.ancestors)[:MAX_ANCESTORS] if parent and parent.parent else ()
         self._founding = Record(
             record.voter_id, roster, has_saved=record.has_saved, generation=generation, ancestors=ancestors
@@ -435,7 +437,9 @@ class RosterMachine(TableMachine[events.Event, events.Action]):
         if roster.next is None:
             wish, own = plan.begin_change(roster, self.peers, dead_for), self.record.voter_id
             hands_over = wish is None and self.owes_hand_over and plan.keeps_vote(roster, self.peers, own)
-            return plan.hand_over(roster, own) if hands_over else wish
+            if hands_over:
+                return plan.hand_over(roster, own)
+            return wish or plan.change_floor(roster, self.peers, self.wanted_floor)
         if plan.is_copying(roster, self.peers, age=self._now - self._stepped_at, now=self._now):
             self._copying_at = self._now
             return plan.end_change(roster, self.peers, idle_for=None)
@@ -499,10 +503,22 @@ class RosterMachine(TableMachine[events.Event, events.Action]):
         events.CaughtUp: _caught_up,
         events.NoRosterFound: _no_roster_found,
         events.GiveUp: _give_up,
+        events.Sweep: lambda self, event: setattr(self, "wanted_floor", event.floor),
         events.Leave: _leave,
         events.Stop: _stop,
         TimerFired: _timer_fired,
     }
+
+
+def _has_missed_sweep(before: Record, after: Record) -> bool:
+    """Whether rows may have been collected without this host, whose copies would bring their states back.
+
+    A collection needs all replicas, so a holder has missed none. A donor's rows may be the only copies.
+    """
+    old, new = before.roster, after.roster
+    if old is None or new is None or after.has_unmerged_states or after.voter_id in new.present.holders():
+        return False
+    return new.swept_in > old.number if new.id == old.id else new.floor > old.floor
 
 
 def _is_successor(request: Prepare | Accept) -> bool:

@@ -110,9 +110,9 @@ class Vote(Struct, frozen=True, array_like=True, tag="vote"):
 Message = Hello | Prepare | Accept | Vote
 
 
-def has_zones(message: Message) -> bool:
+def needs_zones(message: Message) -> bool:
     """Whether a message carries a roster that 0.2.0 would misread."""
     match message:
         case Hello(Status(roster=Roster() as roster)) | Accept(roster=roster) | Vote(accepted=Roster() as roster):
-            return roster.has_zones()
+            return roster.has_zones() or roster.floor > 0
     return False

@@ -95,6 +95,21 @@ def hand_over(roster: Roster, voter_id: int) -> Roster:
     return replace(roster, number=roster.number + 1, next=roster.present, donors=(voter_id,))
 
 
+def may_sweep(peers: Peers) -> bool:
+    """Whether all hosts are known to understand a floor."""
+    return not peers.unheard() and all(status.zone for status in peers.statuses.values())
+
+
+def change_floor(roster: Roster, peers: Peers, wanted: int) -> Roster | None:
+    """Raise the floor for a collection, or give it up for a host of 0.2.0."""
+    number = roster.number + 1
+    if roster.floor and not all(status.zone for status in peers.statuses.values()):
+        return replace(roster, number=number, floor=0, swept_in=0)
+    if wanted > roster.floor and may_sweep(peers):
+        return replace(roster, number=number, floor=wanted, swept_in=number)
+    return None
+
+
 def _failing(roster: Roster, peers: Peers) -> set[int]:
     return {voter_id for voter_id, status in peers.in_step(roster).items() if status.is_failing}
 

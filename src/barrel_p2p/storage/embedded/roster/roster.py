@@ -87,6 +87,8 @@ class Roster(Struct, frozen=True, array_like=True):
         number: Counts the steps.
         donors: All next voters copy from these. A donor brings states from outside this roster, or is a present voter
             that is about to stop.
+        floor: The promise of each key that has no row, see ``collection``. 0.2.0 must never see one.
+        swept_in: The step that has last raised the floor.
     """
 
     id: Annotated[int, Meta(ge=1, lt=1 << ID_BITS)]
@@ -97,6 +99,8 @@ class Roster(Struct, frozen=True, array_like=True):
     present: Voters
     next: Voters | None = None
     donors: Annotated[tuple[Number, ...], Meta(max_length=MAX_VOTERS)] = ()
+    floor: Number = 0
+    swept_in: Number = 0
 
     @property
     def step(self) -> tuple[int, int]:
@@ -108,6 +112,9 @@ class Roster(Struct, frozen=True, array_like=True):
 
     def sides(self) -> tuple[Voters, ...]:
         return (self.present,) if self.next is None else (self.present, self.next)
+
+    def is_sweep(self) -> bool:
+        return 0 < self.swept_in == self.number
 
     def has_zones(self) -> bool:
         return any(side.zones for side in self.sides())

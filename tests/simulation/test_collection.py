@@ -1,0 +1,143 @@
+"""The rows of deleted keys disappear from all replicas, and nothing brings their states back."""
+
+import asyncio
+
+import pytest
+
+from barrel_p2p import Entity, StaleEpoch, method
+from barrel_p2p.entities.keys import Key
+from barrel_p2p.storage.embedded import collection
+from barrel_p2p.storage.embedded.wire import List
+from harness.stories import story
+
+
+class Cart(Entity):
+    kind = "cart"
+
+    async def init(self, key, state=None):
+        self.items = state
+
+    @method
+    async def put(self, items):
+        self.items = items
+        await self.save(items)
+
+    @method
+    async def show(self):
+        return self.items
+
+
+def app(node):
+    node.entities.register(Cart, idle_timeout=None)
+
+
+def store_of(host):
+    return host.node.entities._service.hosts["cart"].states.embedded
+
+
+def put(host, key, items):
+    return host.run(Cart.ref(key, timeout=30).put, items)
+
+
+def show(host, key):
+    return host.run(Cart.ref(key, timeout=30).show)
+
+
+async def rows(host):
+    reply = await host.run(store_of(host).driver.file.perform, List(b"", bytes(range(256))))
+    return {row.key for row in reply.rows}
+
+
+async def collect(hosts):
+    await asyncio.gather(*(host.run(collection.collect, store_of(host).driver) for host in hosts))
+
+
+@pytest.mark.parametrize("size", [1, 3, 7])
+@story
+async def test_deleted_and_visited_keys_leave_no_row_and_their_processes_go_on(world, size, monkeypatch):
+    monkeypatch.setattr(collection, "INTERVAL_S", 30.0)
+    hosts = await world.cluster(size, app)
+    await put(hosts[0], "kept", ["tea"])
+    for key in range(20):
+        await show(hosts[0], key) if key % 2 else (await put(hosts[0], key, ["tea"]), await put(hosts[0], key, None))
+    await asyncio.sleep(70)
+    assert set().union(*[await rows(host) for host in hosts]) == {Key("kept").row()}
+    for key in range(10):
+        await put(hosts[-1], key, ["milk"])
+    assert [await show(hosts[0], key) for key in range(20)] == [["milk"]] * 10 + [None] * 10
+    await put(hosts[0], "kept", ["bread"])
+    assert await hosts[0].run(hosts[0].node.entities.state, "cart", "kept") == ["bread"]
+
+
+@story
+async def test_a_claim_without_a_state_outlives_its_row_and_keeps_its_writes_in_order(world):
+    hosts = await world.cluster(3, app)
+    await put(hosts[0], "kept", ["tea"])
+    store, row = store_of(hosts[0]).registers, Key("ann").row()
+    claim, _ = await hosts[0].run(store.take, "cart", row)
+    for _ in range(2):
+        await collect(hosts)
+        assert row not in await rows(hosts[1])
+        await hosts[0].run(lambda: asyncio.gather(*(store.write(claim, b"%d" % number) for number in range(5))))
+        assert await hosts[0].run(store.read, "cart", row) == b"4"
+        await hosts[0].run(store.delete, claim)
+
+
+@pytest.mark.parametrize("is_taken_again", [False, True])
+@story
+async def test_a_replaced_process_brings_no_state_back(world, is_taken_again):
+    first, second, _ = hosts = await world.cluster(3, app)
+    await put(first, "kept", ["tea"])
+    old_store, store, row = store_of(first).registers, store_of(second).registers, Key("ann").row()
+    old, _ = await first.run(old_store.take, "cart", row)
+    await first.run(old_store.write, old, b"tea")
+    await second.run(store.delete, (await second.run(store.take, "cart", row))[0])
+    await collect(hosts)
+    assert row not in await rows(first)
+    if is_taken_again:
+        new, _ = await second.run(store.take, "cart", row)
+    assert not await first.run(old_store.holds, old)
+    with pytest.raises(StaleEpoch):
+        await first.run(old_store.write, old, b"tea and milk")
+    assert await second.run(store.read, "cart", row) is None
+    if is_taken_again:
+        assert await second.run(store.holds, new)
+
+
+@pytest.mark.parametrize(("size", "outage_s"), [(2, 20), (3, 20), (3, 330), (7, 30)])
+@story
+async def test_a_host_that_was_away_brings_no_state_back(world, size, outage_s):
+    *others, away = hosts = await world.cluster(size, app)
+    await asyncio.sleep(10)
+    for key in range(12):
+        await put(hosts[0], key, ["tea"])
+    away.kill()
+    await asyncio.sleep(outage_s)
+    for key in range(6):
+        await put(hosts[0], key, None)
+    await collect(others)
+    is_still_a_voter = size == 3 and outage_s < 300
+    assert is_still_a_voter == any([Key(0).row() in await rows(host) for host in others])
+    await away.start()
+    await asyncio.sleep(30)
+    await collect(hosts)
+    for host in hosts:
+        assert await rows(host) <= {Key(key).row() for key in range(6, 12)}
+    assert [await show(away, key) for key in range(12)] == [None] * 6 + [["tea"]] * 6
+
+
+@story
+async def test_old_claims_go_on_saving_while_the_roster_grows_above_a_floor(world):
+    (first,) = await world.cluster(1, app)
+    await put(first, "gone", ["tea"])
+    store, keys = store_of(first).registers, [Key(key).row() for key in range(30)]
+    claims = [(await first.run(store.take, "cart", row))[0] for row in keys]
+    await first.run(lambda: asyncio.gather(*(store.write(claim, b"0") for claim in claims)))
+    await put(first, "gone", None)
+    await collect([first])
+    joining = asyncio.gather(*(world.start(f"new{n}", app, contact_nodes=[first.name]) for n in range(2)))
+    for _ in range(100):
+        await first.run(lambda: asyncio.gather(*(store.write(claim, b"1") for claim in claims)))
+        await asyncio.sleep(0.05)
+    await joining
+    assert len(store_of(first).machine.roster.present.members) == 3
