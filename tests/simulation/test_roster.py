@@ -390,6 +390,8 @@ async def test_a_host_that_leaves_with_the_only_whole_copy_hands_it_over(world):
     staying.disk.open[f"entities/{KIND}.db"].execute("UPDATE states SET data = data || x'00'")
     await leaving.stop()
     assert [row.is_damaged for row in await rows_on(lagging)] == [False] * len(KEYS)
+    assert await ask(lagging, None) == [["on two disks"]] * len(KEYS)
+    assert [row.is_damaged for row in await rows_on(staying)] == [False] * len(KEYS)
 
 
 def roster_order(host, source):

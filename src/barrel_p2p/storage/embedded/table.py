@@ -194,6 +194,8 @@ class Batch:
         ours = self.rows.heads[theirs.key]
         if theirs.is_damaged:
             return
+        if theirs.version == ours.version:
+            ours = await self.rows.get(ours.key)  # only reading the state shows whether it is damaged
         if _replaces(theirs, ours):
             if await self._loses_history(theirs, ours):
                 await self._discard(await self.rows.get(ours.key), theirs)
