@@ -2,6 +2,7 @@
 
 import asyncio
 
+from barrel_p2p.storage.embedded.roster.plan import GONE_S
 from harness.storage.histories import KIND, LEASE, is_settled, roster_of
 from harness.stories import story
 from simulation.test_roster import KEYS, ask, hosts_of, lines, logged, settled
@@ -123,3 +124,61 @@ async def test_a_node_that_stays_unready_names_the_node_that_lacks_the_kind(worl
     await asyncio.sleep(35)
     (line,) = logged(world, "is not ready")
     assert KIND in line and f"{holder.name} (it runs, but its program has to register the kind)" in line
+
+
+@story
+async def test_a_full_disk_blocks_nobody_if_its_host_has_missed_several_rosters_and_has_nothing_new(world):
+    steady, away = await hosts_of(world, 2)
+    await ask(steady, "before")
+    missed = {roster_of(away).id}
+    away.kill()
+    for name in ("second", "third"):
+        other = await world.start(name, lines(), contact_nodes=[steady.name])
+        await settled(world, [steady, other])
+        missed.add(roster_of(steady).id)
+        other.kill()
+        await world.until(lambda: is_settled([steady]))
+    assert len(missed | {roster_of(steady).id}) == 4
+    await asyncio.sleep(LEASE + 3)  # a host that starts waits for the leases of the dead
+    await away.start()
+    away.disk.full = True
+    await world.until(lambda: roster_of(away) == roster_of(steady))
+    await asyncio.sleep(2)
+    assert await ask(steady, "after", timeout=5) == [["before", "after"]] * len(KEYS)
+    away.disk.full = False
+    await world.until(lambda: roster_of(steady).next is not None)
+    assert roster_of(steady).donors == ()
+
+
+@story
+async def test_the_metrics_count_the_voters_that_are_up_and_missing(world):
+    first, _, away = hosts = await hosts_of(world, 3)
+
+    def voters():
+        return first.node.statistics().metrics["barrel_p2p.entities.voters"].series
+
+    assert voters() == {(KIND, "up"): 3, (KIND, "missing"): 0}
+    away.power_off()
+    await asyncio.sleep(LEASE + 3)
+    assert voters() == {(KIND, "up"): 2, (KIND, "missing"): 1}
+    await away.start()
+    await settled(world, hosts)
+    assert voters() == {(KIND, "up"): 3, (KIND, "missing"): 0}
+
+
+@story
+async def test_a_dead_voter_stays_for_five_minutes(world):
+    *others, dead = await hosts_of(world, 4)
+    dead.kill()
+    await asyncio.sleep(GONE_S - LEASE)
+    assert len(roster_of(others[0]).present.members) == 4
+    await world.until(lambda: is_settled(others), 3 * LEASE)
+
+
+@story
+async def test_by_default_the_replicas_spread_over_the_host_parts_of_the_names(world):
+    names = [f"n{number}@10.0.0.{number // 2 + 1}" for number in range(6)]
+    hosts = [await world.start(names[0], lines(), listen_port=4433)]
+    hosts += [await world.start(name, lines(), contact_nodes=names[:1]) for name in names[1:]]
+    await settled(world, hosts)
+    assert sorted(roster_of(hosts[0]).present.zones) == [name.partition("@")[2] for name in names]

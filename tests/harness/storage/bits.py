@@ -18,7 +18,8 @@ def query(file, sql: str, *parameters):
 
 def copy_of(file, key: bytes):
     """What all whole and current copies of a state have in common, beginning with the state. None: there is no row."""
-    sql = "SELECT data, version, ancestry, sum, seal, promise = promise_copy FROM states NOT INDEXED WHERE id = ?"
+    blobs = ", ".join(f"CAST({name} AS BLOB)" for name in ("data", "version", "ancestry"))  # as the store reads them
+    sql = f"SELECT {blobs}, sum, seal, promise = promise_copy FROM states NOT INDEXED WHERE id = ?"
     return next(iter(query(file, sql, key)), None)
 
 

@@ -242,6 +242,7 @@ def test_the_options_of_a_node_are_those_of_its_membership_too() -> None:
         ({"net_ticktime_ms": 60}, "net_ticktime_ms must be at least 100 milliseconds, not 60"),
         ({"lease_ms": 10}, "lease_ms must be at least 100 milliseconds, not 10"),
         ({"setup_timeout_ms": 7}, "setup_timeout_ms must be at least 100 milliseconds, not 7"),
+        *(({"zone": zone}, "zone must be a text") for zone in ("", "a" * 256, "rack\n7", 7, b"rack")),
         ({"discover": 5}, "discover must be a function, not 5"),
         ({"on_output": "print"}, "on_output must be a function, not 'print'"),
     ],
