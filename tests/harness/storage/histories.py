@@ -18,9 +18,10 @@ KIND = "order_lines"
 FILE = f"entities/{KIND}.db"
 KEYS = [f"customer-{number}" for number in range(5)]
 COLD = {bytes((part, 1)): b"cold" if part % 2 else None for part in range(0, 256, 43)}  # None: saved, and then deleted
+DELETED_LATE, DELETED_IN_IDLE = b"\x11\x02", b"\x12\x02"  # while a replica may be away, and keep its copy
 OUTAGE = 600.0
 HOUR = 3600.0  # rows without a state are collected within this time
-IDLE_EVERY = 50  # seeds; an idle hour costs as much as five other runs
+IDLE_EVERY = 50  # seeds; an idle hour costs as much as several other runs
 LEASE = 10.0
 RECOVERY = LEASE + 3  # after a fault that leaves a majority
 
@@ -93,6 +94,7 @@ class Histories:
         self.answers: dict[str, list[Answer]] = {key: [] for key in KEYS}
         self.problems: list[str] = []
         self.faults: list[str] = []
+        self.cold = COLD | dict.fromkeys((DELETED_LATE, DELETED_IN_IDLE), b"cold")
         self.flipped: set[bytes] = set()
         self.count = 0
         self.quiet_until = 0.0
@@ -102,8 +104,8 @@ class Histories:
         for host in self.hosts:
             await self.start(host)
         await self.settle()
-        await asyncio.gather(*map(self.leave_cold, COLD))
-        callers = asyncio.gather(*map(self.keep_calling, KEYS))
+        await asyncio.gather(*map(self.leave_cold, self.cold))
+        callers = asyncio.gather(*map(self.keep_calling, KEYS), self.delete(DELETED_LATE))
         await self.rng.choice(self.SINGLE)(self, self.rng.choice(self.hosts))
         await self.settle()
         if self.world.seed % IDLE_EVERY == 0:
@@ -119,7 +121,7 @@ class Histories:
         self.is_over = True
         await callers
         await self.recovers(self.hosts)
-        await asyncio.gather(*map(self.check_cold, COLD))
+        await asyncio.gather(*map(self.check_cold, self.cold))
         for key, answers in self.answers.items():
             self.check(key, answers, await self.rng.choice(self.hosts).run(call, entity(KIND, key), None, 30))
         await self.check_copies()
@@ -166,13 +168,23 @@ class Histories:
         host = self.rng.choice(self.hosts)
         claim, _ = await host.run(store_of(host).take, KIND, key)
         await host.run(store_of(host).write, claim, b"cold")
-        if COLD[key] is None:
+        if self.cold[key] is None:
             await host.run(store_of(host).delete, claim)
+
+    async def delete(self, key: bytes) -> None:
+        while self.cold[key] is not None:
+            await asyncio.sleep(0.1 + self.rng.random() * 2)
+            if self.live():
+                host = self.rng.choice(self.live())
+                with suppress(BarrelError):
+                    claim, _ = await host.run(store_of(host).take, KIND, key)
+                    await host.run(store_of(host).delete, claim)
+                    self.cold[key] = None
 
     async def check_cold(self, key: bytes) -> None:
         host = self.rng.choice(self.hosts)
-        if (state := await host.run(store_of(host).read, KIND, key)) != COLD[key]:
-            self.problems.append(f"the cold key {key.hex()} has {state} instead of {COLD[key]}")
+        if (state := await host.run(store_of(host).read, KIND, key)) != self.cold[key]:
+            self.problems.append(f"the cold key {key.hex()} has {state} instead of {self.cold[key]}")
 
     async def check_copies(self) -> None:
         """A replica that has missed a write may have to wait for its next comparison in the background."""
@@ -188,7 +200,7 @@ class Histories:
         for key in sorted({key for host in self.hosts for key in stored_keys(host)}):
             copies = {copy_of(file_of(hosts[voter_id]), key) for voter_id in groups[key[0]]}
             has_state = any(copy and copy[0] for copy in copies)
-            if has_state and (len(copies) > 1 or COLD.get(key, b"") is None):
+            if has_state and (len(copies) > 1 or self.cold.get(key, b"") is None):
                 incomplete.append(key)
         return incomplete
 
@@ -368,6 +380,8 @@ class Histories:
         self.others(host, "an idle hour without")
         host.power_off()
         self.quiet_until = self.world.now + HOUR
+        if len(self.hosts) > 2:
+            await self.delete(DELETED_IN_IDLE)
         await asyncio.sleep(HOUR)
         await self.start(host)
         await self.settle()
