@@ -78,7 +78,7 @@ def test_three_hosts_serve_the_state_and_repair_it(monkeypatch):
 
     async def story(world):
         hosts, key = await saved_on(world, 3)
-        for turn, number in enumerate(sample(len(bits_of(file_of(hosts[0]), key)), 5)):
+        for turn, number in enumerate(sample(len(bits_of(file_of(hosts[0]), key)), 7)):
             file = file_of(hosts[turn % 3])  # one of them runs the key's process
             bits = bits_of(file, key)  # the row moves, and its numbers change their lengths
             file.native.deserialize(flipped(file.native.serialize(), bits[number % len(bits)]))
