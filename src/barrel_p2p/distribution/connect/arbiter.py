@@ -206,7 +206,7 @@ class Arbiter(TableMachine[events.Event, events.Action]):
         same = channel is not None and channel.creation == event.creation
         late = channel is not None and same and number <= channel.last_unaware
         if self._stopped or (self._leaves and channel is None and name not in self._wanted):
-            self._out.append(events.Drop(number, "the node stops"))
+            self._out.append(events.Drop(number, f"{self._name} stops"))
         elif name == self._name:
             self._out.append(events.TurnAway(number, "it claims this node's own name"))
         elif incoming is None and len(self._incoming) >= self._max_incoming:
@@ -313,7 +313,7 @@ class Arbiter(TableMachine[events.Event, events.Action]):
     def _stop(self, event: events.Stopped) -> None:
         """End everything. From now on nothing is let in or dialled."""
         self._stopped = True
-        why = "the node stops"
+        why = f"{self._name} stops"  # both sides log it
         for name in self.names:
             self._drop(self._outgoing, name, why)
             self._drop(self._incoming, name, why)
