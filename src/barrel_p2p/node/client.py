@@ -39,7 +39,6 @@ LOOPBACK: Final = "127.0.0.1"
 ELSEWHERE: Final = "192.0.2.1"  # an address of RFC 5737 that belongs to nobody: packets to it take the default route
 PREFIX: Final = "barrel-p2p-client-"  # of temporary directories
 JOIN_S: Final = 10  # enough for nodes that start at the same time; not measured
-COPY_S: Final = 1.0  # for the services and groups; some ten thousand arrive in that time, and the rest follows
 RETRY_MS: Final = 1_000  # until the contacts are tried again
 NEW_S: Final = 60  # a client locks its directory much sooner
 
@@ -95,10 +94,8 @@ class Visitor(Node):
         await self._service(Overlay).join_contacts(JOIN_S)
         for _ in range(2):  # replicas compare in two round trips, and a peer answers in order
             await asyncio.gather(*map(self.ping, self.active_view()))
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(COPY_S):
-                for name in (REGISTRY, GROUPS):
-                    await self._service(Replication).filled(name)
+        for name in (REGISTRY, GROUPS):  # a program can't tell a part from the whole. A silent peer is given up
+            await self._service(Replication).filled(name)
 
     async def rotate_identity(self) -> None:
         """Raises ConfigError, because the name of a client belongs to its key."""
