@@ -89,6 +89,8 @@ async def test_the_death_of_a_member_is_a_warning_and_its_exit_is_none(world, ca
     await asyncio.sleep(20)
     told = {(line.level, line.text) for line in world.log}
     assert (logging.INFO, f"{stopping.name} has stopped") in told
+    assert (logging.INFO, f"{dying.name} is down: {stopping.name} stops") in told
+    assert (logging.INFO, f"{stopping.name} is down: {stopping.name} stops") in told
     assert [text.split()[0] for level, text in told if level == logging.WARNING and "dead" in text] == [dying.name]
 
 
@@ -133,6 +135,67 @@ async def test_synced_finds_a_copy_that_no_neighbour_has(world):
     copy = await opened(first)
     await first.run(copy.synced)
     assert copy == {"apples": 3}
+
+
+@story
+async def test_synced_distrusts_neighbours_that_only_agree_with_each_other(world):
+    *others, first = await world.cluster(8, active_size=3)
+    await asyncio.sleep(40)
+    near = world.host(first.node.active_view()[0])
+    around = {*first.node.active_view(), *near.node.active_view()}
+    await opened(next(host for host in others if host.name not in around), {"apples": 3})
+    await asyncio.sleep(5)
+    copy, _ = await opened(first), await opened(near)
+    await asyncio.sleep(35)
+    await first.run(copy.synced)
+    assert copy == {"apples": 3}
+
+
+@story
+async def test_synced_distrusts_a_neighbour_that_caught_up_before_other_members_came(world):
+    seed, holder = await world.start("seed"), await world.start("holder")
+    await seed.run((await opened(seed)).synced)
+    await opened(holder, dict.fromkeys(range(1500)))
+    client = await client_of(world, [seed])
+    copy = await opened(client)
+    world.links.ports[holder.name].slow_ms = 300
+    await holder.run(holder.node.join, seed.name)
+    await world.until(lambda: holder.name in client.node.members())
+    await client.run(copy.synced)
+    assert len(copy) == 1500
+
+
+@story
+async def test_synced_waits_if_the_only_peer_vanishes_in_the_middle_of_the_copy(world):
+    alice, bob = await world.cluster(2)
+    await opened(alice, dict.fromkeys(range(1500)))
+    await asyncio.sleep(1)
+    world.links.ports[alice.name].slow_ms = 500
+    copy = await opened(bob)
+    waiting = bob.run(copy.synced)
+    await world.until(lambda: copy)
+    world.cut(alice, bob)
+    await asyncio.sleep(120)
+    assert len(copy) < 1500 and not waiting.done()
+    world.heal()
+    await waiting
+    assert len(copy) == 1500
+
+
+@story
+async def test_a_client_begins_with_all_groups_also_over_a_slow_link(world):
+    (host,) = await world.cluster(1)
+
+    async def member():
+        for number in range(1300):
+            host.node.groups.join(number)
+        await receive()
+
+    await host.run(spawn, member)
+    world.links.ports[host.name].slow_ms = 600
+    counts = []
+    await client_of(world, [host], lambda node: counts.append(len(node.groups.which())))
+    assert counts == [1300]
 
 
 @story

@@ -18,6 +18,7 @@ from barrel_p2p.membership.lease_table import NodeAlive, NodeDead
 from barrel_p2p.membership.service import Membership
 from barrel_p2p.replication.map_state import MAX_ENTRIES, TOMBSTONE_TTL_MS, MapState, Prune
 from barrel_p2p.replication.ormap import MAX_BYTES
+from barrel_p2p.replication.replica_events import MemberArrived
 from barrel_p2p.replication.service import Replication, check_anti_entropy
 from barrel_p2p.replication.wire import Rules
 from barrel_p2p.term.node_name import is_visitor
@@ -123,6 +124,9 @@ class MapsService(NodeService):
             for opened, options in list(self.opened.values()):
                 if options.prune_on_peer_down:
                     opened._replica.write(Prune(what.node))
+        elif not is_visitor(what.node):
+            for opened, _ in list(self.opened.values()):
+                opened._replica.tell(MemberArrived())
 
     def stop(self) -> None:
         for name in [*self.opened, *self._opening]:

@@ -35,13 +35,15 @@ class _Pull(Struct):
     ticket: Any  # None: nobody asked for it
     number: int = 0
     heard_at: float = 0.0
+    has_entries: bool = False
 
 
 class Pulls:
     """The pulls of one replica. ``emit`` takes its actions.
 
     Attributes:
-        is_complete: A peer with a complete copy has answered a pull.
+        is_complete: A peer with a complete copy has answered a pull, and no member has arrived since.
+        is_torn: A copy broke off, and since then no peer has answered a pull or had an equal copy.
         is_filling: The replica was nearly empty when the present series of pulls began.
     """
 
@@ -51,6 +53,7 @@ class Pulls:
         self._emit = emit
         self._queue: deque[_Pull] = deque()  # the first one is under way
         self.is_complete = False
+        self.is_torn = False
         self.is_filling = False
 
     @property
@@ -70,7 +73,7 @@ class Pulls:
     def heard(self, peer: Atom, now: float) -> None:
         """``peer`` has sent entries."""
         if self._queue and self._queue[0].peer == peer:
-            self._queue[0].heard_at = now
+            self._queue[0].heard_at, self._queue[0].has_entries = now, True
 
     def answered(self, peer: Atom, number: Any, outcome: Outcome, now: float) -> None:
         if self._queue and self._queue[0].peer == peer and self._queue[0].number == number:
@@ -94,9 +97,10 @@ class Pulls:
         self._emit(Pull(pull.peer, pull.number, write_sparse(self._state.map.used_sums())))
 
     def _end(self, outcome: Outcome, now: float) -> None:
-        ticket = self._queue.popleft().ticket
-        if ticket is not None:
-            self._emit(Pulled(ticket, outcome))
+        ended = self._queue.popleft()
+        self.is_torn = outcome == "failed" and (self.is_torn or ended.has_entries)
+        if ended.ticket is not None:
+            self._emit(Pulled(ended.ticket, outcome))
         if outcome == "complete":
             self.is_complete, self.is_filling = True, False
             self._queue = deque(pull for pull in self._queue if pull.ticket is not None)

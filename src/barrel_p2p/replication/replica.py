@@ -75,6 +75,7 @@ from barrel_p2p.replication.replica_events import (
     DirectReceived,
     Drained,
     Event,
+    MemberArrived,
     Notify,
     PeerDown,
     PeerUp,
@@ -104,6 +105,7 @@ class _Peer(Struct):
     python: bool
     since: float
     vector_merged: float = -inf  # when the peer's version vector was last merged
+    has_replica: bool = False  # it has taken part in a round
 
 
 class _Round(Struct):
@@ -154,8 +156,8 @@ class Replica(TableMachine[Event, Action]):
         self._map = ours if isinstance(ours, MapState) else None
         self._values = None if self._map is None else ValuesOnly(self._map)
         self._pulls = None if self._map is None else Pulls(self._map, rng, lambda action: self._out.append(action))
-        self._started_at = inf
-        self._has_compared = False  # this copy has been equal to another one
+        self._unsettled_at = inf  # the start, or the latest arrival of a member
+        self._has_compared = False  # this copy has been equal to another one since then
         self.parts_merged = 0  # of copies
         self.refused: dict[str, int] = {}  # parts of messages, by reason
 
@@ -174,6 +176,11 @@ class Replica(TableMachine[Event, Action]):
     def is_filling(self) -> bool:
         """Whether this replica is new, and still pulls its first copy."""
         return self._pulls is not None and self._pulls.is_filling
+
+    @property
+    def is_torn(self) -> bool:
+        """Whether this replica is known to have only a part of a copy."""
+        return self._pulls is not None and self._pulls.is_torn
 
     @property
     def size(self) -> int | None:
@@ -232,7 +239,7 @@ class Replica(TableMachine[Event, Action]):
     # --- neighbours and timers ----------------------------------------------------------------------------------------
 
     def _started(self, event: Started) -> None:
-        self._started_at = self._now
+        self._unsettled_at = self._now
         self._out.append(StartTimer(TIDY, self._now + TIDY_S, relaxed=True))
         self._start_anti_entropy()
 
@@ -291,6 +298,21 @@ class Replica(TableMachine[Event, Action]):
         assert self._pulls is not None
         self._pulls.is_complete = True
 
+    def _member_arrived(self, event: MemberArrived) -> None:
+        assert self._pulls is not None
+        self._pulls.is_complete = self._has_compared = False
+        self._unsettled_at = self._now
+
+    @property
+    def _is_settled(self) -> bool:
+        """A member that has compared its copy for a while has had what the cluster has.
+
+        Rounds don't get past a member without this replica, so there may be other entries behind such a neighbour.
+        """
+        if is_visitor(self._name) or not self._has_compared or self._now - self._unsettled_at < ANTI_ENTROPY_S:
+            return False
+        return all(known.has_replica or is_visitor(peer) for peer, known in self._peers.items())
+
     def _pull(self, peer: Atom, number: Any, data: Any) -> None:
         theirs = read_sparse(data)
         if theirs is None:
@@ -301,9 +323,7 @@ class Replica(TableMachine[Event, Action]):
     def _answer_to_pull(self, peer: Atom, number: Any, theirs: dict[int, int]) -> Iterator[Message]:
         outcome = "absent"
         if self._map is not None and self._pulls is not None:
-            # A member that has compared its copy for a while has had what its neighbours have.
-            is_settled = self._now - self._started_at >= ANTI_ENTROPY_S and not is_visitor(self._name)
-            outcome = "complete" if self._pulls.is_complete or (is_settled and self._has_compared) else "partial"
+            outcome = "complete" if self._pulls.is_complete or self._is_settled else "partial"
             yield from self._syncs(self._map.differences(theirs, peer))
         yield (Atom("pulled"), self._name, number, Atom(outcome))
 
@@ -328,6 +348,8 @@ class Replica(TableMachine[Event, Action]):
         elif kind == ("pulled", 4):
             self._pulled(peer, *message[2:])
         elif ours is not None:
+            if peer in self._peers:
+                self._peers[peer].has_replica = True
             if not self.is_filling:  # else a round with each neighbour follows
                 self._of_rounds[kind](self, peer, ours, *message[2:])
         else:
@@ -358,20 +380,27 @@ class Replica(TableMachine[Event, Action]):
         elif root != ours.root():
             self._answer(peer, "buckets", number, write_numbers(ours.sums(bucket_count(ours.size()))))
         elif vector is None:
+            self._found_equal()
             self._answer(peer, "agreed", number, None)
         else:
             self._answer(peer, "agreed", number, self._vector_for(peer, ours))
             self._merge_vector(peer, ours, vector)
 
+    def _found_equal(self) -> None:
+        self._has_compared = True
+        if self._pulls is not None:
+            self._pulls.is_torn = False
+
     def _merge_vector(self, peer: Atom, ours: Comparable, vector: Any) -> None:
         ours.believe(vector, self._wall_ms)
-        self._has_compared = True
+        self._found_equal()
         if peer in self._peers:
             self._peers[peer].vector_merged = self._now
 
     def _agreed(self, peer: Atom, ours: Comparable, number: Any, vector: Any) -> None:
         if self._round(peer, number) is not None:
             del self._rounds[peer]
+            self._found_equal()
             if vector is not None:
                 self._follow_up(ours.heed(vector, self._wall_ms))
                 self._merge_vector(peer, ours, vector)
@@ -542,6 +571,7 @@ class Replica(TableMachine[Event, Action]):
         PullAsked: _pull_asked,
         CopyAsked: _copy_asked,
         CaughtUp: _caught_up,
+        MemberArrived: _member_arrived,
         TimerFired: _timer_fired,
     }
     _of_rounds: ClassVar[dict[Any, Callable[..., None]]] = {

@@ -76,9 +76,13 @@ class CaughtUp(Struct, frozen=True):
     """This replica has merged the copies of all members."""
 
 
+class MemberArrived(Struct, frozen=True):
+    """A member is new, or back. It may have entries that this replica and its neighbours lack."""
+
+
 Event = (
     Started | WriteAsked | BroadcastReceived | DirectReceived | PeerUp | PeerDown | Drained | PullAsked | CopyAsked
-    | CaughtUp | TimerFired
+    | CaughtUp | MemberArrived | TimerFired
 )  # fmt: skip
 
 # --- actions ----------------------------------------------------------------------------------------------------------

@@ -1,8 +1,8 @@
 """Waits until a replica has caught up with the cluster.
 
 The replica pulls from its neighbours, and then from all other members, until one of them has a complete copy. If none
-has, the replica has now merged all copies. Erlang nodes and 0.2.0 don't say where a copy ends, so theirs counts as
-whole when nothing more arrives.
+has, the replica has now merged all copies. A node that has lost all peers in the middle of a copy waits for a peer.
+Erlang nodes and 0.2.0 don't say where a copy ends, so theirs counts as whole when nothing more arrives.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ async def catch_up(context: ServiceContext, replica: ReplicaDriver, peers: Calla
             if outcome != "failed":
                 asked[peer] = None
             outcomes.append(outcome)
-        if known is None or "failed" in outcomes:
+        if known is None or "failed" in outcomes or (not known and replica.machine.is_torn):
             await context.sleep(RETRY_S)
         elif not outcomes:
             replica.tell(CaughtUp())
