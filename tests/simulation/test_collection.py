@@ -66,7 +66,7 @@ async def test_deleted_and_visited_keys_leave_no_row_and_their_processes_go_on(w
         await put(hosts[-1], key, ["milk"])
     assert [await show(hosts[0], key) for key in range(20)] == [["milk"]] * 10 + [None] * 10
     await put(hosts[0], "kept", ["bread"])
-    assert await hosts[0].run(hosts[0].node.entities.state, "cart", "kept") == ["bread"]
+    assert await hosts[0].run(hosts[0].node.entities.state, Cart, "kept") == ["bread"]
 
 
 @story

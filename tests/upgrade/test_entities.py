@@ -137,6 +137,16 @@ def test_a_host_of_the_last_release_joins_a_roster_with_zones_and_is_upgraded(ho
     hosts.check()
 
 
+def test_a_host_of_the_last_release_joins_after_a_collection_and_is_upgraded(hosts, last_release):
+    hosts.options["contact_nodes"] = [BERLIN]
+    hosts.add(TODAY, BERLIN, LISBON)
+    assert max(program.ask("collect") for program in hosts.running.values()) > 0
+    hosts.add(last_release, OSAKA)
+    hosts.replace(OSAKA, TODAY, keeps_disk=True)
+    hosts.rest_all()
+    hosts.check()
+
+
 def is_refused(program, reason):
     return reason in (program.ask("refusal", 1) or pytest.fail(f"{program} has answered without the newest states"))
 

@@ -24,6 +24,8 @@ from barrel_p2p.storage.contract import KIND, Store
 from barrel_p2p.support.deprecated import aliases
 from barrel_p2p.term.types import Atom
 
+Kind = str | type[Entity]
+
 IDLE_TIMEOUT_S: Final = 300.0  # not measured; long beside a pause in a conversation
 DRAIN_TIMEOUT_S: Final = 60.0  # not measured; a long answer of a language model
 
@@ -46,6 +48,7 @@ class Entities:
         node.entities.register("conversation", Conversation)             # on each node that may run them
         await call(entity("conversation", "user-42"), "hello")           # from any node
 
+    Each method takes a subclass of ``Entity`` in place of its kind.
     ``docs/reference/entities.md`` says what happens when nodes come, go, or lose each other.
     """
 
@@ -56,7 +59,7 @@ class Entities:
 
     def register(
         self,
-        kind: str | type[Entity],
+        kind: Kind,
         server: Callable[[], GenServer] | None = None,
         *,
         idle_timeout: float | None = IDLE_TIMEOUT_S,
@@ -126,7 +129,7 @@ class Entities:
             serves_alone=on_partition == "serve",
         )
 
-    def export(self, kind: str | type[Entity]) -> None:
+    def export(self, kind: Kind) -> None:
         """Let Erlang and Elixir call the entities of a kind through this node, which need not host them.
 
         ::
@@ -139,13 +142,13 @@ class Entities:
         """
         self._exported.add(_name_of(kind))
 
-    def owner(self, kind: str, key: Any) -> Atom | None:
+    def owner(self, kind: Kind, key: Any) -> Atom | None:
         """Return the node that runs the entity of a key, or would do so. None if no living node hosts the kind."""
-        return self._service.owner(kind, Key(key).part)
+        return self._service.owner(_text_of(kind), Key(key).part)
 
-    def running(self, kind: str) -> list[Any]:
+    def running(self, kind: Kind) -> list[Any]:
         """Return the keys whose processes run on this node."""
-        host = self._service.hosts.get(kind)
+        host = self._service.hosts.get(_text_of(kind))
         return [] if host is None else host.machine.running()
 
     # --- saved states -------------------------------------------------------------------------------------------------
@@ -169,7 +172,7 @@ class Entities:
         """
         return await self._admin.init(through)
 
-    async def keys(self, kind: str, *, through: str | None = None) -> AsyncIterator[Any]:
+    async def keys(self, kind: Kind, *, through: str | None = None) -> AsyncIterator[Any]:
         """Yield each key that has a saved state, in no particular order.
 
         ::
@@ -188,12 +191,12 @@ class Entities:
             Refused: This node is not in the host's ``admin_nodes``, or ``through`` is no host.
             NodeDown: The connection to the host was lost.
         """
-        async with aclosing(self._admin.pages(kind, through)) as pages:
+        async with aclosing(self._admin.pages(_text_of(kind), through)) as pages:
             async for page in pages:
                 for row in page.rows:
                     yield term_of(row)
 
-    async def state(self, kind: str, key: Any, *, raw: bool = False, through: str | None = None) -> Any:
+    async def state(self, kind: Kind, key: Any, *, raw: bool = False, through: str | None = None) -> Any:
         """Return the state that a key has last saved, or None. Its process is neither started nor disturbed.
 
         Args:
@@ -202,20 +205,22 @@ class Entities:
         Raises:
             DecodeError: This program can't rebuild the state. Other errors are those of ``keys``.
         """
-        data = (await self._admin.ask(kind, through, wire.Read(Key(key).row()))).state
+        data = (await self._admin.ask(_text_of(kind), through, wire.Read(Key(key).row()))).state
         if not data:
             return None
         return data if raw else self._admin.context.codec.decode_stored(data)
 
-    async def delete(self, kind: str, key: Any, *, through: str | None = None) -> bool:
+    async def delete(self, kind: Kind, key: Any, *, through: str | None = None) -> bool:
         """Delete the saved state of a key, and return whether it had one.
 
         The key's process is killed, without its ``handoff``. The next message starts the key without a state.
         An entity deletes its own state with ``save(None)``. The errors are those of ``keys``.
         """
-        return (await self._admin.ask(kind, through, wire.Replace(Key(key).row(), b"", overwrites=True))).found
+        return (
+            await self._admin.ask(_text_of(kind), through, wire.Replace(Key(key).row(), b"", overwrites=True))
+        ).found
 
-    async def backup(self, kind: str, path: str | PathLike[str], *, through: str | None = None) -> int:
+    async def backup(self, kind: Kind, path: str | PathLike[str], *, through: str | None = None) -> int:
         """Write the saved states and reminders of a kind to a file on this machine, and return the number of states.
 
         Entities keep running, so the states are not all of the same moment. The file appears only when it is complete.
@@ -223,10 +228,10 @@ class Entities:
         Raises:
             ConfigError: The file can't be written. Other errors are those of ``keys``.
         """
-        return await backup.back_up(self._admin, kind, Path(path), through)
+        return await backup.back_up(self._admin, _text_of(kind), Path(path), through)
 
     async def restore(
-        self, kind: str, path: str | PathLike[str], *, overwrite: bool = False, through: str | None = None
+        self, kind: Kind, path: str | PathLike[str], *, overwrite: bool = False, through: str | None = None
     ) -> Restored:
         """Store the states of a backup, which may be of another store. The processes of restored keys are killed.
 
@@ -240,14 +245,14 @@ class Entities:
             ConfigError: The file is unreadable, damaged, or of another kind. It is checked before anything is stored.
                 Other errors are those of ``keys``.
         """
-        return await backup.restore(self._admin, kind, Path(path), through, overwrite=overwrite)
+        return await backup.restore(self._admin, _text_of(kind), Path(path), through, overwrite=overwrite)
 
-    async def hosts(self, kind: str, *, through: str | None = None) -> list[EntityHost]:
+    async def hosts(self, kind: Kind, *, through: str | None = None) -> list[EntityHost]:
         """Return the hosts of a kind, also the missing ones. This works while the store is out of reach."""
-        return list((await self._admin.ask(kind, through, wire.Hosts())).hosts)
+        return list((await self._admin.ask(_text_of(kind), through, wire.Hosts())).hosts)
 
     async def forget_host(
-        self, kind: str, *hosts: str, accept_loss: bool = False, dry_run: bool = False, through: str | None = None
+        self, kind: Kind, *hosts: str, accept_loss: bool = False, dry_run: bool = False, through: str | None = None
     ) -> Forgetting:
         """Give up on the missing hosts of a kind, and wait until the others go on without them.
 
@@ -267,7 +272,7 @@ class Entities:
         if not all(isinstance(host, str) for host in hosts) or len(hosts) > MAX_HOSTS:
             raise ValueError(f"hosts are up to {MAX_HOSTS} names of nodes, each as an argument, not {hosts!r:.200}")
         request = wire.Forget(tuple(map(str, hosts)), bool(accept_loss), bool(dry_run))
-        forgetting = (await self._admin.ask(kind, through, request)).forgetting
+        forgetting = (await self._admin.ask(_text_of(kind), through, request)).forgetting
         assert forgetting is not None
         return forgetting
 
@@ -281,10 +286,14 @@ class Entities:
         )
 
 
-def _name_of(kind: str | type[Entity]) -> str:
+def _text_of(kind: Kind) -> str:
     if isinstance(kind, Entity):
         raise ConfigError(f"pass the class {type(kind).__name__} itself, not an object of it")
-    name = kind_of(kind) if isinstance(kind, type) and issubclass(kind, Entity) else kind
+    return kind_of(kind) if isinstance(kind, type) and issubclass(kind, Entity) else kind
+
+
+def _name_of(kind: Kind) -> str:
+    name = _text_of(kind)
     if not isinstance(name, str) or not KIND.fullmatch(name):
         raise ConfigError(f"the kind of an entity is a text of letters, digits, _, - and ., not {name!r:.200}")
     return name

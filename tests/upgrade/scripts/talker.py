@@ -58,6 +58,17 @@ class Talker:
     async def conversations(self):
         return [state["lines"] for _, state in await self._call_all("read")]
 
+    async def collect(self):
+        """Delete some keys, collect their rows at once, and return the floor. Only today's code can."""
+        from barrel_p2p.storage.embedded.collection import collect
+
+        for key in range(12):
+            await call(entity(KIND, key), ("append", (self.life, 0), None), PATIENCE)
+            await self.node.entities.delete(KIND, key)
+        driver = self.node.entities._service.hosts[KIND].states.embedded.driver
+        await collect(driver)
+        return driver.machine.roster.floor
+
     async def refusal(self, patience, key=KEYS[0]):
         """Why a conversation can't be read. None: it can."""
         try:

@@ -203,8 +203,8 @@ class StateFile:
         if not batch.rows.damaged:
             return
         if new := sorted(batch.rows.damaged - self.damaged)[: MAX_DAMAGED - len(self.damaged)]:
-            text = "%s has %d damaged rows, such as that of the key x'%s'. Other hosts' copies will replace them"
-            log.error(text, self.name, len(new), new[0][:100].hex())
+            text = "%s has damaged rows (%d), such as that of %s. Other hosts' copies will replace them"
+            log.error(text, self.name, len(new), self._describe(new[0]))
         self.damaged.update(new)
         self.to_restore.update(new, self.damaged.intersection(batch.blocked))
         self.found_damage()
