@@ -13,6 +13,7 @@ from itertools import pairwise
 import pytest
 
 from barrel_p2p import Atom, ConfigError, Entity, NotConnected, exit, method, receive, self_pid, spawn
+from barrel_p2p.cluster.reminders.kinds import SCHEDULE, parked
 from barrel_p2p.cluster.reminders.runner import FINISH_S, Runner
 from barrel_p2p.cluster.reminders.runs import MAX_RUNNING
 from barrel_p2p.testing.world import World
@@ -233,6 +234,125 @@ async def test_a_failed_run_is_repeated_before_the_later_ones(world):
     await world.start("alone", lambda node: node.reminders.every("flaky", flaky, seconds=1))
     await world.until(lambda: len(tried) >= 6)
     assert [time - tried[0] for time in tried[:6]] == [0, 1, 1, 1, 2, 3]
+
+
+@story
+async def test_a_run_that_hangs_is_logged_until_it_ends(world):
+    ticks = Ticks(takes=25)
+    await world.start("alone", ticks.app)
+    await world.until(lambda: ticks.node)
+    ticks.takes = 0.3
+    await asyncio.sleep(45)
+    warnings = logged(world, logging.WARNING, "of the schedule 'tick' has taken")
+    assert len(warnings) == 2 and not ticks.missed()
+
+
+@story
+async def test_a_long_run_within_its_period_is_not_logged(world):
+    ticks = Ticks(takes=25, seconds=30)
+    await world.start("alone", ticks.app)
+    await world.until(lambda: ticks)
+    assert not logged(world, logging.WARNING, "has taken")
+
+
+# --- changed schedules ------------------------------------------------------------------------------------------------
+
+DAY = 24 * HOUR
+
+
+async def stopped_at_midnight(world):
+    """Return a host that has stopped, and the time of its clock in seconds."""
+    host = await world.start("alone")
+    await host.stop()
+    midnight = (host.wall_ms() // 1000 // DAY + 1) * DAY
+    host.jump_clock(midnight - host.wall_ms() / 1000)
+    return host, midnight
+
+
+async def run_at(host, time, ticks):
+    """Start a host at a time of its clock, and stop it ten seconds later."""
+    host.jump_clock(time - host.wall_ms() / 1000)
+    await host.start(ticks.app)
+    await asyncio.sleep(10)
+    await host.stop()
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "changed", "expected"),
+    [
+        ({"seconds": DAY}, {"seconds": 60}, 12 * HOUR + 30, []),
+        ({"seconds": DAY}, {"seconds": 3}, 12 * HOUR + 0.5, [12 * HOUR + 3, 12 * HOUR + 6, 12 * HOUR + 9]),
+        ({"cron": "0 0 * * *"}, {"cron": "0 4 * * *"}, 12 * HOUR, []),
+        ({"cron": "@daily"}, {"cron": "@daily", "timezone": "Asia/Tokyo"}, 20 * HOUR, []),
+        ({"seconds": 70}, {"seconds": 110}, HOUR + 0.5, []),
+        ({"seconds": DAY}, {"seconds": 60}, DAY + 1830, [DAY]),  # both have the run that the outage has missed
+        ({"seconds": 60}, {"cron": "* * * * *"}, 200, [60, 120, 180]),  # the same times are no change
+    ],
+)
+def test_a_changed_schedule_counts_from_the_change(old, new, changed, expected):
+    async def play(world):
+        host, midnight = await stopped_at_midnight(world)
+        ticks = Ticks(takes=0, **new)
+        await run_at(host, midnight + 1, Ticks(**old))
+        await run_at(host, midnight + changed, ticks)
+        assert [time - midnight for time in ticks] == expected
+
+    World(FIRST).play(play)
+
+
+@story
+async def test_the_first_run_after_a_change_is_made_up(world):
+    host, midnight = await stopped_at_midnight(world)
+    ticks = Ticks(seconds=HOUR)
+    await run_at(host, midnight + 1, Ticks(seconds=DAY))
+    await run_at(host, midnight + 5.5 * HOUR, ticks)
+    await run_at(host, midnight + 6.5 * HOUR, ticks)
+    assert ticks == [midnight + 6 * HOUR]
+
+
+@pytest.mark.parametrize(
+    ("next_run", "written", "expected"),
+    [(60, 1, [60, 120, 180]), (60, 130.5, [60, 120, 180]), (DAY, 1, [])],
+    ids=["unchanged", "unchanged and late", "changed"],
+)
+def test_a_schedule_that_0_2_0_has_stored_goes_on(next_run, written, expected):
+    async def play(world):
+        host, midnight = await stopped_at_midnight(world)
+        host.jump_clock(written)
+        await host.start()
+        at_ms = parked((midnight + next_run) * 1000, host.wall_ms())
+        await host.run(host.node.reminders._service.copy.put, (SCHEDULE + "tick", 1000), at_ms, midnight * 1000)
+        await host.stop()
+        ticks = Ticks(seconds=60)
+        await run_at(host, midnight + 200, ticks)
+        assert [time - midnight for time in ticks] == expected
+
+    World(FIRST).play(play)
+
+
+@story
+async def test_nodes_that_disagree_on_a_schedule_take_turns_without_a_burst(world):
+    daily, often = Ticks(seconds=DAY), Ticks(takes=0, seconds=2)
+    hosts = await world.cluster(2, daily.app)
+    await asyncio.sleep(7)
+    runner = hosts[0].node.reminders._service.runner
+    owner = world.hosts[runner.schedules()[0].node]
+    [other] = [host for host in hosts if host is not owner]
+    await other.stop()
+    await other.start(often.app)
+    for _ in range(2):
+        await asyncio.sleep(20)
+        often.clear()
+        left = owner.wall_ms() / 1000
+        await owner.stop()
+        await world.until(lambda: len(often) >= 5)
+        assert left - 2 <= often[0] <= left + 2 and often == list(range(often[0], often[-1] + 1, 2))
+        await owner.start()
+    await asyncio.sleep(10)
+    writes = [entry.stamp for entry in other.node.reminders._service.copy.entries()]
+    await asyncio.sleep(10)
+    assert writes == [entry.stamp for entry in other.node.reminders._service.copy.entries()]
+    assert not daily
 
 
 # --- functions of kinds -----------------------------------------------------------------------------------------------

@@ -55,12 +55,14 @@ class Reminders:
             node.reminders.every("report", write_report, cron="0 3 * * *", timezone="Europe/Berlin")
 
         Runs don't overlap. A run that raises an exception is logged, and retried with backoff. Missed runs are made up
-        in order, except those that are more than an hour late when a later one is due.
+        in order, except those that are more than an hour late when a later one is due. A changed schedule counts
+        from the change.
 
         Args:
             name: Identifies the schedule in the cluster.
             function: An async function. If it needs an argument, it gets the planned time of the run, a ``datetime``.
-            cron: Minute, hour, day, month and weekday, as in a crontab. It needs the extra ``cron``.
+            cron: Minute, hour, day, month and weekday, as in a crontab, or ``@daily`` and the like. It needs the
+                extra ``cron``.
             seconds: An interval instead, from 0.1. The runs are at its multiples since 1970.
             timezone: The time zone of ``cron``. Default: UTC.
 

@@ -4,6 +4,9 @@ A node with an empty disk may begin a schedule anew before it meets its cluster.
 the cluster, which may have runs to make up. So each beginning has its own key, and its entry is a *span* of time in
 which no run is left. A schedule goes on at the end of its first span, and joins the next span when it gets there.
 Each entry is true by itself, so a lost write can repeat a run, but never leaves one out.
+
+The time of an entry is the next run by the timetable of its writer. A node that computes another next run knows that
+the schedule has changed.
 """
 
 from __future__ import annotations
@@ -11,7 +14,7 @@ from __future__ import annotations
 from collections.abc import Hashable, Iterable
 from typing import NamedTuple
 
-from barrel_p2p.cluster.reminders.kinds import SCHEDULE, kind_of
+from barrel_p2p.cluster.reminders.kinds import PARKED_MS, SCHEDULE, kind_of
 from barrel_p2p.replication.entry import Entry
 from barrel_p2p.replication.hlc import MAX_WALL_MS
 from barrel_p2p.replication.ormap import Change
@@ -23,6 +26,15 @@ class Span(NamedTuple):
     since_ms: int
     done_ms: int
     entry: Entry
+
+    @property
+    def next_ms(self) -> int:
+        """The run after ``done_ms``, by the timetable of the writer."""
+        return int(self.entry.value[0]) - PARKED_MS
+
+    def agrees_with(self, next_ms: int) -> bool:
+        """Whether the writer may have planned this next run. For a late run, 0.2.0 stores the time of the write."""
+        return next_ms == self.next_ms or next_ms < self.next_ms <= self.entry.stamp >> 32
 
 
 class Progress:

@@ -114,7 +114,7 @@ class Runner(Driver):
         if not self._draining:
             self._register(_offer(work.kind), {"when": str(work.times)} if isinstance(work, Schedule) else {})
         self._work[work.kind] = work
-        self.tell(runs.Offered(work.kind))
+        self._offered(work)
         self._review(work)
         if not isinstance(work, Schedule):
             waiting = set(map(id, self._waiting()))
@@ -171,7 +171,7 @@ class Runner(Driver):
                 when = {service.node: service.meta.get("when") for service in offers}
                 node = owners(when, partition(key), 1)[0]
                 spans = self.progress.spans(key[0])
-                at_ms = min(max(due_ms(spans[0].entry), 0), 1000 * YEAR_MS) if spans else None
+                at_ms = min(max(spans[0].next_ms, 0), 1000 * YEAR_MS) if spans else None
                 next_run = None if at_ms is None else datetime.fromtimestamp(at_ms / 1000, UTC)
                 found.append(ScheduleInfo(key[0].removeprefix(SCHEDULE), str(when[node]), next_run, node))
         return found
@@ -195,7 +195,12 @@ class Runner(Driver):
     def _services_changed(self, changes: Sequence[ServiceChange]) -> None:
         for change in changes if self._work else ():
             if isinstance(change.name, Atom) and (kind := change.name.removeprefix(OFFER)) in self._work:
-                self.tell(runs.Offered(kind))
+                self._offered(self._work[kind])
+
+    def _offered(self, work: Work) -> None:
+        if isinstance(work, Schedule):
+            work.note_owner(owners(self.offers(work.kind), partition((work.kind,)), 1) == [self._context.name])
+        self.tell(runs.Offered(work.kind))
 
     def _update(self, work: Work, index: Hashable) -> None:
         job = work.job(index)
@@ -248,10 +253,19 @@ class Runner(Driver):
         process.label = call.title
         self._attempts[job.index] = attempt
         runtime.monitor(runtime.pid, partial(self._ended, attempt), process.pid, runtime.reference())
+        if call.slow_s is not None:
+            self._timers.start(("slow", job.index), call.slow_s, self._warn_of_slow_run, attempt, call.slow_s)
+
+    def _warn_of_slow_run(self, attempt: _Attempt, seconds: float) -> None:
+        """The warning is repeated whenever the time has doubled."""
+        text = "%s has taken %g s so far, and later runs wait for it. Give its function a timeout, or run it less often"
+        log.warning(text, attempt.call.title, seconds)
+        self._timers.start(("slow", attempt.run.job.index), seconds, self._warn_of_slow_run, attempt, 2 * seconds)
 
     def _ended(self, attempt: _Attempt, reason: Any) -> None:
         job, error = attempt.run.job, attempt.error
         del self._attempts[job.index]
+        self._timers.cancel(("slow", job.index))
         if error is not None:
             text = "%s has failed, and is tried again in %g s: %r"
             log.error(text, attempt.call.title, attempt.run.backoff_s, error, exc_info=user_traceback(error))

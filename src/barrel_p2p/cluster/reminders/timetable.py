@@ -2,16 +2,34 @@
 
 from __future__ import annotations
 
+import logging
+import re
+import sys
 from abc import ABC, abstractmethod
+from bisect import bisect_right
 from datetime import UTC, datetime, timedelta, tzinfo
+from importlib.util import find_spec
 from typing import Any, Final
-from zoneinfo import ZoneInfo
+from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
 from barrel_p2p.errors import ConfigError
+
+log = logging.getLogger("barrel_p2p.reminders")
 
 MAKE_UP_MS: Final = 3_600_000  # far longer than a failover or a deployment; bounds the burst after an outage
 MIN_SECONDS: Final = 0.1  # each run is written to the disk of every node
 MAX_SECONDS: Final = 366 * 86_400
+
+NICKNAMES: Final = {  # as in crontab(5)
+    "@hourly": "0 * * * *",
+    "@daily": "0 0 * * *",
+    "@midnight": "0 0 * * *",
+    "@weekly": "0 0 * * 0",
+    "@monthly": "0 0 1 * *",
+    "@yearly": "0 0 1 1 *",
+    "@annually": "0 0 1 1 *",
+}
+FIELD_SIZES: Final = {"minute": 60, "hour": 24, "day": 31, "month": 12, "weekday": 7}
 
 
 class Timetable(ABC):
@@ -34,6 +52,11 @@ class Timetable(ABC):
         while run < wall_ms - MAKE_UP_MS and (later := self.after(run)) <= wall_ms:
             run = later
         return run
+
+    def last_run(self, after_ms: int, until_ms: int) -> int | None:
+        """The last run that is later than ``after_ms``, and not later than ``until_ms``."""
+        count = bisect_right(range(after_ms, until_ms), until_ms, key=self.after)
+        return after_ms + count if count else None
 
     def local(self, ms: int) -> datetime:
         return datetime.fromtimestamp(ms / 1000, self.zone)
@@ -63,22 +86,24 @@ class Cron(Timetable):
             from cronsim import CronSim, CronSimError
         except ImportError:
             raise ConfigError("cron expressions need two packages: pip install cronsim tzdata") from None
-        if not isinstance(expression, str) or len(expression.split()) != 5:
-            raise ConfigError(
-                f"cron must be a text of five fields (minute, hour, day, month, weekday), such as '0 3 * * *', not "
-                f"{expression!r:.100}. For less than a minute, use seconds="
-            )
+        fields = _fields(expression)
         self._times = CronSim
         self._expression = expression
+        self._fields = " ".join(fields)
         self.zone = zone
+        self._rules = _standard_zone(zone)
         try:
             self.after(wall_ms)
         except CronSimError as error:
             raise ConfigError(f"cron={expression!r:.100} is no cron expression: {error}") from None
+        for field, (name, size) in zip(fields, FIELD_SIZES.items(), strict=True):
+            if any(int(step) > size for step in re.findall(r"/(\d+)", field)):
+                text = "cron=%r has a step above %d, so it matches only the first %s. For an interval, use seconds="
+                log.warning(text, expression, size, name)
 
     def after(self, ms: int) -> int:
         # Within an hour that is repeated, the library may begin with a time of its first pass.
-        for time in self._times(self._expression, self.local(ms)):
+        for time in self._times(self._fields, datetime.fromtimestamp(ms / 1000, self._rules)):
             if (run := round(time.timestamp() * 1000)) > ms:
                 return run
         raise ConfigError(f"cron={self._expression!r:.100} matches no date: check its day, month and weekday")
@@ -103,10 +128,43 @@ def advice_for(seconds: Any) -> str:
     return ": pass its total_seconds()" if isinstance(seconds, timedelta) else ""
 
 
+def _fields(expression: Any) -> list[str]:
+    """The five fields of a cron expression, as cronsim takes them."""
+    text = expression.strip().lower() if isinstance(expression, str) else ""
+    if text.startswith("@") and text not in NICKNAMES:
+        raise ConfigError(f"cron={expression!r:.100} is unknown: use five fields, or one of {', '.join(NICKNAMES)}")
+    fields = NICKNAMES.get(text, text).split()
+    if len(fields) != 5:
+        raise ConfigError(
+            f"cron must be a text of five fields (minute, hour, day, month, weekday), such as '0 3 * * *', not "
+            f"{expression!r:.100}. For less than a minute, use seconds="
+        )
+    # Sunday is both 0 and 7, and a range must ascend.
+    fields[4] = re.sub(r"\b(mon|tue|wed|thu|fri|sat|[1-7])-(sun|0)\b", r"\1-7", fields[4])
+    return fields
+
+
+def _standard_zone(zone: tzinfo) -> tzinfo:
+    """A zone of pytz keeps its UTC offset when cronsim sets another date. So its rules are read into a ``ZoneInfo``."""
+    pytz = sys.modules.get("pytz")
+    if pytz is None or not isinstance(zone, pytz.tzinfo.DstTzInfo):
+        return zone
+    with pytz.open_resource(zone.zone) as file:
+        return ZoneInfo.from_file(file)
+
+
 def _zone(timezone: Any) -> tzinfo:
     if timezone is None or isinstance(timezone, tzinfo):
         return timezone or UTC
     try:
         return ZoneInfo(timezone)
-    except (KeyError, ValueError, TypeError, OSError):
-        raise ConfigError(f"timezone must be a name such as 'Europe/Berlin', not {timezone!r:.100}") from None
+    except (KeyError, ValueError, TypeError, OSError) as error:
+        if isinstance(timezone, str) and timezone.upper() == "UTC":
+            return UTC
+        text = f"timezone must be a name such as 'Europe/Berlin', not {timezone!r:.100}"
+        if isinstance(error, ZoneInfoNotFoundError) and find_spec("tzdata") is None:
+            text = (
+                f"the time zone {timezone!r:.100} is not on this machine, and the package tzdata is missing: "
+                "pip install tzdata. Also, timezone must be a name from its database, in the form 'Area/City'"
+            )
+        raise ConfigError(text) from None

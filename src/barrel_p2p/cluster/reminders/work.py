@@ -14,7 +14,7 @@ from msgspec import Struct
 from barrel_p2p.cluster.placement.rendezvous import partition
 from barrel_p2p.cluster.reminders.alarms import token
 from barrel_p2p.cluster.reminders.copy import Copy
-from barrel_p2p.cluster.reminders.kinds import SCHEDULE, due_ms, is_parked, parked
+from barrel_p2p.cluster.reminders.kinds import SCHEDULE, YEAR_MS, due_ms, is_parked, parked
 from barrel_p2p.cluster.reminders.progress import Progress, Span
 from barrel_p2p.cluster.reminders.runs import Job
 from barrel_p2p.cluster.reminders.timetable import MAKE_UP_MS, Timetable
@@ -26,14 +26,21 @@ log = logging.getLogger("barrel_p2p.reminders")
 
 PARK_MS: Final = 2000  # after a write and before its time; parking must not overwrite a ``cancel`` that follows at once
 FIRST_RUNS_MS: Final = 60_000  # a new schedule makes up the runs for which its node was still joining
+SLOW_PERIODS: Final = 2  # after which a run gets a warning
+MIN_SLOW_S: Final = 10.0  # shorter delays are soon made up; not measured
 
 
 class Call(Struct, frozen=True):
-    """A call of the user's function. ``returned`` records that it is done."""
+    """A call of the user's function. ``returned`` records that it is done.
+
+    Attributes:
+        slow_s: After so many seconds, the call gets a warning.
+    """
 
     title: str
     function: Callable[[], Any]
     returned: Callable[[], None]
+    slow_s: float | None = None
 
 
 class Work(ABC):
@@ -102,7 +109,10 @@ class Handler(Work):
 
 
 class Schedule(Work):
-    """Calls ``function(time)`` for each run of a timetable. All its entries share one job."""
+    """Calls ``function(time)`` for each run of a timetable. All its entries share one job.
+
+    Nodes have different timetables during a rolling update. The owner's timetable holds, and only the owner writes.
+    """
 
     def __init__(
         self,
@@ -119,6 +129,13 @@ class Schedule(Work):
         self._name = name
         self._function = function
         self._since_ms = context.wall_ms()
+        self._owned_ms: int | None = None  # since when this node is the owner
+
+    def note_owner(self, is_ours: bool) -> None:
+        if not is_ours:
+            self._owned_ms = None
+        elif self._owned_ms is None:
+            self._owned_ms = self._context.wall_ms()
 
     def index(self, key: Any) -> Hashable:
         return term_key((self.kind,))
@@ -126,9 +143,11 @@ class Schedule(Work):
     def job(self, index: Hashable) -> Job:
         spans = self._spans()
         at_ms = self.times.after(spans[0].done_ms) if spans else 0
+        if spans and not spans[0].agrees_with(at_ms):  # the change is recorded at once, so that it survives a restart
+            at_ms = 0
         if len(spans) > 1 and at_ms > spans[1].since_ms:  # no run lies between them
             at_ms = 0
-        return Job(self.kind, index, partition((self.kind,)), at_ms, tuple(span[:2] for span in spans))
+        return Job(self.kind, index, partition((self.kind,)), at_ms, tuple((*span[:2], span.next_ms) for span in spans))
 
     def begin(self, index: Hashable) -> Call | None:
         spans, wall_ms = self._spans(), self._context.wall_ms()
@@ -142,8 +161,17 @@ class Schedule(Work):
             return None
         since_ms, done_ms, _ = spans[0]
         first, run = self.times.after(done_ms), self.times.next_run(done_ms, wall_ms)
+        if not spans[0].agrees_with(first):
+            done_ms = self._changed_at(spans, wall_ms)
+            first = run = spans[0].next_ms
+            if not (spans[0].done_ms < run <= done_ms and self.times.after(run - 1) == run):
+                self._put(since_ms, done_ms, self.times.after(done_ms))
+                self._copy.flush_soon()
+                return None
+            # Both timetables have the run that is overdue, so the change must not cost it.
         if len(spans) > 1 and run > spans[1].since_ms:
-            self._record(since_ms, spans[1].done_ms)
+            if spans[1].done_ms > done_ms:
+                self._put(since_ms, spans[1].done_ms, self._next_of(spans[1]))
             self._copy.remove_fired(spans[1].entry)
             return None
         time = self.times.local(run)
@@ -151,7 +179,27 @@ class Schedule(Work):
             text = "the schedule %r skips its runs from %s until before %s, because they are more than an hour late"
             log.warning(text, self._name, self.times.local(first), time)
         title = f"the run of {time} of the schedule {self._name!r}"
-        return Call(title, partial(self._function, time), partial(self._record, since_ms, run))
+        slow_s = max(SLOW_PERIODS * (self.times.after(run) - run) / 1000, MIN_SLOW_S)
+        return Call(title, partial(self._function, time), partial(self._record, since_ms, max(run, done_ms)), slow_s)
+
+    def _changed_at(self, spans: list[Span], wall_ms: int) -> int:
+        """The time after which this node's timetable counts, if the first span was written by another timetable.
+
+        That is the call of ``every``. But the former owner may have kept to its own timetable long after that call. Of
+        the runs in that time, only the last is made up.
+        """
+        changed_ms = min(self._since_ms, wall_ms)
+        last = self.times.last_run(changed_ms, min(self._owned_ms or wall_ms, wall_ms, spans[0].next_ms))
+        if last is not None:
+            changed_ms = last - 1
+        if len(spans) > 1:  # the next span has its own timetable
+            changed_ms = min(changed_ms, spans[1].since_ms)
+        return max(changed_ms, spans[0].done_ms)
+
+    def _next_of(self, span: Span) -> int:
+        """The next run of a span that is written anew. A change of its timetable must still show."""
+        ours = self.times.after(span.done_ms)
+        return ours if span.agrees_with(ours) else span.next_ms
 
     def _spans(self) -> list[Span]:
         """A time far ahead was written by a wrong clock, and must not stop the schedule until then."""
@@ -161,4 +209,8 @@ class Schedule(Work):
 
     def _record(self, since_ms: int, done_ms: int) -> None:
         if not any(span.since_ms == since_ms and span.done_ms >= done_ms for span in self._spans()):
-            self._copy.put((self.kind, since_ms), parked(self.times.after(done_ms), self._context.wall_ms()), done_ms)
+            self._put(since_ms, done_ms, self.times.after(done_ms))
+
+    def _put(self, since_ms: int, done_ms: int, next_ms: int) -> None:
+        # A late run keeps its exact time. An entry counts as parked until that time is a year before the write.
+        self._copy.put((self.kind, since_ms), parked(next_ms, self._context.wall_ms() - YEAR_MS // 2), done_ms)
