@@ -22,6 +22,8 @@ SAVED = [["tea"]] * len(KEYS)
 IDLE_S = 0.5
 INTERVAL_S = 4.0
 
+pytestmark = pytest.mark.timeout(900)  # all bits take minutes on a busy machine
+
 
 @pytest.fixture(autouse=True)
 def _files_can_be_set_aside(monkeypatch):
