@@ -24,10 +24,16 @@ def test_versions_of_releases_without_rosters_are_one_lineage_and_leave_room_for
     assert epoch_of(b"\xff" * 24) < 1 << 62
 
 
-def test_only_a_longer_history_of_another_roster_is_ahead():
+def test_a_longer_history_of_another_roster_is_ahead():
     ours = version(2, 5, SECOND)
-    assert is_ahead(version(2, 6, FIRST), ours)
-    assert not is_ahead(version(2, 5, FIRST), ours) and not is_ahead(version(2, 6, SECOND), ours)
+    assert is_ahead(version(2, 6, FIRST), ours, b"")
+    assert not is_ahead(version(2, 4, FIRST), ours, b"") and not is_ahead(version(2, 6, SECOND), ours, b"")
+
+
+def test_an_equally_long_history_that_would_win_is_ahead_unless_it_is_our_own():
+    ours, theirs = sorted([version(2, 5, FIRST), version(2, 5, SECOND)])
+    assert is_ahead(theirs, ours, b"")
+    assert not is_ahead(theirs, ours, theirs)
 
 
 def test_a_state_descends_from_another_roster_up_to_where_it_left():

@@ -159,7 +159,7 @@ class Batch:
         head, epoch = self.rows.heads[order.key], epoch_of(order.version)
         if is_unknown(head):
             return DAMAGED_COPY  # it may have promised a later epoch
-        if epoch < head.promise or versions.is_ahead(head.version, order.version):
+        if epoch < head.promise or versions.is_ahead(head.version, order.version, order.ancestry):
             return REFUSED
         await self._merge(Row(order.key, epoch, order.version, order.ancestry, len(order.data), order.data))
         return GRANTED

@@ -35,9 +35,14 @@ def lineage(version: bytes) -> int:
     return 0 if mark >> ID_BITS else mark
 
 
-def is_ahead(version: bytes, other: bytes) -> bool:
-    """Whether ``version`` is of another lineage, and has the longer history."""
-    return version[:_COUNTS] > other[:_COUNTS] and lineage(version) != lineage(other)
+def is_ahead(version: bytes, other: bytes, ancestry: bytes) -> bool:
+    """Whether ``version`` is of another history than ``other`` with its ancestry, and wins against it.
+
+    With equal counts it may be the same write, from before its roster was replaced.
+    """
+    if version <= other or lineage(version) == lineage(other):
+        return False
+    return version[:_COUNTS] > other[:_COUNTS] or not descends(other, ancestry, version)
 
 
 def extended(ancestry: bytes, parent: bytes) -> bytes:
