@@ -55,7 +55,7 @@ test-newest: test-newest-erlang test-newest-python  ## Tests with the newest Erl
 
 test-upgrade: setup erlang  ## Build the releases from the history; check their programs, their files and a rolling upgrade
 	@$(BIN)/python tests/upgrade/releases.py
-	@$(PYTEST_UPGRADE) $(call workers,3)
+	@$(PYTEST_UPGRADE) $(call workers,4)
 
 collect: setup  ## Load each stage of .ci/run in its own environment, and run nothing (needs micromamba)
 	@$(PYTEST) $(COLLECT)
@@ -84,7 +84,7 @@ mutate: setup $(VENV)/.mutate  ## Small changes to a module that no test notices
 sim: setup  ## Simulated clusters of the protocol machines, faults included: the standard scenarios, as a table
 	$(BIN)/barrel sim --all
 
-sim-states: setup  ## Saved states on simulated hosts with random faults (SEEDS=2000: some 25 minutes of CPU time)
+sim-states: setup  ## Saved states on simulated hosts with random faults (SEEDS=2000: about an hour of CPU time)
 	TEST_SEEDS=$(or $(SEEDS),2000) $(BIN)/python -m pytest -n auto tests/simulation/test_histories.py
 
 kill-maps: setup  ## Kill all nodes with SIGKILL fifty times in the middle of acknowledged puts (some ten minutes)
@@ -181,6 +181,11 @@ test-newest-python: setup newest
 # What the targets above need.
 
 tools: erlang spin postgres chromium dnsmasq newest
+
+later-builds: setup
+	$(BIN)/python tests/upgrade/releases.py
+	$(BIN)/python -c "import runpy; runpy.run_path('rust/fuzz/run.py')['build']()"
+	@$(MAKE) lint
 
 newest:
 	@.ci/newest install

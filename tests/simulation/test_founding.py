@@ -127,7 +127,8 @@ async def test_no_roster_is_founded_until_somebody_runs_init(world):
     await asyncio.sleep(30)
     assert await asks_for_init(hosts[1])
     assert not any(roster_of(host) or host.node.ready for host in hosts)
-    assert len(logged(world, "barrel entities init")) == 1
+    first, *later = logged(world, "barrel entities init")
+    assert "no state" in first.text and len(later) == len(hosts) and all("is not ready" in one.text for one in later)
     with pytest.raises(Refused, match="barrel entities init"):
         await hosts[0].run(hosts[0].node.entities.forget_host, KIND, accept_loss=True)
     assert await seed.run(seed.node.entities.init) is True

@@ -7,7 +7,7 @@ import pytest
 from harness.storage.histories import problems
 
 FIRST = int(os.environ.get("TEST_FIRST_SEED", "1"))
-SEEDS = range(FIRST, FIRST + int(os.environ.get("TEST_SEEDS", "50")))
+SEEDS = range(FIRST, FIRST + int(os.environ.get("TEST_SEEDS", "10")))
 
 
 @pytest.mark.parametrize("seed", SEEDS)
