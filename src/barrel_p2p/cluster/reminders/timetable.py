@@ -163,8 +163,5 @@ def _zone(timezone: Any) -> tzinfo:
             return UTC
         text = f"timezone must be a name such as 'Europe/Berlin', not {timezone!r:.100}"
         if isinstance(error, ZoneInfoNotFoundError) and find_spec("tzdata") is None:
-            text = (
-                f"the time zone {timezone!r:.100} is not on this machine, and the package tzdata is missing: "
-                "pip install tzdata. Also, timezone must be a name from its database, in the form 'Area/City'"
-            )
+            text += ". If it is one, this machine lacks the database of time zones: pip install cronsim tzdata"
         raise ConfigError(text) from None
