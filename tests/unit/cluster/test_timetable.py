@@ -126,7 +126,7 @@ def test_a_missing_time_zone_database_is_named(monkeypatch):
     path = zoneinfo.TZPATH
     zoneinfo.reset_tzpath([])
     try:
-        with pytest.raises(ConfigError, match="pip install .*tzdata"):
+        with pytest.raises(ConfigError, match="pip install cronsim tzdata"):
             timetable("0 3 * * *", None, "Pacific/Palau", 0)
         assert str(timetable("0 3 * * *", None, "utc", 0)) == "0 3 * * * (UTC)"
     finally:
