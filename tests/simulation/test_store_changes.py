@@ -162,11 +162,18 @@ async def test_a_host_with_another_database_is_not_ready_and_leaves_its_keys_to_
 
 @story
 async def test_new_hosts_with_two_databases_never_use_both(world):
-    hosts = await world.cluster(2, lambda node: None)
-    for host in hosts:
-        await host.run(shop(IdentifiedDatabase()), host.node)
-    await refuses(hosts[0], "has another database")
-    assert not hosts[1].node.ready
+    """One may settle before it hears of the other. Otherwise both refuse."""
+    hosts, databases = await world.cluster(2, lambda node: None), [IdentifiedDatabase(), IdentifiedDatabase()]
+    for host, database in zip(hosts, databases, strict=True):
+        await host.run(shop(database), host.node)
+    await asyncio.sleep(20)
+    calls = [add(host, "tea", f"{key} of {host.name}") for host in hosts for key in range(8)]
+    errors = [each for each in await asyncio.gather(*calls, return_exceptions=True) if each != ["tea"]]
+    used = [any(kind == "cart" and state for (kind, _), (_, state) in one.rows.items()) for one in databases]
+    assert used == [host.node.ready for host in hosts] and not all(used)
+    assert len(errors) == (0 if any(used) else len(calls))
+    assert all(type(each) is StateUnavailable and "has another database" in str(each) for each in errors)
+    assert "has another database" in logged(world)
 
 
 @story

@@ -31,6 +31,7 @@ CLIENTS = "clients"
 PAUSE_S = {"login": 1.0, "purchase": 3.0, "client": 3.0}
 MAP = {"tombstone_ttl_ms": 10_000}  # so that its tombstones go within four minutes
 BLOCKS_OF_TOMBSTONE = 20
+SLOW_TO_FILL = (*load.TOMBSTONES, "state._recent")  # A replica lists the keys that it writes in its first hour.
 MARGINS = {"tables": 100, "resources": 4, "blocks": 5000, "join": 2000}
 
 
@@ -86,7 +87,7 @@ class Child:
         with open("/proc/self/statm") as statm:
             megabytes = int(statm.read().split()[1]) * os.sysconf("SC_PAGESIZE") >> 20
         return {
-            "tables": {path: size for path, size in sizes.items() if not path.endswith(load.TOMBSTONES)},
+            "tables": {path: size for path, size in sizes.items() if not path.endswith(SLOW_TO_FILL)},
             "resources": resources | {"tasks": len(asyncio.all_tasks()), "MiB": megabytes - tombstones // 1000},
             "blocks": {"blocks": sys.getallocatedblocks() - BLOCKS_OF_TOMBSTONE * tombstones},
             "join": {"bytes of a join": joins[len(joins) // 2]},
