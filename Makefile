@@ -57,6 +57,9 @@ test-upgrade: setup erlang  ## Build the releases from the history; check their 
 	@$(BIN)/python tests/upgrade/releases.py
 	@$(PYTEST_UPGRADE) $(call workers,4)
 
+test-tools: setup erlang spin postgres  ## The slow tests of the benchmark's programs and of the models. Run them when you change these
+	@$(PYTEST) -m tools $(call workers,3)
+
 collect: setup  ## Load each stage of .ci/run in its own environment, and run nothing (needs micromamba)
 	@$(PYTEST) $(COLLECT)
 	@$(PYTEST_SLOW_PATH) $(COLLECT)
@@ -181,11 +184,6 @@ test-newest-python: setup newest
 # What the targets above need.
 
 tools: erlang spin postgres chromium dnsmasq newest
-
-later-builds: setup
-	$(BIN)/python tests/upgrade/releases.py
-	$(BIN)/python -c "import runpy; runpy.run_path('rust/fuzz/run.py')['build']()"
-	@$(MAKE) lint
 
 newest:
 	@.ci/newest install

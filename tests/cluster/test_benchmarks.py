@@ -29,6 +29,7 @@ def measured(program: str, *arguments: str, into: Path) -> dict[str, Any]:
     return document
 
 
+@pytest.mark.tools
 def test_every_system_does_all_its_works_or_is_left_out_by_name(tmp_path: Path) -> None:
     document = measured("run.py", "--tiny", into=tmp_path / "tiny.json")
     rows = {(row["work"], row["system"]) for row in document["rows"]}
@@ -45,6 +46,7 @@ def test_every_system_does_all_its_works_or_is_left_out_by_name(tmp_path: Path) 
     assert all(reason for reason in document["left_out"].values())
 
 
+@pytest.mark.tools
 def test_the_table_between_hosts_names_its_network_and_its_erlang(tmp_path: Path) -> None:
     chosen = ("--table", "hosts", "--only", "message_16kib,pubsub,stuck", "--systems", "ours_quic,otp_tls,nats,redis")
     document = measured("run.py", "--tiny", *chosen, into=tmp_path / "hosts.json")
@@ -55,6 +57,7 @@ def test_the_table_between_hosts_names_its_network_and_its_erlang(tmp_path: Path
     assert "otp_tls" in document["left_out"] or int(document["versions"]["otp"].split()[0]) >= 25
 
 
+@pytest.mark.tools
 def test_the_curves_have_a_point_for_every_step(tmp_path: Path) -> None:
     chosen = ("--only", "callers,peers,stalls", "--systems", "ours_quic")
     document = measured("curves.py", "--quick", *chosen, into=tmp_path / "curves.json")
@@ -67,6 +70,7 @@ def test_the_curves_have_a_point_for_every_step(tmp_path: Path) -> None:
     ]
 
 
+@pytest.mark.tools
 def test_saves_are_measured_beside_their_rival_and_a_part_keeps_the_results_of_the_others(tmp_path: Path) -> None:
     results = tmp_path / "saves.json"
     results.write_text('{"postgres": "of an earlier run"}')

@@ -49,3 +49,11 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
 def pytest_itemcollected(item: pytest.Item) -> None:
     for name in markers_by_folder(item.path):
         item.add_marker(name)
+
+
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    """A run of all tests leaves out the slow tests of tools. A run that names their file or their marker has them."""
+    if config.args_source is pytest.Config.ArgsSource.ARGS or config.getoption("markexpr") == "tools":
+        return
+    config.hook.pytest_deselected(items=[item for item in items if item.get_closest_marker("tools")])
+    items[:] = [item for item in items if not item.get_closest_marker("tools")]

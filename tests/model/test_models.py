@@ -37,7 +37,8 @@ def search(directory: Path, model: str, macros: str) -> str:
         ("survivor", ""),
         ("founding", ""),
         ("founding", "AUTO_INIT"),
-        *(("roster", one) for one in (REPLACED, SHRUNK, GROWN, MOVED, THREE_TAKES)),
+        ("roster", REPLACED),
+        *(pytest.param("roster", one, marks=pytest.mark.tools) for one in (SHRUNK, GROWN, MOVED, THREE_TAKES)),
     ],
 )
 def test_no_state_violates_the_model(tmp_path, model, macros):
@@ -46,6 +47,7 @@ def test_no_state_violates_the_model(tmp_path, model, macros):
     assert not re.search("Search not completed|depth too small|out of memory|MEMLIM", report), report
 
 
+@pytest.mark.tools
 @pytest.mark.parametrize(
     ("model", "fault", "macros"),
     [

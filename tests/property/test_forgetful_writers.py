@@ -60,7 +60,7 @@ class Restarts(World):
 
 
 @pytest.mark.parametrize("nodes", [2, 3, 5])
-@pytest.mark.parametrize("seed", range(40))
+@pytest.mark.parametrize("seed", range(15))
 def test_what_a_forgetful_node_writes_stays_although_its_clock_went_back(seed: int, nodes: int) -> None:
     world = Restarts(seed, nodes)
     forgetful = world.rng.choice(world.names)

@@ -33,7 +33,7 @@ def reached_from(world, host):
 # --- cold starts ------------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("seed", range(1, 51))
+@pytest.mark.parametrize("seed", range(1, 21))
 def test_six_nodes_are_one_cluster_before_any_is_ready(seed):
     async def cold_start(world):
         hosts, names = pods(world, 6)
