@@ -216,9 +216,8 @@ class Entities:
         The key's process is killed, without its ``handoff``. The next message starts the key without a state.
         An entity deletes its own state with ``save(None)``. The errors are those of ``keys``.
         """
-        return (
-            await self._admin.ask(_text_of(kind), through, wire.Replace(Key(key).row(), b"", overwrites=True))
-        ).found
+        request = wire.Replace(Key(key).row(), b"", overwrites=True)
+        return (await self._admin.ask(_text_of(kind), through, request)).found
 
     async def backup(self, kind: Kind, path: str | PathLike[str], *, through: str | None = None) -> int:
         """Write the saved states and reminders of a kind to a file on this machine, and return the number of states.

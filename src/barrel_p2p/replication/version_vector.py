@@ -22,7 +22,7 @@ and an Erlang node, which doesn't tell what it has seen. So there is a second, h
 collected in any case, and nobody waits for a writer that was last heard of behind it.
 
 Clients come and go all day, and most never write. ``MapState`` therefore lets a client into the vector only with its
-first value, and takes it out again when its last value is gone and the hard horizon has passed.
+first value. It takes the client out again when its last value is gone and the hard horizon has passed.
 """
 
 from __future__ import annotations

@@ -56,8 +56,8 @@ class StateFile:
         has_others: Other voters can stand in if the disk hangs. Its orders then fail, though they may take effect.
         is_spare: The other voters can serve every key, so a broken file is replaced even if it is only read.
         damaged: The keys whose rows are known to be damaged.
-        collections: Counts the orders that collect rows.
         to_restore: Those of them that are new, or that a request waits for. ``found_damage`` announces them.
+        collections: It grows whenever orders that collect rows are submitted.
 
     Raises:
         ConfigError: A later release made the file, or it can't be read.

@@ -270,7 +270,7 @@ class Registers(Store):
         newest = max([known, *rows], key=lambda row: (row.version, row.data is not None))
         if newest.version == NO_VERSION:
             self._require_all_states()
-        if len(newest.data or b"") != newest.size or len(_rows(round)) < len(round.grants):
+        if len(newest.data or b"") != newest.size or len(rows) < len(round.grants):
             raise unavailable("a replica has answered without the state. Check that all hosts run this library")
         return newest
 

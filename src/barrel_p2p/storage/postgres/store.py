@@ -128,9 +128,9 @@ class PostgresStore(IdentifiedStore):
         claim, row = _ours(claim), _row(claim.kind, claim.key)
         writes, deadline, holding = claim.writes, _deadline(), (claim.holder, *row, claim.key, claim.epoch)
         serial = writes.serial = writes.serial + 1
+        size = len(claim.key) + len(state or b"")
         try:
             while True:
-                size = len(claim.key) + len(state or b"")
                 request = Request(sql.CHANGE, (*holding, serial, state), row, size, writes=True)
                 if await self._batches.ask(request, deadline):
                     break

@@ -97,13 +97,13 @@ def hand_over(roster: Roster, voter_id: int) -> Roster:
 
 def may_sweep(peers: Peers) -> bool:
     """Whether all hosts are known to understand a floor."""
-    return not peers.unheard() and all(status.zone for status in peers.statuses.values())
+    return not peers.unheard() and not peers.has_earlier_release()
 
 
 def change_floor(roster: Roster, peers: Peers, wanted: int) -> Roster | None:
     """Raise the floor for a collection, or give it up for a host of 0.2.0."""
     number = roster.number + 1
-    if roster.floor and not all(status.zone for status in peers.statuses.values()):
+    if roster.floor and peers.has_earlier_release():
         return replace(roster, number=number, floor=0, swept_in=0)
     if wanted > roster.floor and may_sweep(peers):
         return replace(roster, number=number, floor=wanted, swept_in=number)
@@ -144,7 +144,7 @@ def _place(
 ) -> Voters:
     """Give the voters their zones, if that can matter and each host is known to understand them."""
     statuses = peers.statuses.values()
-    if not stranded and (len(members) <= replicas or not all(status.zone for status in statuses)):
+    if not stranded and (len(members) <= replicas or peers.has_earlier_release()):
         return Voters(members, replicas)
     zones = present.zones_by_id() | {status.voter_id: status.zone for status in statuses if status.zone}
     if not present.zones and (peers.unheard() or not present.voter_ids().issubset(zones)):
