@@ -10,18 +10,22 @@
     async def handle_call(self, request, from_):                    # on bob
         with tracer.start_as_current_span("price"): ...             # a child of "order"
 
-Calls, casts and remote calls between Python nodes carry the trace context of the sender. The library starts no spans of
-its own. Erlang nodes get no trace context. Needs the extra ``otel``.
+Calls, casts and remote calls carry the trace context of the sender, on one node and between Python nodes. Each call of
+an entity has a span, and so has each save. Erlang nodes get no trace context. Needs the extra ``otel``.
 """
 
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from functools import partial
+from typing import Any
 
 from barrel_p2p import ConfigError, Node
 from barrel_p2p.distribution.remote.trace_token import Headers
+from barrel_p2p.process.traced import Within
+from barrel_p2p.support.version import __version__
 
 log = logging.getLogger("barrel_p2p.tracing")
 
@@ -37,7 +41,7 @@ def propagate(node: Node, on: bool = True) -> None:
         ConfigError: ``opentelemetry-api`` is not installed.
     """
     if not on:
-        node.propagation.headers = node.propagation.within = None
+        node.propagation.headers = node.propagation.within = node.propagation.capture = node.propagation.spans = None
         return
     try:
         import opentelemetry.context as context
@@ -67,7 +71,62 @@ def propagate(node: Node, on: bool = True) -> None:
         finally:
             context.detach(token)
 
+    def capture() -> Within | None:
+        """The headers serve on one node too, so that a server sees the same context wherever it runs."""
+        found = headers()
+        return partial(within, found) if found else None
+
     node.propagation.headers, node.propagation.within = headers, within
+    node.propagation.capture, node.propagation.spans = capture, _Spans(str(node.name))
+
+
+class _Spans:
+    """The spans of entities. Those of calls follow OpenTelemetry's semantic conventions for RPC servers."""
+
+    def __init__(self, node: str) -> None:
+        from opentelemetry import context, trace
+
+        self._context, self._trace = context, trace
+        self._tracer = trace.get_tracer("barrel_p2p", __version__)
+        self._node = node
+
+    def call(self, kind: str, key: str, method: str) -> _Span:
+        name = f"{kind}/{method}"
+        attributes = {"rpc.system.name": "barrel_p2p", "rpc.method": name}
+        return self._start(name, self._trace.SpanKind.SERVER, kind, key, attributes)
+
+    def save(self, kind: str, key: str) -> _Span:
+        return self._start(f"save {kind}", self._trace.SpanKind.INTERNAL, kind, key, {})
+
+    def _start(self, name: str, role: Any, kind: str, key: str, attributes: dict[str, str]) -> _Span:
+        ours = {"barrel_p2p.node": self._node, "barrel_p2p.entity.kind": kind, "barrel_p2p.entity.key": key}
+        try:
+            span = self._tracer.start_span(name, kind=role, attributes=attributes | ours)
+        except Exception:  # A faulty sampler or processor must not end the entity.
+            log.exception("OpenTelemetry could not start a span")
+            span = self._trace.get_current_span()
+            span = self._trace.NonRecordingSpan(span.get_span_context())
+        token = self._context.attach(self._trace.set_span_in_context(span))
+        return _Span(span, partial(self._context.detach, token), self._trace.StatusCode.ERROR)
+
+
+class _Span:
+    def __init__(self, span: Any, detach: Callable[[], None], error_status: Any) -> None:
+        self._span = span
+        self._detach = detach
+        self._error_status = error_status
+
+    def leave(self) -> None:
+        self._detach()
+
+    def end(self, error_type: str | None) -> None:
+        try:
+            if error_type is not None:
+                self._span.set_attribute("error.type", error_type)
+                self._span.set_status(self._error_status)
+            self._span.end()
+        except Exception:
+            log.exception("OpenTelemetry could not end a span")
 
 
 __all__ = ["propagate"]

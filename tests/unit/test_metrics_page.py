@@ -39,12 +39,12 @@ def test_every_logger_is_in_the_table_of_loggers() -> None:
 
 
 def test_fields_of_log_lines_have_few_names() -> None:
-    """``peer``, ``reason``, ``unproven`` and what ``barrel start`` says of its node: who filters can rely on them."""
+    """Whoever filters a log can rely on these names."""
     used: set[str] = set()
     for file in SOURCE.rglob("*.py"):
         for fields in re.findall(r"extra=\{([^}]*)\}", file.read_text()):
             used |= set(re.findall(r'"(\w+)":', fields))
-    assert used <= {"peer", "reason", "unproven"}
+    assert used <= {"peer", "reason", "unproven", "kind", "key", "method"}
 
 
 if __name__ == "__main__":

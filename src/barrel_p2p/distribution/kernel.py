@@ -97,6 +97,7 @@ class Kernel:
         self.codec: Final = options.codec(exact_empty_str=True)
         self.runtime: Final = Runtime(name, creation, references=references)
         self.runtime.worker_count = options.offload_workers
+        self.runtime.tracing = propagation
         self.connections: Final = Connections(name, options, self.codec, carrier, rng)
         self.kept_peers: Final = KeptPeers(self.connections)
         self.spawner: Final = Spawner(self.runtime, options.codec(), exports, self.connections, propagation)

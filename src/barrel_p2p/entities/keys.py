@@ -11,12 +11,14 @@ from typing import Any, Final
 from barrel_p2p.cluster.placement import rendezvous
 from barrel_p2p.errors import DecodeError
 from barrel_p2p.storage.contract import KIND, PARTS
+from barrel_p2p.support.shown import printable, shown
 from barrel_p2p.term.codec import Codec
 from barrel_p2p.term.keys import key_bytes, term_key
 from barrel_p2p.term.size import fits, size_within
 from barrel_p2p.term.types import Atom
 
 AROUND_KEY: Final = 3  # levels of a ``view`` message
+MAX_TEXT: Final = 200  # characters of a key or an error in a report
 MAX_KEY: Final = 4096  # bytes, as for the keys of a map
 
 
@@ -53,7 +55,7 @@ class Key:
         return bytes((self.part,)) + key_bytes(self.id)
 
     def __repr__(self) -> str:
-        return repr(self.term)
+        return printable(repr(self.term))
 
 
 @lru_cache(maxsize=1024)
@@ -95,6 +97,17 @@ def describe(kind: str, row: bytes) -> str:
         return f"entity({kind!r}, {term_of(row)!r:.200})"
     except DecodeError:
         return f"an entity of {kind!r}"
+
+
+def text_of(value: Any) -> str:
+    """A key or an error, short and on one line."""
+    return printable(shown(value, MAX_TEXT))
+
+
+def log_fields(kind: str, key: Key, method: str | None = None) -> dict[str, str]:
+    """The ``extra`` of a log line about an entity. A key that is a text appears without quotes."""
+    text = printable(key.term[:MAX_TEXT]) if key.term.__class__ is str else text_of(key.term)
+    return {"kind": kind, "key": text} | ({"method": method} if method else {})
 
 
 def term_of(row: bytes) -> Any:

@@ -29,8 +29,8 @@ from barrel_p2p.entities.routing.routes import Moved
 from barrel_p2p.entities.wire import ENTITIES, PeerLost
 from barrel_p2p.errors import EncodeError
 from barrel_p2p.membership.service import Membership
+from barrel_p2p.metrics.instruments import CALLS, ENTITIES_WANTED, STUCK
 from barrel_p2p.metrics.instruments import ENTITIES as ENTITIES_RUNNING
-from barrel_p2p.metrics.instruments import ENTITIES_WANTED
 from barrel_p2p.overlay.service import Overlay
 from barrel_p2p.process.current import current
 from barrel_p2p.process.gen_server import GenServer
@@ -94,6 +94,9 @@ class EntitiesService(PeerListener, NodeService):
         context.runtime.name_resolvers["entities"] = self._router
         context.telemetry.observe(ENTITIES_RUNNING, lambda: self._counts(lambda host: host.count()[0]))
         context.telemetry.observe(ENTITIES_WANTED, lambda: self._counts(lambda host: host.count()[1]))
+        hosts = self.hosts.values()
+        context.telemetry.observe(CALLS, lambda: [series for host in hosts for series in host.health.ok_calls()])
+        context.telemetry.observe(STUCK, lambda: [((host.kind,), host.health.count_stuck()) for host in hosts])
 
     def host(
         self,

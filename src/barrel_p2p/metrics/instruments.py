@@ -49,6 +49,10 @@ def _gauge(name: str, unit: str, text: str, *attributes: str) -> Instrument:
     return Instrument(f"barrel_p2p.{name}", "gauge", unit, text, attributes)
 
 
+def _seconds(name: str, text: str, bounds: tuple[float, ...], *attributes: str) -> Instrument:
+    return Instrument(f"barrel_p2p.{name}", "histogram", "s", text, attributes, bounds)
+
+
 # --- of the Erlang library --------------------------------------------------------------------------------------------
 
 PEER_UP = _counter("hyparview.peer_up", "{event}", "Nodes that became neighbours", "peer")
@@ -131,6 +135,21 @@ ENTITIES = _gauge("entities.running", "{process}", "Entities whose process runs 
 ENTITIES_WANTED = _gauge(
     "entities.wanted", "{entity}", "Entities that somebody waits for; mostly 0, unless nodes come and go", "kind"
 )
+CALLS = _counter(
+    "entity.calls",
+    "{call}",
+    "Calls and other messages: `ok`, `refused`, `crashed`, `interrupted`, `dropped` or `shed`",
+    "kind",
+    "method",
+    "outcome",
+)
+CALL_DURATION = _seconds("entity.call.duration", "Time in a method, without the mailbox", SECONDS, "kind", "method")
+SAVE_DURATION = _seconds("entity.save.duration", "Time of a save, `ok` or `failed`", SECONDS, "kind", "outcome")
+STARTS = _counter("entity.starts", "{process}", "Starts: `ok`, `failed` or `shed`", "kind", "outcome")
+CRASHES = _counter("entity.crashes", "{process}", "Processes that ended abnormally", "kind")
+STUCK = _gauge("entity.stuck", "{process}", "Entities that have been in one method for 10 s", "kind")
+REMINDER_DELAY = _seconds("entity.reminder.delay", "How late a reminder began", (0.1, 1.0, 10.0, 60.0, 600.0), "kind")
+REMINDER_FAILURES = _counter("entity.reminder.failures", "{reminder}", "Failed runs of reminders", "kind")
 VOTERS = _gauge(
     "entities.voters", "{host}", "Voters of the roster that this host knows, `up` or `missing`", "kind", "status"
 )

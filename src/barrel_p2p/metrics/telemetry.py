@@ -77,9 +77,9 @@ class Telemetry:
 
     def __init__(self) -> None:
         self._counts: dict[Instrument, dict[Values, float]] = {}
-        self._distributions: dict[Instrument, dict[Values, _Buckets]] = {}
+        self._distributions: dict[Instrument, dict[Values, Buckets]] = {}
         self._sources: dict[Instrument, Source] = {}
-        self._listeners: list[Listener] = []
+        self.listeners: Final[list[Listener]] = []
         self._failed: set[object] = set()
         self._looks: asyncio.TimerHandle | None = None
         #: The event loop while the node runs. Only its thread may read the metrics.
@@ -100,16 +100,20 @@ class Telemetry:
 
     def record(self, histogram: Instrument, value: float, *values: str) -> None:
         """Add a value to a histogram."""
-        series = self._distributions.setdefault(histogram, {})
-        buckets = series.get(values)
-        if buckets is None:
-            buckets = series[values] = _Buckets(histogram.bounds)
-        buckets.add(value)
-        for listener in list(self._listeners):
+        self.buckets(histogram, *values).add(value)
+        for listener in list(self.listeners):
             try:
                 listener(histogram, value, values)
             except Exception:
                 self._complain(listener, "a listener of %s failed", histogram.name)
+
+    def buckets(self, histogram: Instrument, *values: str) -> Buckets:
+        """One series of a histogram. A hot path may add to it directly while there are no ``listeners``."""
+        series = self._distributions.setdefault(histogram, {})
+        buckets = series.get(values)
+        if buckets is None:
+            buckets = series[values] = Buckets(histogram.bounds)
+        return buckets
 
     def observe(self, instrument: Instrument, source: Source) -> None:
         """Read an instrument from ``source`` on demand. A second source replaces the first."""
@@ -123,11 +127,11 @@ class Telemetry:
 
     def listen(self, listener: Listener) -> Callable[[], None]:
         """Call ``listener`` with each new value of a histogram. Returns a function that removes the listener."""
-        self._listeners.append(listener)
+        self.listeners.append(listener)
 
         def end() -> None:
-            if listener in self._listeners:
-                self._listeners.remove(listener)
+            if listener in self.listeners:
+                self.listeners.remove(listener)
 
         return end
 
@@ -177,7 +181,7 @@ class Telemetry:
         self._look_at(next_beat(loop.time() + BEAT / 2), loop)
 
 
-class _Buckets:
+class Buckets:
     __slots__ = ("bounds", "counts", "total")
 
     def __init__(self, bounds: tuple[float, ...]) -> None:

@@ -244,6 +244,8 @@ def _begin_call(
             message = (kind, (pid, tag), isolated(monitor.target, request) if kind is GEN_CALL else request)
             if monitor.target is None and remote is not None:  # the server is on another node
                 remote.send(caller, target, message)
+            elif runtime.tracing.capture is not None and kind is GEN_CALL:
+                runtime.send_here(caller, target, runtime.tracing.local(message))
             else:
                 runtime.send_here(caller, target, Genuine(message) if kind is SYSTEM else message)
         if timeout is not None:
@@ -286,12 +288,24 @@ def cast(to: Any, request: Any, *, node: Any = None) -> None:
     runtime = runtime_anywhere(node)
     if type(to) is Pid:
         request = isolated(runtime.find(to), request)
+    message: tuple[Any, ...] = (GEN_CAST, request)
+    if runtime.tracing.capture is not None and _is_local(to, runtime):
+        message = runtime.tracing.local(message)
     try:
-        runtime.send(caller_in(runtime), to, (GEN_CAST, request))
+        runtime.send(caller_in(runtime), to, message)
     except NoProc:  # an unknown name is ignored like a dead pid
         pass
     except EncodeError as error:
         raise error.in_content() from None
+
+
+def _is_local(to: Any, runtime: Runtime) -> bool:
+    """Whether an address is known to be on this node. The router of entities decides that by itself."""
+    if isinstance(to, ServerName):
+        to = None if to.resolver(runtime).starts_processes else to.whereis_now(runtime)
+    if isinstance(to, tuple):
+        return to[1:] == (runtime.name,)
+    return to.node == runtime.name if isinstance(to, Pid) else isinstance(to, str)
 
 
 def reply(from_: Any, value: Any, *, node: Any = None) -> None:

@@ -15,6 +15,7 @@ from barrel_p2p.process.method_calls import no_such_method
 from barrel_p2p.process.methods import methods_of, refuse_marks
 from barrel_p2p.process.results import NOREPLY
 from barrel_p2p.process.server_loop import ServerLoop, start_server
+from barrel_p2p.process.subject import fields_of
 from barrel_p2p.support.shown import Shown, shown
 from barrel_p2p.term.types import Atom, Pid, Reference
 
@@ -100,7 +101,8 @@ class GenServer:
 
         The results are those of ``handle_cast``. Without this callback, the message is logged as an error.
         """
-        logger.error("%s %s got an unexpected message: %s", self._title, self._loop.process, Shown(message))
+        process, text = self._loop.process, "%s %s got an unexpected message: %s"
+        logger.error(text, self._title, process, Shown(message), extra=fields_of(process.label))
 
     async def handle_continue(self, argument: Any) -> Any:
         """Continue after ``continue_(argument)``, before the next message. The results are those of ``handle_cast``."""

@@ -16,6 +16,7 @@ from barrel_p2p.process.reasons import is_signal, user_traceback
 from barrel_p2p.process.results import NOREPLY, Stop
 from barrel_p2p.process.signals import Genuine
 from barrel_p2p.process.streamed import CANCELLED, STREAM, write_stream
+from barrel_p2p.process.subject import fields_of
 from barrel_p2p.support.shown import shown
 from barrel_p2p.support.tasks import start_task
 from barrel_p2p.term.types import Atom, ImproperList, Pid
@@ -114,7 +115,9 @@ class MethodCalls:
         return _outcome(task)
 
     async def _run_beside(self, loop: ServerLoop, method: Method, work: Work, request: Any, from_: Any) -> Any:
-        self._start(loop, work, from_).add_done_callback(partial(self._finish, loop, method, request, from_))
+        task = self._start(loop, work, from_)
+        loop._runs_beside(task)
+        task.add_done_callback(partial(self._finish, loop, method, request, from_))
         await asyncio.sleep(0)  # the method begins before the next message is handled
         return NOREPLY
 
@@ -185,7 +188,7 @@ def _log_late_error(loop: ServerLoop, task: asyncio.Task[Any]) -> None:
     error = None if task.cancelled() else task.exception()
     if error is not None and not isinstance(error, (Stop, Refused)):
         text = "a method of %s failed while the server ended: %r"
-        logger.error(text, loop.process, error, exc_info=user_traceback(error))
+        logger.error(text, loop.process, error, exc_info=user_traceback(error), extra=fields_of(loop.process.label))
 
 
 def _stop_soon(loop: ServerLoop, reason: Any) -> None:

@@ -19,6 +19,8 @@ from barrel_p2p._native import StepRunner, Waiter
 from barrel_p2p.errors import EncodeError
 from barrel_p2p.process.burst import Burst, OnDrop
 from barrel_p2p.process.isolation import CopyingWaiter, Isolation
+from barrel_p2p.process.subject import Subject, fields_of
+from barrel_p2p.support.shown import printable
 from barrel_p2p.term.size import weigh
 from barrel_p2p.term.types import Atom, ImproperList, Pid, Reference
 
@@ -239,7 +241,7 @@ class Process(StepRunner):
         return str(self.name or self.label or self.pid)
 
     def __repr__(self) -> str:
-        name = f" {self.name}" if self.name else ""
+        name = f" {printable(self.name)}" if self.name else f" {self.label}" if isinstance(self.label, Subject) else ""
         return f"<Process {self.pid}{name}{('', ' exiting', ' dead')[self.status]}>"
 
 
@@ -384,7 +386,7 @@ class BoundedProcess(Process):
         if (now := self.runtime.loop.time()) >= self._next_warning:
             self._next_warning = now + DROP_WARNING_S
             text = "%s doesn't keep up, so its full mailbox drops messages (max_mailbox=%d, %d dropped so far)"
-            logger.warning(text, self.title, self.limit, self._dropped)
+            logger.warning(text, printable(self.title), self.limit, self._dropped, extra=fields_of(self.label))
         if on_drop is not None:
             on_drop()
         if self.shed is not None:

@@ -117,7 +117,7 @@ def user_traceback(error: BaseException) -> tuple[type[BaseException], BaseExcep
 
 def _stack(error: BaseException) -> list[Any]:
     frames = [f for f in traceback.extract_tb(error.__traceback__) if not f.filename.startswith(OURS)]
-    frames = [f for f in frames if not _is_pythons(f.filename)] or frames
+    frames = [f for f in frames if not is_pythons(f.filename)] or frames
     stack = []
     for frame in reversed(frames[-MAX_FRAMES:]):
         file = Path(frame.filename).name[:MAX_ATOM]
@@ -126,7 +126,7 @@ def _stack(error: BaseException) -> list[Any]:
     return stack
 
 
-def _is_pythons(file: str) -> bool:
+def is_pythons(file: str) -> bool:
     """Whether a file belongs to the standard library."""
     return file.startswith("<frozen ") or (file.startswith(PYTHONS) and not file.startswith(PACKAGES))
 

@@ -106,7 +106,8 @@ def send_request(to: Any, request: Any, *, node: Any = None) -> Request:
     future.add_done_callback(partial(_release, runtime, monitor))
     if not future.done():
         try:
-            runtime.send(caller, target, (GEN_CALL, (pid, alias_tag(ref)), isolated(monitor.target, request)))
+            message = (GEN_CALL, (pid, alias_tag(ref)), isolated(monitor.target, request))
+            runtime.send(caller, target, message if monitor.target is None else runtime.tracing.local(message))
         except EncodeError as error:
             sent.abandon()
             raise error.in_content() from None

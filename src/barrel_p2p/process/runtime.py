@@ -26,6 +26,7 @@ from barrel_p2p.process.process import DEAD, EXITING, RUNNING, BoundedProcess, P
 from barrel_p2p.process.reasons import KILL, NOPROC, NORMAL, SHUTDOWN, reason_of
 from barrel_p2p.process.signals import Remote, Signals, is_answer, name_on_node
 from barrel_p2p.process.task import new_task
+from barrel_p2p.process.traced import Tracing
 from barrel_p2p.support.reason_text import reason_text
 from barrel_p2p.support.shown import Shown
 from barrel_p2p.term.types import Atom, Pid, Reference
@@ -79,6 +80,7 @@ class Runtime(Signals):
         "supervisors",
         "thread",
         "timers",
+        "tracing",
         "user",
         "worker_count",
         "workers",
@@ -113,6 +115,8 @@ class Runtime(Signals):
         self.remote_resolver: Callable[[Atom, Atom], Resolver] | None = None
         #: The ``Node`` that these processes belong to. It sets this.
         self.node: Any = None
+        #: Whether local requests carry a trace context. The node sets it.
+        self.tracing = Tracing()
         #: The I/O server of this node, the default group leader.
         self.user: Pid | None = None
         self.timers: dict[asyncio.TimerHandle, None] = {}

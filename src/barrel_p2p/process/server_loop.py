@@ -5,8 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import deque
-from collections.abc import Awaitable, Callable
-from contextlib import AbstractContextManager
+from collections.abc import Awaitable
 from inspect import iscoroutinefunction
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
@@ -32,7 +31,9 @@ from barrel_p2p.process.results import IGNORE, NOREPLY, Reply, Stop
 from barrel_p2p.process.runtime import Runtime
 from barrel_p2p.process.signals import Genuine, Monitor
 from barrel_p2p.process.steps import cancels_of, is_unwinding
+from barrel_p2p.process.subject import fields_of
 from barrel_p2p.process.system import forget_suspender, handle_system
+from barrel_p2p.process.traced import Traced
 from barrel_p2p.support import fast
 from barrel_p2p.support.reason_text import ReasonText, reason_text
 from barrel_p2p.support.shown import Shown
@@ -49,21 +50,6 @@ ALREADY_STARTED: Final = Atom("already_started")
 #: Results that are no reply themselves. The hot path tests them by ``issubclass``, as a failing ``isinstance`` is slow.
 _ORDERS: Final = (Reply, Stop)
 _NO_VALUES: Final = (*_ORDERS, Refused)  # the form of a refusal depends on the peer
-
-
-class Traced(tuple[Any, ...]):
-    """A message that has the trace context of its sender. Entering ``within()`` activates the context.
-
-    It is equal to the tuple that was sent, so code that ignores the context sees a normal message.
-    """
-
-    within: Callable[[], AbstractContextManager[object]]
-
-    @classmethod
-    def of(cls, message: tuple[Any, ...], within: Callable[[], AbstractContextManager[object]]) -> Traced:
-        traced = cls(message)
-        traced.within = within
-        return traced
 
 
 class _StartFailure(NamedTuple):
@@ -201,6 +187,9 @@ class ServerLoop:
     async def _admits_later(self, message: Any) -> bool:
         """Wait until a message may be handled. False: it is skipped."""
         return True
+
+    def _runs_beside(self, task: asyncio.Task[Any]) -> None:
+        """The call of a concurrent method goes on in a task."""
 
     async def _before_terminate(self) -> None:
         if self.methods is not None:
@@ -346,7 +335,8 @@ class ServerLoop:
             self._log_stop(callback, argument, result)
         elif isinstance(result, Refused):
             text = "%s %s refused a message in %s(%s): %s"  # nobody waits for an answer
-            logger.warning(text, self.server._title, self.process, callback, Shown(argument), result)
+            extra = fields_of(self.process.label)
+            logger.warning(text, self.server._title, self.process, callback, Shown(argument), result, extra=extra)
         self._check(callback, result)
 
     def _log_stop(self, callback: str, about: Any, stop: Stop) -> None:
@@ -360,7 +350,8 @@ class ServerLoop:
             return
         if isinstance(result, Stop):
             raise result
-        logger.error("server %s: %s returned %s instead of None or Stop", self.process, callback, Shown(result))
+        text = "server %s: %s returned %s instead of None or Stop"
+        logger.error(text, self.process, callback, Shown(result), extra=fields_of(self.process.label))
         raise Stop((Atom("bad_return_value"), result))
 
     async def _callback(self, callback: str, *arguments: Any) -> Any:

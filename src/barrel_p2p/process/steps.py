@@ -27,6 +27,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final
 from barrel_p2p.errors import Exit
 from barrel_p2p.process.process import DEAD, EXITING, RUNNING
 from barrel_p2p.process.reasons import KILLED, NORMAL, UNWINDING, reason_of, user_traceback
+from barrel_p2p.process.subject import Subject, fields_of
 from barrel_p2p.support.reason_text import ReasonText
 
 if TYPE_CHECKING:
@@ -70,6 +71,9 @@ class Steps:
         function: Any = self.process.handler or self.process.coro
         code = getattr(function, "__code__", None) or getattr(function, "cr_code", None)
         where = "" if code is None else f" ({code.co_filename}:{code.co_firstlineno})"
+        if isinstance(self.process.label, Subject):
+            self.process.label.blocked(function, where, seconds)
+            return
         text = "%s%s of %s has blocked the event loop for %.1f s: run slow code by `await offload(...)`"
         logger.warning(text, getattr(function, "__qualname__", function), where, self.process, seconds)
 
@@ -105,9 +109,8 @@ class Steps:
             self.unwind(hard=True)
             return
         # It waits for something that ignores cancellation. Its links and monitors must fire nevertheless.
-        logger.error(
-            "process %s did not end in time after its exit signal: %s", process.pid, ReasonText(process.exit_reason)
-        )
+        text = "process %s did not end in time after its exit signal: %s"
+        logger.error(text, process, ReasonText(process.exit_reason), extra=fields_of(process.label))
         self._finish(process.exit_reason)
 
     # --- the uncommon steps -----------------------------------------------------------------------------------------
@@ -149,11 +152,8 @@ class Steps:
             if not self._hard and not self._swallowed():
                 return awaited
             _discard(awaited)
-        logger.error(
-            "process %s kept swallowing its exit signal and was abandoned: %s",
-            process.pid,
-            ReasonText(process.exit_reason),
-        )
+        text = "process %s kept swallowing its exit signal and was abandoned: %s"
+        logger.error(text, process, ReasonText(process.exit_reason), extra=fields_of(process.label))
         self._finish(process.exit_reason)
         self._close()
         raise StopIteration

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import Callable, Hashable
 from typing import Any, Protocol
 
@@ -32,6 +33,12 @@ class LoopClock:
 
     def call_at(self, when: float, callback: Callable[..., Any], /, *args: Any) -> Timer:
         return self._loop.call_at(when, callback, *args)
+
+
+def precise_clock(loop: asyncio.AbstractEventLoop) -> Callable[[], float]:
+    """A cheap clock for short durations. That of uvloop has only milliseconds. A simulated loop keeps its own."""
+    is_real = type(loop).time is asyncio.BaseEventLoop.time or type(loop).__module__.startswith("uvloop")
+    return time.monotonic if is_real else loop.time
 
 
 class Timers:

@@ -5,6 +5,7 @@ in the code, because nobody knows who caused them. An example is a message that 
 a budget are left out and counted. One line a minute says how many there were.
 
 Control characters are escaped, because a line may quote what another node sent, and a log is often read in a terminal.
+Text after a line end is indented, so that it can't pass for a line of its own.
 
 Python's loggers belong to the OS process, so all nodes in it share ``LIMIT``.
 """
@@ -16,6 +17,7 @@ import contextlib
 import logging
 import time
 from collections import Counter
+from traceback import format_exception
 from typing import Final
 
 from barrel_p2p.support.shown import harmless
@@ -29,6 +31,7 @@ PLACE_BYTES: Final = 1 << 18  # of lines of one place without a peer
 MAX_CAUSES: Final = 1024  # peers and places that are counted apart in a period
 OTHERS: Final = "others"
 LINE: Final = 50  # bytes of time, level and logger
+INDENTED: Final = "\n    "
 TRACEBACK: Final = 2000  # bytes of a typical one
 
 
@@ -87,11 +90,12 @@ class LogLimit(logging.Filter):
 def _clean(record: logging.LogRecord) -> int:
     """Escape the control characters of a line and its traceback. Return the length of the message."""
     message = record.getMessage()
-    if (text := harmless(message)) != message:
+    if (text := harmless(message).replace("\n", INDENTED)) != message:
         record.msg, record.args = text, None
     if record.exc_info and not record.exc_text:
-        traceback = logging.Formatter().formatException(record.exc_info)
-        if (text := harmless(traceback)) != traceback:
+        parts = [part.removesuffix("\n") for part in format_exception(*record.exc_info)]
+        text = harmless("\n".join(part if part[:1].isspace() else part.replace("\n", INDENTED) for part in parts))
+        if text != "\n".join(parts):
             record.exc_text = text  # formatters take this instead of their own
     return len(message)
 

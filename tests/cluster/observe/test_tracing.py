@@ -13,7 +13,7 @@ from barrel_p2p.distribution.control import Op, with_token, without_token
 from barrel_p2p.distribution.remote.trace_token import MAX_HEADERS, TRACE, Propagation
 from barrel_p2p.process import system
 from barrel_p2p.process.call import GEN_CALL, GEN_CAST
-from barrel_p2p.process.server_loop import Traced
+from barrel_p2p.process.traced import Traced
 from barrel_p2p.term.types import Pid
 from barrel_p2p.tracing import propagate
 from harness.cluster import Cluster

@@ -17,7 +17,7 @@ from barrel_p2p.distribution.channel import Channel, Control
 from barrel_p2p.distribution.control import with_token
 from barrel_p2p.distribution.pending import Pending
 from barrel_p2p.process.call import GEN_CALL, GEN_CAST
-from barrel_p2p.process.server_loop import Traced
+from barrel_p2p.process.traced import Traced, Tracing
 from barrel_p2p.support.traces import outside_of_traces
 from barrel_p2p.term.types import Atom
 
@@ -28,8 +28,8 @@ MAX_HEADER: Final = 8_192  # characters of a name or value; the limit of W3C bag
 Headers = dict[str, str]
 
 
-class Propagation:
-    """The trace contexts of one node. Off until ``tracing.propagate`` sets the two functions.
+class Propagation(Tracing):
+    """The trace contexts of one node. Off until ``tracing.propagate`` sets the functions.
 
     Attributes:
         headers: Returns the headers of the current context, empty if there is none.
@@ -39,6 +39,7 @@ class Propagation:
     __slots__ = ("headers", "within")
 
     def __init__(self) -> None:
+        super().__init__()
         self.headers: Callable[[], Headers] | None = None
         self.within: Callable[[Headers], AbstractContextManager[object]] | None = None
 

@@ -14,6 +14,7 @@ from msgspec import Struct
 
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.entities.hosting import events
+from barrel_p2p.entities.hosting.health import Health
 from barrel_p2p.entities.hosting.lag import CallerLags
 from barrel_p2p.entities.hosting.machine import END_SLICE, Host
 from barrel_p2p.entities.hosting.process import IDLE_CHECKS, EntityLoop, is_for_successor
@@ -27,11 +28,11 @@ from barrel_p2p.entities.record.store import StateStore
 from barrel_p2p.entities.record.waits import StoreWaits
 from barrel_p2p.entities.routing.router import Router
 from barrel_p2p.entities.routing.routes import Moved
-from barrel_p2p.entities.wire import SendTo
+from barrel_p2p.entities.wire import OVERLOADED, SendTo
 from barrel_p2p.errors import DecodeError, StateUnavailable
 from barrel_p2p.process.gen_server import GenServer
 from barrel_p2p.process.isolation import Isolation
-from barrel_p2p.process.reasons import KILL, user_traceback
+from barrel_p2p.process.reasons import KILL
 from barrel_p2p.support.machine import EARLY, Driver
 from barrel_p2p.support.shown import Shown
 from barrel_p2p.support.tasks import start_task
@@ -40,6 +41,8 @@ from barrel_p2p.term.types import Atom
 log = logging.getLogger("barrel_p2p.entities")
 
 EVICT_POLL_S: Final = 0.005
+RESTART_POLL_S: Final = 0.05
+RESTART_DRAIN_S: Final = 2.0  # A process that an operator restarts may finish its calls for so long.
 IDLE_SLICE: Final = 1024  # So many entities are checked for idleness in one turn of the event loop.
 LEAVE_S: Final = 5.0  # A node stops after so long without progress. Its store or other hosts may be away.
 PROGRESS_POLL_S: Final = 0.5  # The poll interval while a stopping node hands its entities over.
@@ -82,6 +85,7 @@ class HostDriver(Driver):
         self.machine = machine
         self.context = context
         self.kind = kind = states.kind
+        self.health = Health(context, kind)
         self._make = make
         self._router = router
         self.store_probe = store_probe
@@ -107,6 +111,7 @@ class HostDriver(Driver):
     async def close(self) -> None:
         """End the host. Its processes have ended."""
         self.stop()
+        self.health.stop()
         self._waits.stop()
         self.timers.stop()
         self.states.stop()
@@ -127,6 +132,8 @@ class HostDriver(Driver):
     def _perform(self, action: Any) -> None:
         match action:
             case SendTo(peer, message):
+                if message[0] == OVERLOADED:
+                    self.health.starts_refused(message[1])
                 self._send(peer, message)
             case events.Pass(key, asker, deadline):
                 self._router.pass_question(self.kind, key, asker, deadline)
@@ -167,10 +174,10 @@ class HostDriver(Driver):
         except StateUnavailable:
             outcome = events.NotFetched(key)
         except DecodeError as error:
-            log.error("%s %r can't start, and its saved state stays as it is: %s", self.kind, key, error)
+            self.health.not_fetched(key, "can't start, and its saved state stays as it is", error, has_trace=False)
             outcome = events.NotRunning(key, f"its saved state can't be rebuilt, and stays as it is: {error}")
         except Exception as error:
-            log.exception("%s %r can't start", self.kind, key)
+            self.health.not_fetched(key, "can't start", error)
             outcome = events.NotRunning(key, repr(error))
         del self._fetches[key.id]
         self.tell(outcome)
@@ -194,22 +201,22 @@ class HostDriver(Driver):
                 )
             )
         except Exception as error:
-            log.exception("%s %r can't start", self.kind, key)
+            self.health.not_fetched(key, "can't start", error)
             self.tell(events.NotRunning(key, repr(error)))
             return
-        process.label, process.isolation = server._title, self._isolation
+        process.label, process.isolation = entity.activity, self._isolation
         self._entities[key.id] = entity
         entity.watch = self._runtime.monitor(self._runtime.pid, entity, process.pid, self._runtime.reference())
 
     def started(self, entity: EntityLoop, failure: Any) -> None:
         """``init`` has returned or failed."""
+        self.health.end_start(entity.activity, is_ok=failure is None)
         if failure is None:
             self.timers.started(entity.key, entity.timers)
             self.tell(events.Running(entity.key, entity.process.pid))
             return
         if failure.error is not None:
-            trace = user_traceback(failure.error)
-            log.error("%s %r did not start: %r", self.kind, entity.key, failure.error, exc_info=trace)
+            self.health.not_started(entity.key, "did not start", failure.error)
         del self._entities[entity.key.id]
         entity.lease.close()
         self.tell(events.NotRunning(entity.key, failure.reason))
@@ -224,6 +231,7 @@ class HostDriver(Driver):
         if entity.is_starting:  # it was killed in ``init``
             entity._finish_start(_Killed(reason))
         elif entity.has_run:
+            self.health.ended(entity.activity, reason, is_expected=entity.is_over)
             del self._entities[entity.key.id]
             self.timers.leave(entity.key, entity.left_timers)  # first, so that the next process finds them
             self.tell(events.Ended(entity.key, entity.process.pid))
@@ -241,6 +249,25 @@ class HostDriver(Driver):
         while self.is_running(entity):
             await self.context.sleep(EVICT_POLL_S)
         return entity.lease.has_claim
+
+    async def restart(self, key: Key) -> bool:
+        """End the process of a key as for a move, but with little patience. Return whether it had a process here."""
+        entity = self._entities.get(key.id)
+        if entity is None:
+            return False
+        log.info("%s is restarted by an operator", entity.activity, extra=entity.activity.fields())
+        self.tell(events.Restart(key))
+        entity.cut_after(min(RESTART_DRAIN_S, self.drain_timeout))
+        while self.is_running(entity):
+            await self.context.sleep(RESTART_POLL_S)
+        return True
+
+    def has_process(self, key: Key) -> bool:
+        return key.id in self._entities
+
+    def busiest(self) -> list[tuple[Key, float]]:
+        """The keys with the most messages a second."""
+        return self.health.busiest((entity.activity, entity.process.taken) for entity in self._entities.values())
 
     def _pass_on(self, key: Key, message: Any) -> None:
         if is_for_successor(message):

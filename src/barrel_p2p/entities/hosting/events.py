@@ -59,6 +59,12 @@ class Idle(Struct, frozen=True):
     key: Key
 
 
+class Restart(Struct, frozen=True):
+    """An operator wants a new process for a key."""
+
+    key: Key
+
+
 class Lingers(Struct, frozen=True):
     """The process of a key finishes its calls before it ends. It may need further messages for that."""
 
@@ -204,6 +210,7 @@ Event = (
     | Stalled
     | StoreFailed
     | Idle
+    | Restart
     | Lingers
     | Ended
     | Leave

@@ -148,6 +148,8 @@ class Host:
                 self._not_running(key, reason)
             case events.Idle():
                 self._idle(event)
+            case events.Restart(key):
+                self._restart(key)
             case events.Lingers(key):
                 self._lingers(key)
             case events.Ended():
@@ -414,6 +416,14 @@ class Host:
         if process is None or process.pid is None or process.is_ending or event.key.id in self._always:
             return
         self._end(process, is_idle=True)
+
+    def _restart(self, key: Key) -> None:
+        process = self._processes.get(key.id)
+        if process is not None and process.pid is None:
+            self._outdated(key)
+        elif process is not None and not process.is_ending:
+            process.lives_on = True
+            self._end(process)
 
     def _end(self, process: _Process, *, is_idle: bool = False) -> None:
         self._note_ending(process)

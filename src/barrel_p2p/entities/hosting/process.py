@@ -16,6 +16,7 @@ import logging
 from collections import deque
 from collections.abc import Awaitable, Sequence
 from contextlib import suppress
+from functools import partial
 from inspect import isawaitable
 from typing import Any, Final, Protocol
 
@@ -24,6 +25,7 @@ from msgspec import Struct
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.entities.hosting import events
 from barrel_p2p.entities.hosting.deadlines import SHED, Backlog, is_awaited, is_timed
+from barrel_p2p.entities.hosting.health import Activity, Health
 from barrel_p2p.entities.hosting.timers import Left, OwnTimers
 from barrel_p2p.entities.keys import Key
 from barrel_p2p.entities.record.lease import StateLease
@@ -34,7 +36,7 @@ from barrel_p2p.process.call import GEN_CALL, SYSTEM, call_reference, reply_addr
 from barrel_p2p.process.gen_server import GenServer
 from barrel_p2p.process.methods import KEYWORDS, methods_of
 from barrel_p2p.process.process import NO_MAILBOX, RUNNING, BoundedProcess
-from barrel_p2p.process.reasons import DOWN, EXIT, SHUTDOWN, TIMEOUT, is_signal, user_traceback
+from barrel_p2p.process.reasons import DOWN, EXIT, SHUTDOWN, TIMEOUT, is_orderly, is_signal, user_traceback
 from barrel_p2p.process.results import NOREPLY, Marker, Stop
 from barrel_p2p.process.server_loop import ServerLoop
 from barrel_p2p.process.signals import Monitor
@@ -42,7 +44,6 @@ from barrel_p2p.process.steps import cancels_of, is_unwinding
 from barrel_p2p.process.streamed import STREAM
 from barrel_p2p.storage.contract import unavailable
 from barrel_p2p.support.clock import Timers
-from barrel_p2p.support.shown import Shown
 from barrel_p2p.term.types import Atom, ImproperList, Pid, Reference
 
 log = logging.getLogger("barrel_p2p.entities")
@@ -61,6 +62,7 @@ class ProcessHost(Protocol):
     kind: str
     drain_timeout: float
     reminders: OwnReminders
+    health: Health
 
     def tell(self, event: Any) -> None: ...
     def kill(self, entity: EntityLoop) -> None: ...
@@ -106,6 +108,7 @@ class EntityLoop(ServerLoop):
         "_quiet",
         "_taken",
         "_takes_messages",
+        "activity",
         "has_run",
         "is_over",
         "is_starting",
@@ -132,6 +135,7 @@ class EntityLoop(ServerLoop):
         self._takes_messages = False
         self.screens = True
         self.key = key
+        self.activity = Activity(host.health, key)
         self.lease = lease
         self.is_starting = True
         self.has_run = False
@@ -144,6 +148,7 @@ class EntityLoop(ServerLoop):
         self._host.ended(self, reason)
 
     def _enter(self) -> None:
+        self._host.health.begin_start(self, self.activity)
         self.timers = OwnTimers(self.process)
         if isinstance(self.process, BoundedProcess):
             self.process.shed = self._shed
@@ -156,15 +161,14 @@ class EntityLoop(ServerLoop):
         is_call = call_in(message) is not None
         if process.when_full == "drop" and not (is_call and is_reminder(message[2])):
             return  # the class asks for this loss. But a reminder's call has no timeout, and needs an answer
-        why = f"the mailbox of {process.label} {self.key!r} is full, and the entity doesn't keep up"
         if is_call:
+            self._host.health.turned_away(self, self.key, message[2][2] if is_timed(message[2]) else message[2], "shed")
+            why = f"the mailbox of {self.activity} is full, and the entity doesn't keep up"
             refusal = Refused(f"the request was not handled, because {why}: try again later")
             with suppress(BarrelError):  # the channel closes, which the caller learns
                 process.runtime.send_here(None, reply_address(*message[1]), (message[1][1], refusal))
         else:
-            log.error(
-                "a message is lost, because %s. Its sender can't be suspended, so use call: %s", why, Shown(message)
-            )
+            self._host.health.message_lost(self.key, message)
 
     def check_idle(self) -> bool:
         """Return whether this is the last of ``IDLE_CHECKS`` in a row without a message or an open call."""
@@ -190,7 +194,8 @@ class EntityLoop(ServerLoop):
         if not host.may_serve():
             raise unavailable(f"{host.context.name} has lost the quorum of {host.kind!r}, so it saves nothing")
         try:
-            await self.lease.save(state)
+            with host.health.saving(self.activity):
+                await self.lease.save(state)
         except StaleEpoch:
             why = "another process has taken over the key" if host.is_running(self) else "its process has ended"
             host.replace(self)
@@ -203,8 +208,13 @@ class EntityLoop(ServerLoop):
         else:
             self._postponed[name] = seconds
 
-    async def _handle_reminder(self, name: str) -> Any:
-        result = await super()._callback("handle_reminder", name)
+    async def _handle_reminder(self, at_ms: int, name: str) -> Any:
+        self._host.health.reminder_late(self.key, name, (self._host.context.wall_ms() - at_ms) / 1000)
+        result = await self._callback("handle_reminder", name)  # It reports an exception.
+        if isinstance(result, Refused):
+            self._host.health.reminder_failed(self.key, name, result)
+        else:
+            self._host.health.reminder_done(self.key, name)
         if name in self._postponed and not isinstance(result, Refused):
             await self.remind_after(name, self._postponed[name])
         return result
@@ -304,28 +314,41 @@ class EntityLoop(ServerLoop):
         return message is WAKE or super()._passes_suspension(message)
 
     async def _callback(self, callback: str, *arguments: Any) -> Any:
-        ref = reference_of(arguments[1]) if callback == "handle_call" else None
-        if ref is None:
-            return await super()._callback(callback, *arguments)
-        request, from_ = arguments
-        if is_timed(request):
-            _, timeout, request = request
-            process = self.process
-            waits = is_awaited(process, from_, ref)
-            if self._backlog is not None:
-                if verdict := self._backlog.verdict(ref, timeout, self._host.context.now(), is_awaited=waits):
-                    return verdict
-            elif not waits:
-                return NOREPLY
-            if self._host.refuses(from_[0].node, timeout):
-                return SHED
-        elif is_signal(request, STREAM, 3) and not is_awaited(self.process, from_, ref):
-            return NOREPLY
-        self._taken[ref] = None
-        if is_reminder(request):
-            result = await self._host.reminders.handle(self.key, request, self._handle_reminder)
+        request: Any = None
+        health, ref = self._host.health, None
+        if callback == "handle_call":
+            request, from_ = arguments
+            ref = reference_of(from_)
+        if ref is not None:
+            verdict = None
+            if is_timed(request):
+                _, timeout, request = request
+                arguments = request, from_
+                waits = is_awaited(self.process, from_, ref)
+                if self._backlog is not None:
+                    verdict = self._backlog.verdict(ref, timeout, self._host.context.now(), is_awaited=waits)
+                elif not waits:
+                    verdict = NOREPLY
+                if verdict is None and self._host.refuses(from_[0].node, timeout):
+                    verdict = SHED
+            elif is_signal(request, STREAM, 3) and not is_awaited(self.process, from_, ref):
+                verdict = NOREPLY
+            if verdict is not None:
+                health.turned_away(self, self.key, request, "shed" if verdict is SHED else "dropped")
+                return verdict
+            self._taken[ref] = None
+        if ref is not None and is_reminder(request):
+            result = await self._host.reminders.handle(self.key, request, partial(self._handle_reminder, request[2]))
         else:
-            result = await super()._callback(callback, request, from_)
+            health.begin(self, self.activity, callback, request)
+            try:
+                result = await ServerLoop._callback(self, callback, *arguments)
+            except BaseException as raised:
+                health.abort(self.activity, raised)
+                raise
+            health.end(self.activity, result)
+        if ref is None:
+            return result
         if result is NOREPLY:
             self._taken[ref] = name_of(request)
             if len(self._taken) > MANY_TAKEN:
@@ -334,6 +357,16 @@ class EntityLoop(ServerLoop):
             del self._taken[ref]
         return result
 
+    def _runs_beside(self, task: asyncio.Task[Any]) -> None:
+        self._host.health.runs_beside(self.activity, task)
+
+    def _log(self, callback: str, about: Any, error: BaseException) -> None:
+        self._host.health.crashed(self, self.activity, callback, about, error)
+
+    def _log_stop(self, callback: str, about: Any, stop: Stop) -> None:
+        if not is_orderly(stop.reason):
+            self._host.health.crashed(self, self.activity, callback, about, stop)
+
     # --- the end ------------------------------------------------------------------------------------------------------
 
     def ask_to_end(self, *, is_idle: bool) -> None:
@@ -341,8 +374,14 @@ class EntityLoop(ServerLoop):
         if self._ending is None:
             ending = self._ending = _Ending(self._open_calls(), Timers(self._host.context), is_idle)
             ending.alarms.start("poll", POLL_INTERVAL_S, self._poll, ending)
-            ending.alarms.start("cut", self._host.drain_timeout, self._cut, ending)
+            limit = f"its drain_timeout of {self._host.drain_timeout:g} s"
+            ending.alarms.start("cut", self._host.drain_timeout, self._cut, ending, limit)
             self._wake()
+
+    def cut_after(self, seconds: float) -> None:
+        """Give a process that was asked to end less time than its ``drain_timeout``."""
+        if self._ending is not None and not self._ending.is_cut:
+            self._ending.alarms.start("cut", seconds, self._cut, self._ending, f"{seconds:g} s")
 
     def _poll(self, ending: _Ending) -> None:
         if not self._takes_messages:
@@ -354,17 +393,17 @@ class EntityLoop(ServerLoop):
             ending.lingers = True
             self._host.tell(events.Lingers(self.key))
 
-    def _cut(self, ending: _Ending) -> None:
+    def _cut(self, ending: _Ending, limit: str) -> None:
         ending.is_cut = True
         ending.alarms.start("kill", HAND_OVER_S, self._kill)
         if self._takes_messages and self.process.task is not None:
-            text = "%s of %r is still busy after its drain_timeout of %g s, and is interrupted. Calls that fail: %d"
-            log.error(text, self.process.label, self.key, self._host.drain_timeout, len(self._open_calls()))
+            text = "%s is still busy after %s, and is interrupted. Calls that fail: %d"
+            log.error(text, self.activity, limit, len(self._open_calls()), extra=self.activity.fields())
             ending.is_interrupted = self.process.task.cancel()
 
     def _kill(self) -> None:
-        text = "%s of %r has not ended %g s after its drain_timeout, and is killed. What it has not saved is lost"
-        log.error(text, self.process.label, self.key, HAND_OVER_S)
+        text = "%s has not ended %g s after its drain_timeout, and is killed. What it has not saved is lost"
+        log.error(text, self.activity, HAND_OVER_S, extra=self.activity.fields())
         self._host.kill(self)
 
     def _stop_reason(self, end: BaseException) -> Any:
@@ -393,8 +432,9 @@ class EntityLoop(ServerLoop):
         except BaseException as error:
             if is_unwinding(error, self.process, cancels):
                 raise
-            text = "%s of %r moves without what it has done since its last save: %r"
-            log.error(text, self.server._title, self.key, error, exc_info=user_traceback(error))
+            text = "%s moves without what it has done since its last save: %r"
+            extra = self.activity.fields() | {"method": "handoff"}
+            log.error(text, self.activity, error, exc_info=user_traceback(error), extra=extra)
         self.is_over = True
 
     def _leave(self) -> None:

@@ -21,7 +21,7 @@ from msgspec import Struct, field, structs
 
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.entities.hosts.views import Views
-from barrel_p2p.entities.keys import Key
+from barrel_p2p.entities.keys import Key, log_fields
 from barrel_p2p.entities.wire import ENTITIES, TIMER
 from barrel_p2p.errors import BarrelError, EncodeError
 from barrel_p2p.process.process import Process
@@ -260,7 +260,8 @@ class LeftTimers:
                 self._send(key, timer.message)
 
     def _lose(self, key: Key, why: str, message: Any) -> None:
-        log.error("a timer of %s %r is lost, because %s: %s", self._kind, key, why, Shown(message))
+        text = "a timer of %s %r is lost, because %s: %s"
+        log.error(text, self._kind, key, why, Shown(message), extra=log_fields(self._kind, key))
 
 
 def _equal(one: Any, other: Any) -> bool:

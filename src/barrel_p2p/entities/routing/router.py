@@ -16,7 +16,7 @@ from barrel_p2p._native import Waiter
 from barrel_p2p.distribution.announcement import Feature
 from barrel_p2p.distribution.channel import Channel
 from barrel_p2p.distribution.context import ServiceContext
-from barrel_p2p.entities.keys import Key
+from barrel_p2p.entities.keys import Key, log_fields
 from barrel_p2p.entities.routing import routes
 from barrel_p2p.entities.routing.routes import Routes
 from barrel_p2p.entities.wire import FIND, FIND_ALL, MAX_BYTES, MAX_KEYS, PING, PONG, PeerLost, read, to_ms
@@ -29,16 +29,19 @@ from barrel_p2p.errors import (
     EncodeError,
     StateUnavailable,
 )
-from barrel_p2p.process.call import WITHIN, isolated, overloaded
+from barrel_p2p.metrics.instruments import CALLS
+from barrel_p2p.process.call import GEN_CAST, WITHIN, isolated, overloaded
 from barrel_p2p.process.isolation import Isolation
 from barrel_p2p.process.names import Resolver, entity
 from barrel_p2p.process.process import Gate, Process
-from barrel_p2p.process.reasons import NOCONNECTION, TIMEOUT
+from barrel_p2p.process.reasons import NOCONNECTION, TIMEOUT, is_signal
 from barrel_p2p.process.signals import Monitor
+from barrel_p2p.process.traced import Within
 from barrel_p2p.support.machine import Driver
 from barrel_p2p.support.reason_text import reason_text
 from barrel_p2p.support.shown import Shown
 from barrel_p2p.support.tasks import start_task
+from barrel_p2p.support.traces import outside_of_traces
 from barrel_p2p.term.keys import term_key
 from barrel_p2p.term.size import weigh
 from barrel_p2p.term.types import Atom, Pid
@@ -63,6 +66,7 @@ class _Message:
     key: Key
     message: Any
     size: int
+    within: Within | None  # the trace context of its sender
 
 
 class _Question(Struct, frozen=True):
@@ -122,7 +126,7 @@ class Router(Driver, Resolver):
                 self.tell(routes.Missed(kind, known, pid))
         now = self._context.now()
         if timeout is not None and self._routes.refuses(kind, known, timeout, now):
-            raise overloaded(entity(kind, known.term))
+            raise self._shed(kind, known)
         found: asyncio.Future[Pid] = self._runtime.loop.create_future()
         self.tell(routes.Wanted(kind, known, found, inf if timeout is None else now + timeout))
         try:
@@ -171,10 +175,16 @@ class Router(Driver, Resolver):
             self._send_to(pid, sender, message)
         else:
             kind, key = name
-            self.send(kind, Key(self._snapshots.copy(key)), sender, self._snapshots.copy(message))
+            capture = self._runtime.tracing.capture
+            within = None if capture is None else capture()
+            self.send(kind, Key(self._snapshots.copy(key)), sender, self._snapshots.copy(message), within)
 
     def _send_to(self, pid: Pid, sender: Process | None, message: Any) -> None:
-        self._runtime.send_here(sender, pid, isolated(self._runtime.find(pid), message))
+        process = self._runtime.find(pid)
+        message = isolated(process, message)
+        if process is not None and self._runtime.tracing.capture is not None and is_signal(message, GEN_CAST, 2):
+            message = self._runtime.tracing.local(message)
+        self._runtime.send_here(sender, pid, message)
 
     def whereis_name(self, name: Any) -> Coroutine[Any, Any, Pid]:
         return self.find_name(name, (), None)
@@ -186,7 +196,7 @@ class Router(Driver, Resolver):
 
     # --- messages that wait -------------------------------------------------------------------------------------------
 
-    def send(self, kind: str, key: Key, sender: Process | None, message: Any) -> None:
+    def send(self, kind: str, key: Key, sender: Process | None, message: Any, within: Within | None = None) -> None:
         """Send to an entity as soon as its pid is known. Raise ChannelOverflow if too much waits already."""
         try:
             size = weigh(message)
@@ -198,7 +208,7 @@ class Router(Driver, Resolver):
                 "senders await now and then"
             )
         self._bytes += size
-        waiting = _Message(kind, key, message, size)
+        waiting = _Message(kind, key, message, size, within)
         self._waiting[waiting] = None
         self._timers.start(waiting, MAX_WAIT_S, self._give_up, waiting)
         if self._bytes > self._options.send_high_water and sender is not None:
@@ -210,7 +220,7 @@ class Router(Driver, Resolver):
         self.tell(routes.Dropped(kind, key, waiting))
         self._take_out(waiting)
         text = "a message to %s %r is lost, because the entity didn't run within %g s: %s"
-        log.error(text, kind, key, MAX_WAIT_S, Shown(waiting.message))
+        log.error(text, kind, key, MAX_WAIT_S, Shown(waiting.message), extra=log_fields(kind, key))
 
     def _take_out(self, waiting: _Message) -> None:
         self._timers.cancel(waiting)
@@ -272,7 +282,12 @@ class Router(Driver, Resolver):
             case routes.Fail(kind, key, item, node, reason):
                 self._fail(kind, key, item, node, reason)
             case routes.Refuse(kind, key, item) if isinstance(item, asyncio.Future) and not item.done():
-                item.set_exception(overloaded(entity(kind, key.term)))
+                item.set_exception(self._shed(kind, key))
+
+    def _shed(self, kind: str, key: Key) -> CallTimeout:
+        """Only the caller's node can count a call that was never sent. It doesn't look into the request."""
+        self._context.telemetry.count(CALLS, kind, "init", "shed")
+        return overloaded(entity(kind, key.term))
 
     def _send_questions(self) -> None:
         questions, self._questions = self._questions, {}
@@ -295,9 +310,10 @@ class Router(Driver, Resolver):
         else:
             self._take_out(item)
             try:
-                self._send_to(pid, None, item.message)
+                with (item.within or outside_of_traces)():
+                    self._send_to(pid, None, item.message)
             except BarrelError as error:
-                log.error("a message to %s %r is lost: %s", kind, key, error)
+                log.error("a message to %s %r is lost: %s", kind, key, error, extra=log_fields(kind, key))
 
     def _fail(self, kind: str, key: Key, item: Any, node: Atom, reason: Any) -> None:
         if isinstance(item, asyncio.Future):
@@ -307,7 +323,7 @@ class Router(Driver, Resolver):
         elif isinstance(item, _Message):
             self._take_out(item)
             text = "a message to %s %r is lost, because the entity did not start on %s: %s"
-            log.error(text, kind, key, node, Shown(item.message))
+            log.error(text, kind, key, node, Shown(item.message), extra=log_fields(kind, key))
 
     def stop(self) -> None:
         super().stop()
@@ -315,7 +331,9 @@ class Router(Driver, Resolver):
         self._gate.open()
         for waiting in islice(self._waiting, MAX_LOGGED):
             text = "a message to %s %r is lost, because this node stops and the entity doesn't run: %s"
-            log.error(text, waiting.kind, waiting.key, Shown(waiting.message))
+            log.error(
+                text, waiting.kind, waiting.key, Shown(waiting.message), extra=log_fields(waiting.kind, waiting.key)
+            )
         if len(self._waiting) > MAX_LOGGED:
             log.error("%d more messages to entities are lost in the same way", len(self._waiting) - MAX_LOGGED)
         self._waiting.clear()

@@ -1,0 +1,394 @@
+"""Watches the entities of one kind on a host: their metrics, their spans, and what is wrong with them.
+
+Each call passes ``begin`` and ``end``, so these two do as little as they can. An entity that waits costs nothing.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
+from functools import partial
+from heapq import nlargest
+from math import inf
+from operator import itemgetter
+from typing import Any, Final
+
+from barrel_p2p.distribution.context import ServiceContext
+from barrel_p2p.entities.hosting.problems import Line, Problem, Problems, What
+from barrel_p2p.entities.keys import Key, log_fields, text_of
+from barrel_p2p.errors import Refused
+from barrel_p2p.metrics import instruments
+from barrel_p2p.metrics.telemetry import Buckets, Values
+from barrel_p2p.process.methods import KEYWORDS, methods_of
+from barrel_p2p.process.reasons import is_orderly, is_signal, user_traceback
+from barrel_p2p.process.results import Stop
+from barrel_p2p.process.server_loop import ServerLoop
+from barrel_p2p.process.stacks import waits_at
+from barrel_p2p.process.streamed import STREAM
+from barrel_p2p.process.subject import Subject
+from barrel_p2p.process.traced import Span
+from barrel_p2p.support.clock import Timers, precise_clock
+from barrel_p2p.support.reason_text import reason_text
+from barrel_p2p.support.shown import printable, shown
+from barrel_p2p.term.types import Atom
+
+STUCK_S: Final = 10.0  # A method is stuck if it holds up its key for so long. That is twice the default timeout.
+LATE_S: Final = 60.0  # A reminder is reported if it runs so late. A failover takes less.
+MAX_STUCK: Final = 100  # So many stuck entities are listed, the oldest first.
+BUSIEST: Final = 5  # So many keys are listed as the busiest.
+RATE_S: Final = 1.0  # Their rates are measured over at least this time.
+QUICK_S: Final = instruments.CALL_DURATION.bounds[0]
+
+INIT, CALL, CAST, REMINDER = "init", "handle_call", "handle_cast", "handle_reminder"
+_ORDERS: Final = (Refused, Stop)
+
+
+class _Method:
+    """The calls of one method that have run. Those without another outcome were ``ok``."""
+
+    __slots__ = ("durations", "name", "not_ok")
+
+    def __init__(self, name: str, durations: Buckets) -> None:
+        self.name = name
+        self.durations = durations
+        self.not_ok = 0
+
+
+class Activity(Subject):
+    """What one entity does. It is the label of the entity's process."""
+
+    __slots__ = ("began", "has_crashed", "health", "key", "method", "span", "taken")
+
+    def __init__(self, health: Health, key: Key) -> None:
+        self.health = health
+        self.key = key
+        self.method = health.starting
+        self.began = 0.0
+        self.span: Span | None = None
+        self.has_crashed = False
+        self.taken = 0  # So many messages were handled when the busiest keys were last looked for.
+
+    def __str__(self) -> str:
+        return f"{self.health.kind} {text_of(self.key.term)}"
+
+    def fields(self) -> dict[str, str]:
+        return log_fields(self.health.kind, self.key, self.method.name)
+
+    def blocked(self, function: Any, where: str, seconds: float) -> None:
+        method = INIT if self.method is self.health.starting else getattr(function, "__name__", self.method.name)
+        text = "has blocked the event loop for %.1f s in %s%s: run slow code by `await offload(...)`"
+        line = Line(logging.WARNING, text, (seconds, getattr(function, "__qualname__", method), where))
+        self.health.report("blocking", self.key, method, f"blocked the event loop for {seconds:.1f} s", line)
+
+
+class Health:
+    """The health of one kind on this host."""
+
+    def __init__(self, context: ServiceContext, kind: str) -> None:
+        self.kind = kind
+        self._context = context
+        self._telemetry = context.telemetry
+        self._listeners = context.telemetry.listeners
+        self._tracing = context.runtime.tracing
+        self._clock = precise_clock(context.runtime.loop)
+        self._problems = Problems(context, kind)
+        self._timers = Timers(context)
+        self._methods: dict[str, _Method] = {}  # These are marked methods and callbacks, so their number is bounded.
+        self._marked: dict[str, _Method] = {}
+        self._busy: dict[Activity, ServerLoop] = {}  # These entities run a callback. The oldest comes first.
+        self._is_watching = False
+        self._watched_until = -inf  # The callbacks that began until then have been reported as stuck.
+        self._busiest: list[tuple[Key, float]] = []
+        self._busiest_at = context.now()
+        self.starting = _Method(INIT, Buckets(()))
+
+    def stop(self) -> None:
+        self._timers.close()
+        self._problems.stop()
+
+    # --- calls --------------------------------------------------------------------------------------------------------
+
+    def begin(self, entity: ServerLoop, activity: Activity, callback: str, request: Any = None) -> None:
+        """An entity begins a callback. Only ``handle_call`` has a ``request``."""
+        if entity.methods is None or request is None:
+            method = self._methods.get(callback)
+        else:
+            name = request[0] if type(request) is tuple and request else request
+            method = self._marked.get(name) if type(name) is Atom else None
+        activity.method = method or self._method(entity, callback, request)
+        if self._tracing.spans is not None and callback in (CALL, CAST, REMINDER):
+            key = activity.fields()["key"]
+            activity.span = self._tracing.spans.call(self.kind, key, activity.method.name)
+        self._busy[activity] = entity
+        activity.began = self._clock()
+        if not self._is_watching:
+            self._watch_in(STUCK_S)
+
+    def end(self, activity: Activity, result: Any) -> None:
+        """The callback has returned ``result``."""
+        seconds = self._clock() - activity.began
+        if seconds > QUICK_S or issubclass(type(result), _ORDERS) or activity.span is not None or self._listeners:
+            self._end(activity, _outcome_of(result), result)
+        elif self._busy.pop(activity, None) is not None:
+            durations = activity.method.durations
+            durations.counts[0] += 1
+            durations.total += seconds
+
+    def abort(self, activity: Activity, raised: BaseException) -> None:
+        """The callback has crashed, or was cancelled."""
+        self._end(activity, _outcome_of(raised) if isinstance(raised, Stop) else "interrupted", raised)
+
+    def runs_beside(self, activity: Activity, task: asyncio.Task[Any]) -> None:
+        """The call goes on in a task, and no longer holds up its key."""
+        span = self._leave(activity)
+        task.add_done_callback(partial(self._task_ended, activity.method, activity.began, span))
+
+    def _end(self, activity: Activity, outcome: str, result: Any) -> None:
+        if activity in self._busy:
+            self._count(activity.method, activity.began, self._leave(activity), outcome, result)
+
+    def _leave(self, activity: Activity) -> Span | None:
+        self._busy.pop(activity, None)
+        span, activity.span = activity.span, None
+        if span is not None:
+            span.leave()
+        return span
+
+    def _task_ended(self, method: _Method, began: float, span: Span | None, task: asyncio.Task[Any]) -> None:
+        if task.cancelled():
+            self._count(method, began, span, "interrupted", None)
+        elif (error := task.exception()) is not None and not isinstance(error, _ORDERS):
+            self._count(method, began, span, "crashed", error)
+        else:
+            result = task.result() if error is None else error
+            self._count(method, began, span, _outcome_of(result), result)
+
+    def _count(self, method: _Method, began: float, span: Span | None, outcome: str, result: Any) -> None:
+        self._telemetry.record(instruments.CALL_DURATION, self._clock() - began, self.kind, method.name)
+        if outcome != "ok":
+            method.not_ok += 1
+            self._telemetry.count(instruments.CALLS, self.kind, method.name, outcome)
+        if span is not None:
+            span.end(None if outcome == "ok" else _error_type(result) or outcome)
+
+    def _method(self, entity: ServerLoop, callback: str, request: Any) -> _Method:
+        name = _marked_name(entity, request) or callback
+        method = self._methods.get(name)
+        if method is None:
+            durations = self._telemetry.buckets(instruments.CALL_DURATION, self.kind, name)
+            method = self._methods[name] = _Method(name, durations)
+            if name != callback:
+                self._marked[name] = method
+        return method
+
+    def ok_calls(self) -> Iterator[tuple[Values, float]]:
+        """The series of ``CALLS`` that are not counted one by one."""
+        for name, method in self._methods.items():
+            yield (self.kind, name, "ok"), sum(method.durations.counts) - method.not_ok
+
+    def turned_away(self, entity: ServerLoop, key: Key, request: Any, outcome: str) -> None:
+        """A call was ``dropped`` because nobody waits for it, or ``shed`` because it would be answered too late."""
+        method = _marked_name(entity, request) or CALL
+        self._telemetry.count(instruments.CALLS, self.kind, method, outcome)
+        if outcome == "shed":
+            waiting = len(entity.process.mailbox)
+            self._problems.note("overloaded", key, method, f"refuses calls; {waiting} messages wait")
+
+    def message_lost(self, key: Key, message: Any) -> None:
+        """A full mailbox has turned away a message that is no call."""
+        self._telemetry.count(instruments.CALLS, self.kind, CAST, "shed")
+        text = "doesn't keep up, and a message is lost, because its mailbox is full. Its sender can't be suspended, so "
+        line = Line(logging.ERROR, text + "use call: %s", (printable(shown(message)),))
+        self.report("overloaded", key, CAST, "its full mailbox loses messages", line)
+
+    @contextmanager
+    def saving(self, activity: Activity) -> Iterator[None]:
+        spans, began, error_type = self._tracing.spans, self._clock(), None
+        span = None if spans is None else spans.save(self.kind, activity.fields()["key"])
+        try:
+            yield
+        except BaseException as error:
+            error_type = type(error).__name__
+            raise
+        finally:
+            outcome = "ok" if error_type is None else "failed"
+            self._telemetry.record(instruments.SAVE_DURATION, self._clock() - began, self.kind, outcome)
+            if span is not None:
+                span.leave()
+                span.end(error_type)
+
+    # --- starts and crashes -------------------------------------------------------------------------------------------
+
+    def begin_start(self, entity: ServerLoop, activity: Activity) -> None:
+        self._busy[activity], activity.began = entity, self._clock()
+        if not self._is_watching:
+            self._watch_in(STUCK_S)
+
+    def end_start(self, activity: Activity, *, is_ok: bool) -> None:
+        self._busy.pop(activity, None)
+        self._telemetry.count(instruments.STARTS, self.kind, "ok" if is_ok else "failed")
+
+    def not_fetched(self, key: Key, text: str, error: BaseException, *, has_trace: bool = True) -> None:
+        """A start has failed before ``init``."""
+        self._telemetry.count(instruments.STARTS, self.kind, "failed")
+        self.not_started(key, text, error, has_trace=has_trace)
+
+    def not_started(self, key: Key, text: str, error: BaseException, *, has_trace: bool = True) -> None:
+        detail = text_of(error) if has_trace else printable(str(error))
+        line = Line(logging.ERROR, f"{text}: %s", (detail,), _cause(error), has_trace and user_traceback(error))
+        self.report("crashing", key, INIT, detail, line)
+
+    def starts_refused(self, terms: list[Any]) -> None:
+        """The host has more starts than it can do in time."""
+        if terms:
+            self._telemetry.count(instruments.STARTS, self.kind, "shed", by=len(terms))
+            self._problems.note("overloaded", Key(terms[0]), INIT, "its host refuses to start more keys")
+
+    def crashed(self, entity: ServerLoop, activity: Activity, callback: str, about: Any, why: Any) -> None:
+        """A callback has raised the exception ``why``, or has returned a ``Stop`` with an abnormal reason."""
+        method = (_marked_name(entity, about) if callback == CALL else None) or callback
+        self._count_crash(activity)
+        if isinstance(why, Stop):
+            verb, detail, cause, trace = "stops", reason_text(why.reason), None, None
+        elif callback == REMINDER:
+            self.reminder_failed(activity.key, about, why)
+            return
+        else:
+            verb, detail, cause, trace = "crashed", printable(shown(why)), _cause(why), user_traceback(why)
+        where = f"{type(entity.server).__name__}.{method}"
+        line = Line(logging.ERROR, f"{verb} in %s: %s. It handled %s", (where, detail, text_of(about)), cause, trace)
+        self.report("crashing", activity.key, method, detail, line)
+
+    def ended(self, activity: Activity, reason: Any, *, is_expected: bool) -> None:
+        """A process has ended. An exit signal or a full mailbox ends it without an exception in a callback."""
+        self._busy.pop(activity, None)
+        if not (is_expected or activity.has_crashed or is_orderly(reason)):
+            self._count_crash(activity)
+            method, detail = activity.method.name, reason_text(reason)
+            line = Line(logging.ERROR, "has ended in or after %s: %s", (method, detail))
+            self.report("crashing", activity.key, method, detail, line)
+
+    def _count_crash(self, activity: Activity) -> None:
+        if not activity.has_crashed:
+            activity.has_crashed = True
+            self._telemetry.count(instruments.CRASHES, self.kind)
+
+    # --- reminders ----------------------------------------------------------------------------------------------------
+
+    def reminder_late(self, key: Key, name: str, seconds: float) -> None:
+        """A reminder begins ``seconds`` after its time. Call this for each reminder, however small the delay is."""
+        self._telemetry.record(instruments.REMINDER_DELAY, max(0.0, seconds), self.kind)
+        if seconds >= LATE_S and not self._problems.has("reminder fails", key, REMINDER, name=name):
+            line = Line(logging.WARNING, "runs handle_reminder(%s) %.0f s late", (text_of(name), seconds), name)
+            self.report("reminder late", key, REMINDER, f"{text_of(name)}: {seconds:.0f} s late", line, name=name)
+
+    def reminder_failed(self, key: Key, name: str, error: BaseException) -> None:
+        """``crashed`` calls this for an exception of ``handle_reminder``. Call it for other failures."""
+        self._telemetry.count(instruments.REMINDER_FAILURES, self.kind)
+        trace = None if isinstance(error, Refused) else user_traceback(error)
+        arguments = (text_of(name), printable(shown(error)))
+        line = Line(logging.ERROR, "failed in handle_reminder(%s): %s", arguments, (name, _cause(error)), trace)
+        self.report("reminder fails", key, REMINDER, f"{text_of(name)}: {text_of(error)}", line, name=name)
+
+    def reminder_done(self, key: Key, name: str) -> None:
+        """A reminder has succeeded, or was cancelled."""
+        self._problems.solved("reminder fails", key, REMINDER, name=name)
+
+    # --- what is wrong ------------------------------------------------------------------------------------------------
+
+    def report(self, what: What, key: Key, method: str, detail: str, line: Line, *, name: str | None = None) -> None:
+        self._problems.note(what, key, method, detail, name=name)
+        self._problems.log(what, key, method, line)
+
+    def problems(self) -> list[Problem]:
+        """The entities that are stuck now, and those that have had a problem recently."""
+        now, ahead, stuck = self._context.now(), self._context.now() - self._clock(), []
+        for activity, entity in self._stuck():
+            detail = f"waits at {_waits_at(entity)[-1]}; {len(entity.process.mailbox)} messages wait"
+            stuck.append(Problem("stuck", activity.key, activity.method.name, detail, activity.began + ahead, now))
+            if len(stuck) == MAX_STUCK:
+                break
+        return stuck + self._problems.listed()
+
+    def count_stuck(self) -> int:
+        return sum(1 for _ in self._stuck())
+
+    def busiest(self, entities: Iterable[tuple[Activity, int]]) -> list[tuple[Key, float]]:
+        """The keys with the most messages a second since the last look. ``entities`` have their numbers of messages."""
+        seconds = self._context.now() - self._busiest_at
+        if seconds >= RATE_S:
+            rates = []
+            for activity, taken in entities:
+                if taken > activity.taken:
+                    rates.append((activity.key, (taken - activity.taken) / seconds))
+                    activity.taken = taken
+            self._busiest, self._busiest_at = nlargest(BUSIEST, rates, key=itemgetter(1)), self._context.now()
+        return self._busiest
+
+    def _stuck(self) -> Iterator[tuple[Activity, ServerLoop]]:
+        latest = self._clock() - STUCK_S
+        for activity, entity in self._busy.items():
+            if activity.began > latest:
+                return
+            yield activity, entity
+
+    def _watch_in(self, seconds: float) -> None:
+        self._is_watching = True
+        self._timers.start("watch", seconds, self._watch)
+
+    def _watch(self) -> None:
+        """Warn once of each callback that has become stuck. One timer serves all callbacks."""
+        now, self._is_watching = self._clock(), False
+        reported, self._watched_until = self._watched_until, now - STUCK_S
+        for activity, entity in self._busy.items():
+            if activity.began > self._watched_until:
+                self._watch_in(max(activity.began - self._watched_until, STUCK_S / 10))
+                return
+            if activity.began > reported:
+                text = "is stuck in %s for %.0f s, and %d messages wait. `barrel entities restart` ends it. It waits at"
+                method, stack = activity.method.name, "\n".join(_waits_at(entity))
+                arguments = (method, now - activity.began, len(entity.process.mailbox), stack)
+                self._problems.log("stuck", activity.key, method, Line(logging.WARNING, text + "\n%s", arguments))
+
+
+def _marked_name(entity: ServerLoop, request: Any) -> str | None:
+    """The marked method that a request calls."""
+    if is_signal(request, STREAM, 3):
+        request = request[2]
+    if is_signal(request, KEYWORDS, 3):
+        request = request[1]
+    name = request[0] if type(request) is tuple and request else request
+    return str(name) if isinstance(name, str) and name in methods_of(type(entity.server)) else None
+
+
+def _outcome_of(result: Any) -> str:
+    if isinstance(result, Refused):
+        return "refused"
+    return "crashed" if isinstance(result, Stop) and not is_orderly(result.reason) else "ok"
+
+
+def _error_type(result: Any) -> str | None:
+    if not isinstance(result, Stop):
+        return type(result).__name__ if isinstance(result, Exception) else None
+    match result.reason:
+        case (("exception", str(name), _), _):
+            return name
+    return None
+
+
+def _cause(error: BaseException) -> Any:
+    """Errors of one class from one line are repetitions, whatever their texts say."""
+    trace = error.__traceback__
+    while trace is not None and trace.tb_next is not None:
+        trace = trace.tb_next
+    return type(error), trace and (trace.tb_frame.f_code.co_filename, trace.tb_lineno)
+
+
+def _waits_at(entity: ServerLoop) -> list[str]:
+    """A stream that holds up its key runs in the newest task."""
+    places = waits_at(entity.process.coro)
+    if not places and entity.methods is not None and entity.methods.running:
+        places = waits_at(next(reversed(entity.methods.running)).get_coro())
+    return places or ["no line of the program"]

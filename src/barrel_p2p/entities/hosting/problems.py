@@ -1,0 +1,136 @@
+"""What has recently gone wrong with the entities of one kind: for the log, the dashboard and ``barrel top``.
+
+The first occurrence of a problem is logged. Repetitions are counted, and one line in each period gives their number.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections import Counter
+from collections.abc import Hashable
+from typing import Any, Final, Literal
+
+from msgspec import Struct
+
+from barrel_p2p.entities.keys import Key, log_fields, text_of
+from barrel_p2p.support.clock import Clock, Timers
+
+log = logging.getLogger("barrel_p2p.entities")
+
+What = Literal["crashing", "stuck", "blocking", "overloaded", "reminder fails", "reminder late"]
+
+# None of these bounds was measured.
+PERIOD_S: Final = 60.0
+MAX_LINES: Final = 10  # So many keys get lines of their own for one problem of one method in a period.
+MAX_LISTED: Final = 100  # So many keys are listed with one problem. Those that have been quiet longest go first.
+LISTED_S: Final = 300.0  # A problem is listed for so long after its last occurrence.
+
+
+class Problem(Struct):
+    """``since`` and ``last`` are the times of its first and its latest occurrence."""
+
+    what: What
+    key: Key
+    method: str
+    detail: str
+    since: float
+    last: float
+    count: int = 1
+
+
+class Line(Struct):
+    """A log line. ``text`` follows the kind and the key. A line with the same ``cause`` is a repetition."""
+
+    level: int
+    text: str
+    arguments: tuple[Any, ...]
+    cause: Hashable = None
+    exc_info: Any = None
+
+
+class _Logged(Struct):
+    key: Key
+    line: Line
+    repetitions: int = 0
+
+
+class Problems:
+    """The problems of one kind on this host."""
+
+    def __init__(self, clock: Clock, kind: str) -> None:
+        self._clock = clock
+        self._kind = kind
+        self._listed: dict[What, dict[Hashable, Problem]] = {}
+        self._logged: dict[tuple[What, str], dict[Hashable, _Logged]] = {}
+        self._unlogged: Counter[tuple[What, str]] = Counter()
+        self._timers = Timers(clock)
+
+    def note(self, what: What, key: Key, method: str, detail: str, *, name: str | None = None) -> None:
+        """List a problem. ``name`` tells the reminders of a key apart."""
+        now, listed, id = self._clock.now(), self._listed.setdefault(what, {}), (key.id, method, name)
+        problem = listed.pop(id, None)
+        if problem is None or now - problem.last > LISTED_S:
+            problem = Problem(what, key, method, detail, now, now, 0)
+        problem.detail, problem.last, problem.count = detail, now, problem.count + 1
+        listed[id] = problem
+        if len(listed) > MAX_LISTED:
+            del listed[next(iter(listed))]
+        self._keep_ticking()
+
+    def solved(self, what: What, key: Key, method: str, *, name: str | None = None) -> None:
+        if listed := self._listed.get(what):
+            listed.pop((key.id, method, name), None)
+
+    def has(self, what: What, key: Key, method: str, *, name: str | None = None) -> bool:
+        return (key.id, method, name) in self._listed.get(what, ())
+
+    def listed(self) -> list[Problem]:
+        oldest = self._clock.now() - LISTED_S
+        return [each for listed in self._listed.values() for each in listed.values() if each.last >= oldest]
+
+    def log(self, what: What, key: Key, method: str, line: Line) -> None:
+        """Log a line, unless it is a repetition or too many keys have the same problem."""
+        logged = self._logged.setdefault((what, method), {})
+        if (earlier := logged.get((key.id, line.cause))) is not None:
+            earlier.repetitions += 1
+        elif len(logged) >= MAX_LINES:
+            self._unlogged[what, method] += 1
+        else:
+            self._write(key, method, line)
+            line.exc_info = None  # A traceback would keep the entity in memory.
+            logged[key.id, line.cause] = _Logged(key, line)
+        self._keep_ticking()
+
+    def stop(self) -> None:
+        self._timers.close()
+        self._end_period()
+
+    def _write(self, key: Key, method: str, line: Line, prefix: str = "") -> None:
+        arguments, extra = (self._kind, text_of(key.term), *line.arguments), log_fields(self._kind, key, method)
+        log.log(line.level, f"{prefix}%s %s {line.text}", *arguments, exc_info=line.exc_info, extra=extra)
+
+    def _keep_ticking(self) -> None:
+        if "period" not in self._timers:
+            self._timers.start("period", PERIOD_S, self._end_period)
+
+    def _end_period(self) -> None:
+        for (what, method), logged in list(self._logged.items()):
+            for id, each in list(logged.items()):
+                if each.repetitions:
+                    times = "once more" if each.repetitions == 1 else f"{each.repetitions} more times"
+                    self._write(each.key, method, each.line, f"{times} within {PERIOD_S:g} s: ")
+                    each.repetitions = 0
+                else:
+                    del logged[id]
+            if not logged:
+                del self._logged[what, method]
+        for (what, method), count in self._unlogged.items():
+            text = "%s: %d more reports of '%s' in %s within %g s were not logged one by one"
+            log.warning(text, self._kind, count, what, method, PERIOD_S, extra={"kind": self._kind, "method": method})
+        self._unlogged.clear()
+        oldest = self._clock.now() - LISTED_S
+        for listed in self._listed.values():
+            for id in [id for id, problem in listed.items() if problem.last < oldest]:
+                del listed[id]
+        if self._logged or any(self._listed.values()):
+            self._keep_ticking()
