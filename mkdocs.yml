@@ -124,6 +124,7 @@ nav:
           - Election: reference/election.md
           - Placement: reference/placement.md
           - Reminders: reference/reminders.md
+          - Subscribers to reminders: reference/reminder-subscribers.md
           - Entities: reference/entities.md
       - Nodes:
           - Node: reference/node.md

@@ -16,7 +16,8 @@ VOTED = [("voted", name) for name in NAMES[:4]]
 
 @promise("election", "partition", "partition-quorum", "tokens", "token-after-partition")
 @promise("placement", "changing-owner")
-@promise("reminders", "split-cluster", "token")
+@promise("reminders", "split-cluster")
+@promise("reminder-subscribers", "token")
 @promise("maps", "convergence")
 @promise("pubsub", "at-most-once")
 @pytest.mark.machines(3)

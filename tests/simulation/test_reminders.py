@@ -12,8 +12,14 @@ import pytest
 
 from barrel_p2p import NotConnected, StoreError, receive, spawn
 from barrel_p2p.cluster.reminders.absence import ALONE_S, REMEMBER_S, SILENT_S
-from barrel_p2p.cluster.reminders.alarms import PER_TURN
-from barrel_p2p.cluster.reminders.mailboxes import SPARE
+from barrel_p2p.cluster.reminders.kinds import is_parked
+from barrel_p2p.cluster.reminders.relay import MAX_PENDING
+from barrel_p2p.cluster.reminders.runs import PER_TURN
+from barrel_p2p.cluster.reminders.subscribers import SPARE
+from barrel_p2p.overlay.hyparview.events import PeerDown
+from barrel_p2p.replication.hlc import to_term
+from barrel_p2p.replication.map_state import Put
+from barrel_p2p.replication.service import Replication
 from barrel_p2p.testing.world import World
 from harness.stories import story
 
@@ -46,7 +52,7 @@ def remind(host, keys, seconds):
 
 
 def stored(host):
-    return host.node.reminders._service._state.map
+    return host.node.reminders._service.copy._state.map
 
 
 def warnings(world, text):
@@ -104,6 +110,7 @@ def test_a_node_that_starts_before_its_network_repeats_nothing(role):
         await away.restart()
         await asyncio.sleep(2 * ALONE_S)
         away.plug_in()
+        await asyncio.sleep(2)  # the join would share a dial that is about to time out
         await away.run(away.node.join, stays.name)
         await asyncio.sleep(15)
         assert fired == Counter([*KEYS, "new"]) and not stored(away)
@@ -235,6 +242,78 @@ async def test_a_client_loses_no_reminder_in_silence(world):
     await remind(client, ["cut off"], 0)
     await client.stop()
     assert warnings(world, "1 reminders of this client may be lost")
+
+
+# --- clients ----------------------------------------------------------------------------------------------------------
+
+
+@story
+async def test_a_client_sets_and_cancels_reminders_without_a_copy(world):
+    fired, handled = Fired(), []
+    hosts = await world.cluster(3, fired.listen)
+    await hosts[0].run(hosts[0].node.reminders.handle, "mail", lambda key, payload: handled.append(payload))
+    await remind(hosts[0], KEYS, 20)
+    client = await world.client(contact_nodes=[hosts[1].name])
+    reminders = client.node.reminders
+    await remind(client, range(3 * MAX_PENDING), 10)
+    await client.run(reminders.cancel, KEYS[0])
+    await client.run(reminders.remind_after, ("mail", 1), 10, {"to": "ann"})
+    await asyncio.sleep(1)
+    assert is_parked(stored(hosts[2]).entry(("mail", 1)))
+    with pytest.raises(ValueError, match="more than 65536 bytes"):
+        await client.run(reminders.remind_after, "large", 1, bytes(70_000))
+    for host in hosts:
+        stored(host)._max = len(stored(host))
+    with pytest.raises(ValueError, match="too many reminders"):
+        await remind(client, ["one more"], 1)
+    await asyncio.sleep(30)
+    assert fired == Counter([*KEYS[1:], *range(3 * MAX_PENDING)]) and handled == [{"to": "ann"}]
+    assert not stored(client).tombstones and not stored(client)
+
+
+@pytest.mark.parametrize("how", ["subscribes", "handles"])
+def test_a_client_copies_the_reminders_when_it_begins_to_run_them(how):
+    async def play(world):
+        fired, keys = Fired(), [("mail", key) for key in KEYS]
+        hosts = await world.cluster(2)
+        client = await world.client(contact_nodes=[hosts[0].name])
+        await remind(client, keys, 0)
+        await asyncio.sleep(60)
+        if how == "subscribes":
+            await client.run(fired.listen, client.node)
+        else:
+            await client.run(client.node.reminders.handle, "mail", lambda key, _: fired.update([key]))
+        await asyncio.sleep(20)
+        assert fired == Counter(keys)
+
+    World().play(play)
+
+
+@story
+async def test_a_request_that_a_frozen_member_reads_late_does_not_undo_a_cancel(world):
+    fired = Fired()
+    hosts = await world.cluster(3, fired.listen)
+    client = await world.client(contact_nodes=[hosts[0].name])
+    await remind(client, ["first"], 30)
+    frozen = world.hosts[client.node.reminders._service._relay._member]
+    frozen.freeze(8)
+    await remind(client, ["cancelled", "kept"], 30)
+    await client.run(client.node.reminders.cancel, "cancelled")
+    await asyncio.sleep(60)
+    assert fired == Counter(["first", "kept"]) and not stored(client).tombstones
+
+
+@story
+async def test_members_that_have_only_clients_as_neighbours_still_repair_each_other(world):
+    first, second = await world.cluster(2)
+    client = await world.client(contact_nodes=[first.name, second.name])
+    await asyncio.sleep(5)
+    for host, other in ((first, second), (second, first)):  # as if other clients had taken that place in the view
+        await host.run(host.node._service(Replication)._membership_changed, PeerDown(other.name, "evicted"))
+        assert host.node._service(Replication).neighbours == [client.name]
+    state = first.node.reminders._service.copy._state
+    state.write(Put("missed", (1 << 42, None, to_term(state.clock.last))), state.clock.last >> 32)  # no broadcast
+    await world.until(lambda: list(stored(second)) == ["missed"], within=70)
 
 
 # --- random stories ---------------------------------------------------------------------------------------------------

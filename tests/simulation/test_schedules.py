@@ -29,7 +29,7 @@ def logged(world, level, text):
 
 
 def stored(host):
-    return [key for key in host.node.reminders._service._state.map if not key[0].startswith("$")]
+    return [key for key in host.node.reminders._service.copy._state.map if not key[0].startswith("$")]
 
 
 def remind(host, keys, seconds, payload=None):

@@ -10,8 +10,8 @@ import pytest
 from barrel_p2p.auth import endorsement
 from barrel_p2p.auth import keys as auth_keys
 from barrel_p2p.cluster.election import candidates, votes
-from barrel_p2p.cluster.reminders import alarms, runs
-from barrel_p2p.cluster.reminders import service as reminders
+from barrel_p2p.cluster.reminders import copy as reminders
+from barrel_p2p.cluster.reminders import runs
 from barrel_p2p.disk import files
 from barrel_p2p.distribution import backpressure, key_rotation, logger_proxy, user
 from barrel_p2p.distribution.connect import arbiter, connections, handshake_wire, migration, penalties
@@ -127,7 +127,7 @@ LIMITS = {
     "erlang-subscriptions": [exported.MAX_SUBSCRIPTIONS, exported.MAX_TOPIC, exported.MAX_WAITING],
     "phoenix": [phoenix.MAX_POOL, phoenix.MAX_WAITING],
     "fence-tokens": [candidates.MAX_FENCES, votes.MAX_BALLOTS],
-    "firing": [alarms.PER_TURN],
+    "firing": [runs.PER_TURN],
     "global-reports": [global_driver.MAX_DIALS, global_partitions.MAX_REPORTS, global_partitions.MAX_PARTINGS],
     "waiting-keys": [entity_host.MAX_WANTED, routes.MAX_PIDS],
     "starts": [starts.MIN_WINDOW, starts.MAX_WINDOW],

@@ -39,6 +39,7 @@ class Feature(StrEnum):
     MAILBOXES = "barrel_p2p_mailboxes"
     MIGRATION = "barrel_p2p_paths"
     REFUSAL_CLASSES = "barrel_p2p_refusals"
+    REMINDER_WRITES = "barrel_p2p_reminder_writes"
     REMINDERS = "barrel_p2p_reminders"
     TERM_NAMES = "barrel_p2p_term_names"
     TOPIC_CHANGES = "barrel_p2p_topic_changes"

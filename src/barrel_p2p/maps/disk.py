@@ -18,7 +18,7 @@ from __future__ import annotations
 
 import contextlib
 import logging
-from collections.abc import Collection, Hashable, Iterable, Iterator, Mapping
+from collections.abc import Collection, Generator, Hashable, Iterable, Iterator, Mapping
 from itertools import chain, islice
 from typing import Any, Final
 
@@ -60,7 +60,7 @@ class MapFile:
 
     # --- reading ------------------------------------------------------------------------------------------------------
 
-    def load(self) -> Iterator[None]:
+    def load(self) -> Generator[None]:
         """Read the file in steps. The file is closed if that fails, or if the steps are given up."""
         try:
             yield from self._load()

@@ -11,6 +11,7 @@ from barrel_p2p.cluster.election.api import Election
 from barrel_p2p.cluster.election.service import ElectionService
 from barrel_p2p.cluster.placement.service import PlacementService
 from barrel_p2p.cluster.reminders.api import Reminders
+from barrel_p2p.cluster.reminders.copy import Copy
 from barrel_p2p.cluster.reminders.service import RemindersService
 from barrel_p2p.distribution.context import NodeService
 from barrel_p2p.distribution.kernel import Kernel
@@ -38,6 +39,7 @@ from barrel_p2p.pubsub.api import PubSub
 from barrel_p2p.pubsub.service import PubSubService
 from barrel_p2p.registry.api import Registry
 from barrel_p2p.registry.service import RegistryService
+from barrel_p2p.replication.hlc import Clock
 from barrel_p2p.replication.service import Replication
 from barrel_p2p.storage.embedded.service import EmbeddedStore
 from barrel_p2p.storage.service import Stores
@@ -99,17 +101,20 @@ async def assemble(
     add = services.add
     global_ = add(await GlobalService.open(kernel))
     has_run = was_used(kernel.disk)
+    clock = Clock()
+    reminder_copy = add(Copy(kernel, clock))
+    await reminder_copy.load()
     await kernel.open()
     # Peers are heard at the next await, when all services are there.
     overlay = add(Overlay(kernel, addresses))
     add(overlay.gossip)
-    replication = add(Replication(kernel, overlay))
+    replication = add(Replication(kernel, overlay, clock))
     membership = add(Membership(kernel, overlay, replication))
     add(ErlangChannels(kernel, membership))
     joining = add(JoiningService(kernel, overlay, membership, has_run=has_run))
     add(Maps(kernel.runtime, add(MapsService(kernel, replication, membership, joining))))
     registry = add(RegistryService(kernel, overlay, replication, membership))
-    registry_api = add(Registry(kernel, registry, add(global_.api)))
+    add(Registry(kernel, registry, add(global_.api)))
     groups = add(GroupsService(kernel, replication, membership))
     withdrawal = add(Withdrawal(kernel, [registry, groups]))
     pubsub = add(PubSubService(kernel, overlay, membership))
@@ -118,7 +123,7 @@ async def assemble(
     add(placement.api)
     add(Election(kernel.runtime, add(ElectionService(kernel, replication, membership))))
     reminders = add(
-        RemindersService(kernel, overlay, replication, membership, joining, placement, registry_api, registry)
+        RemindersService(kernel, reminder_copy, overlay, replication, membership, joining, placement, registry)
     )
     add(Reminders(kernel, reminders))
     stores = add(Stores(kernel, add(EmbeddedStore(kernel, membership, joining))))

@@ -54,13 +54,13 @@ class Replication(PeerListener, NodeService):
         clock: Stamps the writes of this node to all its replicas.
     """
 
-    def __init__(self, context: ServiceContext, overlay: Overlay) -> None:
+    def __init__(self, context: ServiceContext, overlay: Overlay, clock: Clock) -> None:
         self._context = context
         self._broadcasts = overlay.broadcasts
         overlay.listen(self._membership_changed)
         self._replicas: dict[Atom, ReplicaDriver] = {}
         self._neighbours: dict[Atom, bool] = {}  # whether it is a Python node
-        self.clock = Clock()
+        self.clock = clock
         context.serve(COPIES, self._received)
         context.listen(self)
 

@@ -12,8 +12,8 @@ from typing import Any, Final
 from barrel_p2p.cluster.election.candidates import MAX_FENCES
 from barrel_p2p.cluster.election.service import CANDIDATES
 from barrel_p2p.cluster.election.votes import MAX_BALLOTS
-from barrel_p2p.cluster.reminders.alarms import STALE
-from barrel_p2p.cluster.reminders.service import REMINDERS
+from barrel_p2p.cluster.reminders.copy import REMINDERS
+from barrel_p2p.cluster.reminders.runs import STALE
 from barrel_p2p.groups.service import GROUPS
 from barrel_p2p.maps.map import PREFIX
 from barrel_p2p.membership.owned_map import MAX_GONE
@@ -99,7 +99,7 @@ def of_tables(scenario: Scenario, members: int) -> dict[str, int]:
         "._ballots": MAX_BALLOTS,
         "_votes.machine._waiting": MAX_BALLOTS,
         "._alarms": 2 * MAX_ENTRIES + STALE,
-        "._due": MAX_ENTRIES,
+        "._jobs": MAX_ENTRIES,
         "._queues._peers": send_queues.MAX_QUEUES,
         "._queues._peers[].queue": send_queues.MAX_QUEUED,
         ".seen._spans": version_vector.MAX_WRITERS,

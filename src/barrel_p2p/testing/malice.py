@@ -14,7 +14,8 @@ from random import Random
 from typing import Any, Final
 
 from barrel_p2p.cluster.election.service import CANDIDATES, VOTES
-from barrel_p2p.cluster.reminders.service import LISTENERS, REMINDERS
+from barrel_p2p.cluster.reminders.copy import REMINDERS
+from barrel_p2p.cluster.reminders.subscribers import LISTENERS
 from barrel_p2p.distribution.control import Op
 from barrel_p2p.entities.wire import ENTITIES
 from barrel_p2p.errors import DecodeError, EncodeError

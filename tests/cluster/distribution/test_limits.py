@@ -153,7 +153,7 @@ class Ways:
         await until(lambda: len(self.there.groups.which()) > count)
 
     async def reminder(self, shape, size):
-        theirs = self.there.reminders._service._state.map
+        theirs = self.there.reminders._service.copy._state.map
         count = len(theirs)
         await self.here.reminders.remind_after(next(numbers), 3600, SHAPES[shape](size))
         await until(lambda: len(theirs) > count)

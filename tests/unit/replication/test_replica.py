@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from barrel_p2p.cluster.election.candidates import Candidates
-from barrel_p2p.cluster.reminders import alarms
+from barrel_p2p.cluster.reminders import kinds
 from barrel_p2p.membership.erlang_leases import ErlangLeases, Heartbeat
 from barrel_p2p.membership.lease_table import NodeAlive, NodeDead
 from barrel_p2p.membership.owned_map import KEEP_DEAD_MS
@@ -509,7 +509,7 @@ NONSENSE: list[Any] = [
         lambda: RegistryState(A, NOW),
         lambda: ErlangLeases(A),
         lambda: Candidates(A, NOW, clock=Clock()),
-        lambda: MapState(A, NOW, rules=Rules(check=alarms.check)),
+        lambda: MapState(A, NOW, rules=Rules(check=kinds.check)),
     ],
 )
 def test_nonsense_is_counted_and_harmless(make: Any) -> None:

@@ -24,7 +24,7 @@ MAX_NAME: Final = 200  # characters; with its prefixes it is an atom
 
 @loop_only("_context.runtime")
 class Reminders:
-    """Reminders are messages at a time. They are on the disk of every node, and fire even if nodes die.
+    """Reminders are messages at a time. They are on the disk of every member, and fire even if nodes die.
 
     ::
 
@@ -111,7 +111,8 @@ class Reminders:
             tonight = datetime.now().replace(hour=23, minute=0, second=0)
             await node.reminders.remind("nightly report", tonight, {"format": "pdf"})
 
-        When this returns, the reminder is on the disk of this node and on its way to all others.
+        When this returns, the reminder is on the disk of this node, or of a member if this is a client. It is on its
+        way to all others.
 
         Args:
             key: Any term but references, ports and funs, up to 4 KiB.

@@ -4,6 +4,9 @@ Tombstones expire. After that, only the version vector keeps a node that was awa
 ``replication.version_vector``). Replicas exchange their vectors every five minutes, so the last reminders of a node
 that leaves would be in nobody's vector. A node therefore compares its copy with a neighbour soon after it has set a
 reminder, and before it stops. If the copies are equal, it also knows that its reminders have arrived.
+
+Most clients have no copy (``relay``). They pass broadcasts on, but they don't repair a lost one. So a member with a
+client among its neighbours also compares its copy with a random member, its *partner*.
 """
 
 from __future__ import annotations
@@ -11,20 +14,23 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Hashable, Iterable, Sequence
+from contextlib import closing
 from typing import Any, Final
 
-from barrel_p2p.cluster.reminders.alarms import token
 from barrel_p2p.cluster.reminders.file import FILE, REMINDER_FORMAT, ReminderFile
-from barrel_p2p.distribution.context import ServiceContext
+from barrel_p2p.cluster.reminders.kinds import check, token
+from barrel_p2p.distribution.announcement import Feature
+from barrel_p2p.distribution.context import NodeService, ServiceContext
 from barrel_p2p.errors import ConfigError, MessageTooLarge, StoreError
+from barrel_p2p.membership.service import Membership
 from barrel_p2p.replication import replica_events
 from barrel_p2p.replication.entry import Entry, tombstone
-from barrel_p2p.replication.hlc import pack, successor, to_term
+from barrel_p2p.replication.hlc import Clock, pack, successor, to_term
 from barrel_p2p.replication.map_state import Announce, Commit, MapFull, MapState, Put, Remove
 from barrel_p2p.replication.ormap import Change
-from barrel_p2p.replication.service import Replication
+from barrel_p2p.replication.service import ReplicaDriver, Replication
 from barrel_p2p.replication.version_vector import Span
-from barrel_p2p.replication.wire import delta_slices
+from barrel_p2p.replication.wire import Rules, delta_slices
 from barrel_p2p.support.clock import Timers
 from barrel_p2p.support.tasks import start_task
 from barrel_p2p.term.keys import term_key
@@ -33,9 +39,14 @@ from barrel_p2p.term.types import Atom
 
 log = logging.getLogger("barrel_p2p.reminders")
 
+REMINDERS: Final = Atom("barrel_p2p_reminder_replica")  # the replicated instance, shared with Erlang nodes
+MAX_REMINDERS: Final = 200_000  # with those that have fired in the last hour; not measured
+MAX_BYTES: Final = 256 << 20  # of memory for them
+MAX_PAYLOAD: Final = 1 << 16  # each travels through every node, and stays on its disk
 NEXT_MS_S: Final = 0.002  # a sleep that ends in a later millisecond, although uvloop rounds its clock
 COMPARE_S: Final = 1.0  # from a write to the comparison, which many writes share; it doubles while copies differ
 MAX_COMPARE_S: Final = 30.0  # as often as replicas compare anyway
+PARTNER_S: Final = 10.0  # for each partner of a node that has not caught up; as long as a silent round
 HAND_OVER_S: Final = (0.25, 0.75, 2.0)  # for each comparison of a node that stops
 POLL_S: Final = 0.005  # between two looks whether that has ended
 RECENT_MS: Final = 1_200_000  # within which a vector has heard of each living node: four of its periods
@@ -51,43 +62,70 @@ class ReminderState(MapState):
         self.agreed()
 
 
-class Copy:
-    """Loads ``state`` from the disk, and replicates it under ``name``.
+class Copy(NodeService):
+    """The map of reminders. ``load`` comes first, then ``attach``, and then ``replicate`` if the node needs it.
 
     Attributes:
         caught_up: Whether this copy has been equal to that of a neighbour since the start.
         former_members: The nodes that had other copies when this node ran last.
     """
 
-    def __init__(
-        self,
-        context: ServiceContext,
-        replication: Replication,
-        name: Atom,
-        state: ReminderState,
-        notify: Callable[[Sequence[Change]], None],
-    ) -> None:
+    _replica: ReplicaDriver
+
+    def __init__(self, context: ServiceContext, clock: Clock) -> None:
         self._context = context
-        self._replication = replication
-        self._name = name
-        self._state = state
+        self._state = ReminderState(
+            context.name,
+            context.wall_ms(),
+            clock=clock,
+            rules=Rules(check=check, max_value_bytes=MAX_PAYLOAD),
+            max_entries=MAX_REMINDERS,
+            max_bytes=MAX_BYTES,
+            check_size=context.check_size,
+        )
+        self._state.agreed = self._agreed
         self._timers = Timers(context)
-        self._file = self._load() if context.disk.exists(FILE) else None
+        self._file: ReminderFile | None = None
         self._refused = False  # the disk can't hold the file, which was logged
         self._unsaved: list[Entry] = []  # in memory only, until the next turn of the event loop
         self._unconfirmed = False  # this node has written since the copies were last found equal
         self._written_meanwhile = False  # and since the last comparison began
         self._clients: dict[Atom, Span] = {}  # what the vector said of the clients among the neighbours
+        self._partner: Atom | None = None
         self._flushing: asyncio.Task[None] | None = None
-        self.caught_up = False
-        self.former_members = self._members = self._read_members()
-        state.agreed = self._agreed
-        self._replica = replication.open(name, state, notify=notify, persist=self._persist, slices=delta_slices)
+        self._is_closed = self.is_replicated = self.caught_up = False
 
-    async def close(self) -> None:
+    async def load(self) -> None:
+        """Read the disk, and let the event loop turn meanwhile."""
+        if self._context.disk.exists(FILE):
+            file = ReminderFile(self._context, FILE, REMINDER_FORMAT, self._state)
+            with closing(file.load()) as steps:
+                for _ in steps:
+                    await self._context.sleep(0)
+            self._file = file
+        self.former_members = self._members = self._read_members()
+
+    def attach(
+        self, replication: Replication, membership: Membership, notify: Callable[[Sequence[Change]], None]
+    ) -> None:
+        self._replication, self._table, self._notify = replication, membership.table, notify
+
+    def replicate(self) -> None:
+        """Keep the copy up to date from now on."""
+        if not self.is_replicated and not self._is_closed:
+            self.is_replicated = True
+            self._replica = self._replication.open(
+                REMINDERS, self._state, notify=self._notify, persist=self._persist, slices=delta_slices
+            )
+
+    async def stop(self) -> None:
+        if self._is_closed:
+            return
+        self._is_closed = True
         self._save()
         self._timers.close()
-        self._replication.close(self._name)  # it writes to the file
+        if self.is_replicated:
+            self._replication.close(REMINDERS)  # it writes to the file
         try:
             if self._flushing is not None:
                 await self._flushing
@@ -103,6 +141,9 @@ class Copy:
         """The live entries."""
         return list(self._state.map.view.values())
 
+    def by_index(self) -> dict[Hashable, Entry]:
+        return dict(self._state.map.view)
+
     def is_outdated(self, key: Any, number: int) -> bool:
         """Whether the reminder with this token was removed or replaced. It may also be unknown here as yet."""
         entry = self._state.map.entry(key)
@@ -110,12 +151,20 @@ class Copy:
 
     # --- writes -------------------------------------------------------------------------------------------------------
 
-    async def write(self, operation: Put | Remove) -> None:
-        """Write to the disk, then to memory, then to other nodes, and wait for the flush."""
+    def value(self, at_ms: int, payload: Any) -> tuple[int, Any, Any]:
+        """The value of a reminder, with a new token."""
+        return at_ms, payload, to_term(self._state.clock.now(self._context.wall_ms()))
+
+    def prepare(self, operation: Put | Remove) -> Entry:
+        """Check a write. Raises ValueError if it is too large, or if there is no room."""
         try:
-            entry = self._state.prepare(operation, self._context.wall_ms())
+            return self._state.prepare(operation, self._context.wall_ms())
         except MapFull:
             raise ValueError("the reminder isn't set: the cluster has too many reminders already") from None
+
+    async def write(self, operation: Put | Remove) -> None:
+        """Write to the disk, then to memory, then to other nodes, and wait for the flush."""
+        entry = self.prepare(operation)
         file = self._open()
         file.save(entry)
         self._replica.write(Commit(entry))
@@ -127,6 +176,7 @@ class Copy:
             await self._context.sleep(NEXT_MS_S)
 
     def remove_fired(self, entry: Entry) -> None:
+        """The tombstone is just above the entry, so it can't remove a newer reminder of the same key."""
         self._commit(tombstone(entry.key, successor(entry.stamp)))
         self._unconfirmed = True
 
@@ -138,9 +188,8 @@ class Copy:
 
     def put(self, key: Any, at_ms: int, payload: Any, version: Any = None) -> None:
         """Write without waiting for the disk. Raises ValueError if there is no room."""
-        wall_ms = self._context.wall_ms()
-        value = (at_ms, payload, version or to_term(self._state.clock.now(wall_ms)))
-        self._commit(self._state.prepare(Put(key, value), wall_ms))
+        value = (at_ms, payload, version) if version else self.value(at_ms, payload)
+        self._commit(self._state.prepare(Put(key, value), self._context.wall_ms()))
         self._confirm_soon()
 
     def set_again(self, entry: Entry) -> None:
@@ -192,7 +241,43 @@ class Copy:
         return bool(neighbours)
 
     def _neighbours(self) -> list[Atom]:
-        return [peer for peer in self._replication.python_neighbours if not is_visitor(peer)]
+        members = [peer for peer in self._replication.python_neighbours if not is_visitor(peer)]
+        if members or not self._replication.neighbours:
+            return members
+        return [peer for peer in self._others() if self._context.channel(peer) is not None]
+
+    def _others(self) -> list[Atom]:
+        """The Python members that are no neighbours."""
+        near = {self._context.name, *self._replication.neighbours}
+        return [peer for peer in self._table.python_nodes() if peer not in near and not is_visitor(peer)]
+
+    def neighbour_up(self, peer: Atom) -> None:
+        if self._is_closed:
+            return
+        if not is_visitor(self._context.name):
+            if is_visitor(peer) and "partner" not in self._timers:
+                self._timers.start("partner", COMPARE_S, self._find_partner)
+        elif not is_visitor(peer):
+            channel = self._context.channel(peer)
+            if channel is not None and not channel.understands(Feature.REMINDER_WRITES):
+                self.replicate()  # Erlang nodes and 0.2.0 have no partner, and may have no other neighbour
+
+    def _find_partner(self) -> None:
+        neighbours, others = self._replication.neighbours, self._others()
+        if self._partner is not None and self._partner not in neighbours:
+            self._replica.tell(replica_events.PeerDown(self._partner))
+        self._partner = None
+        if any(map(is_visitor, neighbours)):
+            is_urgent = not self.caught_up and bool(self._members)  # this node has just started
+            self._timers.start("partner", PARTNER_S if is_urgent else MAX_COMPARE_S, self._find_partner)
+            if others:
+                self._partner = self._context.rng.choice(others)
+                self._context.dial(self._partner, "reminders")
+                self._timers.start("dialled", COMPARE_S, self._compare_with, self._partner)
+
+    def _compare_with(self, partner: Atom) -> None:
+        if self._context.channel(partner) is not None:
+            self._replica.tell(replica_events.PeerUp(partner, True))
 
     def _confirm_soon(self) -> None:
         self._unconfirmed = self._written_meanwhile = True
@@ -257,16 +342,13 @@ class Copy:
     def _open(self) -> ReminderFile:
         """The file. It is made for the first reminder, because most clusters never have one."""
         if self._file is None:
-            self._file = self._load()
+            file = ReminderFile(self._context, FILE, REMINDER_FORMAT, self._state)
+            for _ in file.load():
+                pass
+            self._file = file
             self._file.note_members(self._members)
             self._file.update([entry.key for entry in self._state.map.entries()])
         return self._file
-
-    def _load(self) -> ReminderFile:
-        file = ReminderFile(self._context, FILE, REMINDER_FORMAT, self._state)
-        for _ in file.load():
-            pass
-        return file
 
     def _persist(self, keys: Iterable[Any]) -> None:
         """Write what other nodes did, and what fired here."""

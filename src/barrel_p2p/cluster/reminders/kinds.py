@@ -1,4 +1,4 @@
-"""How the reminders of functions look in the replicated map, which they share with those of subscribers.
+"""How reminders look in the replicated map: ``Key => {AtMs, Payload, Version}``.
 
 A node of 88e6931 or of the Erlang library gives each due reminder to its subscribers, and removes it. So a reminder of
 a function is *parked*: its time in the map is 200 years after its real time. These nodes store it, pass it on, replace
@@ -18,7 +18,9 @@ from __future__ import annotations
 
 from typing import Any, Final
 
+from barrel_p2p.cluster.placement.rendezvous import partition
 from barrel_p2p.replication.entry import Entry
+from barrel_p2p.replication.hlc import from_term
 
 OURS: Final = "$barrel_p2p_"
 MARK: Final = f"{OURS}kind"
@@ -27,6 +29,23 @@ ENTITY: Final = f"{OURS}entity:"
 
 YEAR_MS: Final = 365 * 86_400_000
 PARKED_MS: Final = 200 * YEAR_MS
+
+
+def token(entry: Entry) -> int:
+    """The number by which a receiver recognises a repetition."""
+    stamp = from_term(entry.value[2])
+    assert stamp is not None
+    return stamp
+
+
+def is_value(value: Any) -> bool:
+    return type(value) is tuple and len(value) == 3 and type(value[0]) is int and from_term(value[2]) is not None
+
+
+def check(entry: Entry) -> str | None:
+    """Say why a reminder of another node is refused, if it is."""
+    partition(entry.key)  # raises ValueError if the key has no owner, which refuses the entry as well
+    return None if entry.node is None or is_value(entry.value) else "invalid_value"
 
 
 def kind_of(key: Any) -> str | None:

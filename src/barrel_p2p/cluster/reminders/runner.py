@@ -1,9 +1,13 @@
-"""Runs the functions of reminders and schedules, each call in a process of its own."""
+"""Runs reminders and schedules. Each call of a function has a process of its own.
+
+The nodes that have a function for a kind share its partitions by rendezvous hashing. Other nodes play no part.
+"""
 
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Hashable, Iterable, Sequence
+from collections import deque
+from collections.abc import Hashable, Iterable, Sequence
 from contextvars import copy_context
 from dataclasses import dataclass
 from datetime import UTC, datetime
@@ -13,12 +17,14 @@ from typing import Any, Final
 
 from msgspec import Struct
 
-from barrel_p2p.cluster.placement.rendezvous import owners, partition
+from barrel_p2p.cluster.placement.rendezvous import RING_SIZE, owners, partition
+from barrel_p2p.cluster.placement.service import PlacementService
 from barrel_p2p.cluster.reminders import runs
 from barrel_p2p.cluster.reminders.absence import ALONE_S
 from barrel_p2p.cluster.reminders.copy import Copy
 from barrel_p2p.cluster.reminders.kinds import MARK, OURS, SCHEDULE, YEAR_MS, due_ms, kind_of, parked
 from barrel_p2p.cluster.reminders.progress import Progress
+from barrel_p2p.cluster.reminders.subscribers import Delivery
 from barrel_p2p.cluster.reminders.work import Call, Schedule, Work
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.errors import ConfigError
@@ -43,6 +49,7 @@ MARK_MS: Final = 7 * DAY_MS  # for which a kind belongs to functions after the l
 REVIEW_S: Final = 3600.0
 FINISH_S: Final = 20.0  # for running functions when the node stops; Kubernetes kills after 30 s
 POLL_S: Final = 0.02  # between two looks whether they have finished
+CHANGES_AT_ONCE: Final = 200  # that the machine hears of in one turn of the event loop; not measured
 
 
 @dataclass(frozen=True)
@@ -71,11 +78,9 @@ class _Attempt(Struct):
 class Runner(Driver):
     """Drives ``Runs``.
 
-    Args:
-        waiting: Returns the entries from before the start of this node that must not run yet.
-
     Attributes:
-        progress: It must hear of each change of the map at once.
+        progress: What the schedules have done.
+        delivery: The work for all reminders that have no function here.
     """
 
     def __init__(
@@ -84,43 +89,50 @@ class Runner(Driver):
         copy: Copy,
         registry: RegistryService,
         joining: JoiningService,
-        waiting: Callable[[], Iterable[Entry]],
+        placement: PlacementService,
     ) -> None:
-        alone_from = context.now() + ALONE_S
         self._machine = runs.Runs(
-            context.name,
-            offers=self.offers,
+            is_ready=self._is_ready,
             is_claimed=lambda index: any(each.node != context.name for each in registry.lookup(_claim(index))),
-            has_joined=lambda: joining.ready or context.now() >= alone_from,
         )
         super().__init__(self._machine, context)
         self._context = context
         self._copy = copy
         self._registry = registry
-        self._waiting = waiting
-        self.progress = Progress(copy.entries())
+        self._joining = joining
+        self._placement = placement.api
+        self._alone_from = context.now() + ALONE_S
+        self._old = copy.by_index()  # from before the start of this node; they wait for ``release_old``
+        self._changed: deque[Entry] = deque()  # that the machine has yet to hear of
+        self.progress = Progress(self._old.values())
+        self.delivery = Delivery(context, copy, registry, self.is_for_function)
         self._work: dict[str, Work] = {}
         self._attempts: dict[Hashable, _Attempt] = {}
         self._draining = False
         self._variables = copy_context()
         self._variables.run(current.set, None)
         registry.watch(self._services_changed)
+        placement.watch(lambda _: self.follow_placement())
+        self.follow_placement()
 
     def add(self, work: Work) -> None:
         """Let this node do the work of a kind."""
         if work.kind in self._work:
             name = work.kind.removeprefix(SCHEDULE)
             raise ConfigError(f"{self._context.name} has a function for {name!r} already: give each its own name")
+        self._copy.replicate()
         if not self._draining:
             self._register(_offer(work.kind), {"when": str(work.times)} if isinstance(work, Schedule) else {})
         self._work[work.kind] = work
         self._offered(work)
         self._review(work)
         if not isinstance(work, Schedule):
-            waiting = set(map(id, self._waiting()))
-            for entry in self._copy.entries():
-                if kind_of(entry.key) == work.kind and id(entry) not in waiting:
-                    self._update(work, entry.index)
+            self._update_soon(self._copy.entries())
+
+    def release_old(self) -> None:
+        """Let the reminders from before the start of this node run."""
+        old, self._old = self._old, {}
+        self._update_soon(old.values())
 
     def withdraw(self) -> None:
         """Begin no more runs of any kind."""
@@ -167,6 +179,7 @@ class Runner(Driver):
         found = []
         for name in self._registry.names():
             if isinstance(name, Atom) and name.startswith(OFFER + SCHEDULE) and (offers := self._registry.lookup(name)):
+                self._copy.replicate()  # only the map has the next run
                 key = (name.removeprefix(OFFER),)
                 when = {service.node: service.meta.get("when") for service in offers}
                 node = owners(when, partition(key), 1)[0]
@@ -187,10 +200,32 @@ class Runner(Driver):
     # --- changes ------------------------------------------------------------------------------------------------------
 
     def changed(self, changes: Sequence[Change]) -> None:
-        for change in changes if self._work else ():
-            work = self._work.get(kind_of(change.key) or "")
-            if work is not None:
-                self._update(work, work.index(change.key))
+        """Follow the changes of the map."""
+        for old, new in changes:
+            if new is not None and (old is None or not old.live):  # a fired reminder was cancelled or replaced
+                self.delivery.forget(new.index)
+        self.progress.changed(changes)
+        self._update_soon(entry for old, new in changes if (entry := new or old) is not None)
+
+    def _update_soon(self, entries: Iterable[Entry]) -> None:
+        """The machine hears of a change later, because its actions write to the map."""
+        is_idle = not self._changed
+        self._changed.extend(entries)
+        if is_idle and self._changed:
+            self._context.call_soon(self._update_some)
+
+    def _update_some(self) -> None:
+        entries = [self._changed.popleft() for _ in range(min(len(self._changed), CHANGES_AT_ONCE))]
+        if self._changed:
+            self._context.call_soon(self._update_some)
+        for entry in entries:
+            if not self._is_old(entry):
+                work = self._work.get(kind_of(entry.key) or "", self.delivery)
+                self._update(work, work.index(entry.key))
+
+    def _is_old(self, entry: Entry) -> bool:
+        old = self._old.get(entry.index)
+        return old is not None and (old.node, old.stamp) == (entry.node, entry.stamp)
 
     def _services_changed(self, changes: Sequence[ServiceChange]) -> None:
         for change in changes if self._work else ():
@@ -198,9 +233,21 @@ class Runner(Driver):
                 self._offered(self._work[kind])
 
     def _offered(self, work: Work) -> None:
+        nodes = self.offers(work.kind)
+        parts = [part for part in range(RING_SIZE) if owners(nodes, part, 1) == [self._context.name]]
         if isinstance(work, Schedule):
-            work.note_owner(owners(self.offers(work.kind), partition((work.kind,)), 1) == [self._context.name])
-        self.tell(runs.Offered(work.kind))
+            work.note_owner(partition((work.kind,)) in parts)
+        self.tell(runs.Owned(work.kind, parts))
+
+    def follow_placement(self) -> None:
+        """The reminders of subscribers may have other owners, or a first listener."""
+        parts = [part for part in range(RING_SIZE) if self._placement.owner(part) == self._context.name]
+        self.tell(runs.Owned(self.delivery.kind, parts))
+
+    def _is_ready(self, kind: str) -> bool:
+        if kind == self.delivery.kind:
+            return bool(self.delivery.listeners())
+        return self._joining.ready or self._context.now() >= self._alone_from
 
     def _update(self, work: Work, index: Hashable) -> None:
         job = work.job(index)
@@ -211,8 +258,7 @@ class Runner(Driver):
         self._timers.start(("review", work.kind), REVIEW_S, self._review, work)
         wall_ms = self._context.wall_ms()
         if isinstance(work, Schedule):
-            waiting = set(map(id, self._waiting()))
-            if not any(id(span.entry) in waiting for span in self.progress.spans(work.kind)):
+            if not any(self._is_old(span.entry) for span in self.progress.spans(work.kind)):
                 self._update(work, work.index(None))
         elif not work.kind.startswith(OURS) and self._marked_until(work.kind) < wall_ms + MARK_MS:
             try:
@@ -234,18 +280,18 @@ class Runner(Driver):
                     log.error(
                         "a reminder of %r can't begin, and is tried again in %g s: %r", job.kind, backoff_s, error
                     )
-                    self.tell(runs.Ended(job, failed=True))
+                    self.tell(runs.Ended(job, backoff_s))
             case runs.Claim(index, True):
                 self._register(_claim(index), {})
             case runs.Claim(index, False):
                 self._registry.unregister(_claim(index))
 
     def _begin(self, run: runs.Run) -> None:
-        job, work, runtime = run.job, self._work[run.job.kind], self._context.runtime
+        job, work, runtime = run.job, self._work.get(run.job.kind, self.delivery), self._context.runtime
         is_present = work.job(job.index) == job  # changes reach the machine later than the map
         call = work.begin(job.index) if is_present else None
-        if call is None:
-            self.tell(runs.Ended(job))
+        if not isinstance(call, Call):
+            self.tell(runs.Ended(job, retry_s=call))
             self._update(work, job.index)
             return
         attempt = _Attempt(run, call)
@@ -272,7 +318,7 @@ class Runner(Driver):
         elif not attempt.has_returned and not self._draining:
             text = "the process of %s has ended, and is started again in %g s: %s"
             log.error(text, attempt.call.title, attempt.run.backoff_s, ReasonText(reason))
-        self.tell(runs.Ended(job, failed=not attempt.has_returned))
+        self.tell(runs.Ended(job, None if attempt.has_returned else attempt.run.backoff_s))
 
 
 async def _call(attempt: _Attempt) -> None:

@@ -1,13 +1,14 @@
-"""Decides for which reminders this node calls a function, and when.
+"""Decides which reminders this node runs, and when. A run calls a function, or tells the subscribers.
 
-The nodes that have a function for a kind share its partitions by rendezvous hashing. Other nodes play no part. A
-reminder stays in the map until its function has returned, so the next owner repeats what a dead node has begun.
+Each partition of a kind has an owner. A reminder stays in the map until its run has ended, so the next owner repeats
+what a dead node has begun, with the same token. A reminder runs once if no node fails. These rules see to that:
 
-A function runs once if no node fails. These rules see to that when nodes come and go:
-
-- A node that has just become the owner waits for ``HANDOVER_S``, as in ``alarms``.
+- A node that has just become the owner waits for ``HANDOVER_S``. By then the former owner knows that it lost the key,
+  and the new owner knows what the former one has done.
 - A function may run for longer than that. So its node *claims* the key, and the next owner waits while the claim lasts.
   Short runs need no claim, and cost no message for it.
+- A node that restarts may have reminders on its disk that others have run since. This machine hears of them only when
+  ``absence`` releases them.
 """
 
 from __future__ import annotations
@@ -21,11 +22,14 @@ from typing import Any, ClassVar, Final
 
 from msgspec import Struct, field
 
-from barrel_p2p.cluster.placement.rendezvous import RING_SIZE, owners
-from barrel_p2p.cluster.reminders.alarms import HANDOVER_S, LOOK_MS, PER_TURN, RETRY_S, STALE, TURN_S
 from barrel_p2p.support.machine import StartTimer, TableMachine, TimerFired
-from barrel_p2p.term.types import Atom
 
+HANDOVER_S: Final = 5.0  # news of a node travels up to a second per hop; not measured
+RETRY_S: Final = 1.0  # between two looks at due reminders that wait for something
+LOOK_MS: Final = 60_000  # at most, between two looks at the wall clock, which may be set
+PER_TURN: Final = 50  # reminders that run in one turn of the event loop; takes some 3 ms
+TURN_S: Final = 0.002  # until the next ones
+STALE: Final = 1000  # alarms of replaced reminders that are kept beside those of the present ones
 MAX_RUNNING: Final = 100  # functions of one kind on one node; not measured
 CLAIM_S: Final = 1.0  # a run is claimed after one or two such periods, well within ``HANDOVER_S``
 FIRST_BACKOFF_S: Final = 1.0  # it doubles
@@ -55,10 +59,11 @@ class Dropped(Struct, frozen=True):
     index: Hashable
 
 
-class Offered(Struct, frozen=True):
-    """This node has a function for a kind, and the other nodes with one may have changed."""
+class Owned(Struct, frozen=True):
+    """This node owns these partitions of a kind from now on, and may have become ready for its jobs."""
 
     kind: str
+    parts: Iterable[int]
 
 
 class Joined(Struct, frozen=True):
@@ -66,17 +71,19 @@ class Joined(Struct, frozen=True):
 
 
 class Ended(Struct, frozen=True):
+    """A job is done, unless it is to run again in ``retry_s``."""
+
     job: Job
-    failed: bool = False
+    retry_s: float | None = None
 
 
-Event = Set | Dropped | Offered | Joined | Ended | TimerFired
+Event = Set | Dropped | Owned | Joined | Ended | TimerFired
 
 # --- actions ----------------------------------------------------------------------------------------------------------
 
 
 class Run(Struct, frozen=True):
-    """Do a job, and answer with ``Ended``. If it fails, it runs again ``backoff_s`` later."""
+    """Do a job, and answer with ``Ended``. If it fails, it should run again ``backoff_s`` later."""
 
     job: Job
     backoff_s: float
@@ -97,34 +104,23 @@ _Alarm = tuple[int, int, Job]  # its time, a number that orders alarms of the sa
 
 
 class _Kind(Struct):
-    nodes: list[Atom] = field(default_factory=list)
     ours: dict[int, float] = field(default_factory=dict)  # partitions, each with the end of its handover
     due: dict[int, OrderedDict[Hashable, _Alarm]] = field(default_factory=dict)  # by partition; none is empty
     running: int = 0
 
 
 class Runs(TableMachine[Event, Action]):
-    """The jobs of the kinds for which one node has functions.
+    """The jobs of one node. A kind begins with ``Owned``.
 
     Args:
-        offers: Returns the living nodes that have a function for a kind.
+        is_ready: Returns whether the jobs of a kind can run now.
         is_claimed: Returns whether another node has claimed a key.
-        has_joined: Returns whether this node has found its cluster, or has given up on that.
     """
 
-    def __init__(
-        self,
-        node: Atom,
-        *,
-        offers: Callable[[str], Iterable[Atom]],
-        is_claimed: Callable[[Hashable], bool],
-        has_joined: Callable[[], bool],
-    ) -> None:
+    def __init__(self, *, is_ready: Callable[[str], bool], is_claimed: Callable[[Hashable], bool]) -> None:
         super().__init__()
-        self._node = node
-        self._offers = offers
+        self._is_ready = is_ready
         self._is_claimed = is_claimed
-        self._has_joined = has_joined
         self._wall_ms = 0
         self._kinds: dict[str, _Kind] = {}
         self._jobs: dict[Hashable, Job] = {}
@@ -178,12 +174,11 @@ class Runs(TableMachine[Event, Action]):
 
     # --- owners -------------------------------------------------------------------------------------------------------
 
-    def _follow(self, name: str) -> None:
-        kind = self._kinds.setdefault(name, _Kind())
-        nodes = sorted(self._offers(name))
-        if nodes != kind.nodes:
-            parts = [part for part in range(RING_SIZE) if owners(nodes, part, 1) == [self._node]]
-            kind.nodes, kind.ours = nodes, {part: kind.ours.get(part, self._now + HANDOVER_S) for part in parts}
+    def _owned(self, event: Owned) -> None:
+        kind = self._kinds.setdefault(event.kind, _Kind())
+        kind.ours = {part: kind.ours.get(part, self._now + HANDOVER_S) for part in event.parts}
+        if kind.due:
+            self._wake("turn", 0)
 
     def _joined(self, event: Joined) -> None:
         for kind in self._kinds.values():
@@ -201,8 +196,7 @@ class Runs(TableMachine[Event, Action]):
                 self._kinds[job.kind].due.setdefault(job.part, OrderedDict())[job.index] = alarm
         for name, kind in self._kinds.items():
             if kind.due:
-                self._follow(name)
-                more = self._has_joined() and self._start_due(kind) == PER_TURN
+                more = self._is_ready(name) and self._start_due(kind) == PER_TURN
                 if kind.due:
                     self._wake("turn", TURN_S if more else RETRY_S)
         if self._alarms:
@@ -226,10 +220,9 @@ class Runs(TableMachine[Event, Action]):
         job, kind = event.job, self._kinds[event.job.kind]
         kind.running -= 1
         del self._running[job.index]
-        if self._is_present(job) and event.failed:
-            backoff = self._backoff.get(job.index, FIRST_BACKOFF_S)
-            self._backoff[job.index] = min(2 * backoff, MAX_BACKOFF_S)
-            self._arm(job, self._wall_ms + round(backoff * 1000))
+        if self._is_present(job) and event.retry_s is not None:
+            self._backoff[job.index] = min(2 * event.retry_s, MAX_BACKOFF_S)
+            self._arm(job, self._wall_ms + round(event.retry_s * 1000))
         elif self._is_present(job):
             self._forget(job.index)
         if kind.due:
@@ -258,7 +251,7 @@ class Runs(TableMachine[Event, Action]):
     _handlers: ClassVar[dict[type, Callable[[Any, Any], None]]] = {
         Set: _set,
         Dropped: lambda self, event: self._forget(event.index),
-        Offered: lambda self, event: self._follow(event.kind),
+        Owned: _owned,
         Joined: _joined,
         Ended: _ended,
         TimerFired: _timer_fired,

@@ -12,9 +12,8 @@ from typing import Any, Final
 from msgspec import Struct
 
 from barrel_p2p.cluster.placement.rendezvous import partition
-from barrel_p2p.cluster.reminders.alarms import token
 from barrel_p2p.cluster.reminders.copy import Copy
-from barrel_p2p.cluster.reminders.kinds import SCHEDULE, YEAR_MS, due_ms, is_parked, parked
+from barrel_p2p.cluster.reminders.kinds import SCHEDULE, YEAR_MS, due_ms, is_parked, parked, token
 from barrel_p2p.cluster.reminders.progress import Progress, Span
 from barrel_p2p.cluster.reminders.runs import Job
 from barrel_p2p.cluster.reminders.timetable import MAKE_UP_MS, Timetable
@@ -66,8 +65,8 @@ class Work(ABC):
         """The job as the map has it now."""
 
     @abstractmethod
-    def begin(self, index: Hashable) -> Call | None:
-        """Begin that job. None: it was only a write to the map, and is done."""
+    def begin(self, index: Hashable) -> Call | float | None:
+        """Begin that job. None: it needs no call, and is done. A number: begin it again in so many seconds."""
 
 
 class Handler(Work):
