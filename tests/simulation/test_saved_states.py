@@ -3,6 +3,7 @@
 # ruff: noqa: ASYNC110, ASYNC240  (time is simulated)
 
 import asyncio
+import gzip
 import tempfile
 from dataclasses import dataclass
 from pathlib import Path
@@ -90,7 +91,7 @@ async def test_other_nodes_need_to_be_admin_nodes(world):
     some = ["ann", 7, Atom("main"), ("eu", 1.5), b"\xff"]
     for key in some:
         await ask(guest, key, "add", "tea")
-    for method, *arguments in [("state", "ann"), ("delete", "ann"), ("hosts",), ("forget_host",)]:
+    for method, *arguments in [("state", "ann"), ("restart", "ann"), ("delete", "ann"), ("hosts",), ("forget_host",)]:
         with pytest.raises(Refused, match=f"{guest.name} may not .* admin_nodes"):
             await do(guest, method, *arguments)
     with pytest.raises(Refused, match="admin_nodes"):
@@ -98,6 +99,7 @@ async def test_other_nodes_need_to_be_admin_nodes(world):
     assert sorted(map(repr, await keys(ops))) == sorted(map(repr, some))
     for key in some:  # their owner admits the other host, which is no admin node
         assert await do(ops, "state", key) == ["tea"]
+        assert await do(ops, "restart", key) is True
         assert await do(ops, "delete", key) is True
         assert await ask(guest, key, "show") == []
     assert await keys(ops) == [] and await do(ops, "state", "ann") is None
@@ -247,7 +249,8 @@ async def test_a_damaged_backup_restores_nothing(world):
             await host.run(host.node.entities.restore, "order", file, through=host.name)
         whole = file.read_bytes()
         flipped = [whole[:at] + bytes([whole[at] ^ 1]) + whole[at + 1 :] for at in range(len(whole))]
-        for damaged in [*(whole[:size] for size in range(len(whole))), *flipped, whole + b"\0"]:
+        packed = [gzip.compress(whole)[:-5], gzip.compress(whole)[:12] + whole, gzip.compress(whole[:-1])]
+        for damaged in [*(whole[:size] for size in range(len(whole))), *flipped, whole + b"\0", *packed]:
             file.write_bytes(damaged)
             with pytest.raises(ConfigError, match=r"damaged|not a backup|has version"):
                 await do(host, "restore", file)
@@ -257,6 +260,35 @@ async def test_a_damaged_backup_restores_nothing(world):
             with pytest.raises(ConfigError, match="No such file"):
                 await do(host, method, Path(directory, "absent", "carts"))
     assert await keys(host) == []
+
+
+@story
+async def test_a_backup_destroys_no_other_file(world):
+    host = await world.start("n1", shop)
+    await ask(host, "ann", "add", "tea")
+    of_cars = FIRST_BACKUP.replace(b"cart", b"cars")
+    with tempfile.TemporaryDirectory() as directory:
+        file = Path(directory, "carts")
+        for content in (b"", FIRST_BACKUP, gzip.compress(FIRST_BACKUP), b"notes", of_cars):
+            file.write_bytes(content)
+            await do(host, "backup", file)
+        file.write_bytes(b"rubbish")
+        await do(host, "backup", file, overwrite=True)
+        assert [path.read_bytes() for path in sorted(Path(directory).glob("carts.*"))] == [b"notes", of_cars]
+        file.write_bytes(gzip.compress(file.read_bytes()))
+        assert (await do(host, "restore", file, overwrite=True)).written == 1
+
+
+@story
+async def test_all_states_are_read_in_batches(world):
+    (host,) = await shops(world, 1, admin_nodes=("ops@*",))
+    ops = await world.start("ops", contact_nodes=(host.name,))
+    await asyncio.gather(*(ask(host, key, "add", key) for key in range(100)))
+
+    async def collect():
+        return {key: state async for key, state in ops.node.entities.states(KIND)}
+
+    assert await ops.run(collect) == {key: [key] for key in range(100)}
 
 
 @story

@@ -229,3 +229,32 @@ async def test_a_failing_reminder_is_listed_until_it_succeeds(world):
     Account.bank_is_down = False
     await world.until(lambda: not problems(host))
     assert series(host, "reminder.delay")["account",].count >= 3
+
+
+@story
+async def test_a_restart_ends_a_stuck_method_and_keeps_the_state(world):
+    hosts = await hosts_of(world, 3)
+    first = hosts[0]
+    for host in hosts:
+        key = next(key for key in range(99) if first.node.entities.owner(Account, key) == host.name)
+        await ask(first, key, "add", 5)
+        await ask(first, key, "store")
+        hung = asyncio.ensure_future(ask(first, key, "hang", timeout=600))
+        await asyncio.sleep(1)
+        waiting = asyncio.ensure_future(ask(first, key, "add", 1, timeout=600))
+        await asyncio.sleep(15)
+        assert set(problems(host)) == {("stuck", key, "hang")}
+        assert await first.run(first.node.entities.restart, Account, key) is True
+        assert (await hung, await waiting) == (None, 6)
+        assert not problems(host)
+    assert await first.run(first.node.entities.restart, Account, "nobody") is False
+
+
+@story
+async def test_a_restart_ends_a_stuck_init(world):
+    (host,) = await hosts_of(world)
+    waiting = asyncio.ensure_future(ask(host, "hangs in init", "add", 1, timeout=600))
+    await asyncio.sleep(15)
+    Account.bank_is_down = False
+    assert await host.run(host.node.entities.restart, Account, "hangs in init") is True
+    assert await waiting == 1

@@ -1,20 +1,26 @@
-"""``barrel entities``: manage the saved states of entities through one of their hosts."""
+"""``barrel entities``: manage entities and their saved states through one of their hosts."""
 
 from __future__ import annotations
 
 import argparse
 import asyncio
 import sys
+import time
 from collections.abc import Awaitable, Callable
+from pathlib import Path
 from typing import Any
 
-from barrel_p2p import DecodeError
+from barrel_p2p import BarrelError, DecodeError
 from barrel_p2p.cli.arguments import Parser
 from barrel_p2p.cli.client import add_arguments, client
 from barrel_p2p.cli.exits import FAILED, OK, Usage
+from barrel_p2p.cli.python_values import as_python
 from barrel_p2p.cli.terms import as_json, parse, show
+from barrel_p2p.entities.admin import backup, wire
+from barrel_p2p.entities.admin.backup_file import Writer
 from barrel_p2p.entities.api import Entities
 from barrel_p2p.entities.keys import Key
+from barrel_p2p.observe.tables import time_text
 from barrel_p2p.support.shown import printable
 from barrel_p2p.term.codec import Codec
 
@@ -31,7 +37,15 @@ TEXTS = {
         "",
     ),
     "list": ("Print each key that has a saved state, one on a line.", ""),
-    "show": ("Print the saved state of a key. Objects appear as maps. Exit status 1: there is none.", """ '"ann"'"""),
+    "show": (
+        "Print where a key runs, its reminders and its saved state. A pipe gets only the state, in the notation of "
+        "`barrel call`. Exit status 1: there is no state.",
+        """ '"ann"'""",
+    ),
+    "restart": (
+        "Replace the process of a key, and keep its state. A method that hangs is interrupted after two seconds.",
+        """ '"ann"'""",
+    ),
     "delete": ("Delete the saved state of a key, and end its process.", """ '"ann"'"""),
     "backup": (
         "Write a kind's states and reminders to a file on this machine. Entities keep running.",
@@ -46,6 +60,7 @@ TEXTS = {
     ),
 }
 ONE_LINE = sys.maxsize
+DETAILS_S = 5.0  # A host that is silent for so long must not keep `show` from printing the state.
 
 
 def parser(name: str) -> Parser:
@@ -57,12 +72,14 @@ def parser(name: str) -> Parser:
     add_arguments(made)
     if command != "init":
         made.add_argument("kind", metavar="KIND", help="the kind of the entities")
-    if command in ("show", "delete"):
+    if command in ("show", "restart", "delete"):
         made.add_argument("key", metavar="KEY", help="""as `barrel entities list` prints it: '"ann"', 42 or :main""")
     if command in ("list", "show"):
         made.add_argument("--json", action="store_true", help="print strict JSON: atoms and binaries become strings")
     if command in ("backup", "restore"):
-        made.add_argument("file", metavar="FILE", help="the backup")
+        made.add_argument("file", metavar="FILE", help="the backup, or - for a pipe. restore also reads gzip")
+    if command == "backup":
+        made.add_argument("--overwrite", action="store_true", help="also replace a file that is no backup of KIND")
     if command == "restore":
         made.add_argument("--overwrite", action="store_true", help="replace existing states, and end their processes")
     if command == "forget-host":
@@ -76,6 +93,10 @@ def run(arguments: argparse.Namespace) -> int:
         raise Usage("barrel entities: KIND has 1 to 100 characters")
     if "key" in arguments:
         arguments.key = _key(arguments.key)
+    if getattr(arguments, "file", None) == "-":
+        pipe = sys.stdout if arguments.command == "backup" else sys.stdin
+        if pipe is None or pipe.isatty():
+            raise Usage(f"barrel entities {arguments.command}: - stands for a pipe or a redirection, not a terminal")
     return asyncio.run(_run(arguments))
 
 
@@ -108,6 +129,10 @@ async def _list(entities: Entities, arguments: argparse.Namespace) -> int:
 
 async def _show(entities: Entities, arguments: argparse.Namespace) -> int:
     state = await entities.state(arguments.kind, arguments.key, raw=True, through=arguments.node)
+    is_for_people = sys.stdout.isatty() and not arguments.json
+    if not arguments.json:
+        details = await asyncio.gather(_placement(entities, arguments), _reminders(entities, arguments))
+        print(*map(printable, details[0] + details[1]), sep="\n", file=sys.stdout if is_for_people else sys.stderr)
     if state is None:
         print(f"barrel: {_entity(arguments)} has no saved state", file=sys.stderr)
         return FAILED
@@ -115,7 +140,43 @@ async def _show(entities: Entities, arguments: argparse.Namespace) -> int:
         state = Codec().decode(state)  # unlike ``decode_stored``, it needs no classes
     except DecodeError as error:
         print(f"barrel: the state can't be decoded, so these are its bytes: {printable(str(error))}", file=sys.stderr)
-    print(as_json(state) if arguments.json else show(state))
+    if is_for_people:
+        print(f"state     {as_python(state)}")
+    else:
+        print(as_json(state) if arguments.json else show(state))
+    return OK
+
+
+async def _placement(entities: Entities, arguments: argparse.Namespace) -> list[str]:
+    result = await _detail(entities, arguments, wire.Locate(Key(arguments.key).row()))
+    text = result if isinstance(result, str) else f"runs on {result.runs_on}" if result.runs_on else "none"
+    return [f"process   {text}"]
+
+
+async def _reminders(entities: Entities, arguments: argparse.Namespace) -> list[str]:
+    result = await _detail(entities, arguments, wire.RemindersOf(Key(arguments.key).row()))
+    if isinstance(result, str):
+        return [f"reminder  {result}"]
+    return [f"reminder  {name!r} {_when(at_ms / 1000 - time.time())}" for name, at_ms in result.due]
+
+
+async def _detail(entities: Entities, arguments: argparse.Namespace, request: wire.Request) -> wire.Result | str:
+    try:
+        async with asyncio.timeout(DETAILS_S):
+            return await entities._admin.ask(arguments.kind, arguments.node, request)
+    except TimeoutError:
+        return f"unknown: no answer within {DETAILS_S:g} s"
+    except BarrelError as error:
+        return f"unknown: {error}"
+
+
+def _when(seconds: float) -> str:
+    return f"is due in {time_text(seconds)}" if seconds > 0 else f"has been due for {time_text(-seconds)}"
+
+
+async def _restart(entities: Entities, arguments: argparse.Namespace) -> int:
+    had_process = await entities.restart(arguments.kind, arguments.key, through=arguments.node)
+    print(f"restarted {_entity(arguments)}" if had_process else f"{_entity(arguments)} has no process to restart")
     return OK
 
 
@@ -126,13 +187,19 @@ async def _delete(entities: Entities, arguments: argparse.Namespace) -> int:
 
 
 async def _backup(entities: Entities, arguments: argparse.Namespace) -> int:
-    count = await entities.backup(arguments.kind, arguments.file, through=arguments.node)
-    print(f"{arguments.file}: {_states(count)} of {arguments.kind}")
+    is_piped = arguments.file == "-"
+    target = open(sys.stdout.fileno(), "wb", closefd=False) if is_piped else Path(arguments.file)  # noqa: ASYNC230, SIM115
+    writer = Writer(target, arguments.kind, overwrite=arguments.overwrite)
+    count = await backup.back_up(entities._admin, arguments.kind, writer, arguments.node)
+    if writer.warning is not None:
+        print(f"barrel: warning: {printable(writer.warning)}", file=sys.stderr)
+    print(f"{arguments.file}: {_states(count)} of {arguments.kind}", file=sys.stderr if is_piped else sys.stdout)
     return OK
 
 
 async def _restore(entities: Entities, arguments: argparse.Namespace) -> int:
-    done = await entities.restore(arguments.kind, arguments.file, overwrite=arguments.overwrite, through=arguments.node)
+    source = sys.stdin.buffer if arguments.file == "-" else Path(arguments.file)
+    done = await backup.restore(entities._admin, arguments.kind, source, arguments.node, overwrite=arguments.overwrite)
     print(f"restored {_states(done.written)} of {arguments.kind}")
     if done.skipped:
         print(f"skipped {_states(done.skipped)} of the backup: only --overwrite replaces existing states")
@@ -186,6 +253,7 @@ _COMMANDS: dict[str, Callable[[Entities, argparse.Namespace], Awaitable[int]]] =
     "init": _init,
     "list": _list,
     "show": _show,
+    "restart": _restart,
     "delete": _delete,
     "backup": _backup,
     "restore": _restore,

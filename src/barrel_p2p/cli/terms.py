@@ -8,6 +8,7 @@
 ``b"raw"``                     a binary; ``\\xff`` in it stands for one byte
 ============================  ==================================================
 
+Dates, sets and decimals are printed and read in Python's notation.
 Pids, references and functions are printed as Erlang prints them. They can't be passed in.
 """
 
@@ -22,6 +23,7 @@ from typing import Any
 from uuid import UUID
 
 from barrel_p2p import Atom
+from barrel_p2p.cli import python_values
 
 MAX_DEPTH = 100  # levels of brackets; not measured, far more than anybody types and far fewer than Python's recursion
 
@@ -132,6 +134,8 @@ def _key(key: Any) -> str:
 def _value(text: str, at: int, depth: int) -> tuple[Any, int]:
     if depth > MAX_DEPTH:
         raise ValueError(f"more than {MAX_DEPTH} levels of brackets")
+    if (found := python_values.read(text, at)) is not None:
+        return found
     head = text[at : at + 1]
     if head in ("[", "("):
         closing = "]" if head == "[" else ")"

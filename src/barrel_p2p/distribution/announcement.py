@@ -41,6 +41,7 @@ class Feature(StrEnum):
     REFUSAL_CLASSES = "barrel_p2p_refusals"
     REMINDER_WRITES = "barrel_p2p_reminder_writes"
     REMINDERS = "barrel_p2p_reminders"
+    RESTARTS = "barrel_p2p_restarts"
     TERM_NAMES = "barrel_p2p_term_names"
     TOPIC_CHANGES = "barrel_p2p_topic_changes"
     TOPICS = "barrel_p2p_topics"

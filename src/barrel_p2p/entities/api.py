@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import aclosing
 from math import inf
@@ -10,19 +11,22 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Literal
 
 from barrel_p2p.entities.admin import backup, wire
+from barrel_p2p.entities.admin.backup_file import Writer
 from barrel_p2p.entities.admin.reports import EntityHost, Forgetting, Restored
 from barrel_p2p.entities.admin.service import StateAdmin
 from barrel_p2p.entities.entity import Entity, kind_of
 from barrel_p2p.entities.hosts.views import MAX_HOSTS
-from barrel_p2p.entities.keys import Key, term_of
+from barrel_p2p.entities.keys import Key, describe, term_of
 from barrel_p2p.entities.routing.exported import ExportedKinds
 from barrel_p2p.entities.service import EntitiesService
-from barrel_p2p.errors import ConfigError
+from barrel_p2p.errors import ConfigError, DecodeError
 from barrel_p2p.process.gen_server import GenServer
 from barrel_p2p.process.threads import loop_only
 from barrel_p2p.storage.contract import KIND, Store
 from barrel_p2p.support.deprecated import aliases
 from barrel_p2p.term.types import Atom
+
+log = logging.getLogger("barrel_p2p.entities")
 
 Kind = str | type[Entity]
 
@@ -178,7 +182,7 @@ class Entities:
         ::
 
             async for key in node.entities.keys("cart"):
-                print(key, await node.entities.state("cart", key))
+                print(key)
 
         This method and those below work on any node. A node that doesn't host the kind asks a host, which must have
         that node in its ``admin_nodes``. A key that was given as ``bytes`` comes back as ``str`` if it is UTF-8.
@@ -210,6 +214,39 @@ class Entities:
             return None
         return data if raw else self._admin.context.codec.decode_stored(data)
 
+    async def states(
+        self, kind: Kind, *, raw: bool = False, through: str | None = None
+    ) -> AsyncIterator[tuple[Any, Any]]:
+        """Yield each key with its saved state, in no particular order. The states are read in batches.
+
+        ::
+
+            async for key, state in node.entities.states(Cart):
+                print(key, state)
+
+        Entities keep running, so the states are not all of the same moment. Arguments and errors are as for ``state``.
+        """
+        name, decode = _text_of(kind), self._admin.context.codec.decode_stored
+        async with aclosing(backup.batches(self._admin, name, through)) as batches:
+            async for batch in batches:
+                for row, data in batch:
+                    try:
+                        state = data if raw else decode(data)
+                    except DecodeError as error:
+                        error.add_note(f"This is the state of {describe(name, row)}. With raw=True it isn't decoded.")
+                        raise
+                    yield term_of(row), state
+
+    async def restart(self, kind: Kind, key: Any, *, through: str | None = None) -> bool:
+        """Replace the process of a key, and return whether it had one. Its state and its reminders stay.
+
+        The process ends as for a move, but has only two seconds to finish its calls. Then it is interrupted, and its
+        open calls fail. Its ``handoff`` runs, and the new process gets the messages that were waiting.
+        The errors are those of ``keys``.
+        """
+        request = wire.Locate(Key(key).row(), restarts=True)
+        return (await self._admin.ask(_text_of(kind), through, request)).runs_on is not None
+
     async def delete(self, kind: Kind, key: Any, *, through: str | None = None) -> bool:
         """Delete the saved state of a key, and return whether it had one.
 
@@ -219,22 +256,32 @@ class Entities:
         request = wire.Replace(Key(key).row(), b"", overwrites=True)
         return (await self._admin.ask(_text_of(kind), through, request)).found
 
-    async def backup(self, kind: Kind, path: str | PathLike[str], *, through: str | None = None) -> int:
+    async def backup(
+        self, kind: Kind, path: str | PathLike[str], *, overwrite: bool = False, through: str | None = None
+    ) -> int:
         """Write the saved states and reminders of a kind to a file on this machine, and return the number of states.
 
         Entities keep running, so the states are not all of the same moment. The file appears only when it is complete.
 
+        Args:
+            overwrite: Also replace a file that is no backup of this kind. By default it is renamed, with a warning.
+
         Raises:
             ConfigError: The file can't be written. Other errors are those of ``keys``.
         """
-        return await backup.back_up(self._admin, _text_of(kind), Path(path), through)
+        writer = Writer(Path(path), str(_text_of(kind)), overwrite=overwrite)
+        count = await backup.back_up(self._admin, _text_of(kind), writer, through)
+        if writer.warning is not None:
+            log.warning("%s", writer.warning)
+        return count
 
     async def restore(
         self, kind: Kind, path: str | PathLike[str], *, overwrite: bool = False, through: str | None = None
     ) -> Restored:
         """Store the states of a backup, which may be of another store. The processes of restored keys are killed.
 
-        Keys that are not in the backup stay as they are. If a restore fails halfway, run it again.
+        The file may be compressed with gzip. Keys that are not in the backup stay as they are.
+        If a restore fails halfway, run it again.
         A key gets its reminders if it has the state of the backup afterwards.
 
         Args:

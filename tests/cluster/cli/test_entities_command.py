@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import gzip
 import signal
+import subprocess
 
 from harness.cli.shell import BARREL, Shell
 from harness.cli.terminal import Terminal
@@ -25,7 +27,10 @@ class Cart(GenServer):
     async def handle_call(self, item, from_):
         self.basket.items.append(item)
         await self.save(self.basket)
+        await self.remind_after("expire", 7230)
         return self.basket.items
+    async def handle_reminder(self, name):
+        pass
     async def handoff(self):
         return self.basket
 
@@ -75,6 +80,31 @@ def test_states_move_to_postgres_and_back(shell: Shell) -> None:
         shell.stop(signal.SIGTERM)
     entities(shell, "restore", BOB, "carts", "--overwrite")
     assert add(shell, BOB, '"ann"', "3") == "[1, 2, 3]\n"
+
+
+def test_people_and_pipes_each_get_their_output(shell: Shell) -> None:
+    def piped(command: str, *words: str, data: bytes = b"") -> bytes:
+        line = [*BARREL, "entities", command, BOB, "cart", *words, "--as", OPS]
+        options = {"cwd": shell.directory, "env": shell.environ, "timeout": 60}
+        return subprocess.run(line, input=data, capture_output=True, check=True, **options).stdout
+
+    start(shell, BOB)
+    key = '("eu", datetime.date(2026, 1, 2))'
+    add(shell, BOB, key, "1")
+    assert entities(shell, "list", BOB) == f"{key}\n"
+    assert piped("show", key) == b"{:__struct__: :shop.Basket, :items: [1]}\n"
+    command = [*BARREL, "entities", "show", BOB, "cart", key, "--as", OPS]
+    with Terminal(command, cwd=shell.directory, env=shell.environ) as terminal:
+        text = terminal.until("shop.Basket(items=[1])")
+    assert f"runs on {BOB}" in text and "'expire' is due in" in text
+    assert entities(shell, "restart", BOB, key) == f"restarted cart {key}\n"
+    assert "has no process" in entities(shell, "restart", BOB, "7")
+    packed = gzip.compress(piped("backup", "-"))
+    entities(shell, "delete", BOB, key)
+    assert piped("restore", "-", data=packed) == b"restored 1 state of cart\n"
+    assert add(shell, BOB, key, "2") == "[1, 2]\n"
+    assert "kept as shop.py.kept-1" in entities(shell, "backup", BOB, "shop.py")
+    assert (shell.directory / "shop.py.kept-1").read_text() == APP
 
 
 def test_forget_host_says_what_is_lost_and_asks(shell: Shell) -> None:

@@ -5,12 +5,14 @@ from __future__ import annotations
 import datetime as dt
 import json
 from decimal import Decimal
+from zoneinfo import ZoneInfo
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from barrel_p2p import Atom, Pid
+from barrel_p2p.cli.python_values import as_python
 from barrel_p2p.cli.terms import as_json, parse, show
 
 scalars = st.one_of(
@@ -46,6 +48,25 @@ def test_json_is_understood(value: object) -> None:
     assert same(parse(json.dumps(value)), value)
 
 
+zones = st.sampled_from([None, dt.UTC, dt.timezone(dt.timedelta(hours=-3)), ZoneInfo("Europe/Oslo")])
+objects = st.one_of(
+    st.dates(), st.times(), st.datetimes(timezones=zones), st.timedeltas(), st.decimals(allow_nan=False), st.uuids()
+)
+
+
+@given(st.one_of(objects, st.sets(scalars | objects), st.frozensets(st.tuples(scalars))))
+def test_a_key_with_values_of_python_can_be_given_back(value: object) -> None:
+    assert parse(show(("shop", value, {1: value}), 10_000)) == ("shop", value, {1: value})
+
+
+def test_a_state_is_printed_as_python_would() -> None:
+    plain = {"a": [None, True, ("é",), b"x"], 2: dt.date(2026, 1, 2), 3: {}}
+    assert as_python(plain) == repr(plain)
+    order = {Atom("__struct__"): Atom("shop:Order"), Atom("items"): ["tea", "milk"], Atom("paid"): False}
+    assert as_python(order) == "Order(items=['tea', 'milk'], paid=False)"
+    assert as_python(order, 30) == "Order(\n    items=['tea', 'milk'],\n    paid=False,\n)"
+
+
 ERROR = (Atom("error"), Atom("no such thing"), {Atom("a"): [1.5]})
 
 
@@ -74,6 +95,8 @@ def test_short_forms() -> None:
         ("{[1]: 2}", "can't be a key"),
         ("[" * 200, "levels"),
         ("nullable", "quotes"),
+        ("datetime.date(2026, 13, 1)", "month"),
+        ("Decimal(print(1))", "not allowed"),
         (':"' + "x" * 256 + '"', "255"),
     ],
 )

@@ -1,1 +1,1 @@
-"""What operators do with saved states: list, read, delete, back up and restore them, and forget lost hosts."""
+"""What operators do with entities: restart them, list, read, delete, back up and restore states, forget hosts."""

@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterable
 from contextlib import aclosing, asynccontextmanager
 from itertools import islice
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any, BinaryIO, TypeVar
 
 from barrel_p2p.entities.admin import wire
-from barrel_p2p.entities.admin.backup_file import Reader, Writer
+from barrel_p2p.entities.admin.backup_file import Entry, Reader, Writer
 from barrel_p2p.entities.admin.reports import Restored
 from barrel_p2p.entities.admin.service import AT_ONCE, StateAdmin
 from barrel_p2p.errors import ConfigError
@@ -18,23 +18,29 @@ from barrel_p2p.errors import ConfigError
 Result = TypeVar("Result")
 
 
-async def back_up(admin: StateAdmin, kind: str, path: Path, through: str | None) -> int:
-    """Reading takes no key, so processes go on saving.
+async def batches(admin: StateAdmin, kind: str, through: str | None) -> AsyncGenerator[list[Entry], None]:
+    """Yield all rows with their states. Reading takes no key, so processes go on saving."""
+    host = await admin.choose_host(kind, through)
+    async with aclosing(admin.pages(kind, host)) as pages:
+        async for page in pages:
+            for start in range(0, len(page.rows), AT_ONCE):
+                rows = page.rows[start : start + AT_ONCE]
+                results = await _all(admin.ask(kind, host, wire.Read(row)) for row in rows)
+                yield [(row, result.state) for row, result in zip(rows, results, strict=True) if result.state]
+
+
+async def back_up(admin: StateAdmin, kind: str, writer: Writer, through: str | None) -> int:
+    """Return the number of states.
 
     The reminders are listed before and after the states. A state needs a reminder that fires after it was read, and
     also one that was set just before.
     """
     host, count = await admin.choose_host(kind, through), 0
-    writer = Writer(path, kind)
-    async with _opened(admin, writer, f"write {path}") as run, aclosing(admin.pages(kind, host)) as pages:
+    async with _opened(admin, writer, f"write {writer.name}") as run, aclosing(batches(admin, kind, host)) as states:
         reminders = await _reminders(admin, kind, host)
-        async for page in pages:
-            for start in range(0, len(page.rows), AT_ONCE):
-                rows = page.rows[start : start + AT_ONCE]
-                results = await _all(admin.ask(kind, host, wire.Read(row)) for row in rows)
-                entries = [(row, result.state) for row, result in zip(rows, results, strict=True) if result.state]
-                await run(writer.add, entries)
-                count += len(entries)
+        async for entries in states:
+            await run(writer.add, entries)
+            count += len(entries)
         reminders |= await _reminders(admin, kind, host)
         await run(writer.finish, reminders.values())
     return count
@@ -45,9 +51,11 @@ async def _reminders(admin: StateAdmin, kind: str, host: str) -> dict[tuple[byte
     return {(each.row, each.name): each async for page in pages for each in page.reminders}
 
 
-async def restore(admin: StateAdmin, kind: str, path: Path, through: str | None, *, overwrite: bool) -> Restored:
+async def restore(
+    admin: StateAdmin, kind: str, source: Path | BinaryIO, through: str | None, *, overwrite: bool
+) -> Restored:
     host, total, skipped = await admin.choose_host(kind, through), 0, 0
-    reader, overwrite = Reader(path, kind), bool(overwrite)
+    reader, overwrite = Reader(source, kind), bool(overwrite)
 
     async def restore_key(row: bytes, state: bytes) -> bool:
         """Return whether the state was stored. It comes first, because a reminder may be due at once."""
@@ -61,7 +69,7 @@ async def restore(admin: StateAdmin, kind: str, path: Path, through: str | None,
                 await admin.ask(kind, host, wire.Remind(reminder, overwrite))
         return is_stored
 
-    async with _opened(admin, reader, f"read {path}") as run:
+    async with _opened(admin, reader, f"read {reader.name}") as run:
         states = reader.states()
         while some := await run(list, islice(states, AT_ONCE)):
             total += len(some)

@@ -11,14 +11,18 @@ SHA-256 of all the above
 
 from __future__ import annotations
 
+import gzip
 import os
+import shutil
 import tempfile
+import zlib
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from hashlib import sha256
+from itertools import count
 from pathlib import Path
 from struct import Struct
-from typing import BinaryIO, Final
+from typing import BinaryIO, Final, cast
 
 from msgspec import DecodeError, msgpack
 
@@ -29,6 +33,7 @@ from barrel_p2p.storage.contract import MAX_KEY, MAX_STATE
 from barrel_p2p.support.platform import flush_to_disk
 
 MAGIC: Final = b"barrel_p2p states\n"
+GZIP_MAGIC: Final = b"\x1f\x8b"
 VERSION: Final = 2
 _HEAD: Final = Struct(">HH")
 _SIZES: Final = Struct(">HI")
@@ -37,19 +42,30 @@ Entry = tuple[bytes, bytes]  # a key and its state
 
 
 class Writer:
-    """Writes under a temporary name, which only this user can read. Raises OSError."""
+    """Writes to a pipe, or under a temporary name that only this user can read. Raises OSError.
 
-    def __init__(self, path: Path, kind: str) -> None:
-        self._path = path
+    Attributes:
+        warning: It is set if the path had a file that was no backup of this kind. Without ``overwrite`` such a file
+            gets another name. It is not refused, because programs of earlier releases may rely on replacing it.
+    """
+
+    def __init__(self, target: Path | BinaryIO, kind: str, *, overwrite: bool = False) -> None:
+        self._target = target
+        self.name = _name_of(target)
+        self._overwrites = overwrite
+        self.warning: str | None = None
         self._kind = kind.encode()
         self._sum = sha256()
         self._file: BinaryIO | None = None
         self._temporary: str | None = None
 
     def open(self) -> None:
-        _require_regular(self._path)  # the rename would replace a device
-        handle, self._temporary = tempfile.mkstemp(".tmp", f"{self._path.name[:50]}.", self._path.parent)
-        self._file = os.fdopen(handle, "wb")
+        if isinstance(target := self._target, Path):
+            _require_regular(target)  # the rename would replace a device
+            handle, self._temporary = tempfile.mkstemp(".tmp", f"{target.name[:50]}.", target.parent)
+            self._file = os.fdopen(handle, "wb")
+        else:
+            self._file = target
         self._write(MAGIC + _HEAD.pack(VERSION, len(self._kind)) + self._kind)
 
     def add(self, entries: Iterable[Entry]) -> None:
@@ -57,16 +73,39 @@ class Writer:
             self._write(_SIZES.pack(len(row), len(state)) + row + state)
 
     def finish(self, reminders: Iterable[Reminder]) -> None:
-        assert self._file is not None and self._temporary is not None
+        assert self._file is not None
         self._write(_SIZES.pack(0, 0))
         self.add((reminder.row, msgpack.encode(reminder)) for reminder in reminders)
         self._write(_SIZES.pack(0, 0))
         self._file.write(self._sum.digest())
         self._file.flush()
-        flush_to_disk(self._file.fileno())
-        os.replace(self._temporary, self._path)
-        self._temporary = None
-        sync_directory(self._path.parent)
+        if isinstance(path := self._target, Path) and self._temporary is not None:
+            flush_to_disk(self._file.fileno())
+            if not self._overwrites and self._is_foreign(path):
+                self._set_aside(path)
+            os.replace(self._temporary, path)
+            self._temporary = None
+            sync_directory(path.parent)
+
+    def _is_foreign(self, path: Path) -> bool:
+        """Whether a path has content that is no backup of this kind."""
+        try:
+            with path.open("rb") as file:
+                head = _unpacked(file).read(len(MAGIC) + _HEAD.size + len(self._kind))
+        except FileNotFoundError:
+            return False
+        except (OSError, EOFError, zlib.error):
+            return True
+        ending = len(self._kind).to_bytes(2) + self._kind
+        return bool(head) and not (head.startswith(MAGIC) and head[len(MAGIC) + 2 :] == ending)
+
+    def _set_aside(self, path: Path) -> None:
+        names = (path.with_name(f"{path.name[:200]}.kept-{number}") for number in count(1))
+        kept = path.rename(next(name for name in names if not os.path.lexists(name)))
+        self.warning = (
+            f"{path} was no backup of {self._kind.decode()!r}, so it is kept as {kept}. "
+            "To replace such a file, pass --overwrite or overwrite=True"
+        )
 
     def close(self) -> None:
         """Remove the file, unless it is finished."""
@@ -83,24 +122,34 @@ class Writer:
 
 
 class Reader:
-    """Reads a backup of one kind. Raises OSError, or ConfigError if it is no such backup.
+    """Reads a backup of one kind, which may be compressed with gzip. Raises OSError, or ConfigError if it is none.
 
     Attributes:
         reminders: By the key of their entity, once the file is open.
     """
 
-    def __init__(self, path: Path, kind: str) -> None:
-        self._path = path
+    def __init__(self, source: Path | BinaryIO, kind: str) -> None:
+        self._source = source
+        self.name = _name_of(source)
+        self._opened = ExitStack()
         self._kind = kind
         self.reminders: dict[bytes, list[Reminder]] = {}
         self._file: BinaryIO | None = None
 
     def open(self) -> None:
         """Check the whole file. It stays open, so a new backup of the same name doesn't take its place."""
-        _require_regular(self._path)
-        self._file = self._path.open("rb")
-        for _ in self._read(self._keep_reminder):
-            pass
+        if isinstance(self._source, Path):
+            _require_regular(self._source)
+            file: BinaryIO = self._opened.enter_context(self._source.open("rb"))
+        else:  # A pipe can't be read twice.
+            file = self._opened.enter_context(tempfile.TemporaryFile())  # noqa: SIM115
+            shutil.copyfileobj(self._source, file)
+        self._file = _unpacked(file)
+        try:
+            for _ in self._read(self._keep_reminder):
+                pass
+        except (gzip.BadGzipFile, EOFError, zlib.error) as error:
+            raise self._damaged(f"gzip can't unpack it ({error})") from None
 
     def states(self) -> Iterator[Entry]:
         return self._read(lambda _: None)
@@ -131,11 +180,11 @@ class Reader:
 
         file.seek(0)
         if file.read(len(MAGIC)) != MAGIC:
-            raise ConfigError(f"{self._path} is not a backup of `barrel entities backup`")
+            raise ConfigError(f"{self.name} is not a backup of `barrel entities backup`")
         total.update(MAGIC)
         version, size = _HEAD.unpack(take(_HEAD.size))
         if not 1 <= version <= VERSION:
-            raise ConfigError(f"{self._path} has version {version}, and this release reads {VERSION}: use a later one")
+            raise ConfigError(f"{self.name} has version {version}, and this release reads {VERSION}: use a later one")
         kind = take(size).decode(errors="replace")
         yield from entries()
         for _, data in entries() if version > 1 else ():
@@ -143,14 +192,24 @@ class Reader:
         if total.digest() != take(total.digest_size) or file.read(1):
             raise self._damaged("its checksum is wrong")
         if kind != self._kind:
-            raise ConfigError(f"{self._path} is a backup of {kind!r:.120}, not of {self._kind!r}")
+            raise ConfigError(f"{self.name} is a backup of {kind!r:.120}, not of {self._kind!r}")
 
     def close(self) -> None:
-        if self._file is not None:
-            self._file.close()
+        self._opened.close()
 
     def _damaged(self, how: str) -> ConfigError:
-        return ConfigError(f"the backup {self._path} is damaged: {how}. Use another copy")
+        return ConfigError(f"the backup in {self.name} is damaged: {how}. Use another copy")
+
+
+def _name_of(file: Path | BinaryIO) -> str:
+    return str(file) if isinstance(file, Path) else "the pipe"
+
+
+def _unpacked(file: BinaryIO) -> BinaryIO:
+    file.seek(0)
+    is_packed = file.read(len(GZIP_MAGIC)) == GZIP_MAGIC
+    file.seek(0)
+    return cast("BinaryIO", gzip.GzipFile(fileobj=file, mode="rb")) if is_packed else file
 
 
 def _require_regular(path: Path) -> None:

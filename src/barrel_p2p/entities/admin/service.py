@@ -13,13 +13,14 @@ from barrel_p2p.distribution.announcement import Feature
 from barrel_p2p.distribution.channel import Channel
 from barrel_p2p.distribution.context import NodeService, ServiceContext
 from barrel_p2p.distribution.kernel import Kernel
-from barrel_p2p.entities.admin import wire
+from barrel_p2p.entities.admin import processes, wire
 from barrel_p2p.entities.admin.exchange import Exchange
 from barrel_p2p.entities.admin.forgetting import RosterAdmin
 from barrel_p2p.entities.admin.initialization import Initialization
 from barrel_p2p.entities.admin.listings import Listings
 from barrel_p2p.entities.admin.replacing import replace
 from barrel_p2p.entities.admin.reports import EntityHost
+from barrel_p2p.entities.hosting.driver import HostDriver
 from barrel_p2p.entities.keys import Key, describe, term_of
 from barrel_p2p.entities.record.reminders import OwnReminders
 from barrel_p2p.entities.record.store import StateStore
@@ -104,13 +105,19 @@ class StateAdmin(NodeService):
     async def _ask(self, kind: str, host: Atom, request: wire.Request) -> wire.Result:
         if host == self.context.name:
             return await self._perform(host, kind, request)
+        if isinstance(request, (wire.Locate, wire.RemindersOf)):
+            channel = await self._connections.connect(host, wire.SERVICE)
+            if not channel.understands(Feature.RESTARTS):
+                raise Refused(f"the release of {host} can neither find nor restart the process of a key: upgrade it")
         return await self._exchange.ask(host, kind, request)
 
     # --- as a host ----------------------------------------------------------------------------------------------------
 
     def _check(self, channel: Channel, kind: str, request: wire.Request) -> None:
-        """A host may pass on what it was allowed to do. Neither request lets it do more than a host can anyway."""
-        is_passed_on = isinstance(request, wire.Evict) or (isinstance(request, wire.Forget) and request.is_passed_on)
+        """A host may pass on what it was allowed to do. No such request lets it do more than a host can anyway."""
+        is_passed_on = isinstance(request, wire.Evict) or (
+            isinstance(request, (wire.Forget, wire.Locate)) and request.is_passed_on
+        )
         if not (channel.is_admin or (is_passed_on and channel.name in self._entities.table.living(kind))):
             raise Refused(
                 f"{channel.name} may not manage saved states on {self.context.name}: add it to the admin_nodes of "
@@ -151,6 +158,14 @@ class StateAdmin(NodeService):
                 return wire.Result(found=await replace(self.context, states, request, hosts, partial(self._ask, kind)))
             case wire.Evict(row):
                 return wire.Result(found=await host.evict(_key_of(row)))
+            case wire.Locate(row, restarts, True):
+                runs_here = await host.restart(_key_of(row)) if restarts else host.has_process(_key_of(row))
+                return wire.Result(runs_on=str(self.context.name) if runs_here else None)
+            case wire.Locate():
+                return wire.Result(runs_on=await self._locate(kind, request))
+            case wire.RemindersOf(row):
+                times = await _reminders_of(host, _key_of(row))
+                return wire.Result(due=tuple(sorted(times.items(), key=lambda item: item[1])))
             case wire.Hosts():
                 return wire.Result(hosts=tuple(self.hosts(kind)))
             case wire.Forget():
@@ -158,6 +173,14 @@ class StateAdmin(NodeService):
                 if (best := roster.best_host()) != self.context.name and not request.is_passed_on:
                     return await self._ask(kind, Atom(best), structs.replace(request, is_passed_on=True))
                 return wire.Result(forgetting=await roster.forget(request))
+
+    async def _locate(self, kind: str, request: wire.Locate) -> str | None:
+        async def runs_on(host: Atom) -> bool:
+            return (await self._ask(kind, host, structs.replace(request, is_passed_on=True))).runs_on is not None
+
+        hosts = {self.context.name, *self._entities.table.living(kind)}
+        found = await processes.find(self._entities.owner(kind, _key_of(request.row).part), hosts, runs_on)
+        return found and str(found)
 
     async def _listed(self, reminders: OwnReminders) -> AsyncIterator[wire.Reminder]:
         async for key, name, at_ms in reminders.all():
@@ -175,6 +198,11 @@ class StateAdmin(NodeService):
         if states.embedded is None:
             raise Refused(f"the hosts of {states.kind!r} keep no states on their disks, so none has to be forgotten")
         return RosterAdmin(states.embedded, self._members.members())
+
+
+async def _reminders_of(host: HostDriver, key: Key) -> dict[str, int]:
+    """The names of a key's reminders, with their times in milliseconds."""
+    return await host.reminders.times(key)
 
 
 def _key_of(row: bytes) -> Key:

@@ -60,6 +60,25 @@ class Evict(Struct, frozen=True, tag="evict"):
     row: Row
 
 
+class Locate(Struct, frozen=True, tag="locate"):
+    """Needs ``Feature.RESTARTS``. The result names the host that runs the key, if there is one.
+
+    Attributes:
+        restarts: That host also replaces the process.
+        is_passed_on: Another host asks, so the receiver answers only for itself.
+    """
+
+    row: Row
+    restarts: bool = False
+    is_passed_on: bool = False
+
+
+class RemindersOf(Struct, frozen=True, tag="reminders"):
+    """Needs ``Feature.RESTARTS``. The result has the times of a key's reminders, in the order in which they are due."""
+
+    row: Row
+
+
 class Hosts(Struct, frozen=True, tag="hosts"):
     pass
 
@@ -77,7 +96,7 @@ class Init(Struct, frozen=True, tag="init"):
     """To any node with ``Feature.FOUNDING``, and for no kind. The result says whether it knew of an earlier one."""
 
 
-Request = List | Read | Replace | Remind | Evict | Hosts | Forget | Init
+Request = List | Read | Replace | Remind | Evict | Locate | RemindersOf | Hosts | Forget | Init
 
 
 class Result(Struct, frozen=True, omit_defaults=True, tag="result"):
@@ -85,9 +104,11 @@ class Result(Struct, frozen=True, omit_defaults=True, tag="result"):
 
     rows: tuple[Row, ...] = ()
     reminders: tuple[Reminder, ...] = ()
+    due: tuple[tuple[str, int], ...] = ()  # names of reminders, with their times in milliseconds
     cursor: int = 0
     state: State = b""
     found: bool = False
+    runs_on: str | None = None
     hosts: tuple[EntityHost, ...] = ()
     forgetting: Forgetting | None = None
 

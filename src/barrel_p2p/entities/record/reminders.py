@@ -212,6 +212,12 @@ class OwnReminders:
                 case (self._tag, key, str() as name), int() as at_ms:
                     yield key, name, at_ms
 
+    async def times(self, key: Key) -> dict[str, int]:
+        """The names and the times of one key's reminders."""
+        if self._ledger is not None:
+            return await self._ledger.times(key)
+        return {name: at_ms async for term, name, at_ms in self.all() if term_key(term) == key.id}
+
     async def restore(self, key: Key, name: str, at_ms: int, *, overwrites: bool) -> None:
         if overwrites or (present := await self._time_of(key, name)) is None:
             await self._set(key, name, at_ms)
