@@ -7,13 +7,15 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from bisect import bisect_left
 from collections.abc import Iterable, Iterator
-from contextlib import contextmanager
 from functools import partial
 from heapq import nlargest
 from math import inf
 from operator import itemgetter
 from typing import Any, Final
+
+from msgspec import Struct
 
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.entities.hosting.problems import Line, Problem, Problems, What
@@ -39,7 +41,7 @@ LATE_S: Final = 60.0  # A reminder is reported if it runs so late. A failover ta
 MAX_STUCK: Final = 100  # So many stuck entities are listed, the oldest first.
 BUSIEST: Final = 5  # So many keys are listed as the busiest.
 RATE_S: Final = 1.0  # Their rates are measured over at least this time.
-QUICK_S: Final = instruments.CALL_DURATION.bounds[0]
+BOUNDS: Final = instruments.CALL_DURATION.bounds
 
 INIT, CALL, CAST, REMINDER = "init", "handle_call", "handle_cast", "handle_reminder"
 _ORDERS: Final = (Refused, Stop)
@@ -83,6 +85,23 @@ class Activity(Subject):
         self.health.report("blocking", self.key, method, f"blocked the event loop for {seconds:.1f} s", line)
 
 
+class _Saving(Struct, gc=False):
+    """``contextmanager`` would cost several times as much."""
+
+    health: Health
+    began: float
+    span: Span | None
+
+    def __enter__(self) -> None:
+        pass
+
+    def __exit__(self, error_type: type[BaseException] | None, error: object, trace: object) -> None:
+        self.health.saved(self.began, is_ok=error_type is None)
+        if self.span is not None:
+            self.span.leave()
+            self.span.end(None if error_type is None else error_type.__name__)
+
+
 class Health:
     """The health of one kind on this host."""
 
@@ -102,6 +121,7 @@ class Health:
         self._watched_until = -inf  # The callbacks that began until then have been reported as stuck.
         self._busiest: list[tuple[Key, float]] = []
         self._busiest_at = context.now()
+        self._saves = self._telemetry.buckets(instruments.SAVE_DURATION, kind, "ok")
         self.starting = _Method(INIT, Buckets(()))
 
     def stop(self) -> None:
@@ -129,11 +149,11 @@ class Health:
     def end(self, activity: Activity, result: Any) -> None:
         """The callback has returned ``result``."""
         seconds = self._clock() - activity.began
-        if seconds > QUICK_S or issubclass(type(result), _ORDERS) or activity.span is not None or self._listeners:
+        if issubclass(type(result), _ORDERS) or activity.span is not None or self._listeners:
             self._end(activity, _outcome_of(result), result)
         elif self._busy.pop(activity, None) is not None:
             durations = activity.method.durations
-            durations.counts[0] += 1
+            durations.counts[bisect_left(BOUNDS, seconds)] += 1
             durations.total += seconds
 
     def abort(self, activity: Activity, raised: BaseException) -> None:
@@ -203,21 +223,17 @@ class Health:
         line = Line(logging.ERROR, text + "use call: %s", (printable(shown(message)),))
         self.report("overloaded", key, CAST, "its full mailbox loses messages", line)
 
-    @contextmanager
-    def saving(self, activity: Activity) -> Iterator[None]:
-        spans, began, error_type = self._tracing.spans, self._clock(), None
-        span = None if spans is None else spans.save(self.kind, activity.fields()["key"])
-        try:
-            yield
-        except BaseException as error:
-            error_type = type(error).__name__
-            raise
-        finally:
-            outcome = "ok" if error_type is None else "failed"
-            self._telemetry.record(instruments.SAVE_DURATION, self._clock() - began, self.kind, outcome)
-            if span is not None:
-                span.leave()
-                span.end(error_type)
+    def saving(self, activity: Activity) -> _Saving:
+        """A ``with`` block around one save."""
+        spans = self._tracing.spans
+        return _Saving(self, self._clock(), None if spans is None else spans.save(self.kind, activity.fields()["key"]))
+
+    def saved(self, began: float, *, is_ok: bool) -> None:
+        seconds = self._clock() - began
+        if is_ok and not self._listeners:
+            self._saves.add(seconds)
+        else:
+            self._telemetry.record(instruments.SAVE_DURATION, seconds, self.kind, "ok" if is_ok else "failed")
 
     # --- starts and crashes -------------------------------------------------------------------------------------------
 
