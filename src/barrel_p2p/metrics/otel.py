@@ -54,8 +54,8 @@ def instrument(node: Measured, meter_provider: MeterProvider | None = None) -> I
         from opentelemetry import metrics
     except ImportError as error:
         raise ConfigError("instrument() needs OpenTelemetry: pip install opentelemetry-api") from error
-    # one meter for each node: the SDK calls back only the first of two observable instruments with one name
-    meter = metrics.get_meter("barrel_p2p", __version__, meter_provider, attributes={"node": str(node.name)})
+    # All nodes share one meter. Attributes can't tell meters apart, because they are lost if the provider is set later.
+    meter = metrics.get_meter("barrel_p2p", __version__, meter_provider)
     return Instrumentation(node, meter, metrics.Observation, lambda: meter_provider or metrics.get_meter_provider())
 
 
@@ -64,14 +64,12 @@ _active: weakref.WeakKeyDictionary[Instrumentation, None] = weakref.WeakKeyDicti
 _active_lock: Final = threading.Lock()
 
 
-def _observe(one: Instrument, name: str, provider: Provider, options: CallbackOptions) -> Iterable[Observation]:
-    """Ask the node that has this name now. The SDK calls only the first callback that an instrument got."""
+def _observe(one: Instrument, provider: Provider, options: CallbackOptions) -> Iterable[Observation]:
+    """Ask the latest node of each name. The SDK calls only the first callback that an instrument got."""
     with _active_lock:
         candidates = list(_active)
-    for candidate in reversed(candidates):
-        if candidate._reports(name, provider()):
-            return candidate._observations(one)
-    return []
+    latest = {each._node["node"]: each for each in candidates if each._reports_to(provider())}
+    return [observation for each in latest.values() for observation in each._observations(one)]
 
 
 class Instrumentation:
@@ -100,7 +98,7 @@ class Instrumentation:
         self._end()
 
     def _register(self, one: Instrument, meter: Meter) -> None:
-        observe = partial(_observe, one, self._node["node"], self._provider)
+        observe = partial(_observe, one, self._provider)
         if one.kind == "counter":
             meter.create_observable_counter(one.name, [observe], one.unit, one.text)
         elif one.kind == "gauge":
@@ -110,8 +108,8 @@ class Instrumentation:
                 one.name, one.unit, one.text, explicit_bucket_boundaries_advisory=one.bounds
             )
 
-    def _reports(self, name: str, provider: object) -> bool:
-        return self._node["node"] == name and self._provider() is provider and self._telemetry.loop is not None
+    def _reports_to(self, provider: object) -> bool:
+        return self._provider() is provider and self._telemetry.loop is not None
 
     def _observations(self, one: Instrument) -> list[Observation]:
         metric = self._readings.now().get(one.name)

@@ -306,3 +306,19 @@ async def test_opentelemetry_reports_a_new_node_with_the_name_of_an_old_one(clus
             assert ("barrel_p2p.process.count" in points(other_reader)) == (node is nodes[0])
         if stops:
             instrumentation.stop()
+
+
+async def test_nodes_may_be_instrumented_before_the_provider_is_set(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    reader, meters = provider()
+    api = pytest.importorskip("opentelemetry.metrics._internal")  # The global provider can be set only once.
+    monkeypatch.setattr(api, "_PROXY_METER_PROVIDER", api._ProxyMeterProvider())
+    monkeypatch.setattr(api, "_METER_PROVIDER_SET_ONCE", api.Once())
+    monkeypatch.setattr(api, "_METER_PROVIDER", None)
+    nodes = [await cluster.node(name) for name in ("alice", "bob")]
+    for node in nodes:
+        instrument(node)
+    api.set_meter_provider(meters)
+    counted = [point.attributes["node"] for point in points(reader)["barrel_p2p.process.count"]]
+    assert sorted(counted) == [node.name for node in nodes]
