@@ -182,9 +182,18 @@ class Streams:
         kernel = self._kernel()
         if name == kernel.name:
             raise NotSupported("a stream leads to another node; processes of one node have queues and pipes")
-        async with kernel.timeout(timeout):
-            channel = await kernel.connections.connect(name)
-            opened = await (_open if channel.is_python else _open_to_erlang)(kernel, channel, key)
+        channel = None
+        try:
+            async with kernel.timeout(timeout):
+                channel = await kernel.connections.connect(name)
+                opened = await (_open if channel.is_python else _open_to_erlang)(kernel, channel, key)
+        except TimeoutError:
+            why = (
+                "the connection isn't ready"
+                if channel is None
+                else "the peer doesn't answer, or has reached its limit of about 200 open streams. Close some"
+            )
+            raise TimeoutError(f"no stream to {name} was opened within {timeout} s: {why}") from None
         stream = Stream(opened, kernel.runtime, key, name)
         owner = current.get()
         if owner is not None and owner.runtime is kernel.runtime:

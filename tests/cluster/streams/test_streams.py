@@ -460,3 +460,11 @@ async def test_a_slow_reader_stalls_its_own_writer_and_nobody_else(cluster: Clus
         task.cancel()
     await asyncio.gather(*pouring, return_exceptions=True)
     over.set()
+
+
+async def test_one_stream_too_many_names_the_limit(cluster: Cluster) -> None:
+    alice, bob = await two(cluster)
+    _, released = keep(bob)
+    with pytest.raises(TimeoutError, match=f"no stream to {BOB} .* limit of about 200 open streams"):
+        _ = [await alice.streams.open("keep", bob.name, timeout=1) for _ in range(300)]
+    released.set()
