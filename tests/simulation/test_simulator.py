@@ -197,7 +197,17 @@ def test_standard_scenarios_can_be_read(name: str) -> None:
         ("name = 'x'\n[join]\nwithn = 1.0", "join has no setting 'withn'"),
         ("name = 'x'\n[[fault]]\nkind = 'crash'\nshare = 1\nwhen = 3", "fault has no setting 'when'"),
         ("name = 'x'\n[membership]\nactive_size = 0", "active_size"),
-        ("name = ", "not TOML"),
+        ("name = ", "no TOML"),
+        ("name = 'x'\nnodes = '6'", "nodes in scenario must be a whole number without quotes"),
+        ("name = 'x'\ncheck_every = 0", "above 0"),
+        ("name = 'x'\nduration = nan", "finite"),
+        ("name = 'x'\nservices = 'false'", "true or false"),
+        ("name = 'x'\n[network]\nlatency_ms = 10", "a range"),
+        ("name = 'x'\n[network]\nloss = 5", "from 0 to 1"),
+        ("name = 'x'\n[[faults]]\nkind = 'crash'", "did you mean fault"),
+        ("name = 'x'\n[fault]\nkind = 'crash'", r"\[\[fault\]\]"),
+        ("name = 'x'\n[[fault]]\nkind = 'kill'", "one of crash, .* not 'kill'"),
+        ("name = 'x'\n[[fault]]\nkind = 'crash'\nshare = 50", "at most 1"),
     ],
 )
 def test_a_scenario_that_is_none_says_why(text: str, says: str, tmp_path: Path) -> None:
@@ -205,6 +215,12 @@ def test_a_scenario_that_is_none_says_why(text: str, says: str, tmp_path: Path) 
     path.write_text(text)
     with pytest.raises(ConfigError, match=says):
         load(path)
+
+
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
+def test_a_scenario_may_come_from_any_editor(encoding: str, tmp_path: Path) -> None:
+    (path := tmp_path / "x.toml").write_text("name = 'größe'\nnodes = 6", encoding)
+    assert (load(path).name, load(path).nodes) == ("größe", 6)
 
 
 def test_an_unknown_scenario_or_checker_is_named() -> None:

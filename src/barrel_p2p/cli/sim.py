@@ -11,7 +11,7 @@ import time
 from barrel_p2p import testing
 from barrel_p2p.cli.arguments import Parser
 from barrel_p2p.cli.exits import FAILED, OK, Usage
-from barrel_p2p.testing import Report, SimulationFailed, load, standard
+from barrel_p2p.testing import Report, Scenario, SimulationFailed, load, standard
 
 TEXT = """\
 Simulate a cluster of thousands of nodes, and report whether they stay connected, how many of them a broadcast reaches,
@@ -30,6 +30,8 @@ EXAMPLES = (
     "barrel sim my-scenario.toml --json > report.json",
     "barrel sim --all",
 )
+MAX_NODES, MAX_WHOLE_NODES = 10_000, 200  # Larger runs take many gigabytes, or hours.
+REFUSED_FROM = 10  # times these limits. Earlier releases had none, so a smaller excess gets only a warning.
 PROGRESS_SECONDS = 0.2  # between two lines of progress
 TABLE = "{:<12} {:>6} {:>6} {:>8} {:>10} {:>9} {:>12} {:>11} {:>9}"
 HEAD = ("scenario", "nodes", "seed", "wall s", "events/s", "connected", "reliability", "redundancy", "last hop")
@@ -57,17 +59,28 @@ def run(arguments: argparse.Namespace) -> int:
         return OK
     if (arguments.nodes is not None and arguments.nodes < 1) or arguments.seeds < 1:
         raise Usage("barrel sim: --nodes and --seeds must be at least 1")
+    plans = [load(name) for name in scenarios]  # A slip in the last file must not show only after an hour.
+    for plan in plans:
+        _check_size(plan, arguments.nodes or plan.nodes)
     several = len(scenarios) > 1 or arguments.seeds > 1
     if several and not arguments.json:
         print(TABLE.format(*HEAD))
     status = OK
-    for name in scenarios:
-        plan = load(name)
+    for name, plan in zip(scenarios, plans, strict=True):
         first = plan.seed if arguments.seed is None else arguments.seed
         for seed in range(first, first + arguments.seeds):
             if not _run(name, seed, arguments, several):
                 status = FAILED
     return status
+
+
+def _check_size(plan: Scenario, nodes: int) -> None:
+    limit, how = (MAX_WHOLE_NODES, "with") if plan.services else (MAX_NODES, "without")
+    text = f"barrel sim: {plan.name} has {nodes:,} nodes, and the limit of a scenario {how} services is {limit:,}"
+    if nodes >= REFUSED_FROM * limit:
+        raise Usage(f"{text}: give --nodes {limit}")
+    if nodes > limit:
+        print(f"{text}. The run may take hours, or exhaust the memory", file=sys.stderr, flush=True)
 
 
 def _run(name: str, seed: int, arguments: argparse.Namespace, several: bool) -> bool:

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import codecs
+import re
+import tomllib
 import unicodedata
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 from barrel_p2p.disk.files import read_regular, require_private
 from barrel_p2p.errors import ConfigError
@@ -73,3 +75,28 @@ def _is_surely_a_path(path: Path) -> bool:
         return Path(*top).exists() or (path.suffix[1:].isalpha() and path.suffix.islower())
     except OSError:
         return False
+
+
+def read_toml(path: Path) -> dict[str, Any]:
+    """Read a TOML file that a person has written. A ConfigError says what to correct."""
+    try:
+        text = decode_text(path.read_bytes(), path)
+        return tomllib.loads(text)
+    except OSError as error:
+        raise ConfigError(f"{path}: can't be read: {error.strerror or error}") from None
+    except tomllib.TOMLDecodeError as error:
+        raise ConfigError(f"{path}: is no TOML: {error}{_advice(str(error), text)}") from None
+
+
+def _advice(error: str, text: str) -> str:
+    """Explain the line at which the parser stopped. It may contain a secret, so it is not quoted."""
+    lines = text.rstrip().split("\n")
+    number = re.search(r"at line (\d+)", error)
+    line = lines[min(int(number[1]), len(lines)) - 1 if number else -1]
+    if found := lookalike_in(line):
+        return f"; that line has {found}"
+    if "\\" in line:
+        return "; a text with a backslash needs 'single quotes'"
+    if error.startswith("Cannot"):
+        return "; a name may be there only once"
+    return '; write name = "text", name = 1 or name = true, put node names in quotes, and begin a comment with #'

@@ -14,14 +14,13 @@ import difflib
 import logging
 import os
 import re
-import tomllib
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final, Literal, cast
 
-from barrel_p2p.disk.text import decode_text, lookalike_in
+from barrel_p2p.disk.text import read_toml
 from barrel_p2p.errors import ConfigError
 from barrel_p2p.node import values
 from barrel_p2p.node.node_options import NodeOptions
@@ -168,15 +167,8 @@ def nearest(name: str, known: Iterable[str]) -> str:
 
 
 def _from_file(path: Path) -> dict[str, Given]:
-    try:
-        text = decode_text(path.read_bytes(), path)
-        content = tomllib.loads(text)
-    except OSError as error:
-        raise ConfigError(f"{path}: can't be read: {error.strerror or error}") from None
-    except tomllib.TOMLDecodeError as error:
-        raise ConfigError(f"{path}: is no TOML: {error}{_advice(str(error), text)}") from None
     found = {}
-    for key, value in content.items():
+    for key, value in read_toml(path).items():
         name = key.lower().replace("-", "_")
         if name not in _TABLE:
             shown = HIDDEN if shown_value(key) == HIDDEN else key
@@ -188,20 +180,6 @@ def _from_file(path: Path) -> dict[str, Given]:
         source = f"{path}: {key}"
         found[name] = Given(_TABLE[name].read(value, f"{source}:"), source)
     return found
-
-
-def _advice(error: str, text: str) -> str:
-    """Explain the line at which the parser stopped. It may contain a secret, so it is not quoted."""
-    lines = text.rstrip().split("\n")
-    number = re.search(r"at line (\d+)", error)
-    line = lines[min(int(number[1]), len(lines)) - 1 if number else -1]
-    if found := lookalike_in(line):
-        return f"; that line has {found}"
-    if "\\" in line:
-        return "; a text with a backslash needs 'single quotes'"
-    if error.startswith("Cannot"):
-        return "; a name may be there only once"
-    return '; write name = "text", name = 1 or name = true, put node names in quotes, and begin a comment with #'
 
 
 def _from_environment(environ: Mapping[str, str]) -> dict[str, Given]:

@@ -20,7 +20,6 @@ ready: all nodes have joined, and ``join.settle`` has passed.
 
 from __future__ import annotations
 
-import dataclasses
 import tomllib
 from collections.abc import Mapping
 from dataclasses import dataclass, field
@@ -28,10 +27,11 @@ from importlib import resources
 from pathlib import Path
 from typing import Any, Literal
 
+from barrel_p2p.disk.text import read_toml
 from barrel_p2p.errors import ConfigError
 from barrel_p2p.options import MembershipOptions
 from barrel_p2p.overlay.plumtree.machine import PlumtreeConfig
-from barrel_p2p.support.deprecated import warn
+from barrel_p2p.testing.scenario_file import read_table
 
 FaultKind = Literal["crash", "leave", "partition", "slow", "churn", "chaos"]
 
@@ -187,19 +187,16 @@ def load(source: str | Path) -> Scenario:
         ConfigError: There is no such file, or it is no valid scenario.
     """
     path = Path(source)
-    if path.suffix == ".toml":
-        try:
-            text = path.read_text()
-        except OSError as error:
-            raise ConfigError(f"{path} can't be read: {error.strerror}") from None
+    if path.suffix.lower() == ".toml":
+        table = read_toml(path)
     elif str(source) in standard():
-        text = resources.files(__package__).joinpath("scenarios", f"{source}.toml").read_text()
+        table = tomllib.loads(resources.files(__package__).joinpath("scenarios", f"{source}.toml").read_text())
     else:
         raise ConfigError(f"{source} is no scenario: give a .toml file, or one of {', '.join(standard())}")
     try:
-        return from_mapping(tomllib.loads(text))
-    except tomllib.TOMLDecodeError as error:
-        raise ConfigError(f"{source} is not TOML: {error}") from None
+        return from_mapping(table)
+    except ConfigError as error:
+        raise ConfigError(f"{source}: {error}", error.option) from None
 
 
 def standard() -> list[str]:
@@ -210,38 +207,8 @@ def standard() -> list[str]:
 
 def from_mapping(table: Mapping[str, Any]) -> Scenario:
     """Make a scenario from the content of a TOML file."""
-    table = dict(table)
-    values: dict[str, Any] = {
-        "faults": tuple(_make(Fault, item, "fault") for item in table.pop("fault", ())),
-        "broadcasts": tuple(_make(Broadcasts, item, "broadcasts") for item in table.pop("broadcasts", ())),
-    }
-    for name, kind in _PARTS.items():
-        if name in table:
-            values[name] = _make(kind, table.pop(name), name)
-    scenario: Scenario = _make(Scenario, {**table, **values}, "scenario")
+    scenario: Scenario = read_table(Scenario, table, "scenario")
+    for fault in scenario.faults:
+        if fault.share > 1 and fault.kind != "churn":
+            raise ConfigError(f"share in fault must be at most 1, not {fault.share}: write 0.5 for half of the nodes")
     return scenario
-
-
-_PARTS: dict[str, type] = {
-    "join": JoinPlan,
-    "network": Network,
-    "clocks": Clocks,
-    "membership": MembershipOptions,
-    "broadcast": PlumtreeConfig,
-    "malicious": Malicious,
-}
-_IGNORED = {("membership", "neighbor_timeout_ms"), ("membership", "rejoin_ms")}  # an earlier release had them
-
-
-def _make(kind: Any, table: Mapping[str, Any], where: str) -> Any:
-    known = {item.name for item in dataclasses.fields(kind)}
-    for name in table:
-        if (where, name) in _IGNORED:
-            warn(f"{name} in [{where}]", "remove it, because the simulation uses the fixed value of real nodes")
-        elif name not in known:
-            raise ConfigError(f"{where} has no setting {name!r}; it has {', '.join(sorted(known))}")
-    given = {name: value for name, value in table.items() if name in known}
-    try:
-        return kind(**{name: tuple(value) if isinstance(value, list) else value for name, value in given.items()})
-    except TypeError as error:
-        raise ConfigError(f"{where}: {error}") from None
