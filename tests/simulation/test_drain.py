@@ -103,6 +103,35 @@ async def seconds_of(world, work):
     return world.now - began
 
 
+@story
+async def test_the_steps_of_a_stop_share_one_deadline(world):
+    class Slow(Worker):
+        async def init(self, key, state=None):
+            await asyncio.sleep(1000 if key == "never starts" else 0)
+            await super().init(key, state)
+
+        async def handoff(self):
+            await asyncio.sleep(1000)
+
+    (host,) = await cluster(world, 1, Slow)
+    worker = await join(world, host, Slow)
+    await world.until(lambda: worker.node.ready)
+    await asyncio.sleep(3)
+
+    async def keep_busy():
+        host.node.reminders.every("report", lambda: asyncio.sleep(1000), seconds=1)
+        await asyncio.sleep(10)
+        while True:  # Each of these messages waits a minute for its entity.
+            cast(entity("worker", "never starts"), "hello")
+            await asyncio.sleep(1)
+
+    busy = [ask(worker, keys_of(host)[0], ("work", 1000)), host.run(keep_busy)]
+    await asyncio.sleep(12)
+    assert 90 < await seconds_of(world, host.stop()) <= 115
+    assert logged(world, "gives up the hand-over of its entities")
+    await asyncio.gather(*busy, return_exceptions=True)
+
+
 # --- calls ------------------------------------------------------------------------------------------------------------
 
 

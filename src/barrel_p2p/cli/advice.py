@@ -66,9 +66,12 @@ TABLE: dict[str, Advice] = {
         "key",
         "ours if our key really changed; theirs if its log reports a damaged pin; otherwise somebody else used our "
         "name there",
-        "If our key was lost or replaced, or the pin is damaged, the operator of the other node stops it, removes the "
-        "old pin and starts it again:",
-        ("barrel keys unpin {own_name} --data-dir ITS_DATA_DIR",),
+        "If our key was lost or replaced, or the pin is damaged, the operator of the other node removes the old "
+        "pin. The first command is for a running node, and the second for a stopped one:",
+        (
+            "barrel keys unpin {own_name} --on {node} --as ONE_OF_ITS_ADMIN_NODES",
+            "barrel keys unpin {own_name} --data-dir ITS_DATA_DIR",
+        ),
     ),
     "untrusted_key": Advice(
         "key",

@@ -50,8 +50,13 @@ _TEXTS = dict.fromkeys(_ARGUMENTS - _IN_HELP, argparse.SUPPRESS) | {
 def add_arguments(parser: Parser) -> None:
     """Add the arguments of every command that connects to a node."""
     parser.add_argument("node", metavar="NODE", help="the node's name, such as bob@127.0.0.1")
+    add_options(parser)
+
+
+def add_options(parser: Parser, *, without: frozenset[str] = frozenset()) -> None:
+    """Add the options that say how to connect."""
     parser.add_argument("--as", dest="own_name", metavar="NAME", help="connect under this name")
-    parser.add_settings(_ARGUMENTS.__contains__, **_TEXTS)
+    parser.add_settings((_ARGUMENTS - without).__contains__, **_TEXTS)
 
 
 class Client(Struct):

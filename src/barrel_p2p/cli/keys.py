@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import asyncio
 import contextlib
 import re
 from pathlib import Path
@@ -11,9 +12,11 @@ from barrel_p2p import AuthError, ConfigError
 from barrel_p2p.auth.fingerprint import fingerprint, fingerprint_hex, fingerprint_words
 from barrel_p2p.auth.keys import KeyStore, TrustStore
 from barrel_p2p.cli.arguments import Parser
+from barrel_p2p.cli.client import add_options
 from barrel_p2p.cli.exits import FAILED, OK, Usage
 from barrel_p2p.cli.identity import alive_name, home
-from barrel_p2p.disk.directory import DataDir
+from barrel_p2p.cli.unpin import unpin_on
+from barrel_p2p.disk.directory import DataDir, DirectoryInUse
 from barrel_p2p.net import certificate
 from barrel_p2p.node import values
 from barrel_p2p.term.node_name import validate_node_name
@@ -22,7 +25,8 @@ TEXTS = {
     "keys show": "Show the public key of this command (created on first use), or of the node that owns DIR.",
     "keys list": "List the pinned keys of other nodes: name, fingerprint and public key in hexadecimal.",
     "keys pin": "Trust a public key for a node. KEY is the line `public` that `barrel keys show` prints for that node.",
-    "keys unpin": "Remove the pinned key of a node. In trust mode tofu, the next key that the node presents is pinned.",
+    "keys unpin": "Remove the pinned key of a node. In trust mode tofu, the next key that the node presents is pinned. "
+    "Without --on or --data-dir, the pin is that of this command.",
     "keys export": "Print the pins as `barrel keys pin` commands, to run on another machine. With NODE, also print the "
     "key of the node that owns DIR.",
     "keys rotate": "Replace the key of the stopped node that owns DIR. The old key endorses the new one and is kept "
@@ -34,7 +38,11 @@ EXAMPLES = {
     "keys show": ("barrel keys show", "barrel keys show --data-dir data/bob@127.0.0.1"),
     "keys list": ("barrel keys list",),
     "keys pin": ("barrel keys pin bob@10.0.0.2 d56c938093251ffa63b7c431ebce77dc1c8aa9c1b482880e5bc1392a2ff52aef",),
-    "keys unpin": ("barrel keys unpin bob@10.0.0.2", "barrel keys unpin bob@10.0.0.2 --data-dir data/alice@10.0.0.1"),
+    "keys unpin": (
+        "barrel keys unpin bob@10.0.0.2",
+        "barrel keys unpin bob@10.0.0.2 --on alice@10.0.0.1 --on carol@10.0.0.3 --as ops@10.0.0.9",
+        "barrel keys unpin bob@10.0.0.2 --data-dir data/alice@10.0.0.1",
+    ),
     "keys export": ("barrel keys export bob@10.0.0.2 --data-dir data/bob@10.0.0.2",),
     "keys rotate": ("barrel keys rotate bob@10.0.0.2 --data-dir data/bob@10.0.0.2",),
     "cert rotate": ("barrel cert rotate --data-dir data/bob@10.0.0.2",),
@@ -54,6 +62,10 @@ def parser(name: str) -> Parser:
         made.add_argument("--data-dir", metavar="DIR", required=True, help="data directory of the node")
     else:
         made.add_argument("--data-dir", metavar="DIR", help="data directory of a node; default: that of this command")
+    if name == "keys unpin":
+        text = "remove the pin from this running node, which must have the command in its admin_nodes; may be repeated"
+        made.add_argument("--on", metavar="PEER", action="append", help=text)
+        add_options(made, without=frozenset({"data_dir"}))
     return made
 
 
@@ -63,6 +75,10 @@ def run(arguments: argparse.Namespace) -> int:
     except ValueError as error:
         raise Usage(f"--data-dir: {error}") from None
     match arguments.action:
+        case "keys unpin" if arguments.on:
+            if directory is not None:
+                raise Usage("barrel keys unpin: use --on for a running node, or --data-dir for a stopped one")
+            return asyncio.run(unpin_on(arguments.on, arguments))
         case "keys show":
             return _show(directory)
         case "keys list":
@@ -169,4 +185,8 @@ def _at_rest(directory: Path | None) -> contextlib.AbstractContextManager[object
     if directory is None:
         return contextlib.nullcontext()
     _keys(directory)
-    return DataDir(directory).lock()
+    try:
+        return DataDir(directory).lock()
+    except DirectoryInUse as error:
+        advice = "Stop that node first. Only `barrel keys unpin NODE --on PEER` changes a running node"
+        raise ConfigError(f"{str(error).partition(': give')[0]}. {advice}") from None

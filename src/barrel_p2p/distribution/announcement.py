@@ -33,6 +33,7 @@ class Feature(StrEnum):
     GROUPS = "barrel_p2p_groups"
     HEARTBEATS = "barrel_p2p_news"
     IDLE_CLOSE = "barrel_p2p_channels"
+    KEY_ADMIN = "barrel_p2p_key_admin"
     KEY_ROTATION = "barrel_p2p_keys"
     LANES = "barrel_p2p_lanes"
     LEASES = "barrel_p2p_leases"

@@ -37,6 +37,7 @@ from barrel_p2p.node.old_overlay import OldOverlay
 from barrel_p2p.node.ready_file import ReadyFile
 from barrel_p2p.node.services import Service, Services, assemble
 from barrel_p2p.node.settings import options_of
+from barrel_p2p.node.stop_deadline import Step
 from barrel_p2p.node.task_processes import TaskProcesses
 from barrel_p2p.options import Address, Options
 from barrel_p2p.overlay.api import Gossip
@@ -178,7 +179,7 @@ class Node:
         """Withdraw the services, finish running calls, end all processes and close all connections.
 
         Other nodes get up to five seconds for the results of their calls, and busy entities get their
-        ``drain_timeout``. Without such calls there is no wait.
+        ``drain_timeout``. Without such calls there is no wait. With default options all steps end within 115 seconds.
         Idempotent. Does nothing in a forked child.
         """
         if self._process != os.getpid():
@@ -186,19 +187,20 @@ class Node:
             return
         async with self._stack.pop_all():  # takes each step, even if one before it fails or is cancelled
             if self._started is not None:
+                deadline = self._services.deadline(self._started)
                 try:
                     await self._drain()
                     blocks, self._task_processes = self._task_processes, None
                     if blocks is not None:
-                        await blocks.stop()
+                        await deadline.take(Step("blocks of node.process()", blocks.stop, 12))
                 finally:
-                    await self._started.runtime.stop()
+                    await self._started.runtime.stop(timeout=deadline.for_processes())
                 await self._started.deliver()
 
     async def _drain(self) -> None:
         if self._serves and self._process == os.getpid():
             self._serves = False
-            await self._services.drain()
+            await self._services.drain(self._kernel)
 
     def lifespan(self, *kinds: type[Entity]) -> Callable[[object], AbstractAsyncContextManager[None]]:
         """Return a lifespan for FastAPI or Starlette, which runs this node as long as the web server.

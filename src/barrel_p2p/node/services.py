@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from contextlib import AsyncExitStack
 from pathlib import Path
 from typing import TypeVar, cast
@@ -28,10 +28,12 @@ from barrel_p2p.membership.erlang_channels import ErlangChannels
 from barrel_p2p.membership.joining.file import was_used
 from barrel_p2p.membership.joining.service import JoiningService
 from barrel_p2p.membership.service import Membership
+from barrel_p2p.node.key_admin import KeyAdmin
 from barrel_p2p.node.readiness_log import ReadinessLog
 from barrel_p2p.node.readings import Readings
 from barrel_p2p.node.ready_file import ReadyFile
 from barrel_p2p.node.recent import RecentEvents
+from barrel_p2p.node.stop_deadline import Step, StopDeadline
 from barrel_p2p.node.withdrawal import Withdrawal
 from barrel_p2p.options import Address
 from barrel_p2p.overlay.service import Overlay
@@ -54,7 +56,8 @@ class Services:
     def __init__(self) -> None:
         self._services: dict[type, NodeService] = {}
         self._parts: dict[type, object] = {}  # these, and public objects
-        self.drain_steps: list[Callable[[], Awaitable[None]]] = []
+        self.drain_steps: list[Step] = []
+        self._deadline: StopDeadline | None = None
 
     def add(self, service: Service) -> Service:
         """Add a service, or the public object of a service."""
@@ -79,9 +82,16 @@ class Services:
     def refused(self) -> dict[str, int]:
         return {what: count for service in self._services.values() for what, count in service.refused.items()}
 
-    async def drain(self) -> None:
+    def deadline(self, kernel: Kernel) -> StopDeadline:
+        """The deadline of the stop, which begins with the first call."""
+        if self._deadline is None:
+            hosts = entities.hosts.values() if (entities := self.find(EntitiesService)) is not None else ()
+            self._deadline = StopDeadline(kernel, max((host.drain_timeout for host in hosts), default=0.0))
+        return self._deadline
+
+    async def drain(self, kernel: Kernel) -> None:
         for step in self.drain_steps:
-            await step()
+            await self.deadline(kernel).take(step)
 
     async def stop(self) -> None:
         async with AsyncExitStack() as stack:  # takes each step, even if one before it fails or is cancelled
@@ -131,19 +141,21 @@ async def assemble(
     initialization = add(Initialization(kernel, registry, stores.embedded.known))
     add(Entities(entities, add(StateAdmin(kernel, membership, entities, initialization))))
     add(Readings(kernel, overlay, replication, services.refused))
+    add(KeyAdmin(kernel))
     add(RecentEvents(membership, registry))
     readiness_log = add(ReadinessLog(kernel, services.unready_reasons))
     entities.on_unready.append(readiness_log.check)
     # Peers and processes are still there during these steps.
     services.drain_steps = [
-        readiness_log.drain,
-        reminders.runner.finish,  # The functions of reminders may call entities, and a last host has no successor.
-        entities.drain,
-        reminders.drain,
-        pubsub.drain,
-        withdrawal.drain,
+        Step("its readiness", readiness_log.drain, 20),
+        # The functions of reminders may call entities, and a last host has no successor.
+        Step("running reminders", reminders.runner.finish, 20),
+        Step("the hand-over of its entities", entities.drain, 20),
+        Step("the delivery of reminders", reminders.drain, 19),
+        Step("published messages", pubsub.drain, 18),
+        Step("running calls", withdrawal.drain, 13),
     ]
     if kernel.options.ready_file is not None:
         ready_file = add(ReadyFile(Path(kernel.options.ready_file), is_ready))
         entities.on_unready.append(ready_file.check)
-        services.drain_steps.insert(0, ready_file.drain)
+        services.drain_steps.insert(0, Step("its ready_file", ready_file.drain, 20))

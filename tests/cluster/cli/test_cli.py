@@ -122,6 +122,7 @@ def test_sim_says_what_is_wrong(shell: Shell) -> None:
     assert "nope is no scenario" in shell.run("sim", "nope", status=2)
     assert "at least 1" in shell.run("sim", "join", "--nodes", "0", status=2)
     (shell.directory / "odd.toml").write_text('nmae = "odd"\n')
+    assert "with services is 200" in shell.run("sim", "services", "--nodes", "10000", status=2)
     assert "no setting 'nmae'" in shell.run("sim", "odd.toml", status=2)
     (shell.directory / "split.toml").write_text(
         'name = "split"\nnodes = 20\nduration = 70.0\nquiet = 10.0\nchecks = ["connected"]\n'
@@ -216,6 +217,18 @@ def test_doctor_where_the_key_has_changed(shell: Shell) -> None:
     assert remedy in text
     shell.run(*remedy.split()[1:])
     shell.run("doctor", BOB)
+
+
+def test_an_admin_removes_a_pin_from_a_running_node(shell: Shell) -> None:
+    unpin = ("keys", "unpin", "eve@127.0.0.1", "--on", BOB)
+    shell.start(BOB, "--admin-nodes", "ops@127.0.0.1")
+    shell.run("ping", BOB, "--as", "eve@127.0.0.1")
+    shutil.rmtree(shell.directory / "xdg")
+    assert "admin_nodes" in shell.run(*unpin, status=1)
+    shell.run("ping", BOB, "--as", "eve@127.0.0.1", status=3)
+    assert "--on PEER" in shell.run(*unpin[:3], "--data-dir", f"data/{BOB}", status=2)
+    assert shell.run(*unpin, "--as", "ops@127.0.0.1") == f"eve@127.0.0.1 is unpinned on {BOB}\n"
+    shell.run("ping", BOB, "--as", "eve@127.0.0.1")
 
 
 def test_doctor_where_our_own_key_has_changed(shell: Shell) -> None:

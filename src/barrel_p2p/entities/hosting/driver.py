@@ -347,11 +347,13 @@ async def leave(context: ServiceContext, hosts: Mapping[str, HostDriver]) -> Non
     for kind, host in late.items():
         text = "%s stops before %s has moved, because nothing has made progress for %g s. Processes that are left: %s"
         log.warning(text, context.name, kind, LEAVE_S, Shown(host.machine.running()))
-    await asyncio.gather(*(host.states.leave() for host in hosts.values()))
-    for kind, host in hosts.items():
-        host.timers.follow_owners()
-        if kind not in late:
-            host.tell(events.Goodbye())
+    try:
+        await asyncio.gather(*(host.states.leave() for host in hosts.values()))
+    finally:  # The deadline of the stop may cut a long copy short.
+        for kind, host in hosts.items():
+            host.timers.follow_owners()
+            if kind not in late:
+                host.tell(events.Goodbye())
 
 
 async def _wait_until_left(context: ServiceContext, hosts: list[HostDriver]) -> None:

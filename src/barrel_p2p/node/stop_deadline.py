@@ -1,0 +1,57 @@
+"""The one deadline of a node's stop. Each step has a limit of its own, but their sum is more than a platform allows.
+
+A step is cut short when it would take the time of the later ones. Those end the processes, send the last messages and
+close the files, so SIGKILL would cost more there.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Awaitable, Callable
+from typing import Final
+
+from msgspec import Struct
+
+from barrel_p2p.distribution.context import ServiceContext
+from barrel_p2p.entities.api import DRAIN_TIMEOUT_S
+
+log = logging.getLogger("barrel_p2p.node")
+
+BEYOND_DRAIN_S: Final = 55.0  # With the default ``drain_timeout`` this is five seconds less than the manual allows.
+CLOSING_S: Final = 7.0  # The last messages and the files get this time.
+PROCESSES_S: Final = 5.0  # Processes have at most so long to end, and as long again after their kill.
+SHORTEST_S: Final = 1.0  # A step gets this time even after the deadline, which a blocked event loop may have passed.
+
+
+class Step(Struct, frozen=True):
+    """A step of a stop. It must leave ``reserve_s`` seconds to the later steps."""
+
+    what: str
+    run: Callable[[], Awaitable[None]]
+    reserve_s: float
+
+
+class StopDeadline:
+    """It begins now. ``drain_timeout`` is the longest one of the node's entities."""
+
+    def __init__(self, context: ServiceContext, drain_timeout: float) -> None:
+        self._context = context
+        self._seconds = max(drain_timeout, DRAIN_TIMEOUT_S) + BEYOND_DRAIN_S
+        self._end = context.now() + self._seconds
+
+    async def take(self, step: Step) -> None:
+        try:
+            async with self._context.timeout(self._left(step.reserve_s)) as limit:
+                await step.run()
+        except TimeoutError:
+            if not limit.expired():
+                raise
+            text = "%s gives up %s, because its stop must end within %g s. A longer drain_timeout allows more time"
+            log.warning(text, self._context.name, step.what, self._seconds)
+
+    def for_processes(self) -> float:
+        """The seconds after which processes are killed."""
+        return min(PROCESSES_S, self._left(CLOSING_S) / 2)
+
+    def _left(self, reserve_s: float) -> float:
+        return max(self._end - reserve_s - self._context.now(), SHORTEST_S)
