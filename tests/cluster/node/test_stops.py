@@ -79,8 +79,8 @@ async def test_a_stop_that_fails_in_one_step_takes_the_others(
 ) -> None:
     real = getattr(*step)
 
-    async def fails(self: Any, *args: Any) -> None:
-        await real(self, *args)
+    async def fails(self: Any, *args: Any, **keywords: Any) -> None:
+        await real(self, *args, **keywords)
         raise RuntimeError("in the middle")
 
     alice = Node("alice@127.0.0.1", **cluster.options("alice"))
