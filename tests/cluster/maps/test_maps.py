@@ -160,19 +160,19 @@ async def test_a_late_joiner_gets_all_there_is(cluster: Cluster) -> None:
 
 
 async def test_a_node_that_was_away_is_equal_after_one_round(cluster: Cluster) -> None:
-    """It missed puts, removals and overwrites while nothing led to it, and wrote itself meanwhile."""
+    """It missed puts, removals and overwrites while it was no neighbour, and wrote itself meanwhile."""
 
     alice, bob = await cluster.neighbours("alice", "bob")
     m, other = (node.maps.open(NAME, anti_entropy_ms=500) for node in (alice, bob))
     m.update(dict.fromkeys(range(200), "old"))
     await until(lambda: len(other) == 200)
-    await bob.leave()
-    bob.disconnect(alice.name)
-    await until(lambda: not alice.nodes() and not alice.active_view())
+    await bob.leave()  # closing the channel would prove nothing, since any message opens it again
+    await until(lambda: not alice.active_view())
     for number in range(0, 200, 2):
         del m[number]
     m.update(dict.fromkeys(range(1, 200, 20), "new"))
     other.update({f"bob {number}": number for number in range(50)})
+    await asyncio.sleep(0.1)
     assert len(other) == 250 and len(m) == 100
     await bob.join(alice.name)
     await until(lambda: equal([m, other]), 2)
