@@ -20,17 +20,16 @@ def test_nothing_grows_in_three_days():
                 host.jump_clock(3600)
             if hour == 10:
                 await hosts[2].restart()
-            for number in range(2):
-                visitor = world.host(f"client-{world.rng.randbytes(FINGERPRINT_DIGITS // 2).hex()}")
-                visitor.jump_clock(3600 * (hour + 1))
-                await visitor.start(contact_nodes=[host.name for host in hosts])
-                await visitor.run(load.visit, visitor.node, f"visitor {hour} {number}")
-                await visitor.stop()
+            visitor = world.host(f"client-{world.rng.randbytes(FINGERPRINT_DIGITS // 2).hex()}")
+            visitor.jump_clock(3600 * (hour + 1))
+            await visitor.start(contact_nodes=[host.name for host in hosts])
+            await visitor.run(load.visit, visitor.node, f"visitor {hour}")
+            await visitor.stop()
             await asyncio.gather(*(host.run(load.log_in, host.node, f"{host.name} {hour}") for host in hosts))
             await asyncio.sleep(STEP_S)
             if hour >= 40 and not hour % 4:
                 samples.append(load.table_sizes(hosts[0].node))
-        return load.grown(samples[:2], samples[-2:], margin=10)
+        return load.grown(samples[:2], samples[-2:], margin=5)  # an entry for each visitor would add 20
 
     grown = World().play(soak, limit=10_000)
     assert not grown, "\n".join(grown)

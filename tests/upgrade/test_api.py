@@ -97,11 +97,14 @@ def test_scenarios(release: Release, tmp_path: Path) -> None:
     assert not lost, report(release, lost)
 
 
+@cache
 def variables(version: Release) -> set[str]:
     """The strings in the source that look like the name of an environment variable."""
-    trees = [ast.parse(file.read_text()) for file in (version.tree / "src").rglob("*.py")]
+    name = r"[A-Z]+(_[A-Z]+)+"
+    sources = (file.read_text() for file in (version.tree / "src").rglob("*.py"))
+    trees = [ast.parse(source) for source in sources if re.search(f"[\"']{name}[\"']", source)]
     texts = {node.value for tree in trees for node in ast.walk(tree) if isinstance(node, ast.Constant)}
-    return {text for text in texts if isinstance(text, str) and re.fullmatch(r"[A-Z]+(_[A-Z]+)+", text)}
+    return {text for text in texts if isinstance(text, str) and re.fullmatch(name, text)}
 
 
 def test_variables_that_are_no_options(release: Release) -> None:

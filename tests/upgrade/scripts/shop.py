@@ -24,7 +24,7 @@ SAMPLES = [*VALUES, *OBJECTS]
 KIND = "support-chat.v2"
 TOPIC, TAG = "prices/茶", "stock_levels"
 BY_VOTES = ("nightly report", 2026)
-PAUSE = 0.1  # seconds between two steps of each kind of work
+PAUSE = 0.25  # seconds between two steps of each kind of work
 
 
 def sample(number):
