@@ -7,6 +7,8 @@ RUST   := $(shell find rust/src -name '*.rs') rust/build.rs rust/Cargo.toml rust
 
 # How each stage starts pytest. The markers are in pyproject.toml.
 PYTEST               := $(BIN)/python -m pytest
+PYTEST_REAL_TIME     := $(PYTEST) -m "not cpu_bound"
+PYTEST_CPU_BOUND     := $(PYTEST) -m cpu_bound
 PYTEST_SLOW_PATH     := TEST_FAST_PATH=off $(PYTEST) -m slow_path
 PYTEST_NEWEST_ERLANG := .ci/newest erlang -m newest_erlang
 PYTEST_NEWEST_PYTHON := .ci/newest python -m newest_python -k "not postgres"
@@ -30,7 +32,7 @@ demo: setup  ## Three nodes on this machine, step by step (under 30 s once built
 check: setup  ## Run this before each commit: linters, quick tests, and whether each stage of CI can start (some two minutes)
 	@.ci/run lint test-quick collect
 
-test: test-rust test-python  ## All tests: Python, Rust, real Erlang peers (most of them wait, so six at a time: WORKERS=6)
+test: test-rust test-cpu-bound test-real-time  ## All tests: Python, Rust, real Erlang peers (many of them wait, so six at a time: WORKERS=6)
 
 lint: lint-python lint-rust  ## ruff, mypy --strict, stubtest, rustfmt, clippy
 
@@ -53,15 +55,15 @@ test-slow-path: setup erlang  ## The tests of processes and calls with the fast 
 
 test-newest: test-newest-erlang test-newest-python  ## Tests with the newest Erlang, Elixir and Python of conda-forge (needs micromamba)
 
-test-upgrade: setup erlang  ## Build the releases from the history; check their programs, their files and a rolling upgrade
-	@$(BIN)/python tests/upgrade/releases.py
-	@$(PYTEST_UPGRADE) $(call workers,4)
+test-upgrade: releases erlang  ## Build the releases from the history; check their programs, their files and a rolling upgrade
+	@$(PYTEST_UPGRADE) $(call workers,6)
 
 test-tools: setup erlang spin postgres  ## The slow tests of the benchmark's programs and of the models. Run them when you change these
 	@$(PYTEST) -m tools $(call workers,3)
 
 collect: setup  ## Load each stage of .ci/run in its own environment, and run nothing (needs micromamba)
-	@$(PYTEST) $(COLLECT)
+	@$(PYTEST_REAL_TIME) $(COLLECT)
+	@$(PYTEST_CPU_BOUND) $(COLLECT)
 	@$(PYTEST_SLOW_PATH) $(COLLECT)
 	@$(PYTEST_UPGRADE) $(COLLECT)
 	@$(BIN)/python -c "import runpy; runpy.run_path('examples/demo/demo.py')"
@@ -172,8 +174,14 @@ lint-rust: setup
 test-rust: setup
 	cargo test --profile quick --locked --quiet --manifest-path rust/Cargo.toml
 
-test-python: setup erlang spin postgres chromium dnsmasq
-	$(PYTEST) $(call workers,6)
+build-rust-tests: setup
+	cargo test --profile quick --locked --quiet --manifest-path rust/Cargo.toml --no-run
+
+test-cpu-bound: setup spin
+	$(PYTEST_CPU_BOUND) $(call workers,auto)
+
+test-real-time: setup erlang postgres chromium dnsmasq
+	$(PYTEST_REAL_TIME) $(call workers,6)
 
 test-newest-erlang: setup newest
 	$(PYTEST_NEWEST_ERLANG) $(call workers,4)
@@ -187,6 +195,12 @@ tools: erlang spin postgres chromium dnsmasq newest
 
 newest:
 	@.ci/newest install
+
+releases: setup
+	@$(BIN)/python tests/upgrade/releases.py
+
+c-libraries:  # the longest part of the build, which needs no Python package
+	@cargo build --profile quick --locked --quiet --manifest-path rust/Cargo.toml -p aws-lc-sys -p libsqlite3-sys
 
 $(VENV)/.packages: pyproject.toml
 	@echo "making $(VENV) and installing the Python packages into it"

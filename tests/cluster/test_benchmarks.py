@@ -14,7 +14,6 @@ from harness.net.wire import why_no_namespaces
 from harness.paths import ROOT
 
 BENCHMARKS = ROOT / "benchmarks"
-pytestmark = pytest.mark.timeout(300)
 
 
 def measured(program: str, *arguments: str, into: Path) -> dict[str, Any]:

@@ -23,7 +23,6 @@ from barrel_p2p import client
 from harness.paths import ROOT
 from harness.waiting import block_until
 
-pytestmark = pytest.mark.timeout(240)
 NODES = ("one", "two", "three")
 
 

@@ -11,7 +11,6 @@ from guarantees.promises import holds, promise
 
 @promise("reminders", "no-missed-run", "failures")
 @pytest.mark.machines(3)
-@pytest.mark.timeout(300)
 async def test_a_job_of_every_second_misses_no_run_through_a_kill_and_a_rolling_restart(site):
     contacts = [site.name(machine) for machine in range(3)]
     hosts = await site.cluster(3, program.tick_each_second, contact_nodes=contacts)

@@ -110,7 +110,7 @@ async def ask(node: Node, member: str, function: str, *args: Any) -> Any:
 
 
 @asynccontextmanager
-async def new_cluster(directory: Path, limit: float = 60.0) -> AsyncIterator[Cluster]:
+async def new_cluster(directory: Path, limit: float = 150.0) -> AsyncIterator[Cluster]:
     """A cluster for a block. Its end tears everything down, and fails if a task is left behind."""
     async with asyncio.timeout(limit), AsyncExitStack() as stack:
         yield Cluster(directory, stack)

@@ -6,6 +6,7 @@ A test gets such a marker from its folder, or from ``pytest.mark`` in its file.
 from __future__ import annotations
 
 import re
+from functools import cache
 from pathlib import Path
 
 import pytest
@@ -19,11 +20,16 @@ FOLDERS = {
     "newest_erlang": [],
     "newest_python": [f"{kind}/{part}" for kind in ("unit", "cluster") for part in ("process", "entities", "node")],
     "upgrade": ["upgrade"],
+    "cpu_bound": ["simulation", "property", "model"],
 }
+#: These files don't get the marker of their folder.
+EXCEPTIONS = {TESTS / "property" / "test_tls_carrier.py": "cpu_bound"}  # its nodes have real sockets and timeouts
 
 
+@cache
 def markers_by_folder(path: Path) -> list[str]:
-    return [name for name, folders in FOLDERS.items() if any(path.is_relative_to(TESTS / one) for one in folders)]
+    names = [name for name, folders in FOLDERS.items() if any(path.is_relative_to(TESTS / one) for one in folders)]
+    return [name for name in names if name != EXCEPTIONS.get(path)]
 
 
 def pytest_configure() -> None:
@@ -38,6 +44,8 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
     stage = selection[1] if selection else None
     if collection_path == TESTS / "upgrade" and stage != "upgrade":  # these tests build old releases
         return True
+    if config.getoption("markexpr") == "not cpu_bound" and collection_path.is_file():
+        return "cpu_bound" in markers_by_folder(collection_path) or None
     if stage not in FOLDERS:
         return None
     files = collection_path.rglob("test_*.py") if collection_path.is_dir() else [collection_path]

@@ -31,7 +31,6 @@ def minutes(number: int, *, per_minute: float = 600.0) -> Scenario:
     )
 
 
-@pytest.mark.timeout(400)  # 15 s of CPU time, and much longer beside other tests
 def test_a_malicious_member_harms_nobody() -> None:
     """The checkers run all the time. A broken promise fails the test. ``barrel sim malicious`` simulates a day."""
     report = run(minutes(3, per_minute=1500), seed=3)

@@ -234,7 +234,6 @@ def distinct() -> Iterator[Any]:
                 yield pytest.param(program, id=f"{commit}-{program.place}")
 
 
-@pytest.mark.timeout(240)
 @pytest.mark.parametrize("program", list(distinct()))
 def test_program(program: Program, tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
     with Stage(program, tmp_path) as stage:

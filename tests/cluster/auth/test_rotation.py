@@ -49,9 +49,8 @@ async def source(name: Atom, targets: list[Any], stop: asyncio.Event, sent: Coun
         await asyncio.sleep(0.002)
 
 
-@pytest.mark.timeout(180)
 async def test_every_node_of_a_cluster_under_load_changes_key_and_certificate(tmp_path: Path) -> None:
-    async with new_cluster(tmp_path, limit=150) as cluster, AsyncExitStack() as stack:
+    async with new_cluster(tmp_path) as cluster, AsyncExitStack() as stack:
         nodes = [await started(cluster, stack, name) for name in NAMES]
         for number, node in enumerate(nodes):
             for other in nodes[number + 1 :]:

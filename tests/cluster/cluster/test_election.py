@@ -86,7 +86,7 @@ async def test_a_candidate_leads_by_priority_until_it_resigns_or_dies(cluster: C
 @pytest.mark.parametrize("quorum", [None, 2])
 @pytest.mark.parametrize("how", ["is killed", "resigns"])
 async def test_another_candidate_takes_over_under_any_name(tmp_path: Path, how: str, quorum: int | None) -> None:
-    async with new_cluster(tmp_path, limit=110) as cluster:
+    async with new_cluster(tmp_path) as cluster:
         options = {"lease_ms": 3000} if quorum else {}  # a new node doesn't vote for one lease
         alice, bob = await cluster.neighbours("alice", "bob", **options)
         names = list(NAMES.values())

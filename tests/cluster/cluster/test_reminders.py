@@ -30,7 +30,7 @@ def key_of(node: Node, owner: str) -> Any:
 async def test_reminders_fire_where_a_process_listens(tmp_path: Path) -> None:
     """The owner of the second key has no such process."""
 
-    async with new_cluster(tmp_path, limit=90) as cluster:
+    async with new_cluster(tmp_path) as cluster:
         alice, bob = await cluster.neighbours("alice", "bob")
         await until(lambda: len(alice.placement.members()) == len(bob.placement.members()) == 2)
         bob.reminders.subscribe()
@@ -76,7 +76,7 @@ async def test_a_reminder_outlives_its_owner_and_the_whole_cluster(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(absence, "ALONE_S", 1.0)
-    async with new_cluster(tmp_path, limit=150) as cluster:
+    async with new_cluster(tmp_path) as cluster:
         async with asyncio.timeout(LIMIT), Node("alice@127.0.0.1", **cluster.options("alice", lease_ms=3000)) as alice:
             bob = await cluster.member("bob", lease_ms=3000, contact_nodes=[alice.name])
             await until(lambda: len(alice.placement.members()) == 2)

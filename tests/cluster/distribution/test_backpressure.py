@@ -30,7 +30,7 @@ async def flood(to: object, count: int, payload: bytes) -> None:
 
 
 async def test_a_slow_process_holds_its_senders_on_another_node(tmp_path: Path) -> None:
-    async with new_cluster(tmp_path, limit=60) as cluster:
+    async with new_cluster(tmp_path) as cluster:
         alice = await cluster.node("alice")
         bob = await cluster.member("bob")
         carol = await cluster.member("carol")
@@ -61,7 +61,7 @@ async def test_a_slow_process_holds_its_senders_on_another_node(tmp_path: Path) 
 
 
 async def test_a_slow_loop_holds_the_senders_too(tmp_path: Path) -> None:
-    async with new_cluster(tmp_path, limit=60) as cluster:
+    async with new_cluster(tmp_path) as cluster:
         alice = await cluster.node("alice")
         bob = await cluster.member("bob")
         count, payload = 750, bytes(200_000)  # 150 MB

@@ -190,7 +190,7 @@ async def test_a_silent_host_is_down_after_the_tick_time_and_a_slow_one_never(cl
 
 
 async def test_a_blocked_loop_is_not_a_dead_node(tmp_path: Path) -> None:
-    async with new_cluster(tmp_path, limit=60) as cluster:
+    async with new_cluster(tmp_path) as cluster:
         alice = await cluster.node("alice", net_ticktime_ms=4000)
         bob = await cluster.member("bob", net_ticktime_ms=4000)
         alice.monitor_nodes()

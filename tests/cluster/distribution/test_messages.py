@@ -98,7 +98,7 @@ async def test_a_million_messages_arrive_complete_and_in_order(tmp_path: Path) -
             if i % 100 == 0:
                 await asyncio.sleep(0)
 
-    async with new_cluster(tmp_path, limit=110) as cluster:
+    async with new_cluster(tmp_path) as cluster:
         pairs, each = 10, 100_000
         alice = await cluster.node("alice")
         bob = await cluster.member("bob")

@@ -34,7 +34,7 @@ async def test_a_reminder_in_postgres_wakes_its_entity_on_a_new_host(tmp_path: P
         url = server.new_schema()
         for name in ("first", "second"):
             (tmp_path / name).mkdir()
-            async with new_cluster(tmp_path / name, limit=90) as cluster:
+            async with new_cluster(tmp_path / name) as cluster:
                 node = await cluster.node(name)
                 node.entities.register(Cart, store=url)
                 if name == "first":

@@ -109,7 +109,7 @@ def large_rows():
 async def test_keys_of_each_type_are_kept_and_stay_away_once_removed(tmp_path):
     path = write_file(tmp_path, [(row, value(key, number)) for number, (key, row) in enumerate(FIRST_IDS)])
 
-    async with new_cluster(tmp_path, limit=120) as cluster:
+    async with new_cluster(tmp_path) as cluster:
         alice = await cluster.node("alice")
         orders = alice.maps.open("orders", persist=True, tombstone_ttl_ms=10)
         assert [orders[key] for key, _ in FIRST_IDS] == list(range(len(FIRST_IDS)))
@@ -206,7 +206,6 @@ def kill_in_migration(directory: Path, log_bytes: int) -> bool:
         assert child.exitcode == -signal.SIGKILL
 
 
-@pytest.mark.timeout(300)
 async def test_a_migration_survives_kill_9(tmp_path):
     before = large_rows()
     path = write_file(tmp_path, before.items())
@@ -217,12 +216,11 @@ async def test_a_migration_survives_kill_9(tmp_path):
     assert kill_in_migration(tmp_path, 100 * size), "the last kill comes right after the end"
     assert rows_of(path) == {canonical(next(iter(decode(data)))): data for data in before.values()}
 
-    async with new_cluster(tmp_path, limit=120) as cluster:
+    async with new_cluster(tmp_path) as cluster:
         alice = await cluster.node("alice")
         assert dict(await alice.maps.aopen("orders", persist=True)) == dict(map(order, range(LARGE)))
 
 
-@pytest.mark.timeout(300)
 async def test_a_migration_that_is_given_up_or_finds_no_room_changes_nothing(tmp_path):
     before = large_rows()
     path = write_file(tmp_path, before.items())

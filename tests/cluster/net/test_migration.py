@@ -175,7 +175,7 @@ def test_the_watchdog_of_the_documentation_is_the_one_that_runs() -> None:
 async def test_links_monitors_messages_and_streams_ride_through_a_hundred_moves(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    async with new_cluster(tmp_path, limit=90) as cluster:
+    async with new_cluster(tmp_path) as cluster:
         alice = await cluster.node("alice")
         bob = await cluster.member("bob")
         process_flag("trap_exit", True)

@@ -53,7 +53,7 @@ class AllKinds:
 
 @contextlib.asynccontextmanager
 async def on_three_hosts(request: pytest.FixtureRequest) -> AsyncIterator[NewStore]:
-    async with new_cluster(request.getfixturevalue("tmp_path"), limit=120) as cluster:
+    async with new_cluster(request.getfixturevalue("tmp_path")) as cluster:
         nodes = await cluster.neighbours("alice", "bob", "carol")
         stores = [node.entities._service._stores.embedded for node in nodes]
         kinds = [store.open(kind) for store in stores for kind in (KINDS if "kinds" in request.node.name else ["cart"])]
