@@ -7,21 +7,28 @@ needs Chromium and pngquant::
 from __future__ import annotations
 
 import asyncio
+import contextlib
+import logging
+import math
 import os
+import random
 import shutil
 import sys
 import tempfile
+import time
+from collections.abc import Awaitable, Callable
 from pathlib import Path
 
 import uvicorn
 from playwright.async_api import async_playwright
 
-from barrel_p2p import Entity, Node, export_observer, method, receive, self_pid, send, spawn, web
+from barrel_p2p import CallError, Entity, Node, export_observer, method, receive, self_pid, send, spawn, web
 from barrel_p2p.metrics import prometheus_text
 
 NAMES = ("seed", "alice", "bob", "carol", "dave", "erin", "frank", "grace")
 HERE = Path(__file__).parent
 SMALL = ("--force", "--ext", ".png", "--strip", "--nofs")  # 256 colours, without dithering
+PLOTTED = 45.0  # seconds in which the page collects the points of its plots
 SETTLED = 25.0  # seconds: some shuffles, and a second round of whatever the first left over
 
 
@@ -50,7 +57,7 @@ async def slow() -> None:
 async def feed(other: object) -> None:
     while True:
         send(other, b"work")
-        await asyncio.sleep(0.05)
+        await asyncio.sleep(0.15)
 
 
 class Cart(Entity):
@@ -61,8 +68,60 @@ class Cart(Entity):
 
     @method
     async def add(self, item: str) -> None:
-        self.items.append(item)
+        self.items = [*self.items[-9:], item]
         await self.save(self.items)
+
+
+class Account(Entity):
+    """Three accounts are sick, each in its own way."""
+
+    kind = "account"
+
+    async def init(self, key: str) -> None:
+        self.prices: dict[str, int] = {}
+
+    @method
+    async def balance(self) -> int:
+        await asyncio.sleep(random.random() / 200)
+        return 0
+
+    @method
+    async def bill(self) -> int:
+        return self.prices["monthly"]
+
+    @method
+    async def transfer(self) -> None:
+        await asyncio.Event().wait()
+
+    @method
+    async def dun(self) -> None:
+        await self.remind_after("dun", 1)
+
+    async def handle_reminder(self, name: str) -> None:
+        raise ConnectionError("the mail server is down")
+
+
+class Room(Entity):
+    kind = "room"
+
+    async def init(self, key: str) -> None:
+        pass
+
+    @method
+    async def say(self) -> None:
+        pass
+
+
+async def keep_calling(work: Callable[[], Awaitable[object]], pause: float, period: float = math.inf) -> None:
+    """The rate rises and falls within ``period`` seconds."""
+    while True:
+        with contextlib.suppress(CallError, TimeoutError):
+            await work()
+        await asyncio.sleep(pause * (1 + 0.6 * math.sin(math.tau * time.monotonic() / period)))
+
+
+def customer() -> str:
+    return f"customer-{int(random.paretovariate(0.6)) % 500}"
 
 
 async def photograph(node: Node) -> None:
@@ -76,12 +135,12 @@ async def photograph(node: Node) -> None:
         browser = await driver.chromium.launch(executable_path=shutil.which("chromium"))
         for name, target, scheme, width, height in (
             ("dashboard", "", "light", 1280, 900),
-            ("dashboard-phone", "?node=bob@127.0.0.1", "dark", 390, 800),
+            ("dashboard-phone", "?", "dark", 390, 800),
         ):
             page = await browser.new_page(viewport={"width": width, "height": height}, color_scheme=scheme)
             page.set_default_timeout(120_000)
             await page.goto(url + target)
-            await asyncio.sleep(5)  # rates need two looks
+            await asyncio.sleep(5 if target else PLOTTED)
             await page.screenshot(path=HERE / f"{name}.png", full_page=not target)
             shrink = await asyncio.create_subprocess_exec("pngquant", *SMALL, HERE / f"{name}.png")
             assert await shrink.wait() == 0
@@ -122,10 +181,19 @@ async def main() -> None:
             spawn(ask, counter, node=nodes[number - 1])
             prices[node.name] = number
             if number in (1, 3, 5):
-                node.entities.register(Cart)
+                for kind in (Cart, Account, Room):
+                    node.entities.register(kind)
                 node.reminders.every("report", lambda: None, cron="0 3 * * *", timezone="Europe/Berlin")
-        for user in ("ann", "ben", "cleo", "dan", "eve", "finn", "gus", "hana"):
-            await Cart.ref(user, node=seed, timeout=60).add("tea")
+        await asyncio.sleep(5)  # The hosts find each other.
+        await Account.ref("customer-815", seed, timeout=60).dun()
+        for work, *pace in (
+            (lambda: Cart.ref(customer()).add("tea"), 0.02, 31),
+            (lambda: Account.ref(customer()).balance(), 0.02, 47),
+            (lambda: Room.ref(random.choice(("lobby", "lobby", "help"))).say(), 0.01, 19),
+            (lambda: Account.ref("customer-4711").bill(), 1),
+            (lambda: Account.ref("customer-2048").transfer(), 10),
+        ):
+            spawn(keep_calling, work, *pace, node=nodes[4])
         late = spawn(slow, node=seed)
         spawn(feed, late, node=nodes[2])
         await asyncio.sleep(SETTLED)
@@ -133,13 +201,15 @@ async def main() -> None:
             prices["apple"] = number
             await asyncio.sleep(0.01)
         where = "--discovery-dir", str(found)
-        await barrel(directory, "top", seed.name, *where, "--once", "--rows", "6", "--svg", str(HERE / "top.svg"))
+        await barrel(directory, "top", seed.name, *where, "--once", "--rows", "4", "--svg", str(HERE / "top.svg"))
         await barrel(directory, "graph", seed.name, *where, "--output", str(HERE / "overlay.svg"))
         await photograph(seed)
         print(prometheus_text(seed))
+        await nodes[1].entities.restart(Account, "customer-2048")
         for node in reversed(nodes):  # who asks is gone before who answers
             await node.stop()
 
 
 if __name__ == "__main__":
+    logging.disable()  # The sick accounts are intended.
     asyncio.run(main())

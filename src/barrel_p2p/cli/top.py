@@ -17,10 +17,11 @@ from barrel_p2p.cli.exits import OK, Usage
 from barrel_p2p.cli.top_screen import Screen
 from barrel_p2p.cli.top_view import ORDERS, View, picture
 from barrel_p2p.observe.crawl import Cluster, Source, crawl
+from barrel_p2p.observe.health import Trends, follow
 
 TEXT = """\
-Show the state of a node and its cluster, refreshed every few seconds: its peers with round trips and rates, the other
-nodes, their entities and schedules, and its processes.
+Show what is wrong in a cluster, refreshed every few seconds. Below follow the load of its entities, the peers of NODE,
+the other nodes, the schedules, and the processes of NODE. Idle processes appear only with --sort name.
 
 The node must be observable: start it with `barrel start --observable`, or call `export_observer(node)` in its program.
 The command connects only to NODE, which forwards its requests to the others.
@@ -67,7 +68,7 @@ async def _top(arguments: argparse.Namespace) -> int:
         first = await crawl(source, arguments.max_nodes)
         if sys.stdout.isatty() and not arguments.once:
             with Screen(visitor.target, arguments.rows, arguments.sort) as screen:
-                screen.show(first, first)
+                screen.show(first, first, {})
                 watch = asyncio.ensure_future(_watch(arguments, source, first, screen.show, views=arguments.count))
                 await asyncio.wait((watch, screen.quit), return_when=asyncio.FIRST_COMPLETED)
                 if watch.done():
@@ -75,11 +76,11 @@ async def _top(arguments: argparse.Namespace) -> int:
                 watch.cancel()
             return OK
 
-        def show(now: Cluster, before: Cluster) -> None:
+        def show(now: Cluster, before: Cluster, trends: Trends) -> None:
             view = View(
                 visitor.target, arguments.rows or ROWS, arguments.sort, shutil.get_terminal_size((110, 40)).columns
             )
-            text = view.frame(now, before, time.strftime("%H:%M:%S"))
+            text = view.frame(now, before, time.strftime("%H:%M:%S"), trends)
             if arguments.svg is not None:
                 _save(arguments.svg, text)
             else:
@@ -93,19 +94,21 @@ async def _watch(
     arguments: argparse.Namespace,
     source: Source,
     before: Cluster,
-    show: Callable[[Cluster, Cluster], None],
+    show: Callable[[Cluster, Cluster, Trends], None],
     *,
     views: int | None,
 ) -> None:
     """Show the cluster after each interval. ``views`` is their number, or None for no end."""
     shown = 0
+    trends: Trends = {}
     while views is None or shown < views:
         await asyncio.sleep(arguments.interval)
         try:
             now = await crawl(source, arguments.max_nodes)
         except BarrelError as error:
             raise NodeDown((Atom("nodedown"), source.target), f"{source.target} is down: {error}") from error
-        show(now, before)
+        trends = follow(trends, now, before)
+        show(now, before, trends)
         before = now
         shown += 1
 

@@ -16,6 +16,7 @@ from typing import Any, Final
 from barrel_p2p import Atom
 from barrel_p2p.cli.top_view import ORDERS, View
 from barrel_p2p.observe.crawl import Cluster
+from barrel_p2p.observe.health import Trends
 
 ALL: Final = 10_000  # rows: more than a snapshot has
 
@@ -46,7 +47,7 @@ class Screen:
         self._rows = rows or ALL
         self._sort = sort
         self._top = 0  # the first line that is shown
-        self._shown: tuple[Cluster, Cluster, str] | None = None
+        self._shown: tuple[Cluster, Cluster, str, Trends] | None = None
         self._before: list[Any] | None = None  # the settings of the terminal
 
     def __enter__(self) -> Screen:
@@ -65,8 +66,8 @@ class Screen:
             asyncio.get_running_loop().remove_reader(sys.stdin)
             termios.tcsetattr(sys.stdin, termios.TCSADRAIN, self._before)
 
-    def show(self, now: Cluster, before: Cluster) -> None:
-        self._shown = now, before, time.strftime("%H:%M:%S")
+    def show(self, now: Cluster, before: Cluster, trends: Trends) -> None:
+        self._shown = now, before, time.strftime("%H:%M:%S"), trends
         self._draw()
 
     def _read(self) -> None:

@@ -1,21 +1,24 @@
-"""The view of ``barrel top`` as text and as SVG: a head, and tables of the peers, the cluster and its work."""
+"""The view of ``barrel top`` as text and as SVG: what is wrong, the entities, and then the node and its cluster."""
 
 from __future__ import annotations
 
 import re
 from collections.abc import Sequence
-from itertools import pairwise
+from itertools import chain, pairwise
 from typing import Final
 from xml.sax.saxutils import escape
 
 from msgspec import Struct
 
 from barrel_p2p import Atom
-from barrel_p2p.observe import tables
+from barrel_p2p.observe import health, tables
 from barrel_p2p.observe.crawl import Cluster, Snapshot
+from barrel_p2p.observe.health import Load, Trends
 from barrel_p2p.observe.tables import Row, safe_text, time_text
 
 ORDERS: Final = ("mailbox", "wakes", "name")  # of the processes
+BARS: Final = "▁▂▃▄▅▆▇█"
+PLOT: Final = 20  # characters
 _CLIENT: Final = re.compile(r"\b(client-[0-9a-f]{8})[0-9a-f]{24}@")  # whole names would push the numbers out of view
 _REPLICA: Final = re.compile(r"^barrel_p2p_|_replica(?=\$|$)")  # the parts of a name that tell nothing
 
@@ -35,38 +38,60 @@ class View(Struct, frozen=True):
     sort: str = "mailbox"
     width: int = 110
 
-    def frame(self, now: Cluster, before: Cluster, clock: str) -> str:
-        """One view."""
+    def frame(self, now: Cluster, before: Cluster, clock: str, trends: Trends | None = None) -> str:
+        """One view. ``trends`` has the loads up to ``now``."""
         snapshot, earlier = now.seen[self.target], before.seen.get(self.target, {})
-        look = [(snapshot, earlier)]
+        trends = trends or {}
         work = {
-            tables.KEYS: tables.keys(now),
+            health.KINDS: [(*row, _plot(trends.get(row[0], ()))) for row in health.kinds(now, trends)],
+            health.KEYS: health.busiest(now),
+        }
+        others = {
+            tables.PEERS: tables.peers(snapshot, earlier, now.visitor),
+            tables.NODES: tables.nodes(now, before),
             tables.HOSTS: tables.hosts(now),
             tables.SCHEDULES: tables.schedules(now),
+            tables.PROCESSES: self._processes(snapshot, earlier, ours=False),
+            ("OF THE LIBRARY", *tables.PROCESSES[1:]): self._processes(snapshot, earlier, ours=True),
         }
         parts = [
-            _head(snapshot, now, clock, self.width),
-            *([_sizes(snapshot)] if snapshot["replicas"] else []),
-            _table(tables.PEERS, tables.peers(snapshot, earlier, now.visitor), self.rows),
-            _table(tables.NODES, tables.nodes(now, before), self.rows),
+            [_title(snapshot, now, clock, self.width)],
+            self._problems(now),
             *(_table(titles, rows, self.rows) for titles, rows in work.items() if rows),
-            _table(tables.PROCESSES, tables.processes(look, self.sort, ours=False), self.rows),
-            _table(("OF THE LIBRARY", *tables.PROCESSES[1:]), tables.processes(look, self.sort, ours=True), self.rows),
+            [*_facts(snapshot), *(_sizes(snapshot) if snapshot["replicas"] else [])],
+            *(_table(titles, rows, self.rows) for titles, rows in others.items() if rows),
         ]
         return "\n\n".join("\n".join(safe_text(line)[: self.width].rstrip() for line in part) for part in parts)
+
+    def _problems(self, now: Cluster) -> list[str]:
+        """A detail has a line of its own, because it is long and a terminal is narrow."""
+        rows = health.problems(now)
+        if not rows:
+            return [health.all_clear(now)]
+        head, *lines = _table(health.PROBLEMS[:-1], [row[:-1] for row in rows], self.rows, texts=4)
+        details = [f"  {row[-1]}" for row in rows[: self.rows]]
+        return [head, *chain(*zip(lines, details, strict=False)), *lines[len(details) :]]
+
+    def _processes(self, snapshot: Snapshot, earlier: Snapshot, *, ours: bool) -> list[Row]:
+        """Only the order by name lists the idle ones."""
+        rows = tables.processes([(snapshot, earlier)], self.sort, ours=ours)
+        return [row for row in rows if self.sort == "name" or not tables.is_idle(row)]
 
 
 # --- the head ---------------------------------------------------------------------------------------------------------
 
 
-def _head(snapshot: Snapshot, now: Cluster, clock: str, width: int) -> list[str]:
+def _title(snapshot: Snapshot, now: Cluster, clock: str, width: int) -> str:
     unseen = f" and {', '.join(now.describe_unseen())}" if now.unseen else ""
     title = (
         f"{snapshot['node']}  barrel_p2p {safe_text(snapshot['version'])} over {snapshot['carrier']}, "
         f"up {time_text(snapshot['up'])}, {len(now.seen)} {'node' if len(now.seen) == 1 else 'nodes'}{unseen}"
     )
+    return f"{title:<{max(0, width - len(clock) - 1)}} {clock}"
+
+
+def _facts(snapshot: Snapshot) -> list[str]:
     return [
-        f"{title:<{max(0, width - len(clock) - 1)}} {clock}",
         f"{snapshot['processes']} processes, {snapshot['waiting']} messages in mailboxes "
         f"(longest {snapshot['longest']}), event loop {snapshot['lag_ms']:.1f} ms late",
         f"{len(snapshot['active'])} neighbours ({len(snapshot['eager'])} eager, {len(snapshot['lazy'])} lazy), "
@@ -83,18 +108,24 @@ def _sizes(snapshot: Snapshot) -> list[str]:
 # --- the tables -------------------------------------------------------------------------------------------------------
 
 
-def _table(titles: Sequence[str], rows: list[Row], limit: int) -> list[str]:
+def _table(titles: Sequence[str], rows: list[Row], limit: int, texts: int = 2) -> list[str]:
     """Columns as wide as their longest entry, with numbers on the right. Rows past the limit are counted."""
     shown = [tuple(titles), *(tuple(_CLIENT.sub(r"\1...@", cell) for cell in row) for row in rows[:limit])]
     widths = [max((len(row[i]) for row in shown if i < len(row) == len(titles)), default=0) for i in range(len(titles))]
     widths[0] = max(len(row[0]) for row in shown)  # a short row has a name, and a text across the other columns
-    lines = ["  ".join(_cell(row, i, widths) for i in range(len(row))) for row in shown]
+    lines = ["  ".join(_cell(row, i, widths, texts) for i in range(len(row))) for row in shown]
     return lines + ([f"... and {len(rows) - limit} more"] if len(rows) > limit else [])
 
 
-def _cell(row: Row, i: int, widths: list[int]) -> str:
-    left = i < 2 or i == len(widths) - 1
+def _cell(row: Row, i: int, widths: list[int], texts: int) -> str:
+    left = i < texts or i == len(widths) - 1
     return row[i].ljust(widths[i]) if left else row[i].rjust(widths[i])
+
+
+def _plot(loads: tuple[Load, ...]) -> str:
+    rates = [load.calls for load in loads[-PLOT:]]
+    top = max(rates, default=0.0) or 1.0
+    return "".join(BARS[round(rate / top * (len(BARS) - 1))] for rate in rates)
 
 
 # --- the picture ------------------------------------------------------------------------------------------------------

@@ -17,6 +17,7 @@ from msgspec import Struct, field
 
 from barrel_p2p.errors import BarrelError, NotConnected, RemoteError
 from barrel_p2p.node.node import Node
+from barrel_p2p.observe.findings import MAX_PROBLEMS
 from barrel_p2p.observe.observer import (
     DIRECTORY,
     HOP_SECONDS,
@@ -34,7 +35,9 @@ from barrel_p2p.term.node_name import MAX_NAME, is_node_name, is_visitor
 from barrel_p2p.term.types import Atom, Pid
 
 MAX_AT_ONCE: Final = 16  # requests; not measured: enough to hide round trips, and little work for the first node
+MAX_BUCKETS: Final = 64  # of a histogram
 CLIENT: Final = "a client"  # why it has no snapshot; this is normal, unlike the other reasons
+NOT_OBSERVABLE: Final = "not observable"
 
 Snapshot = Mapping[Any, Any]
 
@@ -122,6 +125,13 @@ _PROCESS: Final[dict[str, Any]] = {"pid": Pid, "name": _TEXT, "mailbox": int, "w
 _DIRECTORY: Final[dict[str, Any]] = {"members": int, "service_count": int, "services": list, "events": list}
 _SCHEDULE: Final[dict[str, Any]] = {"name": _TEXT, "when": _TEXT, "node": Atom}
 _NEXT_RUN: Final[dict[str, Any]] = {"at": _TEXT, "wait": _NUMBER}
+_PROBLEM: Final[dict[str, Any]] = {
+    "what": _TEXT, "detail": _TEXT, "kind": _TEXT, "subject": _TEXT, "method": _TEXT, "age": (*_NUMBER, type(None)),
+    "quiet": _NUMBER, "count": int,
+}  # fmt: skip
+_WORK: Final[dict[str, Any]] = {
+    "kind": Atom, "calls": int, "errors": int, "seconds": _NUMBER, "buckets": list, "busiest": list,
+}  # fmt: skip
 _VIEWS: Final = ("active", "passive", "eager", "lazy")
 
 
@@ -136,6 +146,24 @@ def _is_snapshot(answer: Any) -> bool:
         and len(answer.get("kinds", ())) <= MAX_KINDS
         and all(map(_is_kind, answer.get("kinds", ())))
         and all(map(_is_schedule, answer.get("schedules", ())))
+        and _is_list(answer.get("problems", []), MAX_PROBLEMS, _is_problem)  # 0.2.0 sends neither
+        and _is_list(answer.get("work", []), MAX_KINDS, _is_work)
+    )
+
+
+def _is_list(items: Any, most: int, is_item: Callable[[Any], bool]) -> bool:
+    return isinstance(items, list) and len(items) <= most and all(map(is_item, items))
+
+
+def _is_problem(problem: Any) -> bool:
+    return _fits(problem, _PROBLEM) and "age" in problem
+
+
+def _is_work(work: Any) -> bool:
+    return (
+        _fits(work, _WORK)
+        and _is_list(work["buckets"], MAX_BUCKETS, lambda count: _is(count, int))
+        and _is_list(work["busiest"], MAX_KEYS, lambda key: _are(key, (_TEXT, _NUMBER)))
     )
 
 
@@ -237,7 +265,7 @@ async def _ask(source: Source, path: list[Atom], limit: asyncio.Semaphore) -> Sn
         except RemoteError as error:
             if not _is_undefined(error):
                 return "a connection on the way to it was lost"
-            return CLIENT if is_visitor(path[-1]) else "not observable"
+            return CLIENT if is_visitor(path[-1]) else NOT_OBSERVABLE
         except BarrelError as error:
             return printable(str(error))
 

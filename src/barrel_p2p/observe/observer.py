@@ -24,6 +24,7 @@ from barrel_p2p.node.node import Node
 from barrel_p2p.node.program import PROGRAM
 from barrel_p2p.node.recent import RecentEvents, is_internal
 from barrel_p2p.node.statistics import PeerStatistics
+from barrel_p2p.observe.findings import problems_of, work_of
 from barrel_p2p.overlay.service import Overlay
 from barrel_p2p.process.current import current
 from barrel_p2p.process.process import Process
@@ -58,9 +59,8 @@ def export_observer(node: Node) -> None:
 
         export_observer(node)
 
-    Every node that can connect sees names of nodes, processes, services and schedules, keys of running entities, and
-    counts. It sees no addresses and no states, and can change nothing. ``barrel start --observable`` calls this
-    function.
+    Every node that can connect sees names of nodes, processes, services and schedules, keys of running entities, texts
+    of errors, and counts. It sees no states, and can change nothing. ``barrel start --observable`` calls this function.
     """
     if node.exports.find(MODULE, SNAPSHOT) is None:
         observer = Observer(node)
@@ -144,6 +144,8 @@ class Observer:
             replicas={Atom(name): size for name, size in islice(node._service(Replication).sizes.items(), MAX_PEERS)},
             entities={Atom(kind): len(keys) for kind, keys in running.items()},
             kinds=[self._kind(kind, running[kind]) for kind in sorted(running)[:MAX_KINDS]],
+            work=work_of(node, metrics, sorted(running)[:MAX_KINDS]),
+            problems=problems_of(node, metrics),
             schedules=[_schedule(schedule) for schedule in schedules[:MAX_SCHEDULES]],
             peers=[_peer(channel) for channel in islice(node._kernel.connections.channels.values(), MAX_PEERS)],
             top=[_process(process) for process in busiest],

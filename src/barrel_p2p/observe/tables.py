@@ -16,7 +16,6 @@ _ORDER: Final = {"eager": 0, "lazy": 1, "active": 2, "on demand": 3, "visitor": 
 PEERS = ("PEER", "LINK", "RTT MS", "MSG/S OUT", "IN", "KIB/S OUT", "IN", "QUEUED", "")
 NODES = ("NODE", "UP", "PROCESSES", "MAILBOXES", "LAG MS", "VIEW", "PEERS", "MSG/S OUT", "IN")
 PROCESSES = ("PROCESS", "NAME", "MAILBOX", "WAKES/S", "STATE")
-KEYS = ("ENTITIES", "NODE", "RUNNING", "KEYS")
 HOSTS = ("HOSTS OF", "HOST", "ROSTER", "STATUS")
 SCHEDULES = ("SCHEDULE", "WHEN", "NEXT RUN (UTC)", "DUE", "NODE")
 
@@ -42,6 +41,11 @@ def peers(snapshot: Snapshot, earlier: Snapshot, visitor: Atom | None) -> list[R
             )
         )
     return rows
+
+
+def is_idle(process: Row) -> bool:
+    """Whether a row of ``processes`` says nothing."""
+    return process[2] == "0" and process[3] in ("0", "-") and process[4] == "receiving"
 
 
 def _link(peer: Any, snapshot: Snapshot, visitor: Atom | None) -> str:
@@ -91,19 +95,6 @@ def processes(looks: Iterable[tuple[Snapshot, Snapshot]], sort: str, *, ours: bo
             keys = {"name": (name,), "wakes": (-wakes, -mailbox), "mailbox": (-mailbox, -wakes)}
             found.append((keys[sort], (str(process["pid"]), name[:40], str(mailbox), rate, process["state"])))
     return [row for _, row in sorted(found, key=lambda one: one[0])]
-
-
-def keys(now: Cluster) -> list[Row]:
-    """The running entities of each kind on each node, with the keys that the node has told."""
-    rows: list[Row] = []
-    for name, snapshot in now.seen.items():
-        told = {kind: sorted(map(safe_text, some)) for kind, some, _ in snapshot.get("kinds", ())}
-        for kind, count in snapshot["entities"].items():
-            some = told.get(kind, [])
-            text = ", ".join([*some, "..."] if count > len(some) else some) if some else "not reported"
-            if count:
-                rows.append((safe_text(kind), name, str(count), text))
-    return sorted(rows)
 
 
 def hosts(now: Cluster) -> list[Row]:

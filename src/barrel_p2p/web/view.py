@@ -8,20 +8,19 @@ from html import escape
 from typing import Any, Final
 
 from barrel_p2p.maps.map import PREFIX as MAP
-from barrel_p2p.observe import tables
+from barrel_p2p.observe import health, tables
 from barrel_p2p.observe.crawl import Snapshot
+from barrel_p2p.observe.health import LATE_MS, LONG
 from barrel_p2p.observe.overlay import STYLES
 from barrel_p2p.observe.tables import node_rate, safe_text, time_text
 from barrel_p2p.term.types import Atom
 from barrel_p2p.web.watch import Look
 
 MAX_PROCESSES: Final = 12  # in the table of the cluster
-MAX_ROWS: Final = 200  # in the tables of maps, entities, keys and hosts
+MAX_ROWS: Final = 200  # in the tables of problems, entities, maps and hosts
 MAX_LABELS: Final = 40  # nodes: the names of more would cover each other, so they show under the pointer
 MAX_LABEL: Final = 18  # characters of a name in the picture
 EDGE: Final = 0.25  # of the picture: a name that is so near to a side extends towards the middle
-LATE_MS: Final = 50.0  # a delay of the event loop that deserves a warning; a calm one is below 5 ms
-LONG: Final = 1_000  # messages in a mailbox that do
 
 EVENTS: Final = {
     "node_up": "joined",
@@ -42,19 +41,23 @@ def view(look: Look, target: Atom, selected: str | None) -> dict[str, Any]:
     looks = [(snapshot, before.seen.get(name, {})) for name, snapshot in now.seen.items()]
     name = Atom(selected) if selected else None
     states = {node: _state(look, node) for node in (*now.seen, *now.unseen)}
+    problems = health.problems(now)
     return {
         "target": target,
+        "problems": problems[:MAX_ROWS],
+        "problem_count": len(problems),
+        "all_clear": health.all_clear(now),
+        "kinds": list(_kinds(look)),
+        "busiest": health.busiest(now),
         "tiles": list(_tiles(look, looks)),
         "nodes": sorted(tables.nodes(now, before), key=lambda row: (states[Atom(row[0])] != "late", row[0])),
         "states": states,
-        "processes": tables.processes(looks, "mailbox", ours=False)[:MAX_PROCESSES],
+        "processes": [row for row in tables.processes(looks, "mailbox", ours=False)[:MAX_PROCESSES] if row[2] != "0"],
         "node_of": lambda pid: pid[1:].rsplit(".", 2)[0],  # <node.id.serial>
         "services": [(safe_text(name), *nodes) for name, *nodes in look.directory["services"]],
         "more_services": look.directory["service_count"] - len(look.directory["services"]),
         "maps": list(_maps(look))[:MAX_ROWS],
-        "entities": _entities(look)[:MAX_ROWS],
-        "keys": tables.keys(now)[:MAX_ROWS],
-        "hosts": tables.hosts(now)[:MAX_ROWS],
+        "hosts": list(_hosts(look).items())[:MAX_ROWS],
         "schedules": tables.schedules(now),
         "short": _shortener(look),
         "events": [_event(event) for event in look.directory["events"]],
@@ -102,15 +105,33 @@ def _maps(look: Look) -> Iterator[tuple[str, int, int]]:
         yield name, len(sizes[name]), max(sizes[name])
 
 
-def _entities(look: Look) -> list[tuple[str, int, int]]:
-    """Each kind with the nodes that host it, and its running entities."""
-    hosts: Counter[str] = Counter()
-    running: Counter[str] = Counter()
-    for snapshot in look.now.seen.values():
-        for kind, count in snapshot["entities"].items():
-            hosts[safe_text(kind)] += 1
-            running[safe_text(kind)] += count
-    return [(kind, hosts[kind], running[kind]) for kind in sorted(hosts)]
+def _hosts(look: Look) -> dict[str, list[tuple[str, bool, str]]]:
+    """The hosts of each kind: their names, whether they vote, and their status."""
+    hosts: dict[str, list[tuple[str, bool, str]]] = {}
+    for kind, name, votes, status in tables.hosts(look.now):
+        hosts.setdefault(kind, []).append((name, votes == "voter", status))
+    return hosts
+
+
+def _kinds(look: Look) -> Iterator[dict[str, Any]]:
+    for kind, running, calls, errors, mean, p99 in health.kinds(look.now, look.trends)[:MAX_ROWS]:
+        loads = look.trends.get(kind, ())
+        yield {
+            "name": kind,
+            "running": running,
+            "calls": (calls, _plot([load.calls for load in loads])),
+            "errors": (errors, _plot([load.errors for load in loads])),
+            "mean": (mean, _plot([load.mean_ms or 0.0 for load in loads])),
+            "p99": p99,
+        }
+
+
+def _plot(values: list[float]) -> str:
+    """The points of a line in a box of 100 by 20, whose bottom is zero. Empty if the line would say nothing."""
+    if len(values) < 2 or not (top := max(values)):
+        return ""
+    step = 100 / (len(values) - 1)
+    return " ".join(f"{at * step:.1f},{20 - 20 * (value / top):.1f}" for at, value in enumerate(values))
 
 
 def _event(event: tuple[Any, ...]) -> dict[str, str]:

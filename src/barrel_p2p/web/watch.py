@@ -8,6 +8,7 @@ from typing import Final
 from msgspec import Struct
 
 from barrel_p2p.observe.crawl import Cluster, Snapshot, Source, consult, crawl
+from barrel_p2p.observe.health import Trends, follow
 from barrel_p2p.observe.overlay import STYLES, Point, layout, links_of
 from barrel_p2p.term.types import Atom
 
@@ -26,6 +27,7 @@ class Look(Struct, frozen=True):
         directory: The services and events that the target knows of.
         links: The kind of link between each pair of connected nodes.
         places: A place in the unit square for each node.
+        trends: The loads of the kinds, since somebody has begun to watch.
     """
 
     now: Cluster
@@ -33,6 +35,7 @@ class Look(Struct, frozen=True):
     directory: Snapshot
     links: dict[tuple[Atom, Atom], str]
     places: dict[str, Point]
+    trends: Trends
 
 
 class Watch:
@@ -57,7 +60,8 @@ class Watch:
             self._pause = max(PAUSE_S if before is not None else FIRST_PAUSE_S, SHARE * (self._at - began))
             links = links_of(now)
             places = await _places(now, links, self._last)
-            self._last = Look(now, before.now if before is not None else Cluster(None), directory, links, places)
+            earlier, trends = (Cluster(None), {}) if before is None else (before.now, before.trends)
+            self._last = Look(now, earlier, directory, links, places, follow(trends, now, earlier))
             return self._last
 
 

@@ -150,11 +150,12 @@ def test_top_shows_the_node_its_peers_and_the_cluster_behind_it(shell: Shell) ->
     ]  # alice has it as a peer, and sees it in the cluster
     assert link in ("eager", "lazy") and up.endswith("s")
     assert any(line.startswith("carol@") and "not observable" in line for line in lines)
-    (counter,) = [line for line in lines if " counter " in line]
-    assert counter.split()[2:] == ["0", "0", "receiving"]
+    assert " counter " not in text, "it is idle"
     (busy,) = [line for line in lines if " sluggish " in line]
     assert int(busy.split()[2]) > 1 and busy.split()[-1] == "working"
-    every = shell.run("top", BOB, "--once", "--interval", "0.1", "--rows", "50")
+    every = shell.run("top", BOB, "--once", "--interval", "0.1", "--rows", "50", "--sort", "name")
+    (counter,) = [line for line in every.splitlines() if " counter " in line]
+    assert counter.split()[2:] == ["0", "0", "receiving"]
     assert " shop:main " in every and " program " in every and "_run_app" not in every
     views = shell.run("top", BOB, "--interval", "0.2", "--count", "2", "--rows", "1")
     assert views.count(f"{BOB}  barrel_p2p") == 2 and "... and " in views and "\x1b" not in views
@@ -212,16 +213,18 @@ def test_json_and_a_file_can_make_a_node_observable(shell: Shell) -> None:
 
 def test_top_lists_the_users_processes_first_scrolls_sorts_and_quits(shell: Shell) -> None:
     shell.start(BOB, "--observable", "--app", "shop:main")
-    with Terminal([*BARREL, "top", BOB, "--interval", "60"], cwd=shell.directory, env=shell.environ) as terminal:
-        terminal.until("order of processes: mailbox")
+    command = [*BARREL, "top", BOB, "--interval", "60", "--sort", "name"]
+    with Terminal(command, cwd=shell.directory, env=shell.environ) as terminal:
+        terminal.until("order of processes: name")
         terminal.type("G")  # to the end
-        page = terminal.until("order of processes: mailbox")
-        assert "more lines" not in page
-        assert page.index(" sluggish ") < page.index("OF THE LIBRARY") < page.index(" net_kernel ")
-        terminal.type("\x1b[As")  # a line up
-        assert "(1 more lines)" in terminal.until("order of processes: wakes")
-        terminal.type("s")
         page = terminal.until("order of processes: name")
+        assert "more lines" not in page
         assert page.index(" counter ") < page.index(" shop:main ") < page.index(" sluggish ")
+        assert page.index(" sluggish ") < page.index("OF THE LIBRARY") < page.index(" net_kernel ")
+        terminal.type("\x1b[A")  # a line up
+        assert "(1 more lines)" in terminal.until("order of processes: name")
+        terminal.type("s")
+        page = terminal.until("order of processes: mailbox")
+        assert " sluggish " in page and " counter " not in page
         terminal.type("q")
         assert terminal.wait() == 0

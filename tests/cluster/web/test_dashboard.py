@@ -46,10 +46,11 @@ async def test_the_page_shows_the_cluster_and_probes_are_answered(cluster: Clust
     await until(lambda: alice.registry.lookup("prices"))
     page = await get(site, "/")
     assert page.status == 200 and page.headers["cache-control"] == "no-cache"
-    for text in (">bob@127.0.0.1</a>", "offers <b>prices</b>", "sessions", "room", "counter", "broadcast tree"):
+    for text in (">bob@127.0.0.1</a>", "offers <b>prices</b>", "sessions", "room", "broadcast tree"):
         assert text in page.text, text
     detail = await get(site, f"/?node={bob.name}")
-    assert f"<h2>{bob.name}</h2>" in detail.text and "Peers" in detail.text
+    assert f"<h2>{bob.name}</h2>" in detail.text and "Peers" in detail.text and "counter" in detail.text
+    assert "counter" not in page.text, "an empty mailbox says nothing"
     nobody = await get(site, f"/?node={EVIL}")
     assert nobody.status == 200 and "No details: it is not in the cluster" in nobody.text
     assert EVIL not in nobody.text
@@ -63,29 +64,35 @@ async def test_the_page_shows_the_cluster_and_probes_are_answered(cluster: Clust
     assert "refresh" in (await get(site, "/page/page.js")).text
 
 
-async def test_the_page_and_top_show_keys_hosts_and_schedules(cluster: Cluster) -> None:
+async def test_the_page_and_top_show_problems_hosts_and_schedules(cluster: Cluster) -> None:
     alice, bob = await cluster.neighbours("alice", "bob")
     export_observer(bob)
     bob.entities.register("room", Echo)
     bob.reminders.every("report", lambda: None, seconds=86_400)
-    for key in (EVIL, *range(30)):
-        await call(entity("room", key), "hello", node=bob, timeout=30)
-
-    async with asyncio.timeout(30):
-        while True:
-            now = await crawl(Source.within(alice), 10)
-            text = View(alice.name, width=200).frame(now, now, "")
-            if re.search(r"report .* \d{4}-\d\d-\d\d 00:00:00 .* bob@", text) and "voter" in text:
-                break
-            await asyncio.sleep(0.1)
-    assert re.search(rf"room +{BOB} +31  {re.escape(repr(EVIL))}, 0, 1, 2, 3, 4, 5, 6, 7, 8, \.\.\.\n", text), text
-    assert re.search(rf"room +{BOB} +voter  up", text), text
-    page = (await get(app(alice), "/")).text
-    assert all(part in page for part in ("7, 8, ...", ">voter<", ">report<", " 00:00:00<")) and EVIL not in page
+    bob.reminders.every("export", lambda: int(EVIL), seconds=1)
+    wanted = (
+        r"report .* \d{4}-\d\d-\d\d 00:00:00 .* bob@",
+        rf"room +{BOB} +voter  up",
+        rf"schedule fails +export +{BOB} .*\n  ValueError",
+        rf"unready +the node +{BOB}\n.* holds its readiness",
+        rf"room {re.escape(repr(EVIL))} +{BOB} +\d",
+    )
+    with bob.hold_readiness():
+        async with asyncio.timeout(40):
+            while True:
+                await call(entity("room", EVIL), "hello", node=bob, timeout=30)
+                now = await crawl(Source.within(alice), 10)
+                text = View(alice.name, width=200).frame(now, now, "")
+                if all(re.search(pattern, text) for pattern in wanted):
+                    break
+                await asyncio.sleep(0.1)
+        page = (await get(app(alice), "/")).text
+    assert all(part in page for part in (">schedule fails<", ">unready<", ">voters<", ">report<")) and EVIL not in page
 
     for snapshot in now.seen.values():  # as nodes of 88e6931 answer
-        del snapshot["kinds"], snapshot["schedules"]
-    assert "31  not reported" in View(alice.name).frame(now, now, "")
+        del snapshot["kinds"], snapshot["schedules"], snapshot["problems"], snapshot["work"]
+        snapshot["lag_ms"] = 0
+    assert "too old to report" in View(alice.name).frame(now, now, "")
 
 
 async def test_a_client_is_no_node_that_fails_to_answer(tmp_path: Path) -> None:

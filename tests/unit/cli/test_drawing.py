@@ -103,7 +103,7 @@ def test_a_view_as_a_picture_keeps_its_lines_within_it() -> None:
         assert float(line.get("x", 0)) + float(line.get("textLength", 0)) <= float(root.get("width", 0)) - 10
         assert float(line.get("y", 0)) <= float(root.get("height", 0)) - 10
     bold = [(line.text or "").split()[0] for line in drawn if line.get("font-weight")]
-    assert bold == [A, "PEER", "NODE", "PROCESS", "OF"]  # OF THE LIBRARY
+    assert bold == [A, "PEER", "NODE"]
 
 
 def test_no_other_node_moves_the_cursor() -> None:

@@ -61,8 +61,10 @@ def snapshot(**more: Any) -> dict[Any, Any]:
         {"kinds": [(Atom("cart"), ["key"] * 11, [])]},
         {"kinds": [(Atom("cart"), [], [(Atom("<b>@h"), Atom("up"), True)])]},
         {"schedules": [{"name": "n", "when": "w", "node": Atom("a@h"), "at": "now"}]},
+        {"problems": [{"what": "stuck"}]},
+        {"work": [{"kind": Atom("k"), "calls": 1, "errors": 1, "seconds": 1, "buckets": ["1"], "busiest": []}]},
     ],
-    ids=str([*range(13)]).strip("[]").split(", "),
+    ids=str([*range(15)]).strip("[]").split(", "),
 )
 def test_an_answer_with_names_that_are_none_or_endless_numbers_makes_no_sense(bent: dict[str, Any]) -> None:
     assert _is_snapshot(snapshot())

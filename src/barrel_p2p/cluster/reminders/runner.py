@@ -22,6 +22,7 @@ from barrel_p2p.cluster.placement.service import PlacementService
 from barrel_p2p.cluster.reminders import runs
 from barrel_p2p.cluster.reminders.absence import ALONE_S
 from barrel_p2p.cluster.reminders.copy import Copy
+from barrel_p2p.cluster.reminders.failures import Failures
 from barrel_p2p.cluster.reminders.kinds import MARK, OURS, SCHEDULE, YEAR_MS, due_ms, kind_of, parked
 from barrel_p2p.cluster.reminders.progress import Progress
 from barrel_p2p.cluster.reminders.subscribers import Delivery
@@ -107,6 +108,7 @@ class Runner(Driver):
         self.progress = Progress(self._old.values())
         self.delivery = Delivery(context, copy, registry, self.is_for_function)
         self._work: dict[str, Work] = {}
+        self.failures = Failures(context)
         self._attempts: dict[Hashable, _Attempt] = {}
         self._draining = False
         self._variables = copy_context()
@@ -318,6 +320,7 @@ class Runner(Driver):
         elif not attempt.has_returned and not self._draining:
             text = "the process of %s has ended, and is started again in %g s: %s"
             log.error(text, attempt.call.title, attempt.run.backoff_s, ReasonText(reason))
+        self.failures.ended(attempt.run, attempt.call.title, None if attempt.has_returned else error or reason)
         self.tell(runs.Ended(job, None if attempt.has_returned else attempt.run.backoff_s))
 
 

@@ -123,6 +123,11 @@ class Health:
         self._busiest_at = context.now()
         self._saves = self._telemetry.buckets(instruments.SAVE_DURATION, kind, "ok")
         self.starting = _Method(INIT, Buckets(()))
+        # Prometheus sees no increase in a series that begins with 1, so an alert would miss the first failure.
+        self._telemetry.buckets(instruments.SAVE_DURATION, kind, "failed")
+        self._telemetry.count(instruments.STARTS, kind, "failed", by=0)
+        for counter in (instruments.CRASHES, instruments.REMINDER_FAILURES):
+            self._telemetry.count(counter, kind, by=0)
 
     def stop(self) -> None:
         self._timers.close()
@@ -214,7 +219,7 @@ class Health:
         self._telemetry.count(instruments.CALLS, self.kind, method, outcome)
         if outcome == "shed":
             waiting = len(entity.process.mailbox)
-            self._problems.note("overloaded", key, method, f"refuses calls; {waiting} messages wait")
+            self._problems.note("overloaded", key, method, f"refuses calls; mailbox: {waiting}")
 
     def message_lost(self, key: Key, message: Any) -> None:
         """A full mailbox has turned away a message that is no call."""
@@ -322,7 +327,7 @@ class Health:
         """The entities that are stuck now, and those that have had a problem recently."""
         now, ahead, stuck = self._context.now(), self._context.now() - self._clock(), []
         for activity, entity in self._stuck():
-            detail = f"waits at {_waits_at(entity)[-1]}; {len(entity.process.mailbox)} messages wait"
+            detail = f"waits at {_waits_at(entity)[-1].rpartition('/')[2]}; mailbox: {len(entity.process.mailbox)}"
             stuck.append(Problem("stuck", activity.key, activity.method.name, detail, activity.began + ahead, now))
             if len(stuck) == MAX_STUCK:
                 break
@@ -363,7 +368,7 @@ class Health:
                 self._watch_in(max(activity.began - self._watched_until, STUCK_S / 10))
                 return
             if activity.began > reported:
-                text = "is stuck in %s for %.0f s, and %d messages wait. `barrel entities restart` ends it. It waits at"
+                text = "is stuck in %s for %.0f s (mailbox: %d). `barrel entities restart` ends it. It waits at"
                 method, stack = activity.method.name, "\n".join(_waits_at(entity))
                 arguments = (method, now - activity.began, len(entity.process.mailbox), stack)
                 self._problems.log("stuck", activity.key, method, Line(logging.WARNING, text + "\n%s", arguments))

@@ -23,7 +23,7 @@ What = Literal["crashing", "stuck", "blocking", "overloaded", "reminder fails", 
 PERIOD_S: Final = 60.0
 MAX_LINES: Final = 10  # So many keys get lines of their own for one problem of one method in a period.
 MAX_LISTED: Final = 100  # So many keys are listed with one problem. Those that have been quiet longest go first.
-LISTED_S: Final = 300.0  # A problem is listed for so long after its last occurrence.
+LISTED_S: Final = 360.0  # A problem is listed so long after it has occurred, which outlasts a reminder's backoff.
 
 
 class Problem(Struct):

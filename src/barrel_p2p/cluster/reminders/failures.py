@@ -1,0 +1,53 @@
+"""The schedules and reminder functions that fail on this node, for the dashboard and ``barrel top``."""
+
+from __future__ import annotations
+
+from collections.abc import Hashable
+from typing import Any, Final
+
+from msgspec import Struct
+
+from barrel_p2p.cluster.reminders.kinds import ENTITY
+from barrel_p2p.cluster.reminders.runs import Run
+from barrel_p2p.support.clock import Clock
+from barrel_p2p.support.reason_text import reason_text
+from barrel_p2p.support.shown import shown
+
+MAX_FAILURES: Final = 100  # Those that have been quiet longest go first.
+OVERDUE_S: Final = 60.0  # A retry that is so late has moved to another node, or was cancelled.
+MAX_TEXT: Final = 200
+
+
+class Failure(Struct):
+    """``since``, ``last`` and ``until`` are times of the node's clock."""
+
+    kind: str
+    title: str
+    detail: str
+    since: float
+    last: float
+    until: float
+    count: int
+
+
+class Failures:
+    """Entities report their own reminders, so these are left out."""
+
+    def __init__(self, clock: Clock) -> None:
+        self._clock = clock
+        self._failures: dict[Hashable, Failure] = {}
+
+    def ended(self, run: Run, title: str, why: Any) -> None:
+        """``why`` is the exception or the exit reason of a run that has failed, or else None."""
+        earlier, now = self._failures.pop(run.job.index, None), self._clock.now()
+        if why is None or run.job.kind.startswith(ENTITY):
+            return
+        since, count = (now, 0) if earlier is None else (earlier.since, earlier.count)
+        detail = shown(why, MAX_TEXT) if isinstance(why, BaseException) else reason_text(why, MAX_TEXT)
+        until = now + run.backoff_s + OVERDUE_S
+        self._failures[run.job.index] = Failure(run.job.kind, title, detail, since, now, until, count + 1)
+        if len(self._failures) > MAX_FAILURES:
+            del self._failures[next(iter(self._failures))]
+
+    def listed(self) -> list[Failure]:
+        return [failure for failure in self._failures.values() if failure.until >= self._clock.now()]

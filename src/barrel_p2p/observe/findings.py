@@ -1,0 +1,127 @@
+"""The parts of a snapshot that say what is wrong on a node, and how much its entities work."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Iterator, Mapping
+from typing import Any, Final
+
+from msgspec import Struct, structs
+
+from barrel_p2p.cluster.reminders.kinds import SCHEDULE
+from barrel_p2p.cluster.reminders.service import RemindersService
+from barrel_p2p.entities.service import EntitiesService
+from barrel_p2p.metrics.instruments import CALL_DURATION, CALLS, DAMAGED_ROWS
+from barrel_p2p.metrics.telemetry import Distribution, Metric
+from barrel_p2p.node.node import Node
+from barrel_p2p.storage.embedded.service import EmbeddedStore
+from barrel_p2p.support.shown import shown
+from barrel_p2p.term.types import Atom
+
+MAX_PROBLEMS: Final = 40  # in a snapshot, which must fit into the smallest ``max_message``
+MAX_KEY: Final = 80  # characters
+MAX_DETAIL: Final = 200
+
+#: The most urgent first.
+URGENCY: Final = (
+    "no answer", "missing", "unreachable", "disk fails", "damaged", "unready", "stuck", "crashing", "reminder fails",
+    "schedule fails", "overloaded", "blocking", "behind", "slow loop", "long mailbox", "reminder late",
+)  # fmt: skip
+
+
+class Finding(Struct, frozen=True):
+    """One problem.
+
+    Attributes:
+        kind: The kind of an entity, if the problem has one.
+        subject: The key of that entity, or the name of a schedule or a process.
+        age: Seconds since the problem began, if that is known.
+        quiet: Seconds since it has last occurred.
+        count: How often it has occurred, or 0 for a lasting condition.
+    """
+
+    what: str
+    node: str
+    detail: str
+    kind: str = ""
+    subject: str = ""
+    method: str = ""
+    age: float | None = None
+    quiet: float = 0.0
+    count: int = 0
+
+
+def ranked(findings: Iterable[Finding]) -> list[Finding]:
+    """Take turns among the sorts of problems, so that a hundred crashing keys don't hide one stuck key."""
+    seen: Counter[tuple[str, str]] = Counter()
+    ranks = []
+    for finding in sorted(findings, key=lambda each: (each.quiet > 60, -(each.age or 0.0))):
+        seen[finding.what, finding.kind] += 1
+        urgency = URGENCY.index(finding.what) if finding.what in URGENCY else len(URGENCY)
+        ranks.append(((seen[finding.what, finding.kind], urgency), finding))
+    return [finding for _, finding in sorted(ranks, key=lambda rank: rank[0])]
+
+
+def problems_of(node: Node, metrics: Mapping[str, Metric]) -> list[dict[Atom, Any]]:
+    findings = ranked([*_of_the_node(node, metrics), *_of_entities(node), *_of_reminders(node)])[:MAX_PROBLEMS]
+    cut = [structs.replace(finding, detail=finding.detail[:MAX_DETAIL]) for finding in findings]
+    return [{Atom(name): value for name, value in structs.asdict(finding).items()} for finding in cut]
+
+
+def _of_the_node(node: Node, metrics: Mapping[str, Metric]) -> Iterator[Finding]:
+    name = str(node.name)
+    if not node.ready:
+        reasons = node._services.unready_reasons() or ["it stops, or its program holds its readiness"]
+        yield from (Finding("unready", name, reason) for reason in reasons)
+    for kind, store in node._service(EmbeddedStore).kinds.items():
+        if node.ready and not store.repair.is_current():
+            yield Finding("behind", name, "it catches up with the other replicas", kind)
+    for (kind,), rows in metrics[DAMAGED_ROWS.name].series.items():
+        if rows:
+            yield Finding("damaged", name, f"damaged rows on its disk that are not restored yet: {rows}", kind)
+
+
+def _of_entities(node: Node) -> Iterator[Finding]:
+    name, now = str(node.name), node._kernel.now()
+    for kind, host in node._service(EntitiesService).hosts.items():
+        for each in host.health.problems():
+            count = 0 if each.what == "stuck" else each.count
+            key = shown(each.key.term, MAX_KEY)
+            yield Finding(
+                each.what, name, each.detail, kind, key, each.method, now - each.since, now - each.last, count
+            )
+
+
+def _of_reminders(node: Node) -> Iterator[Finding]:
+    name, now = str(node.name), node._kernel.now()
+    for each in node._service(RemindersService).runner.failures.listed():
+        is_schedule = each.kind.startswith(SCHEDULE)
+        what = "schedule fails" if is_schedule else "reminder fails"
+        subject = each.kind.removeprefix(SCHEDULE) if is_schedule else each.title.removeprefix("the reminder ")
+        yield Finding(what, name, each.detail, "", subject[:MAX_KEY], "", now - each.since, now - each.last, each.count)
+
+
+def work_of(node: Node, metrics: Mapping[str, Metric], kinds: list[str]) -> list[dict[Atom, Any]]:
+    """The counts of each kind since the node's start, and its busiest keys with their messages a second."""
+    calls: Counter[str] = Counter()
+    errors: Counter[str] = Counter()
+    for (kind, _, outcome), count in metrics[CALLS.name].series.items():
+        assert not isinstance(count, Distribution)
+        calls[kind] += int(count)
+        errors[kind] += 0 if outcome in ("ok", "refused") else int(count)  # A refusal is an answer of the program.
+    durations: dict[str, list[Distribution]] = {kind: [] for kind in kinds}
+    for (kind, _), distribution in metrics[CALL_DURATION.name].series.items():
+        if kind in durations and isinstance(distribution, Distribution):
+            durations[kind].append(distribution)
+    hosts = node._service(EntitiesService).hosts
+    return [
+        {
+            Atom("kind"): Atom(kind),
+            Atom("calls"): calls[kind],
+            Atom("errors"): errors[kind],
+            Atom("seconds"): float(sum(each.total for each in some)),
+            Atom("buckets"): [sum(each.buckets[at] for each in some) for at in range(len(CALL_DURATION.bounds) + 1)],
+            Atom("busiest"): [(shown(key.term, MAX_KEY), rate) for key, rate in hosts[kind].busiest()],
+        }
+        for kind, some in durations.items()
+    ]

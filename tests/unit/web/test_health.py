@@ -1,0 +1,60 @@
+"""What the page and ``barrel top`` make of the problems and the counts that nodes report."""
+
+from barrel_p2p.observe import health
+from barrel_p2p.observe.crawl import Cluster
+from barrel_p2p.term.types import Atom
+from harness.observe.snapshots import snapshot
+
+A, B, C = Atom("a@h"), Atom("b@h"), Atom("c@h")
+
+
+def cluster(*snapshots, unseen=()):
+    return Cluster(None, {one["node"]: one for one in snapshots}, dict(unseen))
+
+
+def problem(what, key, **more):
+    return {
+        "what": what, "detail": "", "kind": "cart", "subject": key, "method": "add", "age": 5, "quiet": 0, "count": 1
+    } | more  # fmt: skip
+
+
+def work(calls, errors, seconds, quick, slow):
+    buckets = [quick, 0, 0, slow, *[0] * 10]
+    return [{"kind": "cart", "calls": calls, "errors": errors, "seconds": seconds, "buckets": buckets, "busiest": []}]
+
+
+def test_many_problems_of_one_sort_hide_no_other():
+    told = [*(problem("crashing", str(key)) for key in range(30)), problem("overloaded", "hot")]
+    hosts = [(Atom(kind), [], [(C, Atom("missing"), True), (A, Atom("up"), True)]) for kind in ("cart", "room")]
+    rows = health.problems(cluster(snapshot(A, problems=told, kinds=hosts), unseen={B: "no reply within 6 s"}))
+    assert [row[:2] for row in rows[:4]] == [
+        ("no answer", "the node"),
+        ("missing", "host of cart, room"),
+        ("crashing", "cart 0"),
+        ("overloaded", "cart hot"),
+    ]
+
+
+def test_a_key_that_has_moved_is_one_problem():
+    old = snapshot(A, problems=[problem("crashing", "ann", age=90, quiet=30, count=4)])
+    new = snapshot(B, problems=[problem("crashing", "ann", age=20, count=2)])
+    assert health.problems(cluster(old, new)) == [("crashing", "cart ann", "add", B, "1m 30s", "6", "")]
+
+
+def test_a_node_that_reports_nothing_is_not_called_well():
+    assert health.all_clear(cluster(snapshot(A, problems=[]), unseen={B: "a client"})) == "Nothing is wrong."
+    assert "2 nodes" in health.all_clear(cluster(snapshot(A), unseen={B: "not observable"}))
+
+
+def test_loads_add_up_over_nodes_but_not_over_a_restart():
+    before = cluster(*(snapshot(name, work=work(100, 10, 1.0, 100, 0)) for name in (A, B, C)))
+    now = cluster(
+        snapshot(A, seconds=102.0, entities={"cart": 7}, work=work(200, 14, 1.1, 200, 0)),
+        snapshot(B, seconds=104.0, entities={"cart": 5}, work=work(200, 10, 1.5, 150, 50)),
+        snapshot(C, seconds=102.0, up=1.0, work=work(900, 0, 9.0, 900, 0)),
+    )
+    assert health.kinds(now, health.follow({}, now, before)) == [("cart", "12", "75", "2.0", "3.0", "<10")]
+    trends = {}
+    for _ in range(2 * health.POINTS):
+        trends = health.follow(trends, now, before)
+    assert len(trends["cart"]) == health.POINTS
