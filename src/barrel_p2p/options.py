@@ -53,6 +53,7 @@ MAX_SHARE_BYTES: Final = 160 << 20  # a service takes some 1,300 bytes, and a gr
 MIN_MESSAGE: Final = 65_536  # many times the largest message of the overlay
 #: Bytes of a message that every node accepts, several times the largest value of a map. Peers rely on this number.
 MIN_ACCEPTED: Final = 4 << 20
+MAX_SLOTS: Final = 128  # with their spares, as many as a kind of entities can have hosts
 MIN_WAIT_MS: Final = 100  # for a peer's answer; a healthy event loop may be blocked for tens of milliseconds
 _MAY_BE_ZERO: Final = ("listen_port", "busy_wait_us")
 
@@ -132,6 +133,9 @@ class Options(MembershipOptions):
     data_dir: str | Path | None = None
     """Directory for keys, pins, the certificate and saved data, such as the states of entities. None: ``data/<name>``
     in the working directory."""
+    slots: int | None = None
+    """The greatest number of OS processes that share these options, such as the workers of a web server. Each takes
+    a free slot, whose number replaces ``{slot}`` in the name, and is added to ``listen_port``."""
     discovery_dir: str | Path | None = Path("data/discovery")
     """Directory in which the nodes of one machine publish their ports, as in the Erlang library. Set None to switch
     this off."""
@@ -303,6 +307,11 @@ class Options(MembershipOptions):
         between("busy_wait_us", 0, 1_000, "a whole number")
         if self.epmd_port is not None:
             between("epmd_port", 1, 65535, "a port")
+        if self.slots is not None:
+            between("slots", 1, MAX_SLOTS, "a whole number")
+            between("listen_port", 0, 65536 - 2 * self.slots, "with these slots a port")
+            can_be_found = self.over_tcp or self.listen_port != 0 or self.discovery_dir is not None
+            require("slots", can_be_found, "none", ": workers need a discovery_dir or a listen_port to find each other")
         if self.offload_workers is not None:
             between("offload_workers", 1, 1_000, "a whole number")
         for name in (

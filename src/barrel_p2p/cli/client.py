@@ -27,10 +27,10 @@ from barrel_p2p.term.node_name import host_of, validate_node_name
 #: Options that a file or a variable sets for the user's node. They don't hold for the temporary one.
 _OF_THE_NODE = frozenset({
     "name", "app", "data_dir", "listen_host", "published", "log_level", "json_logs", "observable", "ready_file",
-    "max_unauthenticated", "contact_nodes",  # with contacts it would join the cluster
+    "slots", "max_unauthenticated", "contact_nodes",  # with contacts it would join the cluster
 })  # fmt: skip
 _NO_ARGUMENTS = frozenset(
-    {"listen_host", "listen_port", "published", "max_share_bytes", "max_unauthenticated", "ready_file"}
+    {"listen_host", "listen_port", "published", "max_share_bytes", "max_unauthenticated", "ready_file", "slots"}
 )
 _ARGUMENTS = frozenset(Options.__dataclass_fields__) - _NO_ARGUMENTS | {"log_level"}
 #: Arguments that matter to a short visit. The help leaves out the others, which are accepted as well.

@@ -157,12 +157,12 @@ def _status(result: Any) -> int:
 def _serve(node: Node, options: Options, command: CommandOptions, app: App | None) -> int:
     data_dir = Path(options.data_dir) if options.data_dir is not None else Path("data") / node.name
     is_derived = options.cluster_secret is not None or options.cluster_secret_file is not None
-    is_new = not is_derived and not (data_dir / "keys" / "node.key").exists()
+    is_new = not is_derived and options.slots is None and not (data_dir / "keys" / "node.key").exists()
 
     def up() -> None:
         if command.observable:
             export_observer(node)
-        _announce(node, options, data_dir, is_new, as_json=command.json_logs)
+        _announce(node, options, Path(node.options.data_dir or data_dir), is_new, as_json=command.json_logs)
         logging.getLogger().setLevel(command.log_level.upper())
 
     try:

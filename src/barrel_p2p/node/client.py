@@ -77,6 +77,7 @@ class Visitor(Node):
     def __init__(self, name: str, **options: Unpack[NodeOptions]) -> None:
         if options.get("data_dir") is not None:
             raise ConfigError("a client keeps no data: use Node, with a name, for a node with a data_dir", "data_dir")
+        options.pop("slots", None)  # ``load`` returns those of the machine's workers
         options.setdefault("contact_retry_ms", RETRY_MS)
         super().__init__(name, **options)
 

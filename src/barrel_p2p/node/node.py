@@ -31,6 +31,7 @@ from barrel_p2p.membership.service import Membership
 from barrel_p2p.metrics.instruments import MIGRATE
 from barrel_p2p.metrics.telemetry import Telemetry
 from barrel_p2p.net.discovery.lookup import checked_address
+from barrel_p2p.net.discovery.slots import Slot, name_before_start
 from barrel_p2p.node.environment import Environment, LocalEnvironment
 from barrel_p2p.node.node_options import NodeOptions
 from barrel_p2p.node.old_overlay import OldOverlay
@@ -77,7 +78,8 @@ class Node:
     block ends. All its processes then exit with reason ``shutdown``.
 
     Args:
-        name: ``name@address``. The address is the IP address or DNS name at which others find this node.
+        name: ``name@address``. The address is the IP address or DNS name at which others find this node. With
+            the option ``slots`` it contains ``{slot}``, which the start replaces with a number.
         options: Keyword arguments such as ``listen_port``, ``data_dir`` and ``cookie``: the fields of
             ``barrel_p2p.options.Options``.
 
@@ -86,8 +88,9 @@ class Node:
     """
 
     def __init__(self, name: str, **options: Unpack[NodeOptions]) -> None:
-        self.name: Atom = validate_node_name(name)
         self.options: Options = options_of(options)
+        self.name: Atom = name_before_start(name, self.options)
+        self._slot = None if self.options.slots is None else Slot(name, self.options)
         self.exports = Exports()
         self.telemetry = Telemetry()
         self.propagation = Propagation()
@@ -138,11 +141,16 @@ class Node:
             raise
 
     async def _start(self, stack: AsyncExitStack) -> None:
+        if self._slot is not None:
+            stack.callback(self._slot.release)
+            self.name, self.options = await self._slot.take()
+            self._data_dir = DataDir(self.options.data_dir or "")
         options, telemetry = self.options, self.telemetry
         environment = self._environment
         disk = environment.disk(self._data_dir, stack)
         carrier = environment.carrier(self.name, options, self._data_dir, self._addresses, HandshakeCounts(telemetry))
         stack.push_async_callback(carrier.close)
+        carrier.slot = self._slot
         kernel = self._started = Kernel(
             self.name,
             options,
@@ -171,6 +179,9 @@ class Node:
         telemetry.start()
         self._task_processes = TaskProcesses(kernel.runtime)
         self._serves = True
+        if self._slot is not None:
+            self._slot.await_readiness(lambda: self.ready)
+            services.drain_steps.insert(0, Step("the wait for new workers", self._slot.await_successors, 20))
 
     def _set_running(self, runtime: Runtime | None) -> None:
         self._runs_in = self.streams._runtime = runtime

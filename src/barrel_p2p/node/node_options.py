@@ -22,6 +22,7 @@ class NodeOptions(TypedDict, total=False):
     epmd_port: int | None
     start_epmd: bool
     data_dir: str | Path | None
+    slots: int | None
     discovery_dir: str | Path | None
     peers: Mapping[str, Address]
     discover: Backend | None

@@ -56,7 +56,7 @@ class Overlay(PeerDriver, PeerListener, NodeService):
         self._name = kernel.name
         self._tcp = kernel.options.over_tcp
         self._addresses = addresses
-        self._contacts = Contacts(kernel.options.contact_nodes)
+        self._contacts = Contacts(kernel.options.contact_nodes, slot=kernel.carrier.slot)
         self._wire = HyParViewWire(kernel.name, kernel.listen_address)
         self._strangers: dict[Atom, None] = {}  # Erlang nodes over TCP: most have no membership
         self._alone = True

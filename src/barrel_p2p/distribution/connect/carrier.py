@@ -26,6 +26,7 @@ from barrel_p2p.errors import NotConnected
 from barrel_p2p.net.connection import Connection
 from barrel_p2p.net.discovery.dns import HostResolver
 from barrel_p2p.net.discovery.lookup import Found, addresses_of, resolved
+from barrel_p2p.net.discovery.slots import Slot
 from barrel_p2p.net.inbox import Scheduler
 from barrel_p2p.net.quic import QuicTransport
 from barrel_p2p.net.tcp import TcpTransport
@@ -45,9 +46,11 @@ class Carrier(ABC):
     Attributes:
         keys: Identity and pins. None over TCP, which has no keys.
         former_addresses: Where nodes listened once. Over QUIC they are tried in place of a guessed port.
+        slot: The slot of this node, which knows the other workers and their ports.
     """
 
     migrates: ClassVar[bool] = False  # its connections can move to another address
+    slot: Slot | None = None
     _dialing: ClassVar[type[Dialing]]
     _accepting: ClassVar[type[Accepting]]
     _transport: QuicTransport | TcpTransport | None

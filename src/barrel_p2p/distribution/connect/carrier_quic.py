@@ -86,6 +86,7 @@ class QuicCarrier(Carrier):
             directory=options.discovery_dir,
             services=ServiceRecords() if options.dns_srv else None,
             own_port=options.listen_port,
+            port_of=None if self.slot is None else self.slot.port_of,
             resolve=self._resolve,
         )
         self._transport = QuicTransport(

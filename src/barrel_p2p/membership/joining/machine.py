@@ -35,6 +35,7 @@ from msgspec import Struct
 
 from barrel_p2p.membership.joining import events
 from barrel_p2p.membership.joining.events import Failure, FormerMember
+from barrel_p2p.net.discovery.contacts import can_change
 from barrel_p2p.options import Address
 from barrel_p2p.support.machine import StartTimer, TableMachine, TimerFired
 
@@ -76,7 +77,7 @@ class Joining(TableMachine[events.Event, events.Action]):
         self._name = name
         self._rng = rng
         self._is_seed = is_seed(name, contacts)
-        self._from_dns = any(contact.startswith(("dns:", "srv:")) for contact in contacts)
+        self._from_dns = can_change(contacts)
         self._contacts = [] if self._is_seed else [contact for contact in contacts if contact != name]
         self._met: set[str] = set()  # those of the contacts that have been members
         self._is_contact = False

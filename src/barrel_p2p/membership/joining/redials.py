@@ -15,6 +15,7 @@ from barrel_p2p.distribution.kernel import Kernel
 from barrel_p2p.membership.joining.machine import LINK_PAUSE, MAX_DIALS
 from barrel_p2p.membership.lease_table import NodeAlive, NodeDead
 from barrel_p2p.membership.service import Membership
+from barrel_p2p.net.discovery.contacts import can_change
 from barrel_p2p.overlay.hyparview.events import Left, Notification, PeerUp
 from barrel_p2p.overlay.service import Overlay
 from barrel_p2p.support.clock import Timers
@@ -43,7 +44,7 @@ class Redials(PeerListener):
         self._table = membership.table
         self._timers = Timers(kernel)
         named = kernel.options.contact_nodes
-        self._from_dns = any(contact.startswith(("dns:", "srv:")) for contact in named)
+        self._from_dns = can_change(named)
         self._contacts = {Atom(contact): None for contact in named if contact != kernel.name}
         self._lost: dict[Atom, int | None] = {}  # with the creation that was lost
         self._is_running = False

@@ -5,6 +5,8 @@ for instance, has one DNS name for many hosts:
 
 - ``dns:shop@members.example``: a node ``shop@ADDRESS`` for each IPv4 address of ``members.example``;
 - ``srv:shop@_barrel-p2p._udp.members.example``: a node ``shop@TARGET`` for each service record, at the record's port.
+
+A node with ``slots`` adds an entry that stands for the workers of its machine.
 """
 
 from __future__ import annotations
@@ -19,6 +21,7 @@ from msgspec import Struct
 
 from barrel_p2p.errors import ConfigError
 from barrel_p2p.net.discovery.dns import RESOLVE_TIMEOUT, ServiceRecords, resolve_host
+from barrel_p2p.net.discovery.slots import SLOTS, Slot
 from barrel_p2p.term.node_name import is_node_name, validate_node_name
 from barrel_p2p.term.types import Atom
 
@@ -41,6 +44,7 @@ class Contacts:
     Args:
         entries: The contacts, in the forms above.
         services: Looks up the ``srv:`` entries. Default: a new ``ServiceRecords`` if there are such entries.
+        slot: Knows the workers of this machine.
 
     Raises:
         ConfigError: An entry has another form, or an ``srv:`` entry needs the ``dns`` extra.
@@ -52,15 +56,17 @@ class Contacts:
         *,
         services: ServiceRecords | None = None,
         resolve: Callable[[str], Awaitable[list[str]]] = resolve_host,
+        slot: Slot | None = None,
     ) -> None:
-        self._entries = [_parsed(entry) for entry in entries]
+        self._entries = [_parsed(entry) for entry in entries if slot is None or not entry.startswith(SLOTS)]
+        self._slot = slot
         self._services = services
         self._resolve = resolve
         if services is None and any(kind == "srv" for kind, _, _ in self._entries):
             self._services = ServiceRecords()
 
     def __bool__(self) -> bool:
-        return bool(self._entries)
+        return bool(self._entries) or self._slot is not None
 
     async def find(self) -> list[Contact]:
         """Look up all contacts. This node can be among them. An entry that can't be resolved is logged and left out."""
@@ -68,6 +74,8 @@ class Contacts:
         for kind, alive, host in self._entries:
             for contact in await self._behind(kind, alive, host):
                 found.setdefault(contact.name, contact)
+        if self._slot is not None and (found or not self._entries):  # else a failed lookup would look complete
+            found |= {name: Contact(name) for name in self._slot.workers() if name not in found}
         return list(found.values())
 
     async def _behind(self, kind: str, alive: str, host: str) -> list[Contact]:
@@ -94,6 +102,11 @@ class Contacts:
             for rank, (target, address) in enumerate(named[:MAX_CONTACTS])
             if is_node_name(name := f"{alive}@{target.removesuffix('.')}")
         ]
+
+
+def can_change(entries: Sequence[str]) -> bool:
+    """Whether a later lookup may find other nodes."""
+    return any(entry.startswith(("dns:", "srv:", SLOTS)) for entry in entries)
 
 
 def _parsed(entry: str) -> tuple[Literal["node", "dns", "srv"], str, str]:

@@ -78,6 +78,7 @@ class Discovery:
         directory: The directory of endpoint files. None switches them off.
         services: Looks up DNS service records. None switches them off.
         own_port: The port on which this node listens, used for nodes of which only the host is known. 0: a random port.
+        port_of: Returns the port of such a node instead, or 0.
         resolve: Resolves host names. Default: the system's resolver.
 
     Raises:
@@ -92,9 +93,11 @@ class Discovery:
         directory: Path | str | None = None,
         services: ServiceRecords | None = None,
         own_port: int = 0,
+        port_of: Callable[[str], int] | None = None,
         resolve: Resolver = resolve_host,
     ) -> None:
         self.own_port = own_port
+        self._port_of = port_of or (lambda _: self.own_port)
         self._backend = backend
         self._files = EndpointFiles(Path(directory)) if directory is not None else None
         self._services = services
@@ -212,7 +215,7 @@ class Discovery:
         return found if isinstance(found, str) else list(found) or "does not exist"
 
     async def _of_name(self, node: Atom) -> Sequence[Address] | str:
-        return [(host_of(node), self.own_port or DEFAULT_PORT)]
+        return [(host_of(node), self._port_of(node) or DEFAULT_PORT)]
 
 
 def _published(name: str, address: Address) -> tuple[Atom, Address]:

@@ -1,0 +1,225 @@
+"""Slots give the equal workers of a web server lasting names, data directories and ports.
+
+A worker holds its slot by a lock on a file, which ends with its OS process. The file says whether the worker is
+starting, ready or stopping. These rules keep the saved states within reach of the workers:
+
+- A worker takes the free slot that was in use last. After a stop of all workers, that slot has the newest states.
+- A reload starts new workers before the old ones stop, and uvicorn gives it up if a new worker waits. So there is a
+  spare for each slot.
+- gunicorn stops the old workers without waiting for the new ones. So a new worker waits for a slot whose worker is
+  stopping, and a worker that stops waits for those that have taken another slot and aren't ready yet.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import fcntl
+import logging
+import os
+import re
+from collections.abc import Callable, Iterator
+from dataclasses import replace
+from pathlib import Path
+from typing import Final
+
+from barrel_p2p.disk.files import PRIVATE_FILE, alone_in, make_directory, read_file, require_own, unusable, write_atomic
+from barrel_p2p.errors import ConfigError
+from barrel_p2p.options import MAX_SLOTS, Options
+from barrel_p2p.support.forks import keep_from_children
+from barrel_p2p.term.node_name import host_of, validate_node_name
+from barrel_p2p.term.types import Atom
+
+log = logging.getLogger("barrel_p2p.discovery")
+
+SLOT: Final = "{slot}"
+SLOTS: Final = "slots:"  # begins the entry of ``contact_nodes`` that stands for the workers of this machine
+STARTING, READY, STOPPING = b"starting", b"ready   ", b"stopping"  # of one length, so that one write replaces another
+TAKE_S: Final = 120.0  # for a slot to become free; longer than a stop takes with default options
+SUCCESSORS_S: Final = 15.0  # for new workers to become ready; gunicorn kills an old worker after 30 s
+POLL_INTERVAL_S: Final = 0.1
+
+
+def name_before_start(name: str, options: Options) -> Atom:
+    """Check the name of a node, which contains ``{slot}`` exactly if it has slots. Raises ConfigError."""
+    has_slot = isinstance(name, str) and SLOT in name
+    if options.slots is None:
+        if has_slot:
+            raise ConfigError(f"the name {name!r:.80} needs the option slots, such as slots=4", "slots")
+        return validate_node_name(name)
+    if not has_slot or name.count(SLOT) > 1 or SLOT in host_of(name):
+        raise ConfigError(f"with slots, the name needs one {SLOT} before its @, such as web-{SLOT}@10.0.0.7", "slots")
+    validate_node_name(name.replace(SLOT, str(2 * options.slots)))
+    return Atom(name)
+
+
+class Slot:
+    """The slot of one node.
+
+    Args:
+        pattern: The name of the node, with ``{slot}``.
+        options: The options that all workers share.
+    """
+
+    def __init__(self, pattern: str, options: Options) -> None:
+        assert options.slots is not None
+        self._pattern = pattern
+        self._options = options
+        self._count = 2 * options.slots
+        self._root = Path(options.data_dir or Path("data") / pattern.replace(SLOT, "slot")).absolute()
+        self._locks = self._root / "slots"
+        self._order = self._root / "slots.order"  # the numbers of the slots, the one that was in use last first
+        self._number = 0
+        self._handle: int | None = None
+        self._earlier: list[int] = []  # held when this worker came; they stay its contacts until it is ready
+        self._timer: asyncio.TimerHandle | None = None
+
+    def descriptors(self) -> list[int]:
+        return [] if self._handle is None else [self._handle]
+
+    # --- taking and leaving -------------------------------------------------------------------------------------------
+
+    async def take(self) -> tuple[Atom, Options]:
+        """Lock a slot until ``release``. Return the name and the options of its node. Raises ConfigError."""
+        if self._handle is not None:
+            raise ConfigError(f"{self._name(self._number)} runs already")
+        if (self._root / "lock").exists():
+            raise ConfigError(
+                f"a node without slots has used the data directory {self._root}, and no slot would have its states: "
+                f"stop that node, and move the content into {self._root / '0'}",
+                "data_dir",
+            )
+        make_directory(self._locks)
+        require_own(self._locks)
+        loop = asyncio.get_running_loop()
+        end = loop.time() + TAKE_S
+        if not self._try_to_take(is_patient=True):
+            log.info("%s waits for the slot of a worker that stops", self._pattern)
+            while not self._try_to_take(is_patient=loop.time() < end):  # noqa: ASYNC110 - a lock has no event
+                await asyncio.sleep(POLL_INTERVAL_S)
+        name, options = self._name(self._number), self._options
+        # The first worker has nobody to wait for. Each later one finds it.
+        contacts = (*options.contact_nodes, SLOTS + self._pattern) if self._earlier or options.contact_nodes else ()
+        data_dir = self._root / str(self._number) if options.data_dir else self._root.parent / name
+        return name, replace(options, contact_nodes=contacts, data_dir=data_dir, listen_port=self.port_of(name))
+
+    def _try_to_take(self, *, is_patient: bool) -> bool:
+        with self._alone():
+            held = self._held_by_others()
+            free = [number for number in (*self._read_order(), *range(self._count)) if number not in held]
+            if is_patient and (not free or STOPPING in held.values()):
+                return False
+            if not free:
+                raise ConfigError(f"other workers hold all slots of {self._pattern}: raise the option slots", "slots")
+            self._number, self._earlier = free[0], list(held)
+            self._handle = os.open(self._locks / str(free[0]), os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, PRIVATE_FILE)
+            keep_from_children(self)
+            fcntl.flock(self._handle, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            self._say(STARTING)
+            self._write_order()
+            return True
+
+    def await_readiness(self, is_ready: Callable[[], bool]) -> None:
+        """Tell the other workers when this one is ready. The first look leaves the program time to register kinds."""
+
+        def look() -> None:
+            if is_ready():
+                self._earlier = []
+                self._say(READY)
+            else:
+                self.await_readiness(is_ready)
+
+        self._timer = asyncio.get_running_loop().call_later(POLL_INTERVAL_S, look)
+
+    async def await_successors(self) -> None:
+        """Keep this slot for the next worker, and wait until the workers that have started meanwhile are ready."""
+        self._stop_timer()
+        loop = asyncio.get_running_loop()
+        end = loop.time() + SUCCESSORS_S
+        try:
+            while True:
+                with self._alone():
+                    self._say(STOPPING)
+                    starting = [number for number, state in self._held_by_others().items() if state == STARTING]
+                if not starting:
+                    return
+                if loop.time() >= end:
+                    text = "%s stops, although the new worker %s isn't ready"
+                    log.warning(text, self._name(self._number), self._name(starting[0]))
+                    return
+                await asyncio.sleep(POLL_INTERVAL_S)
+        except ConfigError as error:  # the node must stop in order all the same
+            log.warning("%s", error)
+
+    def release(self) -> None:
+        """Idempotent."""
+        self._stop_timer()
+        if self._handle is not None:
+            try:
+                with self._alone():
+                    self._write_order()
+            except ConfigError as error:
+                log.warning("%s", error)
+            finally:
+                os.close(self._handle)
+                self._handle = None
+
+    def _stop_timer(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+
+    # --- finding other workers ----------------------------------------------------------------------------------------
+
+    def workers(self) -> list[Atom]:
+        """The names of the workers of this machine, including this one. Empty if they can't be read."""
+        try:
+            with self._alone():
+                return [self._name(n) for n in sorted({self._number, *self._earlier, *self._held_by_others()})]
+        except ConfigError as error:
+            log.warning("%s", error)
+            return []
+
+    def port_of(self, name: str) -> int:
+        """The port of a node with the same options, on any machine. 0 if ports are chosen at random."""
+        before, _, after = self._pattern.partition("@")[0].partition(SLOT)
+        match = re.match(rf"{re.escape(before)}(\d{{1,3}}){re.escape(after)}@", name)
+        first = self._options.listen_port
+        return min(first + int(match[1]), 65535) if first and match else first
+
+    def _name(self, number: int) -> Atom:
+        return Atom(self._pattern.replace(SLOT, str(number)))
+
+    # --- the files ----------------------------------------------------------------------------------------------------
+
+    @contextlib.contextmanager
+    def _alone(self) -> Iterator[None]:
+        """A look at a lock takes it for a moment, so the workers look in turns."""
+        try:
+            with alone_in(self._locks):
+                yield
+        except OSError as error:
+            raise unusable(self._locks, "lock the slots in", error) from None
+
+    def _held_by_others(self) -> dict[int, bytes]:
+        held = {}
+        for number in sorted(int(name) for name in os.listdir(self._locks) if name.isdecimal()):
+            if self._handle is None or number != self._number:
+                with open(self._locks / str(number), "r+b") as file:
+                    try:
+                        fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                    except BlockingIOError:
+                        held[number] = file.read(len(READY))
+        return held
+
+    def _say(self, state: bytes) -> None:
+        if self._handle is not None:
+            os.pwrite(self._handle, state, 0)
+
+    def _read_order(self) -> list[int]:
+        words = (read_file(self._order, 8 * MAX_SLOTS) or b"").split()
+        return [int(word) for word in words if word.isdigit() and int(word) < 2 * MAX_SLOTS]
+
+    def _write_order(self) -> None:
+        """A killed worker writes nothing, so each worker notes all that run."""
+        order = dict.fromkeys([*self._held_by_others(), self._number, *self._read_order()])
+        write_atomic(self._order, " ".join(map(str, order)).encode())
