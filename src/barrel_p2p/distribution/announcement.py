@@ -39,6 +39,7 @@ class Feature(StrEnum):
     LEASES = "barrel_p2p_leases"
     MAILBOXES = "barrel_p2p_mailboxes"
     MIGRATION = "barrel_p2p_paths"
+    RECORDS = "barrel_p2p_records"
     REFUSAL_CLASSES = "barrel_p2p_refusals"
     REMINDER_WRITES = "barrel_p2p_reminder_writes"
     REMINDERS = "barrel_p2p_reminders"

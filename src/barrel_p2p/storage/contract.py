@@ -15,6 +15,7 @@ KIND: Final = re.compile(r"[\w.-]{1,100}", re.ASCII)  # it is part of the name o
 PARTS: Final = 256  # The first byte of a key is its partition. Ten hosts get equal shares, within about a tenth.
 MAX_KEY: Final = 4200  # bytes of an entity's key and its partition
 MAX_STATE: Final = 1 << 20  # bytes, as of a value in a map
+MAX_RECORD: Final = 2 * MAX_STATE  # bytes of a state with its reminders and replies
 
 
 @dataclass(frozen=True)
@@ -35,8 +36,9 @@ class Store(ABC):
         claim, state = await store.take("cart", key)
         await store.write(claim, new_state)
 
-    Keys and states are bytes that the store doesn't interpret. A key has 1 to 4,200 bytes, and a state from one byte
-    to 1 MiB. Several nodes use one store at the same time, each through an object of its own.
+    Keys and states are bytes that the store doesn't interpret. A key has 1 to 4,200 bytes. A state has from one byte
+    to 1 MiB, or to 2 MiB with reminders and replies. Several nodes use one store at the same time, each through an
+    object of its own.
 
     Every method may be cancelled. It may wait while the store is out of reach, and then raises ``StateUnavailable``.
     It never reports a failure as a missing state. A write that raised or was cancelled may still take effect, but not

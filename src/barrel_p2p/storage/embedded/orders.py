@@ -7,7 +7,7 @@ from typing import Final
 
 from msgspec import Struct
 
-from barrel_p2p.storage.embedded.wire import Check, Copy, Digest, Get, List, Request, Row
+from barrel_p2p.storage.embedded.wire import Check, Copy, Digest, Due, Get, List, Request, Row
 
 
 class Differ(Struct, frozen=True):
@@ -52,4 +52,4 @@ class DropParts(Struct, frozen=True):
 
 
 Order = Request | Differ | Compare | Merge | Restore | Doubt | FindEmpty | DropParts
-READS: Final = (Get, Check, List, Copy, Digest, Differ, FindEmpty)
+READS: Final = (Get, Check, List, Copy, Digest, Due, Differ, FindEmpty)

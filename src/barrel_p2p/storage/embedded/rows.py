@@ -17,10 +17,11 @@ from zlib import crc32
 from msgspec.structs import replace
 
 from barrel_p2p.disk.database import BEGIN, COMMIT, Outcome, Statement, Value
+from barrel_p2p.storage.due import LATEST_MS
 from barrel_p2p.storage.embedded import schema, versions
-from barrel_p2p.storage.embedded.schema import DAMAGED, INSERT, Columns
+from barrel_p2p.storage.embedded.schema import DAMAGED, DUE, INSERT, IS_TIMED, Columns
 from barrel_p2p.storage.embedded.versions import NO_VERSION, epoch_of
-from barrel_p2p.storage.embedded.wire import DIGESTS, PAGE, Row
+from barrel_p2p.storage.embedded.wire import DIGESTS, PAGE, Due, Row
 
 INLINE: Final = 16 << 10  # bytes; a larger state is read on its own, so that a slice holds a bounded amount
 
@@ -55,6 +56,9 @@ _DIGEST: Final = f"""SELECT count(*), max(key),
 _EMPTY: Final = (
     f"SELECT key, {_HEAD} FROM {_JOINED} WHERE octet_length(data) = 0 AND id IS key ORDER BY key LIMIT {PAGE - 1}"
 )
+_DUE: Final = f"""SELECT {DUE}, id FROM states INDEXED BY due
+    WHERE {IS_TIMED} AND {DUE} >= ?1 AND {DUE} <= ?3 AND ({DUE} > ?1 OR id > ?2) AND instr(?4, substr(id, 1, 1))
+    ORDER BY {DUE}, id LIMIT {PAGE}"""
 
 Execute = Callable[[Sequence[Statement]], Awaitable[list[Outcome]]]
 
@@ -157,6 +161,14 @@ class Rows:
             await self._fail()
         rows = [self._head(*row) for row in found]
         return *(row for row in rows if not row.is_damaged), Row(rows[-1].key if len(rows) == PAGE - 1 else last)
+
+    async def due(self, asked: Due) -> tuple[Row, ...]:
+        found = await self.select(
+            _DUE, asked.after_ms.to_bytes(8), asked.after, asked.until_ms.to_bytes(8), asked.parts
+        )
+        if not all(type(time) is type(key) is bytes for time, key in found):
+            await self._fail()
+        return tuple(Row(key, min(int.from_bytes(time), LATEST_MS)) for time, key in found)
 
     async def select(self, sql: str, *parameters: Value) -> list[tuple[Any, ...]]:
         return (await self._run(Statement(sql, [parameters])))[0][0]

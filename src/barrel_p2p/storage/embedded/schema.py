@@ -19,6 +19,7 @@ from zlib import crc32
 
 from barrel_p2p.disk.database import Code, Database, SqlError, Statement
 from barrel_p2p.disk.formats import Format
+from barrel_p2p.storage.due import TIMED
 from barrel_p2p.storage.embedded import versions
 from barrel_p2p.storage.embedded.versions import NO_VERSION, epoch_of
 
@@ -29,6 +30,8 @@ MAX_ENDED: Final = 64  # rosters; one that is forgotten can only cause a needles
 
 COLUMNS: Final = "id, promise, promise_copy, version, ancestry, sum, seal, data"
 INSERT: Final = f"INSERT OR IGNORE INTO states ({COLUMNS}) VALUES (?1, ?2, ?2, ?3, ?4, ?5, ?6, ?7)"
+DUE: Final = f"substr(data, {len(TIMED) + 1}, 8)"
+IS_TIMED: Final = f"substr(data, 1, {len(TIMED)}) = x'{TIMED.hex()}'"
 
 _TABLES: Final = (
     """CREATE TABLE IF NOT EXISTS states (id BLOB NOT NULL, promise INTEGER NOT NULL, promise_copy INTEGER NOT NULL,
@@ -41,6 +44,7 @@ _TABLES: Final = (
 _INDEXES: Final = {
     "keys": "CREATE UNIQUE INDEX IF NOT EXISTS keys ON states (id)",
     "spare_keys": "CREATE UNIQUE INDEX IF NOT EXISTS spare_keys ON states (id)",
+    "due": f"CREATE INDEX IF NOT EXISTS due ON states ({DUE}, id) WHERE {IS_TIMED}",
 }
 
 Columns = tuple[bytes, int, bytes, bytes, int, int, bytes]

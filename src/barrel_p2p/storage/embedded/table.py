@@ -33,6 +33,7 @@ from barrel_p2p.storage.embedded.wire import (
     Collect,
     Copy,
     Digest,
+    Due,
     Get,
     List,
     Promise,
@@ -46,7 +47,7 @@ MAX_READ: Final = 64 * MAX_STATE  # bytes of replies in one transaction; the win
 SLICE: Final = 512  # rows between two turns of the event loop; takes a few milliseconds
 
 _WITH_ROWS: Final = (Compare, Merge, Restore, Doubt, Collect)
-_PAGED: Final = (List, Copy, Digest, Differ, FindEmpty, *_WITH_ROWS)
+_PAGED: Final = (List, Copy, Digest, Due, Differ, FindEmpty, *_WITH_ROWS)
 
 
 class Batch:
@@ -85,7 +86,7 @@ class Batch:
         await self.rows.load(_wanted(orders))
         replies = []
         for order in orders:
-            if self._read_bytes >= MAX_READ and isinstance(order, (Get, Promise, List, Copy, Digest)):
+            if self._read_bytes >= MAX_READ and isinstance(order, (Get, Promise, List, Copy, Digest, Due)):
                 replies.append(failed("it has too much to read"))
                 continue
             replies.append(reply := await self._perform(order))
@@ -114,6 +115,8 @@ class Batch:
                 return Reply(True, await self._copy(keys))
             case Digest(after, parts):
                 return Reply(True, await rows.digests(after, parts))
+            case Due():
+                return Reply(True, await rows.due(order))
             case Differ(after, parts, pages):
                 return Reply(True, await rows.differing(after, parts, pages))
             case Compare() | Merge() | Restore() | Doubt():

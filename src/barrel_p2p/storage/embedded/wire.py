@@ -11,7 +11,7 @@ from typing import Annotated, Final
 from msgspec import Meta, Struct, msgpack
 
 from barrel_p2p.distribution.announcement import Feature
-from barrel_p2p.storage.contract import MAX_KEY, MAX_STATE, PARTS
+from barrel_p2p.storage.contract import MAX_KEY, MAX_RECORD, PARTS
 from barrel_p2p.storage.embedded.roster import messages
 from barrel_p2p.storage.embedded.roster.roster import MAX_VOTERS, Number
 from barrel_p2p.storage.embedded.versions import MAX_ANCESTRY, NO_VERSION, SIZE
@@ -25,7 +25,7 @@ MAX_BATCH: Final = 1024  # requests or replies in one message
 Key = Annotated[bytes, Meta(min_length=1, max_length=MAX_KEY)]
 Version = Annotated[bytes, Meta(min_length=SIZE, max_length=SIZE)]
 Ancestry = Annotated[bytes, Meta(max_length=MAX_ANCESTRY)]
-Data = Annotated[bytes, Meta(max_length=MAX_STATE)]
+Data = Annotated[bytes, Meta(max_length=MAX_RECORD)]
 
 
 class Row(Struct, array_like=True, gc=False):
@@ -110,7 +110,19 @@ class Collect(Struct, frozen=True, array_like=True, tag=8):
     rows: Annotated[tuple[Row, ...], Meta(max_length=PAGE)]
 
 
-Request = Get | Promise | Write | Check | List | Copy | Digest | Collect
+class Due(Struct, frozen=True, array_like=True, tag=9):
+    """Reply with a page of the keys that are due by ``until_ms``, in the order of time and key, after such a pair.
+
+    Each row has the time in place of its promise. It needs ``Feature.RECORDS``.
+    """
+
+    parts: Annotated[bytes, Meta(max_length=PARTS)]
+    until_ms: Number
+    after_ms: Number
+    after: Annotated[bytes, Meta(max_length=MAX_KEY)]
+
+
+Request = Get | Promise | Write | Check | List | Copy | Digest | Collect | Due
 
 
 class Reply(Struct, frozen=True, array_like=True, gc=False):

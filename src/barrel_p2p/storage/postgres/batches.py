@@ -29,7 +29,7 @@ UNKNOWN_FATE: Final = "It is unknown whether the new state was stored."
 @dataclass(eq=False)
 class Request:
     statement: str
-    arguments: tuple[Any, ...]  # the first is the tag
+    arguments: tuple[Any, ...]  # the first is the tag, if there are any
     row: tuple[Any, ...]  # a statement can change a row only once, and locks its rows in the order of this field
     size: int = 0  # bytes to send or to expect
     writes: bool = False
@@ -187,7 +187,7 @@ def _answer(batch: list[Request], rows: list[Any]) -> None:
         by_tag[row[0]].append(row)
     for request in batch:
         if not request.answer.done():
-            request.answer.set_result(by_tag[request.arguments[0]])
+            request.answer.set_result(by_tag[request.arguments[0]] if rows else [])
 
 
 def _error(request: Request, text: str) -> StateUnavailable:

@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from barrel_p2p.errors import ConfigError, StaleEpoch
 from barrel_p2p.storage.contract import Claim, IdentifiedStore, Identity, unavailable
-from barrel_p2p.storage.postgres import sql
+from barrel_p2p.storage.postgres import due, sql
 from barrel_p2p.storage.postgres.address import Address, fault_of
 from barrel_p2p.storage.postgres.batches import UNKNOWN_FATE, Batches, Request
 
@@ -108,15 +108,21 @@ class PostgresStore(IdentifiedStore):
 
     async def collect(self, kind: str, keep: bytes) -> None:
         """Delete the rows of a kind that have no state, except that of the key ``keep``. Hosts do this regularly."""
-        (right,) = await self._batches.ask(Request(sql.MAY_DELETE, (next(self._tags),), ()), _deadline())
+        (right,) = await self._ask(sql.MAY_DELETE)
         if not right["may"]:
             log.warning("deleted keys stay in %s: grant its role DELETE on barrel_entities", self._address)
             return
         after: tuple[bytes, ...] = b"", b""
-        while last := await self._batches.ask(
-            Request(sql.COLLECT, (next(self._tags), kind, *after, keep), ()), _deadline()
-        ):
+        while last := await self._ask(sql.COLLECT, kind, *after, keep):
             after = last[0]["head"], last[0]["hash"]
+
+    def due_index(self) -> due.TableIndex | None:
+        """Return what finds due reminders. None in a subclass with its own ``write``, which may store other bytes."""
+        return due.TableIndex(self._address, self._ask) if type(self).write is PostgresStore.write else None
+
+    async def _ask(self, statement: str, *arguments: Any) -> list[Any]:
+        tagged = (next(self._tags), *arguments) if "$1" in statement else ()
+        return await self._batches.ask(Request(statement, tagged, ()), _deadline())
 
     def obstacle(self, kind: str, key: bytes) -> str:
         return self._batches.obstacle(_row(kind, key))

@@ -1,0 +1,67 @@
+"""How a store finds the records that are due, without knowing what is in them.
+
+A record that needs attention at some time begins with ``TIMED`` and that time: Unix milliseconds in eight bytes,
+big-endian. Our stores index these bytes. A store of a program has no index, so all its records are read.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncGenerator, Awaitable, Callable
+from typing import Final, Protocol
+
+from barrel_p2p.storage.contract import Store
+
+TIMED: Final = b"BR1@"
+HEADER: Final = len(TIMED) + 8
+LATEST_MS: Final = 1 << 62
+AT_ONCE: Final = 32  # So many records are read together.
+
+#: Gets a key and its time. It may make the search wait.
+Found = Callable[[bytes, int], Awaitable[None]]
+
+
+class DueIndex(Protocol):
+    async def is_usable(self) -> bool:
+        """Whether ``find`` works. This makes the index if it can."""
+
+    async def find(self, kind: str, parts: bytes, until_ms: int, found: Found) -> None:
+        """Report the keys of these partitions that are due by that time, roughly the earliest first.
+
+        A key may be reported twice, or with an outdated time. Raises ``StateUnavailable`` if some may be missing.
+        """
+
+
+def header(due_ms: int) -> bytes:
+    return TIMED + min(max(due_ms, 0), LATEST_MS).to_bytes(8)
+
+
+def due_of(data: bytes | None) -> int | None:
+    return int.from_bytes(data[len(TIMED) : HEADER]) if data and data.startswith(TIMED) else None
+
+
+async def scan(store: Store, kind: str, parts: bytes, until_ms: int, found: Found) -> None:
+    """Do the same as ``DueIndex.find`` in any store."""
+
+    async def read(keys: list[bytes]) -> None:
+        for key, data in zip(keys, await read_all(store, kind, keys), strict=True):
+            if (due_ms := due_of(data)) is not None and due_ms <= until_ms:
+                await found(key, due_ms)
+
+    some: list[bytes] = []
+    keys = store.keys(kind)
+    try:
+        async for key in keys:
+            if key[0] in parts:
+                some.append(key)
+            if len(some) == AT_ONCE:
+                await read(some)
+                some = []
+    finally:
+        if isinstance(keys, AsyncGenerator):
+            await keys.aclose()
+    await read(some)
+
+
+async def read_all(store: Store, kind: str, keys: list[bytes]) -> list[bytes | None]:
+    return await asyncio.gather(*(store.read(kind, key) for key in keys))
