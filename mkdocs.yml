@@ -126,6 +126,7 @@ nav:
           - Reminders: reference/reminders.md
           - Subscribers to reminders: reference/reminder-subscribers.md
           - Entities: reference/entities.md
+          - Atomic methods: reference/atomic.md
       - Nodes:
           - Node: reference/node.md
           - Configuration: reference/configuration.md

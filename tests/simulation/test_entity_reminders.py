@@ -3,15 +3,21 @@
 import asyncio
 import logging
 from collections import Counter
+from dataclasses import dataclass
 
 import pytest
 
-from barrel_p2p import GenServer, Refused, Stop, call, entity
+from barrel_p2p import CallError, Entity, GenServer, NotInProcess, Refused, Stop, call, entity, method
 from barrel_p2p.entities.admin import listings
+from barrel_p2p.entities.record.layout import Layout
+from barrel_p2p.entities.reminders import alarms
+from barrel_p2p.storage.due import due_of
 from barrel_p2p.testing.world import World
+from harness.storage.bits import query
 from harness.storage.database import Database
 from harness.stories import story
 
+FILE = "entities/cart.db"
 KEYS = [f"cart {number}" for number in range(8)]
 
 
@@ -43,9 +49,12 @@ def remind(host, key, *reminders, pause=0):
 
 
 def is_clean(hosts, store):
-    return not any(host.node.reminders._service.copy.entries() for host in hosts) and not (
-        store and any(state for (kind, _), (_, state) in store.rows.items() if kind != "cart")
-    )
+    """Whether no record has a reminder, and the cluster's table has none."""
+    if store is None:
+        states = [state for host in hosts for (state,) in query(host.disk.open[FILE], "SELECT data FROM states")]
+    else:
+        states = [state for _, state in store.rows.values()]
+    return not any(map(due_of, states)) and not any(host.node.reminders._service.copy.entries() for host in hosts)
 
 
 either_store = pytest.mark.parametrize("make_store", [lambda: None, Database], ids=["embedded", "database"])
@@ -207,3 +216,155 @@ def test_init_does_not_replace_the_reminder_that_has_woken_the_entity(store):
         assert [round((time - since) / 10) for time in woken] == [3, 6, 9]
 
     World(seed=1).play(play)
+
+
+@dataclass
+class Mail:
+    to: str
+    tries: tuple[int, ...]
+
+
+class Outbox(Entity):
+    kind = "outbox"
+    idle_timeout = 3
+    sent: list = None
+
+    async def init(self, key):
+        pass
+
+    @method
+    async def plan(self, name, seconds, payload=None):
+        await self.remind_after(name, seconds, payload=payload)
+
+    @method
+    async def cancel(self, name, pause=0):
+        await asyncio.sleep(pause)
+        await self.cancel_reminder(name)
+
+    async def handle_reminder(self, name, payload: Mail | None):
+        self.sent.append((self.key, name, payload))
+        if name == "broken":
+            raise OSError("the mail server is away")
+        if name == "hanging":
+            await asyncio.sleep(1000)
+
+
+@pytest.fixture
+def sent(monkeypatch):
+    monkeypatch.setattr(Outbox, "sent", [])
+    return Outbox.sent
+
+
+@either_store
+@story
+async def test_a_reminder_has_a_payload_and_can_be_cancelled_or_deleted(world, sent, make_store):
+    store = make_store()
+    host, *_ = await world.cluster(3, lambda node: node.entities.register(Outbox, store=store))
+    ann, mail = Outbox.ref("ann", timeout=30), Mail("ann@example.org", (1, 2))
+    for name, seconds, payload in ("mail", 2000, mail), ("plain", 20, None), ("cancelled", 1, None):
+        await host.run(ann.plan, name, seconds, payload)
+    await host.run(ann.cancel, "cancelled", 5)  # it is due, and waits in the mailbox
+    await host.run(ann.cancel, "unknown")
+    for key in "kept", "deleted":
+        await host.run(Outbox.ref(key).plan, "plain", 20)
+        assert not await host.run(host.node.entities.delete, Outbox, key, reminders=key == "deleted")
+    await asyncio.sleep(2010)
+    assert sent == [("ann", "plain", None), ("kept", "plain", None), ("ann", "mail", mail)]
+    with pytest.raises(CallError, match="may take 65536"):
+        await host.run(ann.plan, "large", 1, bytes(1 << 16))
+
+
+@story
+async def test_reminders_that_fail_or_hang_delay_no_others(world, sent):
+    (host,) = await world.cluster(1, lambda node: node.entities.register(Outbox))
+    for key in range(150):
+        await host.run(Outbox.ref(key).plan, "hanging", 5)
+    await host.run(Outbox.ref("ann").plan, "broken", 6)
+    await host.run(Outbox.ref("ann").plan, "plain", 100)
+    await asyncio.sleep(101)
+    assert Counter(name for _, name, _ in sent) == {"hanging": 150, "broken": 7, "plain": 1}
+    host.kill()
+
+
+@story
+async def test_a_host_holds_only_its_own_reminders_that_are_due_soon(world, sent, monkeypatch):
+    monkeypatch.setattr(alarms, "MAX_TIMES", 20)
+    hosts = await world.cluster(3, lambda node: node.entities.register(Outbox))
+    held = [host.node.entities._service.hosts["outbox"].alarms._times for host in hosts[1:]]
+
+    async def plan():
+        await asyncio.gather(*(Outbox.ref(key, timeout=60).plan("plain", 120) for key in range(600)))
+
+    await hosts[0].run(plan)
+    hosts[0].kill()
+    await asyncio.sleep(60)
+    assert not any(held) and not any(host.node.reminders._service.copy.entries() for host in hosts[1:])
+    await asyncio.sleep(55)
+    assert [len(times) for times in held] == [20, 20] and not sent
+    await asyncio.sleep(10)
+    assert sorted(key for key, _, _ in sent) == list(range(600))
+
+
+@either_store
+@pytest.mark.parametrize("is_killed", [False, True])
+@story
+async def test_reminders_move_from_the_table_into_the_records(world, sent, monkeypatch, make_store, is_killed):
+    """The first host registers as one of 0.2.0 does. ``tests/upgrade`` has the real release."""
+    store, settings, earlier = make_store(), Layout.settings, {"host-0"}
+    monkeypatch.setattr(Layout, "settings", lambda self: {} if name_of(self._context) in earlier else settings(self))
+    hosts = [world.host(f"host-{number}") for number in range(4)]
+    for host in hosts:
+        await host.start(lambda node: node.entities.register(Outbox, store=store), contact_nodes=[hosts[1].name])
+    await world.until(lambda: all(host.node.ready for host in hosts))
+    caller, table = hosts[1], hosts[1].node.reminders._service.copy
+    key = next(key for key in range(99) if caller.node.entities.owner(Outbox, key) == caller.name)
+    with pytest.raises(Refused, match="upgrade host-0"):
+        await caller.run(Outbox.ref(key).plan, "mail", 1, "payload")
+    for key in range(40):
+        await caller.run(Outbox.ref(key, timeout=30).plan, "plain", 30 + 5 * key)
+    await caller.run(Outbox.ref(39).cancel, "plain")
+    await asyncio.sleep(2)
+    assert len(table.entries()) == 39
+
+    await hosts[0].stop()
+    await world.until(
+        lambda: len(table.entries()) < 25 and caller.node.entities._service.hosts["outbox"].states.layout.has_records
+    )
+    if is_killed:
+        hosts[2].kill()
+    await caller.run(Outbox.ref(38, timeout=30).cancel, "plain")
+    await world.until(lambda: not table.entries(), 20)
+    await hosts[0].start()
+    await asyncio.sleep(5)
+    assert hosts[0].name not in {caller.node.entities.owner(Outbox, key) for key in range(99)}
+    assert any("is refused as a host of 'outbox'" in line.text for line in world.log)
+    await hosts[0].stop()
+    await asyncio.sleep(200)
+    assert sorted(key for key, _, _ in sent) == list(range(38))
+
+
+def name_of(context):
+    return context.name.partition("@")[0]
+
+
+@story
+async def test_attributes_of_the_class_are_options_unless_they_are_its_own(world):
+    class Vote(Entity):
+        kind = "vote"
+        always = ("main",)
+        idle_timeout = 5
+        quorum = 3
+        store = {}  # noqa: RUF012
+
+        async def init(self, key):
+            self.is_valid = self.quorum < 4
+
+    host = await world.start("alone", lambda node: node.entities.register(Vote))
+    await world.until(lambda: host.node.entities.running(Vote) == ["main"])
+    assert sum("is not taken as an option" in line.text for line in world.log) == 2
+
+
+async def test_an_entity_without_a_node_names_the_test_kit():
+    for use in Outbox().save(1), Outbox().plan("mail", 1), Outbox().cancel("mail"):
+        with pytest.raises(NotInProcess, match="LocalCluster"):
+            await use

@@ -17,11 +17,11 @@ from barrel_p2p.distribution import backpressure, key_rotation, logger_proxy, us
 from barrel_p2p.distribution.connect import arbiter, connections, handshake_wire, migration, penalties
 from barrel_p2p.distribution.remote import guests, own_answers, rex, signals_in, trace_token
 from barrel_p2p.entities import keys as entity_keys
+from barrel_p2p.entities.atomic import replies
 from barrel_p2p.entities.hosting import machine as entity_host
 from barrel_p2p.entities.hosting import starts
 from barrel_p2p.entities.hosting import timers as entity_timers
 from barrel_p2p.entities.hosts import views
-from barrel_p2p.entities.record import reminders as entity_reminders
 from barrel_p2p.entities.routing import router, routes
 from barrel_p2p.global_names import core as global_core
 from barrel_p2p.global_names import driver as global_driver
@@ -43,6 +43,7 @@ from barrel_p2p.pubsub import exported, history, inbox, known_topics, outbox, ph
 from barrel_p2p.registry import proxies, search, search_driver
 from barrel_p2p.replication import entry, hlc, map_state, ormap, send_queues, version_vector
 from barrel_p2p.replication import wire as replication_wire
+from barrel_p2p.storage.contract import MAX_STATE
 from barrel_p2p.storage.embedded import driver as roster_driver
 from barrel_p2p.storage.embedded import file as state_file
 from barrel_p2p.storage.embedded import founding, known, rounds, versions
@@ -88,9 +89,9 @@ LIMITS = {
     "global-locks": [global_core.MAX_LOCKS],
     "candidates": [candidates.MAX_CANDIDATES],
     "reminders": [reminders.MAX_REMINDERS, in_bytes(reminders.MAX_PAYLOAD), in_bytes(reminders.MAX_BYTES)],
-    "entity-reminders": [entity_reminders.MAX_NAMES],
+    "entity-reminders": [in_bytes(store_wire.MAX_RECORD), replies.MAX_OUTSIDE, replies.MAX_PINNED],
     "reminder-functions": [runs.MAX_RUNNING],
-    "entity": [in_bytes(entity_keys.MAX_KEY), in_bytes(store_wire.MAX_STATE)],
+    "entity": [in_bytes(entity_keys.MAX_KEY), in_bytes(MAX_STATE)],
     "kind": [views.MAX_HOSTS, in_bytes(state_file.MAX_BYTES)],
     "leases": [lease_table.MAX_NODES],
     "probes": [of_rust("py/term/crowding.rs", "MAX_STEPS")],

@@ -90,9 +90,11 @@ def test_imports_point_down() -> None:
 ENTITY_FLOORS = [
     {"__init__", "api"},
     {"admin"},
-    {"service", "entity"},
+    {"service", "entity", "options"},
     {"hosting"},
+    {"reminders"},
     {"routing", "hosts"},
+    {"atomic"},
     {"record"},
     {"wire"},
     {"keys"},

@@ -72,6 +72,8 @@ def parser(name: str) -> Parser:
     add_arguments(made)
     if command != "init":
         made.add_argument("kind", metavar="KIND", help="the kind of the entities")
+    if command == "delete":
+        made.add_argument("--reminders", action="store_true", help="remove the key's reminders too")
     if command in ("show", "restart", "delete"):
         made.add_argument("key", metavar="KEY", help="""as `barrel entities list` prints it: '"ann"', 42 or :main""")
     if command in ("list", "show"):
@@ -181,7 +183,9 @@ async def _restart(entities: Entities, arguments: argparse.Namespace) -> int:
 
 
 async def _delete(entities: Entities, arguments: argparse.Namespace) -> int:
-    had_state = await entities.delete(arguments.kind, arguments.key, through=arguments.node)
+    had_state = await entities.delete(
+        arguments.kind, arguments.key, reminders=arguments.reminders, through=arguments.node
+    )
     print(f"deleted the state of {_entity(arguments)}" if had_state else f"{_entity(arguments)} had no saved state")
     return OK
 

@@ -5,10 +5,9 @@ from __future__ import annotations
 import logging
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import aclosing
-from math import inf
 from os import PathLike
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, Literal
+from typing import TYPE_CHECKING, Any, Literal
 
 from barrel_p2p.entities.admin import backup, wire
 from barrel_p2p.entities.admin.backup_file import Writer
@@ -17,6 +16,7 @@ from barrel_p2p.entities.admin.service import StateAdmin
 from barrel_p2p.entities.entity import Entity, kind_of
 from barrel_p2p.entities.hosts.views import MAX_HOSTS
 from barrel_p2p.entities.keys import Key, describe, term_of
+from barrel_p2p.entities.options import OF_CLASS, options_of
 from barrel_p2p.entities.routing.exported import ExportedKinds
 from barrel_p2p.entities.service import EntitiesService
 from barrel_p2p.errors import ConfigError, DecodeError
@@ -29,9 +29,6 @@ from barrel_p2p.term.types import Atom
 log = logging.getLogger("barrel_p2p.entities")
 
 Kind = str | type[Entity]
-
-IDLE_TIMEOUT_S: Final = 300.0  # not measured; long beside a pause in a conversation
-DRAIN_TIMEOUT_S: Final = 60.0  # not measured; a long answer of a language model
 
 
 @loop_only("_admin.context.runtime", but="export owner running")
@@ -66,13 +63,13 @@ class Entities:
         kind: Kind,
         server: Callable[[], GenServer] | None = None,
         *,
-        idle_timeout: float | None = IDLE_TIMEOUT_S,
-        always: Sequence[Any] = (),
-        copies: int | None = None,
-        quorum: int | None = None,
-        store: str | Store | None = None,
-        on_partition: Literal["wait", "serve"] = "wait",
-        drain_timeout: float = DRAIN_TIMEOUT_S,
+        idle_timeout: float | None = OF_CLASS,
+        always: Sequence[Any] = OF_CLASS,
+        copies: int | None = OF_CLASS,
+        quorum: int | None = OF_CLASS,
+        store: str | Store | None = OF_CLASS,
+        on_partition: Literal["wait", "serve"] = OF_CLASS,
+        drain_timeout: float = OF_CLASS,
     ) -> None:
         """Let this node run the entities of a kind.
 
@@ -82,56 +79,51 @@ class Entities:
             node.entities.register("conversation", Conversation)
             node.entities.register("scheduler", Scheduler, always=("main",), quorum=2)   # in a cluster of three nodes
 
+        A subclass of ``Entity`` may have the options as attributes, such as ``idle_timeout = 60``. An argument wins.
+
         Args:
             kind: A name for this kind of entity: letters, digits, ``_``, ``-`` and ``.``. Or a subclass of ``Entity``,
                 which has the name and is the default of ``server``.
             server: A ``GenServer`` class, or a function that makes a server. ``init`` gets the key and the state of the
                 last process, or None.
             idle_timeout: Seconds without a message after which a process ends. Its state stays. None: never.
+                Default: 300.
             always: Keys whose processes run without a message, and are started again if they end.
             copies: A save waits for so many disks, if as many hosts answer. It always waits for a majority.
             quorum: Run entities only while so many hosts of the kind are connected. With more than half of all hosts, a
                 key never has two processes, whatever happens to the network. All hosts need the same number.
             store: Where the states are saved: a ``postgresql://`` URL, or a ``barrel_p2p.storage.Store``. Default: the
                 option ``entity_store``, or else the disks of the hosts.
-            on_partition: What hosts do without a majority. ``"wait"``: their callers get ``StateUnavailable``.
-                ``"serve"``: they go on. A key may then have two histories, of which one is discarded and logged.
+            on_partition: What hosts do without a majority. ``"wait"``, the default: their callers get
+                ``StateUnavailable``. ``"serve"``: they go on. A key may then have two histories, of which one is
+                discarded and logged.
             drain_timeout: Seconds in which a busy entity may finish its calls when it moves or its node stops. Then it
-                is interrupted, and its open calls fail.
+                is interrupted, and its open calls fail. Default: 60.
 
         Raises:
             ConfigError: An argument is wrong, the kind is registered already, or a later release made its file. Or
                 this node has kept the kind in another store than its disk, and now none is named.
         """
-        if isinstance(kind, type) and issubclass(kind, Entity):
-            server = kind if server is None else server
+        entity_class = next(
+            (each for each in (server, kind) if isinstance(each, type) and issubclass(each, Entity)), None
+        )
+        server = entity_class if server is None else server
         kind = _name_of(kind)
         if kind in self._service.hosts:
             raise ConfigError(f"{self._service.name} hosts {kind!r} already")
         if not callable(server):
             raise ConfigError(f"the server of {kind!r} must be a GenServer class, not {server!r:.200}")
-        for name, number in (("copies", copies), ("quorum", quorum)):
-            if number is not None and (number.__class__ is not int or not 0 < number <= MAX_HOSTS):
-                raise ConfigError(f"{name} must be a whole number from 1 to {MAX_HOSTS}, not {number!r:.100}")
-        if idle_timeout is not None and not (isinstance(idle_timeout, (int, float)) and idle_timeout > 0):
-            raise ConfigError(f"idle_timeout must be seconds above 0, or None, not {idle_timeout!r:.100}")
-        if not (isinstance(drain_timeout, (int, float)) and 0 < drain_timeout < inf):
-            raise ConfigError(f"drain_timeout must be seconds above 0, not {drain_timeout!r:.100}")
-        if isinstance(always, (str, bytes)):
-            raise ConfigError(f"always must be a tuple of keys, not {always!r:.100}: write ({always!r:.100},)")
-        if on_partition not in ("wait", "serve"):
-            raise ConfigError(f"on_partition must be 'wait' or 'serve', not {on_partition!r:.100}")
-        self._service.host(
-            kind,
-            server,
+        options = options_of(
+            entity_class,
             idle_timeout=idle_timeout,
-            drain_timeout=drain_timeout,
             always=always,
             copies=copies,
             quorum=quorum,
             store=store,
-            serves_alone=on_partition == "serve",
+            on_partition=on_partition,
+            drain_timeout=drain_timeout,
         )
+        self._service.host(kind, server, serves_alone=options.pop("on_partition") == "serve", **options)
 
     def export(self, kind: Kind) -> None:
         """Let Erlang and Elixir call the entities of a kind through this node, which need not host them.
@@ -247,13 +239,16 @@ class Entities:
         request = wire.Locate(Key(key).row(), restarts=True)
         return (await self._admin.ask(_text_of(kind), through, request)).runs_on is not None
 
-    async def delete(self, kind: Kind, key: Any, *, through: str | None = None) -> bool:
+    async def delete(self, kind: Kind, key: Any, *, reminders: bool = False, through: str | None = None) -> bool:
         """Delete the saved state of a key, and return whether it had one.
 
         The key's process is killed, without its ``handoff``. The next message starts the key without a state.
         An entity deletes its own state with ``save(None)``. The errors are those of ``keys``.
+
+        Args:
+            reminders: Remove the key's reminders too. Otherwise they wake it again.
         """
-        request = wire.Replace(Key(key).row(), b"", overwrites=True)
+        request = wire.Replace(Key(key).row(), b"", overwrites=True, removes_reminders=bool(reminders))
         return (await self._admin.ask(_text_of(kind), through, request)).found
 
     async def backup(

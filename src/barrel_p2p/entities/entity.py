@@ -5,11 +5,12 @@ from __future__ import annotations
 from functools import cached_property
 from typing import TYPE_CHECKING, Any, ClassVar, Protocol, Self, TypeVar, overload
 
+from barrel_p2p.entities.atomic.caller import handle_of
+from barrel_p2p.entities.atomic.running import running
 from barrel_p2p.entities.hosting.process import EntityLoop
 from barrel_p2p.entities.record.schema import declared_key
 from barrel_p2p.errors import ConfigError
-from barrel_p2p.process.gen_server import GenServer
-from barrel_p2p.process.handles import handle_class
+from barrel_p2p.process.gen_server import USE_TEST_KIT, GenServer, NoNode
 from barrel_p2p.process.method_calls import no_such_method
 from barrel_p2p.process.methods import refuse_marks
 from barrel_p2p.process.names import entity
@@ -44,6 +45,18 @@ class _Key:
     def __set__(self, entity: Any, key: Any) -> None: ...
 
 
+class _RequestId:
+    """The type of ``Entity.request_id``. A class may still have an attribute of that name."""
+
+    def __get__(self, entity: Any, owner: Any = None) -> Any:
+        if entity is None:
+            return self
+        call = running.get()
+        if call is None or call.entity is not getattr(entity, "_loop", None):
+            raise AttributeError(f"{entity._title} has a request_id only within a @method(atomic=True)")
+        return call.request_id
+
+
 class Entity(GenServer):
     """The base class of servers that live once in the cluster for each key.
 
@@ -67,6 +80,8 @@ class Entity(GenServer):
 
     #: The name of this kind of entity in the cluster and in the store. Each class sets it.
     kind: ClassVar[str]
+    #: Within an atomic method: the id of its call, which is the same in each repetition.
+    request_id: Any = _RequestId()
 
     def __init_subclass__(cls, **options: Any) -> None:
         super().__init_subclass__(**options)
@@ -81,7 +96,12 @@ class Entity(GenServer):
 
     @classmethod
     def ref(
-        cls: type[_Keyed[KeyType, Class]], key: KeyType, node: Node | None = None, *, timeout: float | None = 5.0
+        cls: type[_Keyed[KeyType, Class]],
+        key: KeyType,
+        node: Node | None = None,
+        *,
+        timeout: float | None = 5.0,
+        request_id: Any = None,
     ) -> Class:
         """Return a handle for the entity of a key. Its first call starts the entity.
 
@@ -90,12 +110,13 @@ class Entity(GenServer):
         Args:
             key: as for ``entity``. Type checkers compare it with the first parameter of ``init``.
             node: as for ``GenServer.at``.
-            timeout: as for ``GenServer.at``.
+            timeout: as for ``GenServer.at``. A call of an atomic method is repeated for so long.
+            request_id: for an atomic method. Calls to this key with the same id take effect once.
 
         Raises:
             ConfigError: the class has no ``kind``.
         """
-        handle: Class = handle_class(cls)(entity(kind_of(cls), key), node, timeout)
+        handle: Class = handle_of(cls, entity(kind_of(cls), key), node, timeout, request_id)
         return handle
 
     if TYPE_CHECKING:
@@ -130,9 +151,10 @@ class Entity(GenServer):
     def _running(self) -> EntityLoop:
         loop = getattr(self, "_loop", None)
         if not isinstance(loop, EntityLoop):
-            raise RuntimeError(
+            text = (
                 f"{self._title} has a key and a node only from init on, and only if a call through ref(key) started it"
             )
+            raise NoNode(f"{text}. {USE_TEST_KIT}")
         return loop
 
     if TYPE_CHECKING:

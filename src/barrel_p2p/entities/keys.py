@@ -20,6 +20,7 @@ from barrel_p2p.term.types import Atom
 AROUND_KEY: Final = 3  # levels of a ``view`` message
 MAX_TEXT: Final = 200  # characters of a key or an error in a report
 MAX_KEY: Final = 4096  # bytes, as for the keys of a map
+LAYOUT_ROW: Final = b"\0layout"  # No key has this row. It has a state if the kind has records.
 
 
 class Key:

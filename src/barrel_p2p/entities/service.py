@@ -16,12 +16,13 @@ from barrel_p2p.distribution.connect.connections import PeerListener
 from barrel_p2p.distribution.context import NodeService, ServiceContext
 from barrel_p2p.entities import wire
 from barrel_p2p.entities.hosting import events
+from barrel_p2p.entities.hosting.atomic import has_atomic_methods
 from barrel_p2p.entities.hosting.driver import HostDriver, leave
 from barrel_p2p.entities.hosting.machine import Host
+from barrel_p2p.entities.hosting.reminding import may_remind
 from barrel_p2p.entities.hosts.probes import StoreProbe
 from barrel_p2p.entities.hosts.table import HostTable, Opinion, host_service, is_host_service
 from barrel_p2p.entities.keys import next_owner, owners_of
-from barrel_p2p.entities.record.reminders import OwnReminders, may_remind
 from barrel_p2p.entities.record.schema import may_need_state
 from barrel_p2p.entities.record.store import StateStore
 from barrel_p2p.entities.routing.router import Router
@@ -127,13 +128,12 @@ class EntitiesService(PeerListener, NodeService):
         )
         send = partial(self.send, kind)
         probe = StoreProbe(context, self._registry, states, send)
-        reminders = OwnReminders(context, self._reminders, states, partial(self.owner, kind))
         self.hosts[kind] = HostDriver(
             context,
             server,
             machine,
             states,
-            reminders,
+            self._reminders,
             self._router,
             probe,
             send,
@@ -142,8 +142,8 @@ class EntitiesService(PeerListener, NodeService):
             drain_timeout,
         )
         if may_remind(server):
-            reminders.start()
-        self._unready[kind] = may_need_state(server)
+            self.hosts[kind].table_reminders.start()
+        self._unready[kind] = may_need_state(server) or may_remind(server) or has_atomic_methods(server)
         # With a quorum, this node may have promised support before it restarted.
         self._joining[kind] = self._start if quorum is None else self._start + lease_s
         if "join" in self._joins:
@@ -185,6 +185,7 @@ class EntitiesService(PeerListener, NodeService):
     def _announce_states(self, kind: str) -> None:
         """Let all members know that a kind has saved states, so that none founds another roster."""
         self._offer(Atom(f"{STATES}{kind}"), {})
+        self.hosts[kind].alarms.search()
 
     def is_ready(self) -> bool:
         """Whether this node hosts its kinds, and has once had all their states."""

@@ -222,7 +222,7 @@ class Node:
             app = FastAPI(lifespan=node.lifespan())
 
         Args:
-            kinds: Subclasses of ``Entity`` that the node hosts, with the defaults of ``node.entities.register``.
+            kinds: Subclasses of ``Entity`` that the node hosts. Their attributes are the options of ``register``.
         """
         for kind in kinds:
             if not (isinstance(kind, type) and issubclass(kind, Entity)):

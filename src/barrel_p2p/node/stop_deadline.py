@@ -13,7 +13,7 @@ from typing import Final
 from msgspec import Struct
 
 from barrel_p2p.distribution.context import ServiceContext
-from barrel_p2p.entities.api import DRAIN_TIMEOUT_S
+from barrel_p2p.entities.options import DEFAULTS
 
 log = logging.getLogger("barrel_p2p.node")
 
@@ -36,7 +36,7 @@ class StopDeadline:
 
     def __init__(self, context: ServiceContext, drain_timeout: float) -> None:
         self._context = context
-        self._seconds = max(drain_timeout, DRAIN_TIMEOUT_S) + BEYOND_DRAIN_S
+        self._seconds = max(drain_timeout, DEFAULTS["drain_timeout"]) + BEYOND_DRAIN_S
         self._end = context.now() + self._seconds
 
     async def take(self, step: Step) -> None:

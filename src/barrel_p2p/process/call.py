@@ -51,6 +51,7 @@ INFINITY: Final = Atom("infinity")
 _ALIAS: Final = (ALIAS,)
 _new: Final = object.__new__
 MOST_MISSED: Final = 16  # processes of one name that a call tries. Each is dead, so the registry is far behind
+MOST_RESTARTS: Final = 256  # the same for an entity, which each call in front of this one may have ended
 WORTH_COUNTING: Final = 0.01  # seconds that finding a process took; calls with equal timeouts share a timer
 FINISH_STEP: Final = 0.005  # seconds between two looks whether calls have ended; short beside the stop of a node
 
@@ -157,7 +158,7 @@ async def gen_call(
             caller.end_selective_receive()
     answer = monitor.sink.result()
     if type(answer) is Down:
-        if monitor.missed and isinstance(to, ServerName) and len(missed) < MOST_MISSED:
+        if monitor.missed and isinstance(to, ServerName) and len(missed) < _most_missed(to, runtime):
             missed = (*missed, target)
             left = None if timeout is None else round(max(0.0, found + timeout - runtime.loop.time()), 3)
             if to.resolver(runtime).starts_processes or await to.whereis(runtime, missed) is not None:
@@ -175,6 +176,10 @@ async def gen_call(
             raise overloaded(to, _call_location(to, request, timeout))
         raise refusal_of(answer, _call_location(to, request, timeout))
     return answer
+
+
+def _most_missed(name: ServerName, runtime: Runtime) -> int:
+    return MOST_RESTARTS if name.resolver(runtime).starts_processes else MOST_MISSED
 
 
 def overloaded(to: Any, location: Any = None) -> CallTimeout:

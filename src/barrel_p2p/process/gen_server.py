@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 from typing import Any, ClassVar, Self
 
-from barrel_p2p.errors import Refused
+from barrel_p2p.errors import NotInProcess, Refused
 from barrel_p2p.process import call as _call
 from barrel_p2p.process import multi_call as _multi_call
 from barrel_p2p.process import requests as _requests
@@ -26,6 +26,11 @@ _NEEDED = (
     *("handle_call", "handle_cast", "handle_info", "handle_continue", "handle_reminder"),
     *("init", "terminate", "handoff", "get_state", "set_state", "at", "continue_", "set_timeout"),
 )
+USE_TEST_KIT = "In a test, register it in a barrel_p2p.testing.LocalCluster, and call it through its handle"
+
+
+class NoNode(NotInProcess, RuntimeError):
+    """A server was made as a plain object."""
 
 
 class GenServer:
@@ -124,9 +129,10 @@ class GenServer:
         """
         return NOREPLY
 
-    async def handle_reminder(self, name: str) -> Any:
+    async def handle_reminder(self, name: str, *payload: Any, **options: Any) -> Any:
         """Handle a reminder that this entity has set with ``remind_after``. It is removed when this has returned.
 
+        Write ``handle_reminder(self, name)``, or ``handle_reminder(self, name, payload)``.
         An exception ends the process, as in every callback. The next process gets the reminder again, with backoff.
         """
         raise Refused(f"{self._title} has no handle_reminder")
@@ -179,23 +185,36 @@ class GenServer:
             StaleEpoch: this process has ended, or another one has taken over the key. This process is ended.
             StoreError: this node is the only host, and its disk refused the state.
         """
-        runtime_of(self._loop.process.runtime)  # checks the thread
-        await self._loop.save(state)
+        await self._own_loop().save(state)
 
-    async def remind_after(self, name: str, seconds: float) -> None:
-        """Run ``handle_reminder(name)`` in ``seconds``, even if the entity or all nodes restart. Only for entities.
+    async def remind_after(self, name: str, seconds: float, *, payload: Any = None) -> None:
+        """Run ``handle_reminder`` in ``seconds``, even if the entity or all nodes restart. Only for entities.
 
         >>> await self.remind_after("expire", 3600)
 
         This replaces the entity's earlier reminder of that name.
 
+        Args:
+            payload: a term of up to 64 KiB, for ``handle_reminder(name, payload)``.
+
         Raises:
-            TypeError: the class has no ``handle_reminder``.
-            ValueError: an argument is wrong, or there are too many reminders.
-            StateUnavailable, StoreError: the store or the disk has failed. The reminder may or may not be set.
+            TypeError: the class has no ``handle_reminder``, or one that takes no payload.
+            ValueError: an argument is wrong, or the record of the entity would be too large.
+            StateUnavailable, StaleEpoch, StoreError: as for ``save``.
         """
-        runtime_of(self._loop.process.runtime)  # checks the thread
-        await self._loop.remind_after(name, seconds)
+        await self._own_loop().remind_after(name, seconds, payload)
+
+    async def cancel_reminder(self, name: str) -> None:
+        """Remove a reminder of this entity, if it has one of that name. The errors are those of ``save``."""
+        await self._own_loop().cancel_reminder(name)
+
+    def _own_loop(self) -> ServerLoop:
+        try:
+            loop = self._loop
+        except AttributeError:
+            raise NoNode(f"this {self._title} is a plain object, which no node runs. {USE_TEST_KIT}") from None
+        runtime_of(loop.process.runtime)  # checks the thread
+        return loop
 
     # --- starting ---------------------------------------------------------------------------------------------------
 

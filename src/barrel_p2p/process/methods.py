@@ -29,8 +29,8 @@ Function = TypeVar("Function", bound=Callable[..., Awaitable[Any] | AsyncIterato
 @overload
 def method(function: Function, /) -> Function: ...
 @overload
-def method(*, concurrent: bool = False) -> Callable[[Function], Function]: ...
-def method(function: Any = None, /, *, concurrent: bool = False) -> Any:
+def method(*, concurrent: bool = False, atomic: bool = False) -> Callable[[Function], Function]: ...
+def method(function: Any = None, /, *, concurrent: bool = False, atomic: bool = False) -> Any:
     """Let other processes call a method of a ``GenServer``, from any node.
 
     >>> class Counter(GenServer):
@@ -46,9 +46,11 @@ def method(function: Any = None, /, *, concurrent: bool = False) -> Any:
 
     Args:
         concurrent: the server takes further messages while the method waits. Its state can change at each ``await``.
+        atomic: a call of an entity takes effect once. What the method saves is stored with its reply when it returns,
+            and its handle repeats the call through failures. It can be neither concurrent nor a stream.
 
     Raises:
-        TypeError: the function is no ``async def``, or its name begins with ``_``.
+        TypeError: the function is no ``async def``, its name begins with ``_``, or it can't be atomic.
     """
 
     def mark(function: Any) -> Any:
@@ -57,7 +59,9 @@ def method(function: Any = None, /, *, concurrent: bool = False) -> Any:
             raise TypeError(f"@method needs an async def, not {getattr(function, '__qualname__', function)!r}")
         if function.__name__.startswith("_"):
             raise TypeError(f"@method makes {function.__qualname__} public, so its name must not begin with _")
-        setattr(function, _MARK, (bool(concurrent), streams))
+        if atomic and (concurrent or streams):
+            raise TypeError(f"{function.__qualname__} is atomic, so it can be neither concurrent nor a stream")
+        setattr(function, _MARK, (bool(concurrent), streams, bool(atomic)))
         return function
 
     return mark if function is None else mark(function)
@@ -70,7 +74,7 @@ class Method:
         self.name: Final = Atom(name)
         self.title: Final = f"{server.__name__}.{name}"
         self.parameters: Final = Parameters(function)
-        self.concurrent, self.streams = getattr(function, _MARK)
+        self.concurrent, self.streams, self.atomic = getattr(function, _MARK)
         checked = with_check(function, self._check)
         self.function: Final = checked or function
         self._wrapper: Final = None if checked is None else signature_of(function, follow_wrapped=False)

@@ -129,9 +129,14 @@ class ServerLoop:
             "node.entities.register, and call it by entity(kind, key)"
         )
 
-    async def remind_after(self, name: str, seconds: float) -> None:
-        """Set a reminder of an entity."""
-        raise RuntimeError(
+    async def remind_after(self, name: str, seconds: float, payload: Any) -> None:
+        raise self._has_no_reminders()
+
+    async def cancel_reminder(self, name: str) -> None:
+        raise self._has_no_reminders()
+
+    def _has_no_reminders(self) -> RuntimeError:
+        return RuntimeError(
             f"{self.process.label} can't remind itself, because it is no entity: use send_after or node.reminders"
         )
 

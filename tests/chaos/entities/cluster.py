@@ -133,6 +133,8 @@ class Host:
                     self._cluster.saves.append(Save(event["key"], event["process"], event["began"], event["at"]))
                 case "list":
                     self.lists[event["key"]] = event["items"]
+                case "broken":
+                    self._cluster.broken.append(event["text"])
                 case "done":
                     self._unanswered -= 1
 
@@ -159,6 +161,7 @@ class Cluster:
         self.starts = itertools.count(1)
         self.appends: dict[int, Append] = {}
         self.saves: list[Save] = []
+        self.broken: list[str] = []  # what the hosts have noticed themselves
         self.phases: list[Phase] = []
         self._names = (f"host{number}" for number in itertools.count())
         self.hosts: list[Host] = []

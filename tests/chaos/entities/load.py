@@ -11,6 +11,8 @@ LARGE_PAUSE: Final = 20.0
 #: Written only before the first fault. No later save mends a copy that the store has failed to make.
 RESTING: Final = (*(f"resting{number}" for number in range(16)), *(f"large-resting{number}" for number in range(4)))
 KEYS: Final = (*BUSY, *LARGE, *RESTING)
+#: These get atomic appends with a long timeout, each with a reminder, if the release has them.
+JOURNALS: Final = ("journal0", "journal1", "journal2")
 LARGE_BYTES: Final = 1_000_000
 #: The keys of ``LOAD=1``. They are so many that their lists stay short, and the capacity stays about the same.
 CROWD: Final = tuple(f"crowd{number}" for number in range(1000))

@@ -5,12 +5,13 @@ SIGKILL nor a full disk can take away. It reads commands: ``fill`` appends to ev
 appends, ``block SECONDS`` blocks the event loop, and ``read`` reports all lists. The end of its input stops the node.
 
 The keys of the crowd get ``RATE`` appends a second. ``saturate SECONDS`` appends to them as fast as the answers come,
-and ``read crowd`` reports their lists.
+and ``read crowd`` reports their lists. The journals get atomic appends, if the release has them.
 """
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import ctypes
 import itertools
 import json
@@ -24,7 +25,7 @@ from typing import Any
 
 from barrel_p2p import BarrelError, GenServer, Node, call, entity
 from chaos.entities.checks import summary
-from chaos.entities.load import BUSY, BUSY_PAUSE, CROWD, KEYS, LARGE, LARGE_BYTES, LARGE_PAUSE
+from chaos.entities.load import BUSY, BUSY_PAUSE, CROWD, JOURNALS, KEYS, LARGE, LARGE_BYTES, LARGE_PAUSE
 
 PORT = 9100
 RETRY = 0.1  # seconds after a call that has failed
@@ -59,6 +60,66 @@ class List(GenServer):
         await self.save((self.items, self.padding))
         report("saved", key=self.key, process=self.process_name, began=began)
         return summary(self.items)
+
+
+HAS_JOURNALS = hasattr(GenServer, "cancel_reminder")
+if HAS_JOURNALS:
+    from barrel_p2p import Entity, method
+
+    class Journal(Entity):
+        """Each append sets a reminder, and every other one cancels the reminder before it."""
+
+        kind = "journal"
+
+        async def init(self, key: str, state: tuple[list[int], set[int], set[int]] | None = None) -> None:
+            self.items, self.waiting, self.cancelled = state or ([], set(), set())
+
+        @method(atomic=True)
+        async def append(self, item: int) -> list[int]:
+            if len(self.items) % 2:
+                await self.cancel_reminder(str(self.items[-1]))
+                self.waiting.discard(self.items[-1])
+                self.cancelled.add(self.items[-1])
+            await self.remind_after(str(item), random.random() * 2, payload=item)
+            self.items.append(item)
+            self.waiting.add(item)
+            await self.save((self.items, self.waiting, self.cancelled))
+            return summary(self.items)
+
+        @method
+        async def read(self) -> tuple[list[int], set[int]]:
+            return self.items, self.waiting
+
+        async def handle_reminder(self, name: str, item: int) -> None:
+            if item in self.cancelled or item not in self.items:
+                report("broken", text=f"fired: the reminder of {item} in {self.key} was cancelled, or never set")
+            self.waiting.discard(item)
+            await self.save((self.items, self.waiting, self.cancelled))
+
+
+async def keep_journal(node: Node, key: str) -> None:
+    while True:
+        item = next(items)
+        report("began", key=key, item=item)
+        try:
+            answer = await Journal.ref(key, node, timeout=600).append(item)
+        except BarrelError as error:
+            report("ended", item=item, fate="unknown")
+            report("broken", text=f"failed: the atomic append of {item} to {key} has raised {error!r}")
+        else:
+            report("ended", item=item, fate="acknowledged", answer=answer)
+        await asyncio.sleep(2 * BUSY_PAUSE)
+
+
+async def read_journal(node: Node, key: str) -> None:
+    deadline = time.monotonic() + READ
+    while time.monotonic() < deadline:
+        with contextlib.suppress(BarrelError):
+            found, waiting = await Journal.ref(key, node).read()
+            if not waiting:
+                return report("list", key=key, items=found)
+        await asyncio.sleep(RETRY)
+    report("broken", text=f"lost: {key} still waits for reminders, or can't be read")
 
 
 async def try_append(node: Node, key: str) -> bool:
@@ -117,12 +178,14 @@ async def read(node: Node, key: str) -> None:
 
 async def register(node: Node) -> None:
     """A host may refuse to start on a file that it can't read. A supervisor would then try again."""
-    while True:
-        try:
-            return node.entities.register("list", List)
-        except BarrelError as error:
-            log.warning("the kind can't be registered: %s", error)
-            await asyncio.sleep(1)
+    for kind, server in [("list", List), *([("journal", Journal)] if HAS_JOURNALS else [])]:
+        while True:
+            try:
+                node.entities.register(kind, server)
+                break
+            except BarrelError as error:
+                log.warning("the kind can't be registered: %s", error)
+                await asyncio.sleep(1)
 
 
 def find(node: str) -> list[tuple[str, int]]:
@@ -132,7 +195,7 @@ def find(node: str) -> list[tuple[str, int]]:
 async def main() -> None:
     lines = asyncio.StreamReader()
     await asyncio.get_running_loop().connect_read_pipe(lambda: asyncio.StreamReaderProtocol(lines), sys.stdin)
-    options = json.loads(sys.argv[2])
+    options, journals = json.loads(sys.argv[2]), JOURNALS if HAS_JOURNALS else ()
     async with (
         Node(**options, listen_port=PORT, cookie="chaos", discovery_dir=None, discover=find) as node,
         asyncio.TaskGroup() as group,
@@ -150,10 +213,12 @@ async def main() -> None:
                     tasks.append(group.create_task(offer(node, float(rate))))
                     tasks += [group.create_task(keep_appending(node, key, BUSY_PAUSE)) for key in BUSY]
                     tasks += [group.create_task(keep_appending(node, key, LARGE_PAUSE)) for key in LARGE]
+                    tasks += [group.create_task(keep_journal(node, key)) for key in journals]
                 case ["block", seconds]:
                     time.sleep(float(seconds))  # noqa: ASYNC251
                 case ["read"]:
                     await asyncio.gather(*(read(node, key) for key in KEYS))
+                    await asyncio.gather(*(read_journal(node, key) for key in journals))
                 case ["read", "crowd"]:
                     for at in range(0, len(CROWD), CALLERS):
                         await asyncio.gather(*(read(node, key) for key in CROWD[at : at + CALLERS]))

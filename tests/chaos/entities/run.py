@@ -102,7 +102,7 @@ class Run:
             await cluster.kill()
         appends, final = list(cluster.appends.values()), cluster.hosts[0].lists
         least = len(KEYS) + (0 if self._seconds == math.inf else int(self._seconds * LEAST_RATE))
-        self._verdict.broken += failures(appends, cluster.saves, final, least=least)
+        self._verdict.broken += cluster.broken + failures(appends, cluster.saves, final, least=least)
         self._verdict.broken += [
             f"disagreement: {host.name} reads other lists than {cluster.hosts[0].name}"
             for host in cluster.hosts

@@ -88,7 +88,7 @@ async def test_hosts_erase_deleted_keys_from_the_database(cluster, monkeypatch):
         node.entities.register("cart", Cart, store=url)
         assert await call(entity("cart", "ann"), "tea", 30, node=node) == ["tea"]
         assert int(server.sql(rows)) == 1
-        await node.entities.delete("cart", "ann")
+        await node.entities.delete("cart", "ann", reminders=True)
         await until(lambda: int(server.sql(rows)) == 0, 60)
         assert await call(entity("cart", "ann"), "milk", 30, node=node) == ["milk"]
         await node.stop()

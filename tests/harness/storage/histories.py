@@ -6,15 +6,16 @@ import asyncio
 from contextlib import suppress
 from dataclasses import dataclass
 
-from barrel_p2p import BarrelError, GenServer, call, entity
+from barrel_p2p import BarrelError, call, entity
 from barrel_p2p.storage.embedded.repair import INTERVAL_S
 from barrel_p2p.storage.embedded.roster.plan import GONE_S
 from barrel_p2p.storage.embedded.service import EmbeddedStore
 from barrel_p2p.testing.scenario import Clocks, Network
 from barrel_p2p.testing.world import World
+from harness.storage import journals
 from harness.storage.bits import copy_of, flip_value, query
+from harness.storage.journals import KIND, Journals, Lines
 
-KIND = "order_lines"
 FILE = f"entities/{KIND}.db"
 KEYS = [f"customer-{number}" for number in range(5)]
 COLD = {bytes((part, 1)): b"cold" if part % 2 else None for part in range(0, 256, 43)}  # None: saved, and then deleted
@@ -24,17 +25,6 @@ HOUR = 3600.0  # rows without a state are collected within this time
 IDLE_EVERY = 50  # seeds; an idle hour costs as much as several other runs
 LEASE = 10.0
 RECOVERY = LEASE + 3  # after a fault that leaves a majority
-
-
-class Lines(GenServer):
-    async def init(self, key, state=None):
-        self.lines = state or []
-
-    async def handle_call(self, line, from_):
-        if line is not None:
-            self.lines.append(line)
-            await self.save(self.lines)
-        return list(self.lines)
 
 
 def app(node):
@@ -105,7 +95,10 @@ class Histories:
             await self.start(host)
         await self.settle()
         await asyncio.gather(*map(self.leave_cold, self.cold))
-        callers = asyncio.gather(*map(self.keep_calling, KEYS), self.delete(DELETED_LATE))
+        atomic = Journals(self)
+        callers = asyncio.gather(
+            *map(self.keep_calling, KEYS), *map(atomic.keep_calling, journals.KEYS), self.delete(DELETED_LATE)
+        )
         await self.rng.choice(self.SINGLE)(self, self.rng.choice(self.hosts))
         await self.settle()
         if self.world.seed % IDLE_EVERY == 0:
@@ -124,6 +117,7 @@ class Histories:
         await asyncio.gather(*map(self.check_cold, self.cold))
         for key, answers in self.answers.items():
             self.check(key, answers, await self.rng.choice(self.hosts).run(call, entity(KIND, key), None, 30))
+        await asyncio.gather(*map(atomic.check, journals.KEYS))
         await self.check_copies()
         await self.rivals()
         return [f"{problem} (after {', '.join(self.faults)})" for problem in self.problems]

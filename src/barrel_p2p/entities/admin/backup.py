@@ -13,41 +13,51 @@ from barrel_p2p.entities.admin import wire
 from barrel_p2p.entities.admin.backup_file import Entry, Reader, Writer
 from barrel_p2p.entities.admin.reports import Restored
 from barrel_p2p.entities.admin.service import AT_ONCE, StateAdmin
+from barrel_p2p.entities.keys import LAYOUT_ROW
+from barrel_p2p.entities.record.record import decode
 from barrel_p2p.errors import ConfigError
 
 Result = TypeVar("Result")
 
 
-async def batches(admin: StateAdmin, kind: str, through: str | None) -> AsyncGenerator[list[Entry], None]:
-    """Yield all rows with their states. Reading takes no key, so processes go on saving."""
+async def batches(
+    admin: StateAdmin, kind: str, through: str | None, *, whole: bool = False
+) -> AsyncGenerator[list[Entry], None]:
+    """Yield all rows with their states, or their ``whole`` records. Reading takes no key, so processes go on."""
     host = await admin.choose_host(kind, through)
-    async with aclosing(admin.pages(kind, host)) as pages:
+    async with aclosing(admin.pages(kind, host, whole=True)) as pages:
         async for page in pages:
             for start in range(0, len(page.rows), AT_ONCE):
                 rows = page.rows[start : start + AT_ONCE]
-                results = await _all(admin.ask(kind, host, wire.Read(row)) for row in rows)
+                results = await _all(admin.ask(kind, host, wire.Read(row, whole)) for row in rows)
                 yield [(row, result.state) for row, result in zip(rows, results, strict=True) if result.state]
 
 
 async def back_up(admin: StateAdmin, kind: str, writer: Writer, through: str | None) -> int:
     """Return the number of states.
 
-    The reminders are listed before and after the states. A state needs a reminder that fires after it was read, and
-    also one that was set just before.
+    Reminders that are in no record are listed before and after the states. A state needs a reminder that fires
+    after it was read, and also one that was set just before.
     """
     host, count = await admin.choose_host(kind, through), 0
-    async with _opened(admin, writer, f"write {writer.name}") as run, aclosing(batches(admin, kind, host)) as states:
-        reminders = await _reminders(admin, kind, host)
+    whole = writer.has_records = bool((await admin.ask(kind, host, wire.Read(LAYOUT_ROW))).state)
+    states = batches(admin, kind, host, whole=whole)
+    async with _opened(admin, writer, f"write {writer.name}") as run, aclosing(states):
+        reminders = await _reminders(admin, kind, host, whole=whole)
         async for entries in states:
             await run(writer.add, entries)
-            count += len(entries)
-        reminders |= await _reminders(admin, kind, host)
+            count += _count_states(entries)
+        reminders |= await _reminders(admin, kind, host, whole=whole)
         await run(writer.finish, reminders.values())
     return count
 
 
-async def _reminders(admin: StateAdmin, kind: str, host: str) -> dict[tuple[bytes, str], wire.Reminder]:
-    pages = admin.pages(kind, host, of_reminders=True)
+def _count_states(entries: list[Entry]) -> int:
+    return sum(bool(decode(data).state) for _, data in entries)
+
+
+async def _reminders(admin: StateAdmin, kind: str, host: str, *, whole: bool) -> dict[tuple[bytes, str], wire.Reminder]:
+    pages = admin.pages(kind, host, of_reminders=True, whole=whole)
     return {(each.row, each.name): each async for page in pages for each in page.reminders}
 
 
@@ -57,23 +67,23 @@ async def restore(
     host, total, skipped = await admin.choose_host(kind, through), 0, 0
     reader, overwrite = Reader(source, kind), bool(overwrite)
 
-    async def restore_key(row: bytes, state: bytes) -> bool:
-        """Return whether the state was stored. It comes first, because a reminder may be due at once."""
-        is_stored = overwrite
-        if state:
-            is_stored |= not (await admin.ask(kind, host, wire.Replace(row, state, overwrite))).found
-        reminders = reader.reminders.pop(row, ())
+    async def restore_key(row: bytes, data: bytes) -> bool:
+        """Return whether a state was left out. The record comes first, because a reminder may be due at once."""
+        record, is_stored = decode(data), overwrite
+        if data:
+            is_stored |= not (await admin.ask(kind, host, wire.Replace(row, data, overwrite))).found
+        reminders = [each for each in reader.reminders.pop(row, ()) if each.name not in record.reminders]
         # An entity that has gone on has handled its old reminders. An equal state may be of a restore that has failed.
-        if reminders and (is_stored or (await admin.ask(kind, host, wire.Read(row))).state == state):
+        if reminders and (is_stored or (await admin.ask(kind, host, wire.Read(row))).state == record.state):
             for reminder in reminders:
                 await admin.ask(kind, host, wire.Remind(reminder, overwrite))
-        return is_stored
+        return bool(record.state) and not is_stored
 
     async with _opened(admin, reader, f"read {reader.name}") as run:
         states = reader.states()
         while some := await run(list, islice(states, AT_ONCE)):
-            total += len(some)
-            skipped += (await _all(restore_key(row, state) for row, state in some)).count(False)
+            total += _count_states(some)
+            skipped += (await _all(restore_key(row, state) for row, state in some)).count(True)
         stateless = list(reader.reminders)
         for start in range(0, len(stateless), AT_ONCE):
             await _all(restore_key(row, b"") for row in stateless[start : start + AT_ONCE])

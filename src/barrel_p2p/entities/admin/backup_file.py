@@ -7,6 +7,8 @@ six zeros                                                                  the e
 for each reminder:  the same, with a ``wire.Reminder`` as the state        not in version 1
 six zeros                                                                  not in version 1
 SHA-256 of all the above
+
+In version 3 a state may be a whole record. A kind without records gets version 2, which 0.2.0 reads too.
 """
 
 from __future__ import annotations
@@ -29,12 +31,12 @@ from msgspec import DecodeError, msgpack
 from barrel_p2p.disk.files import sync_directory
 from barrel_p2p.entities.admin.wire import Reminder
 from barrel_p2p.errors import ConfigError
-from barrel_p2p.storage.contract import MAX_KEY, MAX_STATE
+from barrel_p2p.storage.contract import MAX_KEY, MAX_RECORD
 from barrel_p2p.support.platform import flush_to_disk
 
 MAGIC: Final = b"barrel_p2p states\n"
 GZIP_MAGIC: Final = b"\x1f\x8b"
-VERSION: Final = 2
+VERSION: Final = 3
 _HEAD: Final = Struct(">HH")
 _SIZES: Final = Struct(">HI")
 
@@ -45,6 +47,7 @@ class Writer:
     """Writes to a pipe, or under a temporary name that only this user can read. Raises OSError.
 
     Attributes:
+        has_records: Set it before ``open`` if the states may be whole records.
         warning: It is set if the path had a file that was no backup of this kind. Without ``overwrite`` such a file
             gets another name. It is not refused, because programs of earlier releases may rely on replacing it.
     """
@@ -54,6 +57,7 @@ class Writer:
         self.name = _name_of(target)
         self._overwrites = overwrite
         self.warning: str | None = None
+        self.has_records = False
         self._kind = kind.encode()
         self._sum = sha256()
         self._file: BinaryIO | None = None
@@ -66,7 +70,7 @@ class Writer:
             self._file = os.fdopen(handle, "wb")
         else:
             self._file = target
-        self._write(MAGIC + _HEAD.pack(VERSION, len(self._kind)) + self._kind)
+        self._write(MAGIC + _HEAD.pack(VERSION if self.has_records else 2, len(self._kind)) + self._kind)
 
     def add(self, entries: Iterable[Entry]) -> None:
         for row, state in entries:
@@ -174,7 +178,7 @@ class Reader:
 
         def entries() -> Iterator[Entry]:
             while (sizes := _SIZES.unpack(take(_SIZES.size))) != (0, 0):
-                if not (2 <= sizes[0] <= MAX_KEY and 1 <= sizes[1] <= MAX_STATE):
+                if not (2 <= sizes[0] <= MAX_KEY and 1 <= sizes[1] <= MAX_RECORD):
                     raise self._damaged("an entry has an impossible size")
                 yield take(sizes[0]), take(sizes[1])
 

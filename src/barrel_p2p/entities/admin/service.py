@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, AsyncIterator
+from collections.abc import AsyncGenerator
 from functools import partial
 from typing import Final
 
@@ -13,7 +13,7 @@ from barrel_p2p.distribution.announcement import Feature
 from barrel_p2p.distribution.channel import Channel
 from barrel_p2p.distribution.context import NodeService, ServiceContext
 from barrel_p2p.distribution.kernel import Kernel
-from barrel_p2p.entities.admin import processes, wire
+from barrel_p2p.entities.admin import processes, records, wire
 from barrel_p2p.entities.admin.exchange import Exchange
 from barrel_p2p.entities.admin.forgetting import RosterAdmin
 from barrel_p2p.entities.admin.initialization import Initialization
@@ -22,8 +22,9 @@ from barrel_p2p.entities.admin.replacing import replace
 from barrel_p2p.entities.admin.reports import EntityHost
 from barrel_p2p.entities.hosting.driver import HostDriver
 from barrel_p2p.entities.keys import Key, describe, term_of
-from barrel_p2p.entities.record.reminders import OwnReminders
+from barrel_p2p.entities.record.record import EMPTY, Change, Reminder, decode
 from barrel_p2p.entities.record.store import StateStore
+from barrel_p2p.entities.reminders.table import stored_key
 from barrel_p2p.entities.service import EntitiesService
 from barrel_p2p.errors import DecodeError, Refused
 from barrel_p2p.membership.service import Membership
@@ -92,12 +93,12 @@ class StateAdmin(NodeService):
         return not (await self._ask("", node, wire.Init())).found
 
     async def pages(
-        self, kind: str, through: str | None, *, of_reminders: bool = False
+        self, kind: str, through: str | None, *, of_reminders: bool = False, whole: bool = False
     ) -> AsyncGenerator[wire.Result, None]:
         """Yield the keys that have a state, or the reminders."""
         host, cursor = await self.choose_host(kind, through), 0
         while True:
-            page = await self.ask(kind, host, wire.List(cursor, of_reminders))
+            page = await self.ask(kind, host, wire.List(cursor, of_reminders, whole))
             yield page
             if not (cursor := page.cursor):
                 return
@@ -109,6 +110,10 @@ class StateAdmin(NodeService):
             channel = await self._connections.connect(host, wire.SERVICE)
             if not channel.understands(Feature.RESTARTS):
                 raise Refused(f"the release of {host} can neither find nor restart the process of a key: upgrade it")
+        if isinstance(request, wire.Replace) and (request.removes_reminders or not _is_bare(request.state)):
+            channel = await self._connections.connect(host, wire.SERVICE)
+            if not channel.understands(Feature.RECORDS):
+                raise Refused(f"the release of {host} can't change reminders together with a state: upgrade it")
         return await self._exchange.ask(host, kind, request)
 
     # --- as a host ----------------------------------------------------------------------------------------------------
@@ -136,26 +141,25 @@ class StateAdmin(NodeService):
             raise Refused(f"{self.context.name} doesn't host {kind!r} (its kinds: {own}). {advice}")
         states = host.states
         match request:
-            case wire.List(cursor, False):
-                rows, cursor = await self._keys.page(asker, kind, partial(states.checked_store().keys, kind), cursor)
+            case wire.List(cursor, False, whole):
+                begin = partial(records.rows if whole else records.rows_with_states, host)
+                rows, cursor = await self._keys.page(asker, kind, begin, cursor)
                 return wire.Result(rows=rows, cursor=cursor)
-            case wire.List(cursor):
-                reminders, cursor = await self._reminders.page(
-                    asker, kind, partial(self._listed, host.reminders), cursor
-                )
+            case wire.List(cursor, _, whole):
+                listed = partial(records.reminders, host, also_of_records=not whole)
+                reminders, cursor = await self._reminders.page(asker, kind, listed, cursor)
                 return wire.Result(reminders=reminders, cursor=cursor)
             case wire.Remind(reminder, overwrites):
                 try:
-                    key = Key(self.context.codec.decode_stored(reminder.key))
-                    await host.reminders.restore(key, reminder.name, reminder.at_ms, overwrites=overwrites)
+                    await self._remind(host, reminder, overwrites=overwrites)
                 except (DecodeError, ValueError) as error:
                     raise Refused(f"a reminder of {describe(kind, reminder.row)} can't be set: {error}") from None
                 return wire.Result()
-            case wire.Read(row):
-                return wire.Result(state=await states.checked_store().read(kind, row) or b"")
-            case wire.Replace(row):
-                _key_of(row)
-                return wire.Result(found=await replace(self.context, states, request, hosts, partial(self._ask, kind)))
+            case wire.Read(row, whole):
+                data = await states.checked_store().read(kind, row) or b""
+                return wire.Result(state=data if whole else decode(data).state)
+            case wire.Replace():
+                return wire.Result(found=await self._replace(host, request))
             case wire.Evict(row):
                 return wire.Result(found=await host.evict(_key_of(row)))
             case wire.Locate(row, restarts, True):
@@ -164,7 +168,7 @@ class StateAdmin(NodeService):
             case wire.Locate():
                 return wire.Result(runs_on=await self._locate(kind, request))
             case wire.RemindersOf(row):
-                times = await _reminders_of(host, _key_of(row))
+                times = await records.times(host, _key_of(row))
                 return wire.Result(due=tuple(sorted(times.items(), key=lambda item: item[1])))
             case wire.Hosts():
                 return wire.Result(hosts=tuple(self.hosts(kind)))
@@ -182,9 +186,27 @@ class StateAdmin(NodeService):
         found = await processes.find(self._entities.owner(kind, _key_of(request.row).part), hosts, runs_on)
         return found and str(found)
 
-    async def _listed(self, reminders: OwnReminders) -> AsyncIterator[wire.Reminder]:
-        async for key, name, at_ms in reminders.all():
-            yield wire.Reminder(Key(key).row(), self.context.codec.encode_stored(key), name, at_ms)
+    async def _replace(self, host: HostDriver, request: wire.Replace) -> bool:
+        key, overwrites = _key_of(request.row), request.overwrites
+        if request.state:
+            if not _is_bare(request.state):
+                await host.states.layout.require_records("this backup")
+            change = records.restoring(decode(request.state), overwrites=overwrites)
+        else:
+            change = records.deleting(removes_reminders=request.removes_reminders)
+        if request.removes_reminders:
+            await host.table_reminders.cancel_all(key)
+        return await self._change(host, request.row, change, overwrites=overwrites)
+
+    async def _remind(self, host: HostDriver, reminder: wire.Reminder, *, overwrites: bool) -> None:
+        key = Key(self.context.codec.decode_stored(reminder.key))
+        if not await host.table_reminders.restore(key, reminder.name, reminder.at_ms, overwrites=overwrites):
+            saved = EMPTY.with_reminder(stored_key(self.context, key), reminder.name, Reminder(reminder.at_ms))
+            await self._change(host, key.row(), records.adding(saved, overwrites=overwrites), overwrites=False)
+
+    async def _change(self, host: HostDriver, row: bytes, change: Change, *, overwrites: bool) -> bool:
+        hosts, ask = partial(self._entities.table.living, host.kind), partial(self._ask, host.kind)
+        return await replace(self.context, host.states, row, change, hosts, ask, overwrites=overwrites)
 
     def hosts(self, kind: str) -> list[EntityHost]:
         """The hosts of a kind that this node hosts, as it sees them."""
@@ -200,9 +222,11 @@ class StateAdmin(NodeService):
         return RosterAdmin(states.embedded, self._members.members())
 
 
-async def _reminders_of(host: HostDriver, key: Key) -> dict[str, int]:
-    """The names of a key's reminders, with their times in milliseconds."""
-    return await host.reminders.times(key)
+def _is_bare(data: bytes) -> bool:
+    try:
+        return decode(data).is_bare
+    except DecodeError as error:
+        raise Refused(str(error)) from None
 
 
 def _key_of(row: bytes) -> Key:

@@ -8,15 +8,15 @@ from msgspec import Meta, Struct, msgpack
 
 from barrel_p2p.distribution.announcement import Feature
 from barrel_p2p.entities.admin.reports import EntityHost, Forgetting
-from barrel_p2p.entities.record.reminders import MAX_NAME
-from barrel_p2p.storage.contract import MAX_KEY, MAX_STATE
+from barrel_p2p.entities.hosting.reminding import MAX_NAME
+from barrel_p2p.storage.contract import MAX_KEY, MAX_RECORD
 from barrel_p2p.storage.embedded.roster.roster import MAX_VOTERS
 from barrel_p2p.term.types import Atom
 
 SERVICE: Final = Atom(Feature.STATE_ADMIN.value)
 
 Row = Annotated[bytes, Meta(min_length=2, max_length=MAX_KEY)]
-State = Annotated[bytes, Meta(max_length=MAX_STATE)]  # empty: there is none
+State = Annotated[bytes, Meta(max_length=MAX_RECORD)]  # empty: there is none
 
 
 class Reminder(Struct, frozen=True, array_like=True):
@@ -29,22 +29,33 @@ class Reminder(Struct, frozen=True, array_like=True):
 
 
 class List(Struct, frozen=True, tag="list"):
-    """Asks for the next keys or reminders of a listing. The cursor 0 begins one."""
+    """Asks for the next keys or reminders of a listing. The cursor 0 begins one.
+
+    ``whole``: the asker reads whole records. It gets also the keys without a state, and no reminder of a record.
+    """
 
     cursor: int
     of_reminders: bool = False
+    whole: bool = False
 
 
 class Read(Struct, frozen=True, tag="read"):
+    """Asks for the state of a key, or for its ``whole`` record."""
+
     row: Row
+    whole: bool = False
 
 
 class Replace(Struct, frozen=True, tag="replace"):
-    """Store or delete a state, and end the key's process. The result says whether there was a state before."""
+    """Store or delete a state, and end the key's process. The result says whether there was a state before.
+
+    With ``Feature.RECORDS``, ``state`` may be a whole record, and a deletion may remove the reminders too.
+    """
 
     row: Row
     state: State
     overwrites: bool
+    removes_reminders: bool = False
 
 
 class Remind(Struct, frozen=True, tag="remind"):

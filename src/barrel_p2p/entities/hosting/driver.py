@@ -12,20 +12,25 @@ from typing import Any, Final
 
 from msgspec import Struct
 
+from barrel_p2p.cluster.reminders.service import RemindersService
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.entities.hosting import events
+from barrel_p2p.entities.hosting.atomic import AtomicMethods, has_atomic_methods
 from barrel_p2p.entities.hosting.health import Health
 from barrel_p2p.entities.hosting.lag import CallerLags
 from barrel_p2p.entities.hosting.machine import END_SLICE, Host
 from barrel_p2p.entities.hosting.process import IDLE_CHECKS, EntityLoop, is_for_successor
+from barrel_p2p.entities.hosting.reminding import OwnReminders, may_remind
 from barrel_p2p.entities.hosting.timers import LeftTimers, OwnTimers
 from barrel_p2p.entities.hosts.probes import StoreProbe
 from barrel_p2p.entities.keys import Key
 from barrel_p2p.entities.record.lease import StateLease
-from barrel_p2p.entities.record.reminders import OwnReminders
+from barrel_p2p.entities.record.record import Change
 from barrel_p2p.entities.record.schema import declared_key, state_parameter
 from barrel_p2p.entities.record.store import StateStore
 from barrel_p2p.entities.record.waits import StoreWaits
+from barrel_p2p.entities.reminders.alarms import Alarms
+from barrel_p2p.entities.reminders.table import TableReminders
 from barrel_p2p.entities.routing.router import Router
 from barrel_p2p.entities.routing.routes import Moved
 from barrel_p2p.entities.wire import OVERLOADED, SendTo
@@ -33,6 +38,7 @@ from barrel_p2p.errors import DecodeError, StateUnavailable
 from barrel_p2p.process.gen_server import GenServer
 from barrel_p2p.process.isolation import Isolation
 from barrel_p2p.process.reasons import KILL
+from barrel_p2p.storage.contract import unavailable
 from barrel_p2p.support.machine import EARLY, Driver
 from barrel_p2p.support.shown import Shown
 from barrel_p2p.support.tasks import start_task
@@ -73,7 +79,7 @@ class HostDriver(Driver):
         make: Callable[[], GenServer],
         machine: Host,
         states: StateStore,
-        reminders: OwnReminders,
+        reminders: RemindersService,
         router: Router,
         store_probe: StoreProbe,
         send: Callable[[Atom, Any], None],
@@ -97,7 +103,15 @@ class HostDriver(Driver):
         self.drain_timeout = drain_timeout
         self._entities: dict[Hashable, EntityLoop] = {}
         self.states = states
-        self.reminders = reminders
+        self.table_reminders = TableReminders(context, reminders, states, machine.views.owner, self.edit)
+        self.reminders = OwnReminders(context, states.layout, self.table_reminders, self.health)
+        self.atomic = AtomicMethods(context, states.layout, router.atomic.acknowledge)
+        self.alarms = Alarms(context, states, machine.views, self.edit)
+        states.due_changed = self.alarms.written
+        states.layout.on_records.append(self.alarms.search)
+        if may_remind(make) or has_atomic_methods(make):
+            self.alarms.start()
+        self._edits: dict[Hashable, asyncio.Event] = {}
         self._starting: dict[Hashable, _Starting] = {}
         self._fetches: dict[Hashable, asyncio.Task[None]] = {}
         self._waits = StoreWaits(context, states, self._stalled, self._store_failed)
@@ -119,7 +133,8 @@ class HostDriver(Driver):
         for fetch in fetches:
             fetch.cancel()
         await asyncio.gather(*fetches, return_exceptions=True)
-        await self.reminders.close()
+        await self.alarms.close()
+        await self.table_reminders.close()
 
     def _take(self, event: Any) -> None:
         super()._take(event)
@@ -159,6 +174,7 @@ class HostDriver(Driver):
                 self._runtime.successors.pop(pid, None)
             case events.BarrierPassed():
                 self.timers.follow_owners(in_slices=True)
+                self.alarms.search()
             case events.Left():
                 if not self.left.done():
                     self.left.set_result(None)
@@ -168,6 +184,8 @@ class HostDriver(Driver):
     async def _fetch(self, key: Key) -> None:
         outcome: events.Event = events.Fetched(key)
         try:
+            if key.id in self._edits:
+                await self._edits[key.id].wait()
             server = self._make()
             lease = StateLease(self.context, self.states, self._waits, key, server)
             self._starting[key.id] = _Starting(server, lease, await lease.open())
@@ -238,8 +256,27 @@ class HostDriver(Driver):
             for message in entity.unread:
                 self._pass_on(entity.key, message)
 
+    async def edit(self, key: Key, change: Change) -> None:
+        """Change the record of a key that this host owns. That neither starts its process nor ends it."""
+        if (entity := self._entities.get(key.id)) is not None:
+            await entity.lease.write(change)
+            return
+        if (
+            key.id in self._fetches
+            or key.id in self._starting
+            or key.id in self._edits
+            or not self.machine.may_start(key)
+        ):
+            raise unavailable(f"{key!r} is starting or moving")
+        self._edits[key.id] = asyncio.Event()
+        try:
+            await StateLease(self.context, self.states, self._waits, key, None).write(change)
+        finally:
+            self._edits.pop(key.id).set()
+
     async def evict(self, key: Key) -> bool:
         """End the process of a key without its ``handoff``. Return whether it may have begun to save."""
+        self.alarms.look_at(key.row())
         if key.id in self._fetches:  # the old state may be on its way here
             self.tell(events.NotFetched(key))
         entity = self._entities.get(key.id)

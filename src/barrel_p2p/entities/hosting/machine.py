@@ -215,7 +215,7 @@ class Host:
         self._callers[asker], now = True, self._out.now
         refused: list[tuple[Any, int]] = []
         for key, timeout in zip(keys, timeouts, strict=False):
-            is_new = key.id not in self._processes and key.id not in self._wanted and self._may_start(key)
+            is_new = key.id not in self._processes and key.id not in self._wanted and self.may_start(key)
             if is_new and (self._is_too_late(asker, timeout, lag) or self._starts.refuses(timeout - lag, now)):
                 refused.append((key.term, to_ms(timeout)))
             else:
@@ -272,13 +272,13 @@ class Host:
 
     # --- starting -----------------------------------------------------------------------------------------------------
 
-    def _may_start(self, key: Key) -> bool:
+    def may_start(self, key: Key) -> bool:
         return self.views.may_start[key.part] and self.views.holder(key) is None
 
     def _advance(self, key: Key) -> None:
         """Queue a wanted key, if its process may start."""
         wanted = self._wanted.get(key.id)
-        if wanted is not None and key.id not in self._processes and self._may_start(key):
+        if wanted is not None and key.id not in self._processes and self.may_start(key):
             self._starts.add(key, is_awaited=bool(wanted.askers) or key.id in self._always)
 
     def _begin_starts(self) -> None:
@@ -290,7 +290,7 @@ class Host:
                     self._out.keep_ticking()
                 return
             wanted = self._wanted.get(key.id)
-            if wanted is None or key.id in self._processes or not self._may_start(key):
+            if wanted is None or key.id in self._processes or not self.may_start(key):
                 continue  # It is queued again when that changes.
             if wanted.lives_on or (wanted.is_awaited(now) and now + self._starts.margin_s(now) <= wanted.deadline):
                 self._starts.begun(key, now)

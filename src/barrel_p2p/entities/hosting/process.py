@@ -16,20 +16,24 @@ import logging
 from collections import deque
 from collections.abc import Awaitable, Sequence
 from contextlib import suppress
-from functools import partial
 from inspect import isawaitable
+from math import inf
 from typing import Any, Final, Protocol
 
 from msgspec import Struct
 
 from barrel_p2p.distribution.context import ServiceContext
+from barrel_p2p.entities.atomic.running import Running, is_atomic
 from barrel_p2p.entities.hosting import events
+from barrel_p2p.entities.hosting.atomic import AtomicMethods, atomic_method, has_atomic_methods, stage
 from barrel_p2p.entities.hosting.deadlines import SHED, Backlog, is_awaited, is_timed
 from barrel_p2p.entities.hosting.health import Activity, Health
+from barrel_p2p.entities.hosting.reminding import OwnReminders, is_reminder
 from barrel_p2p.entities.hosting.timers import Left, OwnTimers
 from barrel_p2p.entities.keys import Key
 from barrel_p2p.entities.record.lease import StateLease
-from barrel_p2p.entities.record.reminders import REMIND, OwnReminders, is_reminder
+from barrel_p2p.entities.record.record import Change, Record
+from barrel_p2p.entities.reminders.table import REMIND
 from barrel_p2p.errors import BarrelError, Refused, StaleEpoch
 from barrel_p2p.process.api import receive
 from barrel_p2p.process.call import GEN_CALL, SYSTEM, call_reference, reply_address
@@ -62,6 +66,7 @@ class ProcessHost(Protocol):
     kind: str
     drain_timeout: float
     reminders: OwnReminders
+    atomic: AtomicMethods
     health: Health
 
     def tell(self, event: Any) -> None: ...
@@ -97,24 +102,31 @@ class EntityLoop(ServerLoop):
         is_over: The process must not run any more, or its successor waits already.
         unread: Messages that the process has left to its successor.
         left_timers: The same for timers.
+        postponed: These reminders of ``init`` wait for a due one of their name, each with its seconds and payload.
+        atomic: The atomic method that runs.
+        pins: Until when the callers of atomic methods may repeat their calls.
     """
 
     __slots__ = (
         "_backlog",
         "_ending",
+        "_has_atomic_methods",
         "_host",
         "_is_waiting",
-        "_postponed",
         "_quiet",
+        "_starts_again",
         "_taken",
         "_takes_messages",
         "activity",
+        "atomic",
         "has_run",
         "is_over",
         "is_starting",
         "key",
         "lease",
         "left_timers",
+        "pins",
+        "postponed",
         "timers",
         "unread",
         "watch",
@@ -128,7 +140,11 @@ class EntityLoop(ServerLoop):
         self._host = host
         self._backlog: Backlog | None = None
         self._taken: dict[bytes, str | None] = {}  # These calls may be open. A deferred one has its name here.
-        self._postponed: dict[str, float] = {}  # These reminders of ``init`` wait for a due one of their name.
+        self.postponed: dict[str, tuple[float, bytes]] = {}
+        self.atomic: Running | None = None
+        self.pins: dict[bytes, float] | None = None
+        self._has_atomic_methods = has_atomic_methods(type(server))
+        self._starts_again = False
         self._quiet = -1  # So many idle checks in a row have found nothing to do.
         self._is_waiting = False  # It waits for its next message, and no WAKE is under way.
         self._ending: _Ending | None = None
@@ -162,7 +178,7 @@ class EntityLoop(ServerLoop):
         if process.when_full == "drop" and not (is_call and is_reminder(message[2])):
             return  # the class asks for this loss. But a reminder's call has no timeout, and needs an answer
         if is_call:
-            self._host.health.turned_away(self, self.key, message[2][2] if is_timed(message[2]) else message[2], "shed")
+            self._host.health.turned_away(self, self.key, _unwrapped(message[2]), "shed")
             why = f"the mailbox of {self.activity} is full, and the entity doesn't keep up"
             refusal = Refused(f"the request was not handled, because {why}: try again later")
             with suppress(BarrelError):  # the channel closes, which the caller learns
@@ -189,35 +205,51 @@ class EntityLoop(ServerLoop):
             return set()
         return {monitor.ref._etf for monitor in self.process.monitored_by or () if monitor.ref._etf in self._taken}
 
+    # --- the record ---------------------------------------------------------------------------------------------------
+
+    @property
+    def kind(self) -> str:
+        return self._host.kind
+
     async def save(self, state: Any) -> None:
+        await self.change(self.lease.saving(state))
+
+    async def remind_after(self, name: str, seconds: float, payload: Any) -> None:
+        await self._host.reminders.set(self, name, seconds, payload)
+
+    async def cancel_reminder(self, name: str) -> None:
+        await self._host.reminders.cancel(self, name)
+
+    def change(self, change: Change) -> Awaitable[None]:
+        """Store a change, or stage it while an atomic method runs."""
+        return self.write(change) if self.atomic is None else stage(self.atomic, change)
+
+    async def write(self, change: Change) -> None:
         host = self._host
         if not host.may_serve():
             raise unavailable(f"{host.context.name} has lost the quorum of {host.kind!r}, so it saves nothing")
         try:
             with host.health.saving(self.activity):
-                await self.lease.save(state)
+                await self.lease.write(change)
         except StaleEpoch:
-            why = "another process has taken over the key" if host.is_running(self) else "its process has ended"
-            host.replace(self)
-            raise StaleEpoch(f"entity({host.kind!r}, {self.key!r}) can't save here, because {why}") from None
+            raise self._replaced() from None
 
-    async def remind_after(self, name: str, seconds: float) -> None:
-        """``init`` replaces no due reminder. That one may have woken the entity, and would never run."""
-        if await self._host.reminders.set(self.server, self.key, name, seconds, keeps_due=self.is_starting):
-            self._postponed.pop(name, None)
-        else:
-            self._postponed[name] = seconds
+    async def record(self, *, max_age_s: float = inf) -> Record:
+        try:
+            return await self.lease.record(max_age_s)
+        except StaleEpoch:
+            raise self._replaced() from None
 
-    async def _handle_reminder(self, at_ms: int, name: str) -> Any:
-        self._host.health.reminder_late(self.key, name, (self._host.context.wall_ms() - at_ms) / 1000)
-        result = await self._callback("handle_reminder", name)  # It reports an exception.
-        if isinstance(result, Refused):
-            self._host.health.reminder_failed(self.key, name, result)
-        else:
-            self._host.health.reminder_done(self.key, name)
-        if name in self._postponed and not isinstance(result, Refused):
-            await self.remind_after(name, self._postponed[name])
-        return result
+    def _replaced(self) -> StaleEpoch:
+        host = self._host
+        why = "another process has taken over the key" if host.is_running(self) else "its process has ended"
+        host.replace(self)
+        return StaleEpoch(f"entity({host.kind!r}, {self.key!r}) can't save here, because {why}")
+
+    def start_again(self) -> None:
+        """The process is about to end, because its memory may differ from its record. Its successor gets its timers."""
+        self.lease.close()
+        self.is_over = self._starts_again = True
 
     def _finish_start(self, outcome: Any) -> None:
         if self.is_starting:
@@ -319,11 +351,11 @@ class EntityLoop(ServerLoop):
         if callback == "handle_call":
             request, from_ = arguments
             ref = reference_of(from_)
+        terms = None
         if ref is not None:
             verdict = None
             if is_timed(request):
                 _, timeout, request = request
-                arguments = request, from_
                 waits = is_awaited(self.process, from_, ref)
                 if self._backlog is not None:
                     verdict = self._backlog.verdict(ref, timeout, self._host.context.now(), is_awaited=waits)
@@ -333,16 +365,22 @@ class EntityLoop(ServerLoop):
                     verdict = SHED
             elif is_signal(request, STREAM, 3) and not is_awaited(self.process, from_, ref):
                 verdict = NOREPLY
+            if is_atomic(request):
+                _, terms, request = request
+            arguments = request, from_
             if verdict is not None:
                 health.turned_away(self, self.key, request, "shed" if verdict is SHED else "dropped")
                 return verdict
             self._taken[ref] = None
         if ref is not None and is_reminder(request):
-            result = await self._host.reminders.handle(self.key, request, partial(self._handle_reminder, request[2]))
+            result = await self._host.reminders.handle(self, request)
         else:
             health.begin(self, self.activity, callback, request)
             try:
-                result = await ServerLoop._callback(self, callback, *arguments)
+                if terms is not None or (self._has_atomic_methods and atomic_method(self.server, request)):
+                    result = await self._host.atomic.call(self, terms, request, from_)
+                else:
+                    result = await ServerLoop._callback(self, callback, *arguments)
             except BaseException as raised:
                 health.abort(self.activity, raised)
                 raise
@@ -356,6 +394,17 @@ class EntityLoop(ServerLoop):
         elif not isinstance(result, Stop):  # that call stays open during ``terminate``, and must not be repeated
             del self._taken[ref]
         return result
+
+    def run_method(self, request: Any, from_: Any) -> Awaitable[Any]:
+        return ServerLoop._callback(self, "handle_call", request, from_)
+
+    def has_wrong_arguments(self, request: Any, from_: Any) -> bool:
+        assert self.methods is not None
+        try:
+            self.methods.resolve(self, request, from_)
+        except Refused:
+            return True
+        return False
 
     def _runs_beside(self, task: asyncio.Task[Any]) -> None:
         self._host.health.runs_beside(self.activity, task)
@@ -455,9 +504,10 @@ class EntityLoop(ServerLoop):
         timers = self.timers.cancel_all()
         if self._ending is not None:
             self._ending.alarms.close()
-            if self.is_over:
-                timers = self.timers.take_unread(unread) + timers
-                self.left_timers = [each for each in timers if not (self._ending.is_idle and each.may_be_background)]
+        if self._starts_again or (self._ending is not None and self.is_over):
+            is_idle = self._ending is not None and self._ending.is_idle
+            timers = self.timers.take_unread(unread) + timers
+            self.left_timers = [each for each in timers if not (is_idle and each.may_be_background)]
 
 
 def is_for_successor(message: Any) -> bool:
@@ -478,12 +528,17 @@ def call_in(message: Any) -> bytes | None:
 
 def name_of(request: Any) -> str | None:
     """The method of a request, or the word that it begins with. All streams have the name ``STREAM``."""
-    if is_timed(request):
-        request = request[2]
+    request = _unwrapped(request)
     if is_signal(request, KEYWORDS, 3):
         request = request[1]
     name = request[0] if isinstance(request, tuple) and request else request
     return name if isinstance(name, str) else None
+
+
+def _unwrapped(request: Any) -> Any:
+    if is_timed(request):
+        request = request[2]
+    return request[2] if is_atomic(request) else request
 
 
 def reference_of(from_: Any) -> bytes | None:

@@ -18,6 +18,7 @@ from barrel_p2p.entities.hosts.cordon import Cordon, is_report, read_reports
 from barrel_p2p.entities.hosts.discovery import HostDiscovery
 from barrel_p2p.entities.hosts.mesh import HostMesh
 from barrel_p2p.entities.hosts.probes import LinkProbe
+from barrel_p2p.entities.record.layout import refused_hosts
 from barrel_p2p.entities.wire import ENTITIES
 from barrel_p2p.membership.lease_table import NodeAlive, NodeDead
 from barrel_p2p.membership.service import Membership
@@ -77,14 +78,15 @@ class HostTable:
         registry.watch(self._services_changed)
 
     def living(self, kind: str) -> dict[Atom, int]:
-        """The living hosts of a kind and their creations. Hosts of 0.1.0 lack a setting, and don't count."""
+        """The living hosts of a kind and their creations. Those that can't read its states don't count."""
         services = self._registry.lookup(host_service(kind))
         known = self.discovery.reported(kind)
         known |= {service.node: service.pid.creation for service in services if "embedded" in service.meta}
+        unusable = self._unreached | refused_hosts({service.node: service.meta for service in services})
         return {
             node: creation
             for node, creation in known.items()
-            if node not in self._unreached and not self._members.has_closed_port(node, creation)
+            if node not in unusable and not self._members.has_closed_port(node, creation)
         }
 
     def too_old(self, name: Atom) -> list[Atom]:

@@ -1,4 +1,4 @@
-"""What ties one process to the saved state of its key.
+"""What ties one process to the record of its key.
 
 The store refuses the saves of a process that was replaced. Such a process must not answer from its old state either.
 So a process relies on its claim for half a lease after the store has last confirmed it, and then asks again. Other
@@ -16,12 +16,15 @@ from typing import Any
 
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.entities.keys import Key
+from barrel_p2p.entities.record import record as records
+from barrel_p2p.entities.record.record import Change, Record
 from barrel_p2p.entities.record.schema import StateCodec, state_parameter, state_type
 from barrel_p2p.entities.record.store import StateStore
 from barrel_p2p.entities.record.waits import StoreWaits
 from barrel_p2p.errors import StaleEpoch, StateUnavailable
 from barrel_p2p.process.gen_server import GenServer
-from barrel_p2p.storage.contract import MAX_STATE, Claim
+from barrel_p2p.storage.contract import MAX_RECORD, MAX_STATE, Claim
+from barrel_p2p.storage.due import due_of
 
 
 class StateLease:
@@ -29,6 +32,7 @@ class StateLease:
 
     Attributes:
         needs_state: The ``init`` of the server takes the state.
+        is_stored: The last write has succeeded.
     """
 
     __slots__ = (
@@ -37,6 +41,7 @@ class StateLease:
         "_context",
         "_is_closed",
         "_key",
+        "_record",
         "_row",
         "_states",
         "_takers",
@@ -44,21 +49,24 @@ class StateLease:
         "_turn",
         "_valid_until",
         "_waits",
+        "is_stored",
         "needs_state",
     )
 
     def __init__(
-        self, context: ServiceContext, states: StateStore, waits: StoreWaits, key: Key, server: GenServer
+        self, context: ServiceContext, states: StateStore, waits: StoreWaits, key: Key, server: GenServer | None
     ) -> None:
-        self.needs_state = state_parameter(server) is not None
+        self.needs_state = server is not None and state_parameter(server) is not None
         self._context = context
         self._states = states
         self._waits = waits
         self._key = key
         self._row = key.row()
-        self._codec = StateCodec(context.codec, state_type(server))
+        self._codec = StateCodec(context.codec, state_type(server or GenServer()))
         self._trust_s = context.options.lease_ms / 2000
         self._claim: Claim | None = None
+        self._record = records.EMPTY  # as the claim has found it, with all changes that have begun
+        self.is_stored = True
         self._valid_until = -inf
         self._turn: asyncio.Lock | None = None  # It exists only while it has takers.
         self._takers = 0  # So many tasks hold the lock or wait for it.
@@ -70,12 +78,12 @@ class StateLease:
             return None
         with self._waits.watch(self._key) as wait:
             try:
-                may_have_state = await self._states.checked_store().may_have_state(self._states.kind, self._row)
-                data = await self._take() if may_have_state else None
+                if await self._states.checked_store().may_have_state(self._states.kind, self._row):
+                    await self._take()
             except StateUnavailable as error:
                 await self._waits.back_off(wait, error)
                 raise
-        return self._codec.decode(data)
+        return self._codec.decode(self._record.state)
 
     def close(self) -> None:
         """The process has ended. Tasks that it has started may live on."""
@@ -114,23 +122,61 @@ class StateLease:
                     break
         return not self._is_closed
 
-    async def save(self, state: Any) -> None:
-        """Store a state, or delete it if it is None. Raises as ``Store.write`` does."""
-        store, kind, data = self._states.store, self._states.kind, self._codec.encode(state)
+    async def record(self, max_age_s: float) -> Record:
+        """Return the record, as the store has confirmed it at most so long ago. Raises as ``Store.write`` does."""
+        if self._claim is None or self._is_closed or self._is_older(max_age_s):
+            with self._waits.watch(self._key):
+                claim, asked = await self._claimed(), self._context.now()
+                if self._is_older(max_age_s):
+                    if not await self._states.store.holds(claim):
+                        self._is_closed = True
+                        raise StaleEpoch
+                    self._valid_until = max(self._valid_until, asked + self._trust_s)
+        return self._record
+
+    def _is_older(self, max_age_s: float) -> bool:
+        return max_age_s < inf and self._context.now() - (self._valid_until - self._trust_s) >= max_age_s
+
+    def saving(self, state: Any) -> Change:
+        """The change that stores a state as it is now, or deletes it if it is None."""
+        data = self._codec.encode(state)
         if len(data) > MAX_STATE:
+            kind = self._states.kind
             raise ValueError(f"the state of {kind} {self._key!r} takes {len(data)} bytes, and may take {MAX_STATE}")
         self._context.check_size(len(data) + len(self._row))
         if not self.needs_state:
             self._states.warn_of_unused_state()
+        return lambda record: record.with_state(data)
+
+    async def write(self, change: Change) -> None:
+        """Change the record. Raises as ``Store.write`` does, or ``ValueError`` if it becomes too large."""
+        states = self._states
         try:
             with self._waits.watch(self._key):
                 claim, asked = await self._claimed(), self._context.now()
-                await (store.write(claim, data) if data else store.delete(claim))
+                before = self._record
+                record = change(before.without_old_replies(self._context.wall_ms()) if before.replies else before)
+                data = record.encode()
+                if not record.is_bare:
+                    self._check_size(data)
+                self._record, self.is_stored = record, False
+                await (states.store.write(claim, data) if data else states.store.delete(claim))
         except StaleEpoch:
             self._is_closed = True
             raise
-        self._states.completed += 1
+        self.is_stored |= self._record is record
+        if not (record.is_bare and before.is_bare):
+            states.due_changed(self._row, due_of(data) if self._record is record else self._record.due_ms())
+        states.completed += 1
         self._valid_until = max(self._valid_until, asked + self._trust_s)
+
+    def _check_size(self, data: bytes) -> None:
+        if len(data) > MAX_RECORD:
+            raise ValueError(
+                f"the state, the reminders and the replies of {self._states.kind} {self._key!r} take {len(data)} "
+                f"bytes together, and may take {MAX_RECORD}"
+            )
+        self._context.check_size(len(data) + len(self._row))
 
     async def _claimed(self) -> Claim:
         """Return the claim, and take the key first if necessary. The lock keeps concurrent saves in their order."""
@@ -153,14 +199,17 @@ class StateLease:
     async def _take_late(self) -> None:
         """Read first, because a take would end the other process even if this process is the outdated one."""
         store = self._states.checked_store()
-        if self.needs_state and await store.read(self._states.kind, self._row):
+        if self.needs_state and records.decode(await store.read(self._states.kind, self._row)).state:
             self._is_closed = True
-        if not self._is_closed and await self._take() and self.needs_state:
-            self._is_closed = True
+        if not self._is_closed:
+            await self._take()
+            self._is_closed |= self.needs_state and bool(self._record.state)
 
-    async def _take(self) -> bytes | None:
+    async def _take(self) -> None:
         asked = self._context.now()
-        self._claim, data = await self._states.store.take(self._states.kind, self._row)
+        claim, data = await self._states.store.take(self._states.kind, self._row)
+        self._record, self._claim = records.decode(data), claim
+        if not self._record.is_bare:
+            self._states.layout.note_records()
         self._states.completed += 1
         self._valid_until = asked + self._trust_s
-        return data

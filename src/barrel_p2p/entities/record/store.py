@@ -11,10 +11,13 @@ from typing import Any, Final
 
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.entities.keys import describe, ledger_kind, probe_row
+from barrel_p2p.entities.record.layout import Layout
 from barrel_p2p.entities.record.store_check import RETRY_S as RETRY_S
 from barrel_p2p.entities.record.store_check import StoreCheck
 from barrel_p2p.errors import ConfigError, StaleEpoch, StateUnavailable
 from barrel_p2p.storage.contract import Store, unavailable
+from barrel_p2p.storage.due import DueIndex
+from barrel_p2p.storage.embedded.due import ReplicaIndexes
 from barrel_p2p.storage.embedded.kind import KindStore
 from barrel_p2p.storage.postgres import PostgresStore
 from barrel_p2p.storage.service import Stores, mark, refuse_marked
@@ -36,6 +39,8 @@ class StateStore:
 
     Attributes:
         embedded: None if the program has named a store.
+        index: None if the store is one of the program's own.
+        due_changed: Called with a row that this host has written, and the time when its record is due.
 
     Raises:
         ConfigError: The store is wrong or missing, or a later release made the file of the kind.
@@ -66,7 +71,12 @@ class StateStore:
         self._agreed = asyncio.Event()  # It is set while all hosts are known, and have the same store.
         self._collects = False  # One host does it for all.
         self._collecting: asyncio.Task[None] | None = None
+        self.layout = Layout(context, kind, self.checked_store, self.has_saved)
+        self.layout.on_records.append(settings_changed)
+        self.index: DueIndex | None = None
+        self.due_changed: Callable[[bytes, int | None], None] = lambda row, due_ms: None
         if isinstance(store, PostgresStore):
+            self.index = store.due_index()
             self._collecting = start_task(self._collect(store), context.runtime.loop)
         if store is None:
             refuse_marked(context.disk, kind)
@@ -77,7 +87,7 @@ class StateStore:
                 describe=partial(describe, kind),
                 changed=self._roster_changed,
             )
-            store = self.embedded.registers
+            store, self.index = self.embedded.registers, ReplicaIndexes(self.embedded.driver)
         elif serves_alone:
             raise ConfigError('on_partition="serve" is for the embedded store: a database has no second history')
         else:
@@ -165,13 +175,15 @@ class StateStore:
 
     def settings(self) -> dict[str, Any]:
         """What this host registers, for the others to compare."""
-        return {"embedded": True} if self._check is None else {"embedded": False, **self._check.settings()}
+        store = {"embedded": True} if self._check is None else {"embedded": False, **self._check.settings()}
+        return {**store, **self.layout.settings()}
 
     def set_hosts(
         self, hosts: Collection[Atom], settings: Mapping[Atom, Mapping[Any, Any]], *, is_complete: bool
     ) -> None:
         """``settings`` are those that the hosts have registered."""
         self._compare_settings(settings)
+        self.layout.set_hosts(hosts, settings, is_complete=is_complete)
         self._agreed.set() if is_complete and self._disagreement is None else self._agreed.clear()
         if self.embedded is not None:
             self.embedded.set_hosts(hosts, is_complete=is_complete)

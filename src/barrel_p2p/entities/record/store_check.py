@@ -15,7 +15,7 @@ from functools import partial
 from typing import Any, Final, TypeVar
 
 from barrel_p2p.distribution.context import ServiceContext
-from barrel_p2p.entities.keys import describe, probe_row
+from barrel_p2p.entities.keys import LAYOUT_ROW, describe, probe_row
 from barrel_p2p.errors import StateUnavailable, StoreError
 from barrel_p2p.storage.contract import Claim, IdentifiedStore, Identity, Store, unavailable
 from barrel_p2p.storage.embedded.driver import file_name
@@ -132,7 +132,7 @@ class StoreCheck:
             async with aclosing(keys_on_disk(self._context, self._kind, AT_ONCE)) as pages:
                 async for rows in pages:
                     for row, state in zip(rows, await asyncio.gather(*map(read, rows)), strict=True):
-                        while state is None and await read(row) is None:
+                        while state is None and row != LAYOUT_ROW and await read(row) is None:
                             self._refuse(self._unmoved_text(row))
                             await self._context.sleep(RETRY_S)
         except StoreError as error:

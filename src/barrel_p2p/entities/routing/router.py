@@ -16,6 +16,7 @@ from barrel_p2p._native import Waiter
 from barrel_p2p.distribution.announcement import Feature
 from barrel_p2p.distribution.channel import Channel
 from barrel_p2p.distribution.context import ServiceContext
+from barrel_p2p.entities.atomic.caller import AtomicCalls
 from barrel_p2p.entities.keys import Key, log_fields
 from barrel_p2p.entities.routing import routes
 from barrel_p2p.entities.routing.routes import Routes
@@ -96,6 +97,7 @@ class Router(Driver, Resolver):
         self._questions: dict[tuple[str, Atom], list[routes.Ask]] = {}  # Those of one turn share their messages.
         self._heard_at: dict[Atom, float] = {}
         self._silent = SilentHosts(context)
+        self.atomic = AtomicCalls(context)
         self._snapshots = Isolation(context.codec, None)  # the sender may change a key or a message while it waits
 
     # --- what ``ServerName`` asks -------------------------------------------------------------------------------------

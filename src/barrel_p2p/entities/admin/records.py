@@ -1,0 +1,93 @@
+"""What an operator sees of the records of a host, and how a restore or a deletion changes one."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncGenerator, AsyncIterator
+from contextlib import aclosing
+
+from barrel_p2p.entities.admin import wire
+from barrel_p2p.entities.hosting.driver import HostDriver
+from barrel_p2p.entities.keys import LAYOUT_ROW, Key, term_of
+from barrel_p2p.entities.record.record import Change, Record, decode
+from barrel_p2p.storage.due import AT_ONCE, read_all
+
+
+async def rows(host: HostDriver) -> AsyncGenerator[bytes, None]:
+    """Yield each row that has a record."""
+    keys = host.states.checked_store().keys(host.kind)
+    try:
+        async for row in keys:
+            if row != LAYOUT_ROW:
+                yield row
+    finally:
+        if isinstance(keys, AsyncGenerator):
+            await keys.aclose()
+
+
+async def _records(host: HostDriver) -> AsyncGenerator[tuple[bytes, Record], None]:
+    async with aclosing(rows(host)) as found:
+        is_last = False
+        while not is_last:
+            some = [row for _ in range(AT_ONCE) if (row := await anext(found, None)) is not None]
+            is_last = len(some) < AT_ONCE
+            for row, data in zip(some, await read_all(host.states.checked_store(), host.kind, some), strict=True):
+                yield row, decode(data)
+
+
+async def rows_with_states(host: HostDriver) -> AsyncIterator[bytes]:
+    if await host.states.layout.look():
+        async with aclosing(_records(host)) as records:
+            async for row, record in records:
+                if record.state:
+                    yield row
+    else:
+        async with aclosing(rows(host)) as found:
+            async for row in found:
+                yield row
+
+
+async def reminders(host: HostDriver, *, also_of_records: bool) -> AsyncIterator[wire.Reminder]:
+    """Yield reminders as 0.2.0 has them in a backup, without their payloads."""
+    encode = host.context.codec.encode_stored
+    async for key, name, at_ms in host.table_reminders.all():
+        yield wire.Reminder(Key(key).row(), encode(key), name, at_ms)
+    if also_of_records and await host.states.layout.look():
+        async with aclosing(_records(host)) as records:
+            async for row, record in records:
+                for name, reminder in record.reminders.items():
+                    yield wire.Reminder(row, record.key or encode(term_of(row)), name, reminder.at_ms)
+
+
+async def times(host: HostDriver, key: Key) -> dict[str, int]:
+    """The names of a key's reminders, with their times in milliseconds."""
+    earlier = await host.table_reminders.times(key)
+    record = decode(await host.states.checked_store().read(host.kind, key.row()))
+    return earlier | {name: reminder.at_ms for name, reminder in record.reminders.items()}
+
+
+def deleting(*, removes_reminders: bool) -> Change:
+    """The replies go with the state, because their effects do."""
+    return lambda old: Record(b"", old.key, {} if removes_reminders else old.reminders, {})
+
+
+def restoring(saved: Record, *, overwrites: bool) -> Change:
+    """A key that has gone on has handled its old reminders. An equal state may be of a restore that has failed."""
+
+    def restore(old: Record) -> Record:
+        if old.state and old.state != saved.state and not overwrites:
+            return old
+        replies = saved.replies if saved.state and old.state != saved.state else {**saved.replies, **old.replies}
+        new = adding(saved, overwrites=overwrites)(old)
+        return Record(saved.state or old.state, new.key, new.reminders, replies)
+
+    return restore
+
+
+def adding(saved: Record, *, overwrites: bool) -> Change:
+    """Take over only the reminders of a backup."""
+
+    def add(old: Record) -> Record:
+        both = {**old.reminders, **saved.reminders} if overwrites else {**saved.reminders, **old.reminders}
+        return Record(old.state, old.key or saved.key, both, old.replies)
+
+    return add

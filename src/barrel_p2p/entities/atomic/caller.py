@@ -1,0 +1,190 @@
+"""The caller's side of an atomic call: it gives the call an id, and repeats it until it knows the outcome.
+
+As in RIFL (Lee and others, SOSP 2015), the next call to a key says which replies that key may forget. A call that was
+sent twice is never acknowledged, because its other copy may still be under way. Its reply expires instead.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Hashable
+from functools import lru_cache, wraps
+from hashlib import blake2b
+from math import ceil, inf
+from typing import Any, Final
+
+from barrel_p2p.distribution.context import ServiceContext
+from barrel_p2p.entities.atomic.running import AGAIN, ATOMIC, ID_BYTES, LONGEST_S, NOT_ATOMIC, Running, running
+from barrel_p2p.entities.keys import Key
+from barrel_p2p.errors import CallError, CallTimeout, NodeDown, NoProc, Refused, StateUnavailable
+from barrel_p2p.process.call import GEN_CALL, gen_call
+from barrel_p2p.process.current import current, runtime_of
+from barrel_p2p.process.handles import handle_class
+from barrel_p2p.process.methods import Method, methods_of
+from barrel_p2p.process.names import ServerName
+from barrel_p2p.process.reasons import KILLED, SHUTDOWN, STATE_UNAVAILABLE, TIMEOUT, is_signal, is_word
+from barrel_p2p.term.keys import canonical, term_key
+from barrel_p2p.term.types import Atom
+
+WITHOUT_TIMEOUT_S: Final = 3600.0  # A call without a timeout is repeated for so long.
+MARGIN_S: Final = 10.0  # A reply stays so long after the timeout of its caller.
+FIRST_PAUSE_S: Final = 0.02  # It lies before the first repetition, and doubles.
+LONGEST_PAUSE_S: Final = 1.0
+MAX_KEYS: Final = 10_000  # So many keys wait for an acknowledgement. The replies of others expire.
+MAX_DONE: Final = 2048  # So many ids wait for one key.
+
+#: A process has ended for one of these reasons. The last three come from the calls that its method has made.
+_AGAIN_AFTER: Final = (KILLED, SHUTDOWN, TIMEOUT, STATE_UNAVAILABLE, Atom("nodedown"))
+
+
+class AtomicCalls:
+    """The atomic calls that one node makes."""
+
+    def __init__(self, context: ServiceContext) -> None:
+        self._context = context
+        self._runtime = context.runtime
+        self._done: dict[Hashable, list[bytes]] = {}  # by entity
+
+    async def call(
+        self, to: ServerName, request: Any, names: tuple[str, ...], timeout: float | None, given: Any
+    ) -> Any:
+        context, parent = self._context, _parent_of(given)
+        address = to.name[0], term_key(to.name[1])
+        id_, arguments = self._identify(request, given, parent)
+        is_outside = given is not None if parent is None else parent.terms.is_outside
+        is_first = parent is None or parent.terms.is_first
+        timeout = None if timeout == inf else timeout
+        deadline = context.now() + (WITHOUT_TIMEOUT_S if timeout is None else timeout)
+        left, pause, done = timeout, FIRST_PAUSE_S, list[bytes]()
+        if parent is not None:
+            await parent.entity.record(max_age_s=MARGIN_S / 2)  # A successor may have made and forgotten this call.
+        try:
+            while True:
+                done += self._done.pop(address, ())
+                now = context.now()
+                pinned_s = deadline - now + (MARGIN_S if parent is None else max(parent.pinned_until - now, MARGIN_S))
+                terms = id_, given, arguments, is_outside, is_first, min(max(ceil(pinned_s), 1), LONGEST_S), done
+                try:
+                    reply = await gen_call(GEN_CALL, to, (ATOMIC, terms, request), left, self._runtime, names)
+                    break
+                except CallError as error:
+                    if isinstance(error, Refused) and is_word(error.reason, NOT_ATOMIC):
+                        if given is None and is_first:
+                            return await gen_call(GEN_CALL, to, request, left, self._runtime, names)
+                        raise _not_atomic(to) from None
+                    if not _is_passing(error):
+                        raise
+                    pause = min(2 * pause, LONGEST_PAUSE_S)
+                    wait = pause * (1 + context.rng.random()) / 4
+                    if context.now() + wait >= deadline:
+                        raise _gave_up(to, error) from error.__cause__
+                    is_first = is_first and isinstance(error, Refused)
+                await context.sleep(wait)
+                left = None if timeout is None else max(round(deadline - context.now(), 2), 0.01)
+        except BaseException:
+            self.acknowledge(address, done)
+            raise
+        if is_first and parent is None:
+            self.acknowledge(address, [id_])
+        elif is_first and parent is not None:
+            parent.nested.append((address, id_))
+        return reply
+
+    def _identify(self, request: Any, given: Any, parent: Running | None) -> tuple[bytes, bytes]:
+        """The id of a call and the digest of its arguments. Two entities may derive ids from the same outside id."""
+        if given is None:
+            return _digest(self._runtime.reference()._etf), b""
+        scope = () if parent is None else (parent.entity.kind, parent.entity.key.row())
+        return _digest(canonical((scope, given))), _digest(canonical(request))[:8]
+
+    def acknowledge(self, address: Hashable, ids: list[bytes]) -> None:
+        """Tell an entity with the next call that nobody will repeat these calls."""
+        if ids:
+            waiting = self._done.setdefault(address, [])
+            waiting += ids[: MAX_DONE - len(waiting)]
+            if len(self._done) > MAX_KEYS:
+                self._done = dict(list(self._done.items())[MAX_KEYS // 2 :])
+
+
+def _digest(data: bytes) -> bytes:
+    return blake2b(data, digest_size=ID_BYTES).digest()
+
+
+def _parent_of(given: Any) -> Running | None:
+    """The atomic method that makes this call, if it has derived the id from its own."""
+    parent = None if given is None else running.get()
+    if parent is None or not parent.is_open or parent.entity.process is not current.get():
+        return None
+    own = parent.request_id
+    return parent if given == own or (isinstance(given, tuple) and own in given) else None
+
+
+def _is_passing(error: CallError) -> bool:
+    """Whether a repetition may have another outcome. A fault of the method itself would only happen again."""
+    if isinstance(error, Refused):
+        return is_signal(error.reason, AGAIN, 2)
+    reason = error.reason
+    while type(reason) is tuple and len(reason) == 2:
+        reason = reason[0]
+    return isinstance(error, (CallTimeout, NodeDown, NoProc)) or (type(reason) is Atom and reason in _AGAIN_AFTER)
+
+
+def _gave_up(to: ServerName, last: CallError) -> CallError:
+    if isinstance(last, CallTimeout):
+        return last
+    if isinstance(last, Refused):
+        return StateUnavailable(TIMEOUT, f"{to!r} could not run the call within its timeout: {last.reason[1]}")
+    text = f"{to!r} has not answered within the timeout, and the call may have taken effect. Its last error: {last}"
+    return CallTimeout(TIMEOUT, text)
+
+
+def _not_atomic(to: ServerName) -> CallError:
+    text = f"{to!r} runs a version of its class in which the method is not atomic: update all its hosts"
+    return CallError(NOT_ATOMIC, text)
+
+
+# --- handles ----------------------------------------------------------------------------------------------------------
+
+
+def handle_of(server: type, to: ServerName, node: Any, timeout: float | None, request_id: Any) -> Any:
+    """The handle that ``Entity.ref`` returns."""
+    handle = _handle_class(server, request_id is not None)(to, node, timeout)
+    if request_id is not None:
+        try:
+            Key(request_id)
+        except ValueError as error:
+            raise ValueError(f"a request_id is a value that could be the key of an entity, but {error}") from None
+        handle._request_id = request_id
+    return handle
+
+
+@lru_cache(maxsize=1024)
+def _handle_class(server: type, has_id: bool) -> type[Any]:
+    members: dict[str, Any] = {"__slots__": ("_request_id",)} if has_id else {"__slots__": (), "_request_id": None}
+    plain = handle_class(server)
+    for name, method in methods_of(server).items():
+        if method.atomic or has_id:
+            members[name] = wraps(method.function)(_caller(method) if method.atomic else _refuser(method))
+        else:
+            members[name] = vars(plain)[name]
+    return type(server.__name__, (plain,), members)
+
+
+def _caller(method: Method) -> Callable[..., Any]:
+    async def call(self: Any, /, *arguments: Any, **keywords: Any) -> Any:
+        to, timeout, node = self._target
+        positional, names = arguments, tuple[str, ...]()
+        if keywords:
+            positional, keywords = method.parameters.by_position(arguments, keywords)
+            names = method.parameters.positional[len(arguments) : len(positional)]
+        calls: AtomicCalls = to.resolver(runtime_of(node)).atomic
+        reply = await calls.call(to, method.request(positional, keywords), names, timeout, self._request_id)
+        return reply if method.rebuild is None else method.rebuild(reply)
+
+    return call
+
+
+def _refuser(method: Method) -> Callable[..., Any]:
+    def refuse(*_: Any, **__: Any) -> Any:
+        raise TypeError(f"{method.title} would ignore the request_id: mark it with @method(atomic=True)")
+
+    return refuse

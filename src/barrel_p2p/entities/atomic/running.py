@@ -1,0 +1,104 @@
+"""The form of an atomic call, and what its method has done so far.
+
+The request is ``{'$atomic', Terms, Request}``, where ``Terms`` is a tuple of the fields of that class.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from contextvars import ContextVar
+from typing import Any, Final, NamedTuple, Protocol
+
+from msgspec import Struct, field
+
+from barrel_p2p.entities.keys import Key
+from barrel_p2p.entities.record.record import Change, Record
+from barrel_p2p.process.process import Process
+from barrel_p2p.term.types import Atom
+
+ATOMIC: Final = Atom("$atomic")
+AGAIN: Final = Atom("$again")  # The refusal ``{AGAIN, Text}``: the method has not run, and the caller should repeat.
+NOT_ATOMIC: Final = Atom("$not_atomic")  # The refusal of a host whose version of the method is not atomic.
+ID_BYTES: Final = 16
+LONGEST_S: Final = 1 << 40
+
+
+class Terms(NamedTuple):
+    """What a caller says about its call.
+
+    Attributes:
+        id: The same in each repetition.
+        given: The id as the program has given it, or None.
+        arguments: A digest of the request, if the id was given.
+        is_outside: The id may be used again after this caller has ended.
+        is_first: No other copy of this call can be under way.
+        pinned_s: The call may be repeated for so long.
+        done: The ids of earlier calls to the key that nobody will repeat.
+    """
+
+    id: bytes
+    given: Any
+    arguments: bytes
+    is_outside: bool
+    is_first: bool
+    pinned_s: int
+    done: list[bytes]
+
+
+def is_atomic(request: Any) -> bool:
+    return type(request) is tuple and len(request) == 3 and type(request[0]) is Atom and request[0] == ATOMIC
+
+
+def read_terms(term: Any) -> Terms | None:
+    if type(term) is not tuple or len(term) < len(Terms._fields):
+        return None
+    terms = Terms(*term[: len(Terms._fields)])
+    is_valid = (
+        type(terms.id) is type(terms.arguments) is bytes
+        and len(terms.id) == ID_BYTES >= len(terms.arguments)
+        and type(terms.is_outside) is type(terms.is_first) is bool
+        and type(terms.pinned_s) is int
+        and 0 < terms.pinned_s <= LONGEST_S
+        and type(terms.done) is list
+        and all(type(each) is bytes for each in terms.done)
+    )
+    return terms if is_valid else None
+
+
+class RunningEntity(Protocol):
+    """What the calls of an atomic method need of its entity."""
+
+    process: Process
+    key: Key
+
+    @property
+    def kind(self) -> str: ...
+    async def record(self, *, max_age_s: float = ...) -> Record: ...
+
+
+class Running(Struct):
+    """An atomic method that runs.
+
+    Attributes:
+        pinned_until: Its caller may repeat it until this time.
+        changes: What it has staged.
+        nested: The entities and ids of the calls that it has made with ids derived from its own.
+        ended: Tasks outside the method wait for it with their changes. It exists only if there are any.
+    """
+
+    entity: RunningEntity
+    terms: Terms
+    pinned_until: float
+    changes: list[Change] = field(default_factory=list)
+    nested: list[tuple[Any, bytes]] = field(default_factory=list)
+    ended: asyncio.Event | None = None
+    is_open: bool = True  # The method has not returned yet.
+    is_stored: bool = False
+
+    @property
+    def request_id(self) -> Any:
+        return self.terms.id.hex() if self.terms.given is None else self.terms.given
+
+
+#: The tasks that a method starts inherit it.
+running: Final[ContextVar[Running | None]] = ContextVar("barrel_p2p_atomic_call", default=None)

@@ -1,0 +1,172 @@
+"""What the process of an entity does with its reminders: it sets, cancels and runs them.
+
+A reminder stays in the record until ``handle_reminder`` has returned. The process checks its record first, so a call
+that is repeated or outdated does nothing.
+"""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable
+from functools import lru_cache
+from typing import Any, Final
+
+from barrel_p2p.cluster.reminders.copy import MAX_PAYLOAD
+from barrel_p2p.cluster.reminders.timetable import advice_for
+from barrel_p2p.distribution.context import ServiceContext
+from barrel_p2p.entities.hosting.health import Health
+from barrel_p2p.entities.hosting.interface import EntityProcess
+from barrel_p2p.entities.record.layout import Layout
+from barrel_p2p.entities.record.record import Record, Reminder
+from barrel_p2p.entities.reminders.table import DONE, REMIND, TableReminders, stored_key
+from barrel_p2p.errors import BarrelError, Refused
+from barrel_p2p.process.gen_server import GenServer
+from barrel_p2p.process.results import Stop
+from barrel_p2p.term import stored
+from barrel_p2p.term.annotations import Converter, converter_for, hints_of
+from barrel_p2p.term.types import Atom
+
+MAX_NAME: Final = 200  # characters
+SKEW_MS: Final = 5000  # The clock of the node that has woken an entity may be so far ahead. It is not measured.
+
+
+def is_reminder(request: Any) -> bool:
+    """Whether a request is ``{REMIND, Name}``, or that of a reminder in the cluster's table."""
+    return type(request) is tuple and len(request) in (2, 4) and type(request[0]) is Atom and request[0] == REMIND
+
+
+def may_remind(make: Callable[[], GenServer]) -> bool:
+    """Whether the servers of a kind may have ``handle_reminder``. Nobody knows what a function will make."""
+    is_class = isinstance(make, type) and issubclass(make, GenServer)
+    return not is_class or getattr(make, "handle_reminder", None) is not GenServer.handle_reminder
+
+
+class OwnReminders:
+    """The reminders of the entities of one kind, on one host."""
+
+    def __init__(self, context: ServiceContext, layout: Layout, table: TableReminders, health: Health) -> None:
+        self._context = context
+        self._layout = layout
+        self._table = table
+        self._health = health
+
+    async def set(self, entity: EntityProcess, name: Any, seconds: Any, payload: Any) -> None:
+        server = entity.server
+        if not may_remind(type(server)):
+            raise TypeError(f"{server._title} sets a reminder, but has no `async def handle_reminder(self, name)`")
+        name = _checked(name)
+        if seconds.__class__ not in (int, float) or not abs(seconds) < 1e15:
+            raise ValueError(f"seconds must be a finite number, not {seconds!r:.100}{advice_for(seconds)}")
+        data = b""
+        if payload is not None:
+            if not _takes(type(server).handle_reminder, 2):
+                raise TypeError(f"a reminder has a payload, so {server._title} needs handle_reminder(name, payload)")
+            if len(data := self._context.codec.encode_stored(payload)) > MAX_PAYLOAD:
+                raise ValueError(f"the payload of a reminder takes {len(data)} bytes, and may take {MAX_PAYLOAD}")
+        await self._set(entity, name, seconds, data)
+
+    async def _set(self, entity: EntityProcess, name: str, seconds: float, payload: bytes) -> None:
+        """``init`` replaces no due reminder. That one may have woken the entity, and would never run."""
+        if payload:
+            await self._layout.require_records("the payload of a reminder")
+        if entity.is_starting and await self._is_due(entity, name):
+            entity.postponed[name] = seconds, payload
+            return
+        entity.postponed.pop(name, None)
+        reminder = Reminder(self._context.wall_ms() + round(seconds * 1000), payload)
+        if self._layout.has_records or not await self._table.set(entity.key, name, reminder.at_ms):
+            key = stored_key(self._context, entity.key)
+            await entity.change(lambda record: record.with_reminder(key, name, reminder))
+
+    async def _is_due(self, entity: EntityProcess, name: str) -> bool:
+        if await self._layout.prefer_records():
+            await self._table.move(entity.key, name, entity.write)
+            reminder = (await entity.record()).reminders.get(name)
+            at_ms = None if reminder is None else reminder.at_ms
+        else:
+            at_ms = await self._table.time_of(entity.key, name)
+        return at_ms is not None and at_ms <= self._context.wall_ms() + SKEW_MS
+
+    async def cancel(self, entity: EntityProcess, name: Any) -> None:
+        name = _checked(name)
+        entity.postponed.pop(name, None)
+        if self._layout.has_records or not await self._table.cancel(entity.key, name):
+            await self._table.move(entity.key, name, entity.write)
+            await entity.change(lambda record: record.without_reminder(name))
+        self._health.reminder_done(entity.key, name)
+
+    # --- running ------------------------------------------------------------------------------------------------------
+
+    async def handle(self, entity: EntityProcess, request: tuple[Any, ...]) -> Any:
+        """Answer the call that says that a reminder is due."""
+        name = request[1]
+        if not isinstance(name, str) or not all(type(number) is int for number in request[2:]):
+            return Refused("this is no reminder")
+        try:
+            if len(request) == 2:
+                result = await self._run_if_due(entity, name)
+            else:
+                result = await self._table.handle(
+                    entity.key, request, entity.write, lambda at_ms: self._run(entity, name, Reminder(at_ms))
+                )
+        except BarrelError as error:  # of the store or the payload; the entity can go on
+            result = Refused(str(error))
+        if isinstance(result, Refused):
+            self._health.reminder_failed(entity.key, name, result)
+            return result
+        self._health.reminder_done(entity.key, name)
+        return Stop(result.reason, DONE) if isinstance(result, Stop) else DONE
+
+    async def _run_if_due(self, entity: EntityProcess, name: str) -> Any:
+        await self._table.move(entity.key, name, entity.write)
+        reminder = (await entity.record(max_age_s=0)).reminders.get(name)
+        if reminder is None or reminder.at_ms > self._context.wall_ms():
+            if not entity.lease.is_stored:  # the store would go on finding the reminder
+                await entity.write(lambda record: record)
+            return None
+        result = await self._run(entity, name, reminder)
+
+        def is_left(record: Record) -> bool:
+            return record.reminders.get(name) is reminder
+
+        if not isinstance(result, Refused) and is_left(await entity.record()):
+            await entity.write(lambda record: record.without_reminder(name) if is_left(record) else record)
+        return result
+
+    async def _run(self, entity: EntityProcess, name: str, reminder: Reminder) -> Any:
+        self._health.reminder_late(entity.key, name, (self._context.wall_ms() - reminder.at_ms) / 1000)
+        function, arguments = type(entity.server).handle_reminder, list[Any]((name,))
+        if reminder.payload:
+            if not _takes(function, 2):
+                return Refused(f"the reminder has a payload, but {entity.server._title}.handle_reminder takes none")
+            codec = self._context.codec
+            arguments.append(stored.read(codec, reminder.payload, stored.Renamed.OBJECT, _converter(function)))
+        elif not _takes(function, 1):
+            arguments.append(None)
+        result = await entity._callback("handle_reminder", *arguments)  # It reports an exception.
+        if name in entity.postponed and not isinstance(result, Refused):
+            await self._set(entity, name, *entity.postponed[name])
+        return result
+
+
+def _checked(name: Any) -> str:
+    if not isinstance(name, str) or not 0 < len(name) <= MAX_NAME:
+        raise ValueError(f"the name of a reminder is a text of 1 to {MAX_NAME} characters, not {name!r:.300}")
+    return name.encode().decode()  # An atom becomes a text, and a lone surrogate is an error.
+
+
+@lru_cache(maxsize=512)
+def _takes(function: Callable[..., Any], count: int) -> bool:
+    """Whether ``handle_reminder`` takes so many arguments."""
+    try:
+        inspect.signature(function).bind(*[None] * (1 + count))
+    except TypeError:
+        return False
+    return True
+
+
+@lru_cache(maxsize=256)
+def _converter(function: Callable[..., Any]) -> Converter | None:
+    """What gives a payload the type that ``handle_reminder`` declares."""
+    names = list(inspect.signature(function).parameters)
+    return converter_for(hints_of(function).get(names[2], Any)) if len(names) > 2 else None

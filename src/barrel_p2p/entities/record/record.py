@@ -1,0 +1,102 @@
+"""The record of a key: its state, its reminders and its recent replies. One write stores them, so they can't disagree.
+
+A record that has only a state is the bytes of that state, as in all releases. Any other record is a header and
+MessagePack. The header is that of ``storage.due`` if the record needs attention at some time, and else ``UNTIMED``.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import Any, Final
+
+import msgspec
+from msgspec import Struct, msgpack
+from msgspec.structs import replace
+
+from barrel_p2p.errors import DecodeError
+from barrel_p2p.storage import due
+
+UNTIMED: Final = b"BR1-"  # A state begins with the byte 131.
+_NONE: Final[Mapping[Any, Any]] = {}
+
+
+class Reminder(Struct, frozen=True, array_like=True, gc=False):
+    """``payload`` is a stored term, or empty."""
+
+    at_ms: int
+    payload: bytes = b""
+
+
+class Reply(Struct, frozen=True, array_like=True, gc=False):
+    """What an atomic call has returned.
+
+    Attributes:
+        arguments: A digest of the request, if the program has chosen the id.
+        is_outside: Others may use the id again, after its caller has ended.
+        pinned_s: Its caller may repeat the call for so long. 0: no longer.
+        until_ms: After this time nobody needs it.
+    """
+
+    value: bytes
+    arguments: bytes
+    is_outside: bool
+    pinned_s: int
+    until_ms: int
+
+
+class Record(Struct, frozen=True, array_like=True, gc=False):
+    """``key`` is the stored term of a key that its row would give back with other types. Reminders wake that key."""
+
+    state: bytes
+    key: bytes
+    reminders: Mapping[str, Reminder]
+    replies: Mapping[bytes, Reply]
+
+    @property
+    def is_bare(self) -> bool:
+        return not (self.reminders or self.replies)
+
+    def due_ms(self) -> int | None:
+        """When a reminder runs next, or when a record that has only replies can be deleted."""
+        if self.reminders:
+            return min([reminder.at_ms for reminder in self.reminders.values()])
+        return max([reply.until_ms for reply in self.replies.values()]) if self.replies and not self.state else None
+
+    def encode(self) -> bytes:
+        if self.is_bare:
+            return self.state
+        due_ms = self.due_ms()
+        return (UNTIMED if due_ms is None else due.header(due_ms)) + _encode(self)
+
+    def with_state(self, state: bytes) -> Record:
+        return Record(state, self.key, self.reminders, self.replies)
+
+    def with_reminder(self, key: bytes, name: str, reminder: Reminder) -> Record:
+        return Record(self.state, key, {**self.reminders, name: reminder}, self.replies)
+
+    def without_reminder(self, name: str) -> Record:
+        reminders = dict(self.reminders)
+        reminders.pop(name, None)
+        return Record(self.state, self.key if reminders else b"", reminders, self.replies)
+
+    def without_old_replies(self, wall_ms: int) -> Record:
+        return replace(self, replies={id_: reply for id_, reply in self.replies.items() if reply.until_ms > wall_ms})
+
+
+Change = Callable[[Record], Record]
+
+EMPTY: Final = Record(b"", b"", _NONE, _NONE)
+_encode: Final = msgpack.Encoder().encode
+_decode: Final = msgpack.Decoder(Record).decode
+
+
+def decode(data: bytes | None) -> Record:
+    """Raises ``DecodeError``."""
+    if not data:
+        return EMPTY
+    if not data.startswith((due.TIMED, UNTIMED)):
+        return Record(data, b"", _NONE, _NONE)
+    try:
+        return _decode(memoryview(data)[len(UNTIMED) if data.startswith(UNTIMED) else due.HEADER :])
+    except (msgspec.DecodeError, UnicodeDecodeError) as error:
+        raise DecodeError(f"the stored record is damaged: {error}") from None

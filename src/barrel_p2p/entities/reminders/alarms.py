@@ -1,0 +1,247 @@
+"""Wakes the entities of this host when their records are due.
+
+The store has all reminders. A host holds only the times of its own partitions that are due soon, as in Orleans. It
+learns of them from its own writes, and searches the store regularly and after each change of its partitions. The
+searches that follow such a change come quickly, because the former owner may still be writing.
+
+A time here is only a hint. The record is read before its entity is woken, and the entity has the last word.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from contextvars import Context
+from functools import partial
+from heapq import heapify, heappop, heappush
+from typing import Final
+
+from msgspec import Struct
+
+from barrel_p2p.distribution.context import ServiceContext
+from barrel_p2p.entities.hosts.views import Views
+from barrel_p2p.entities.keys import Key, describe, term_of
+from barrel_p2p.entities.record import record as records
+from barrel_p2p.entities.record.record import Change, Record, Reminder
+from barrel_p2p.entities.record.store import StateStore
+from barrel_p2p.entities.reminders.table import REMIND
+from barrel_p2p.errors import CallError, StaleEpoch, StateUnavailable
+from barrel_p2p.process.call import GEN_CALL, gen_call
+from barrel_p2p.process.names import entity
+from barrel_p2p.storage import due
+from barrel_p2p.storage.contract import PARTS
+from barrel_p2p.support.clock import Timers
+from barrel_p2p.support.tasks import start_task
+
+log = logging.getLogger("barrel_p2p.reminders")
+
+FIRST_PAUSE_S: Final = 1.0  # It lies between the first two searches, and grows fourfold.
+SEARCH_S: Final = 15.0  # An index is searched so often, for twice this time ahead.
+SCAN_S: Final = 600.0  # The same for a store without an index.
+MAX_TIMES: Final = 50_000  # A search waits while the host holds so many times, which take some 10 MB.
+MAX_NEW: Final = 100  # So many keys are being woken at once. Those that take longer than ``SLOW_S`` don't count.
+SLOW_S: Final = 1.0
+MAX_RINGING: Final = 10_000
+FIRST_BACKOFF_S: Final = 1.0  # It doubles.
+MAX_BACKOFF_S: Final = 300.0
+MAX_FAILING: Final = 100_000  # So many keys have a backoff. Others are tried again at each search.
+
+
+class _Failure(Struct, frozen=True, gc=False):
+    reminder: Reminder
+    backoff_s: float
+    until_ms: int
+
+
+class Alarms:
+    """The due records of one kind on one host.
+
+    Args:
+        edit: Changes the record of a key without starting its process.
+    """
+
+    def __init__(
+        self, context: ServiceContext, states: StateStore, views: Views, edit: Callable[[Key, Change], Awaitable[None]]
+    ) -> None:
+        self._context = context
+        self._states = states
+        self._views = views
+        self._edit = edit
+        self._times: dict[bytes, int] = {}  # by row
+        self._heap: list[tuple[int, bytes]] = []  # It also has outdated times.
+        self._ahead_ms = round(2000 * SEARCH_S)
+        self._room = asyncio.Event()
+        self._ringing: dict[bytes, asyncio.Task[None]] = {}
+        self._deferred: dict[bytes, int] = {}  # These ringing rows have become due again.
+        self._new: set[bytes] = set()
+        self._failures: dict[bytes, dict[str, _Failure]] = {}
+        self._timers = Timers(context)
+        self._searching: asyncio.Task[None] | None = None
+        self._is_on = False
+
+    def start(self) -> None:
+        self._is_on = True
+
+    async def close(self) -> None:
+        self._is_on = False
+        self._timers.close()
+        tasks = [*self._ringing.values(), *filter(None, [self._searching])]
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+
+    # --- what is due --------------------------------------------------------------------------------------------------
+
+    def written(self, row: bytes, due_ms: int | None) -> None:
+        """This host has written or taken a record."""
+        if due_ms is None:
+            self._failures.pop(row, None)
+        self._deferred.pop(row, None)
+        self._times.pop(row, None)
+        if due_ms is not None and len(self._times) < MAX_TIMES:
+            self._add(row, due_ms)
+
+    def look_at(self, row: bytes) -> None:
+        """Another host may have written a record."""
+        if len(self._times) < MAX_TIMES:
+            self._add(row, self._context.wall_ms())
+
+    def _add(self, row: bytes, due_ms: int) -> None:
+        if not self._is_on or due_ms > self._context.wall_ms() + self._ahead_ms or not self._views.may_start[row[0]]:
+            return
+        if due_ms < self._times.get(row, due_ms + 1):
+            self._times[row] = due_ms
+            if len(self._heap) > 2 * len(self._times) + MAX_NEW:
+                self._heap = [(at_ms, each) for each, at_ms in self._times.items()]
+                heapify(self._heap)
+            else:
+                heappush(self._heap, (due_ms, row))
+            if self._heap[0][0] == due_ms:
+                self._set_timer()
+
+    def search(self) -> None:
+        """Search the store now, because this host may have new partitions."""
+        if self._is_on:
+            if self._searching is not None:
+                self._searching.cancel()
+            self._failures = {row: names for row, names in self._failures.items() if self._views.may_start[row[0]]}
+            self._searching = start_task(self._search_regularly(), self._context.runtime.loop, context=Context())
+
+    async def _search_regularly(self) -> None:
+        pause, failed_s = FIRST_PAUSE_S, 0.0
+        while True:
+            try:
+                shortest, longest = await self._search_once()
+                failed_s = 0.0
+            except Exception as error:  # the store may be the user's
+                if failed_s < SEARCH_S <= failed_s + min(pause, SEARCH_S):
+                    log.warning("the reminders of %s wait until their store can be read: %r", self._states.kind, error)
+                shortest, longest, failed_s = 0.0, SEARCH_S, failed_s + min(pause, SEARCH_S)
+            pause = min(max(pause, shortest), longest)
+            self._set_timer()  # The wall clock may have been set.
+            await self._context.sleep(pause)
+            pause *= 4
+
+    async def _search_once(self) -> tuple[float, float]:
+        """Return the bounds of the pause until the next search."""
+        states = self._states
+        if not await states.layout.look():
+            return 0.0, SCAN_S
+        store, index = states.checked_store(), states.index
+        if index is not None and await index.is_usable():
+            find, found, pauses = index.find, self._found_when_room, (0.0, SEARCH_S)
+        else:  # These times come in no order, so waiting for room would delay some.
+            find, found, pauses = partial(due.scan, store), self._found, (2 * SEARCH_S, SCAN_S)
+        self._ahead_ms = round(2000 * pauses[1])
+        if parts := bytes(part for part in range(PARTS) if self._views.may_start[part]):
+            await find(states.kind, parts, self._context.wall_ms() + self._ahead_ms, found)
+        return pauses
+
+    async def _found(self, row: bytes, due_ms: int) -> None:
+        self._add(row, due_ms)
+
+    async def _found_when_room(self, row: bytes, due_ms: int) -> None:
+        while len(self._times) >= MAX_TIMES and row not in self._times:
+            self._room.clear()
+            await self._room.wait()
+        self._add(row, due_ms)
+
+    # --- waking -------------------------------------------------------------------------------------------------------
+
+    def _set_timer(self) -> None:
+        if self._heap and len(self._new) < MAX_NEW and len(self._ringing) < MAX_RINGING:
+            self._timers.start("due", max(self._heap[0][0] - self._context.wall_ms(), 1) / 1000, self.ring_due)
+
+    def ring_due(self) -> None:
+        wall_ms, heap = self._context.wall_ms(), self._heap
+        while heap and heap[0][0] <= wall_ms and len(self._new) < MAX_NEW and len(self._ringing) < MAX_RINGING:
+            due_ms, row = heappop(heap)
+            if self._times.get(row) != due_ms:
+                continue
+            del self._times[row]
+            if row in self._ringing:
+                self._deferred[row] = due_ms
+            elif self._views.may_start[row[0]]:
+                self._ringing[row] = start_task(self._ring(row), self._context.runtime.loop, context=Context())
+                self._new.add(row)
+                self._timers.start(row, SLOW_S, self._make_way, row)
+        if len(self._times) <= MAX_TIMES * 0.9:
+            self._room.set()
+        self._set_timer()
+
+    def _make_way(self, row: bytes) -> None:
+        self._new.discard(row)
+        if self._is_on:
+            self.ring_due()
+
+    async def _ring(self, row: bytes) -> None:
+        states = self._states
+        try:
+            record = records.decode(await states.checked_store().read(states.kind, row))
+            if (due_ms := record.due_ms()) is None:
+                self._failures.pop(row, None)
+            elif due_ms > self._context.wall_ms():
+                self._add(row, due_ms)
+            elif record.reminders:
+                await self._run_reminders(row, record)
+            else:
+                await self._edit(Key(term_of(row)), lambda record: record)  # Each write drops the old replies.
+        except (StateUnavailable, StaleEpoch):
+            pass  # The next search finds it again.
+        except Exception as error:  # the store may be the user's
+            log.error("the reminders of %s can't run: %r", describe(states.kind, row), error)
+        finally:
+            del self._ringing[row]
+            self._timers.cancel(row)
+            if row in self._deferred:
+                self._add(row, self._deferred.pop(row))
+            self._make_way(row)
+
+    async def _run_reminders(self, row: bytes, record: Record) -> None:
+        """A reminder that fails delays no other one of its key."""
+        context, reminders = self._context, record.reminders
+        to = entity(self._states.kind, context.codec.decode_stored(record.key) if record.key else term_of(row))
+        before = self._failures.pop(row, {})
+        failures = {name: each for name, each in before.items() if reminders.get(name) == each.reminder}
+        later: list[int] = []
+        for name, reminder in sorted(reminders.items(), key=lambda item: item[1].at_ms):
+            failure = failures.get(name)
+            if (due_ms := reminder.at_ms if failure is None else failure.until_ms) > context.wall_ms():
+                later.append(due_ms)
+                continue
+            with suppress(CallError):  # The entity has reported it, or its node has died.
+                await gen_call(GEN_CALL, to, (REMIND, name), None, context.runtime)
+                failures.pop(name, None)
+                continue
+            backoff_s = FIRST_BACKOFF_S if failure is None else min(2 * failure.backoff_s, MAX_BACKOFF_S)
+            failures[name] = _Failure(reminder, backoff_s, context.wall_ms() + round(backoff_s * 1000))
+            later.append(failures[name].until_ms)
+        if failures and len(self._failures) < MAX_FAILING:
+            self._failures[row] = failures
+        elif failures:
+            self.written(row, None)
+            return
+        if later:
+            self._add(row, min(later))

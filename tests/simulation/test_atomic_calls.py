@@ -1,0 +1,341 @@
+"""An atomic call takes effect on its entity once, wherever that entity runs and whatever fails meanwhile."""
+
+import asyncio
+import logging
+from dataclasses import dataclass
+
+import pytest
+
+from barrel_p2p import CallError, CallTimeout, Entity, Refused, Stop, call, entity, method, self_pid, send_after
+from barrel_p2p.entities.atomic import replies
+from barrel_p2p.entities.keys import Key
+from barrel_p2p.entities.record.record import decode
+from harness.storage.database import Database
+from harness.stories import story
+
+either_store = pytest.mark.parametrize("make_store", [lambda: None, Database], ids=["embedded", "database"])
+either_place = pytest.mark.parametrize("is_local", [True, False], ids=["on the caller's node", "on another"])
+
+
+@dataclass
+class Receipt:
+    balance: int
+
+
+class Overdrawn(Refused):
+    pass
+
+
+class Account(Entity):
+    kind = "account"
+    events: list = None  # of all accounts of a test
+
+    async def init(self, key: str, state: int | None = None):
+        self.balance = state or 0
+        self.events.append(("init", key))
+
+    @method(atomic=True)
+    async def add(self, amount: int, pause: float = 0) -> Receipt:
+        self.events.append(("add", self.request_id))
+        self.balance += amount
+        await self.save(self.balance)
+        await asyncio.sleep(pause)
+        if self.balance < 0:
+            raise Overdrawn("not so much")
+        return Receipt(self.balance)
+
+    @method(atomic=True)
+    async def fail(self, how: str):
+        if how == "untouched":
+            raise Overdrawn("no")
+        self.balance += 1000
+        await self.save(self.balance)
+        await self.remind_after("never", 1)
+        match how:
+            case "raise":
+                raise ValueError("a fault")
+            case "refuse":
+                raise Overdrawn("no")
+            case "stop":
+                return Stop("normal")
+            case "unsendable":
+                return lambda: None
+            case "too large":
+                return bytes(3 << 20)
+
+    @method(atomic=True)
+    async def pay(self, to: str, amount: int, pause: float = 0):
+        await Account.ref(to, request_id=(self.request_id, "pay")).add(amount)
+        self.events.append(("paid", to))
+        await asyncio.sleep(pause)
+        self.balance -= amount
+        await self.save(self.balance)
+
+    @method(atomic=True)
+    async def close(self):
+        await self.save(None)
+        return Stop("normal", "closed")
+
+    @method(concurrent=True)
+    async def save_later(self, seconds: float):
+        await asyncio.sleep(seconds)
+        await self.save(self.balance)
+
+    @method
+    async def read(self) -> int:
+        return self.balance
+
+    @method
+    async def tick_in(self, seconds: float):
+        send_after(seconds, self_pid(), "tick")
+
+    async def handle_info(self, message):
+        self.events.append((message, self.key))
+
+    async def handle_reminder(self, name):
+        self.events.append(("reminder", name))
+
+    async def handoff(self):
+        return self.balance
+
+
+@pytest.fixture(autouse=True)
+def events(monkeypatch):
+    monkeypatch.setattr(Account, "events", [])
+    return Account.events
+
+
+def count(events, what):
+    return sum(each[0] == what for each in events)
+
+
+async def bank(world, store=None, size=3):
+    return await world.cluster(size, lambda node: node.entities.register(Account, store=store))
+
+
+def owner_and_other(hosts, key):
+    name = hosts[0].node.entities.owner(Account, key)
+    return next(host for host in hosts if host.name == name), next(host for host in hosts if host.name != name)
+
+
+async def record_of(host, key):
+    states = host.node.entities._service.hosts["account"].states
+    return decode(await host.run(states.store.read, "account", Key(key).row()))
+
+
+@either_store
+@pytest.mark.parametrize("fault", ["kill", "power_off", "freeze"])
+@pytest.mark.parametrize("is_stored", [False, True], ids=["in the method", "after its write"])
+@story
+async def test_a_call_takes_effect_once_although_its_host_dies(world, events, make_store, fault, is_stored):
+    owner, caller = owner_and_other(await bank(world, make_store()), "ann")
+    await caller.run(Account.ref("ann").add, 1)
+    answer = caller.run(Account.ref("ann", timeout=60).add, 10, 1)
+    await asyncio.sleep(0.5)
+    if is_stored:
+        world.cut(owner, caller, one_way=True)
+        await asyncio.sleep(1)
+    owner.freeze(30) if fault == "freeze" else getattr(owner, fault)()
+    assert await answer == Receipt(11)
+    world.heal()
+    await asyncio.sleep(40)
+    assert await caller.run(Account.ref("ann").read) == 11
+    ids = [request_id for what, request_id in events if what == "add"][1:]
+    assert len(ids) == (1 if is_stored else 2) and len(set(ids)) == 1
+
+
+@either_place
+@pytest.mark.parametrize("how", ["raise", "refuse", "stop", "unsendable", "too large"])
+@story
+async def test_a_method_that_fails_leaves_nothing_in_the_record_or_in_memory(world, events, is_local, how):
+    owner, other = owner_and_other(await bank(world), "ann")
+    caller, ann = owner if is_local else other, Account.ref("ann")
+    await caller.run(ann.add, 5)
+    for _ in range(2):
+        with pytest.raises(Overdrawn if how == "refuse" else CallError) as raised:
+            await caller.run(ann.fail, how)
+        assert not isinstance(raised.value, CallTimeout)
+        assert await caller.run(ann.read) == 5
+    await asyncio.sleep(20)
+    assert not count(events, "reminder")
+
+
+@story
+async def test_refusals_cost_neither_the_calls_behind_them_nor_the_timers(world, events):
+    _, caller = owner_and_other(await bank(world), "ann")
+    ann = Account.ref("ann", timeout=60)
+    await caller.run(ann.tick_in, 20)
+
+    async def rush(how):
+        return await asyncio.gather(*(ann.fail(how) for _ in range(40)), ann.read(), return_exceptions=True)
+
+    *refusals, balance = await caller.run(rush, "refuse")
+    assert {type(each) for each in refusals} == {Overdrawn} and balance == 0
+    starts = count(events, "init")
+    await caller.run(rush, "untouched")
+    with pytest.raises(Refused, match="wrong arguments"):
+        await caller.run(ann.add)
+    assert count(events, "init") == starts
+    await asyncio.sleep(30)
+    assert count(events, "tick") == 1
+    assert not [line for line in world.log if line.level >= logging.WARNING]
+
+
+@either_store
+@story
+async def test_an_outside_id_survives_its_caller_and_a_restart_of_all_hosts(world, events, make_store):
+    hosts = await bank(world, make_store())
+    first = Account.ref("ann", request_id="key 1", timeout=60)
+    assert await hosts[0].run(first.add, 7) == Receipt(7)
+    await hosts[0].run(Account.ref("ann").add, 1)
+    for host in hosts:
+        host.power_off()
+    for host in hosts:
+        host.jump_clock(23 * 3600)
+        await host.start()
+    await hosts[1].run(Account.ref("ann", timeout=60).add, 1)
+    assert await hosts[1].run(first.add, amount=7) == Receipt(7)
+    with pytest.raises(Refused, match="'key 1' with other arguments"):
+        await hosts[1].run(first.add, 8)
+    assert await hosts[1].run(Account.ref("bob", request_id="key 1").add, 8) == Receipt(8)
+    assert await hosts[2].run(Account.ref("ann").read) == 9 and ("add", "key 1") in events
+
+
+@pytest.mark.parametrize("request_id", [None, "key 1"])
+@story
+async def test_a_nested_call_with_a_derived_id_is_not_repeated_with_its_method(world, events, request_id):
+    hosts = await bank(world)
+    owner, caller = owner_and_other(hosts, "ann")
+    paying = caller.run(Account.ref("ann", timeout=60, request_id=request_id).pay, "shop", 3, 2)
+    await world.until(lambda: count(events, "paid"))
+    owner.kill()
+    await paying
+    await caller.run(Account.ref("bob", timeout=60, request_id=request_id).pay, "shop", 3)
+    assert count(events, "paid") == 3
+    assert [await caller.run(Account.ref(key).read) for key in ("ann", "bob", "shop")] == [-3, -3, 6]
+
+
+@story
+async def test_a_method_is_repeated_if_its_nested_call_outlasts_its_own_timeout(world):
+    hosts = await bank(world)
+    owner, caller = owner_and_other(hosts, "shop")
+    payer = next(key for key in map(str, range(50)) if caller.node.entities.owner(Account, key) == caller.name)
+    await caller.run(Account.ref(payer).pay, "shop", 1)
+    owner.power_off()
+    await caller.run(Account.ref(payer, timeout=60).pay, "shop", 1)
+    assert [await caller.run(Account.ref(key).read) for key in (payer, "shop")] == [-2, 2]
+
+
+@story
+async def test_the_record_of_a_hot_key_follows_its_callers_and_not_their_calls(world):
+    hosts = await bank(world)
+
+    async def add_often():
+        for _ in range(30):
+            await Account.ref("ann").add(1)
+            await Account.ref("bob").pay("ann", 1)
+
+    await asyncio.gather(*(host.run(add_often) for host in hosts for _ in range(2)))
+    assert len((await record_of(hosts[0], "ann")).replies) <= 12
+    await asyncio.sleep(40)
+    assert await hosts[0].run(Account.ref("ann").add, 1) == Receipt(361)
+    assert len((await record_of(hosts[0], "ann")).replies) == 1
+
+
+@story
+async def test_a_key_remembers_its_last_outside_ids_and_makes_a_rush_wait(world, monkeypatch):
+    monkeypatch.setattr(replies, "MAX_OUTSIDE", 5)
+    monkeypatch.setattr(replies, "MAX_PINNED", 8)
+    (host,) = await bank(world, size=1)
+    for number in range(20):
+        await host.run(Account.ref("ann", request_id=number).add, 1)
+    assert len((await record_of(host, "ann")).replies) == 5
+    assert await host.run(Account.ref("ann", request_id=15).add, 1) == Receipt(16)
+
+    async def rush():
+        return await asyncio.gather(*(Account.ref("ann", timeout=60).add(1) for _ in range(50)))
+
+    assert sorted(receipt.balance for receipt in await host.run(rush)) == list(range(21, 71))
+
+
+@story
+async def test_a_record_that_has_only_replies_is_forgotten_without_waking_its_entity(world, events):
+    (host,) = await bank(world, size=1)
+    await host.run(Account.ref("ann").add, 1)
+    assert await host.run(Account.ref("ann").close) == "closed"
+    assert await host.run(host.node.entities.state, Account, "ann") is None
+
+    async def keys():
+        return [key async for key in host.node.entities.keys(Account)]
+
+    assert await host.run(keys) == [] and (await record_of(host, "ann")).replies
+    host.jump_clock(3700)
+    await asyncio.sleep(40)
+    assert not (await record_of(host, "ann")).encode() and count(events, "init") == 1
+
+
+@pytest.mark.parametrize("amount", [1, -100])
+@story
+async def test_another_task_that_saves_meanwhile_shares_the_fate_of_the_method(world, amount):
+    (host,) = await bank(world, size=1)
+    ann = Account.ref("ann")
+    await host.run(ann.add, 5)
+    saving, adding = host.run(ann.save_later, 0.5), host.run(ann.add, amount, 1)
+    await asyncio.sleep(0.8)
+    assert await host.run(host.node.entities.state, Account, "ann") == 5
+    outcomes = await asyncio.gather(saving, adding, return_exceptions=True)
+    assert [isinstance(each, CallError) for each in outcomes] == [amount < 0] * 2
+    assert await host.run(ann.read) == (5 if amount < 0 else 6)
+
+
+@story
+async def test_a_plain_call_as_from_erlang_is_staged_too_and_leaves_no_reply(world):
+    (host,) = await bank(world, size=1)
+    assert await host.run(call, entity("account", "ann"), ("add", 2)) == Receipt(2)
+    with pytest.raises(Overdrawn):
+        await host.run(call, entity("account", "ann"), ("add", -5))
+    assert await host.run(Account.ref("ann").read) == 2 and (await record_of(host, "ann")).is_bare
+
+
+@story
+async def test_a_host_whose_method_is_not_atomic_yet_gets_the_call_once(world):
+    class Earlier(Entity):
+        kind = "account"
+
+        async def init(self, key):
+            pass
+
+        @method
+        async def add(self, amount):
+            return Receipt(amount)
+
+    host = await world.start("alone", lambda node: node.entities.register(Earlier))
+    assert await host.run(Account.ref("ann").add, 2) == Receipt(2)
+    with pytest.raises(CallError, match="not atomic"):
+        await host.run(Account.ref("ann", request_id=1).add, 2)
+
+
+@story
+async def test_a_call_ends_at_its_timeout_if_the_store_stays_away(world):
+    store = Database()
+    (host,) = await bank(world, store, size=1)
+    await host.run(Account.ref("ann").add, 1)
+    store.is_down, began = True, world.now
+    with pytest.raises(CallTimeout):
+        await host.run(Account.ref("ann", timeout=20).add, 1)
+    assert 19 < world.now - began < 20.1
+    answer = host.run(Account.ref("ann", timeout=None).add, 1)
+    await asyncio.sleep(30)
+    store.is_down = False
+    assert await answer == Receipt(2)
+
+
+def test_mistakes_are_named():
+    with pytest.raises(TypeError, match="neither concurrent nor a stream"):
+        method(atomic=True, concurrent=True)(Account.handle_info)
+    with pytest.raises(TypeError, match=r"Account\.read would ignore the request_id"):
+        Account.ref("ann", request_id=1).read()
+    with pytest.raises(ValueError, match="request_id"):
+        Account.ref("ann", request_id=object())
+    with pytest.raises(AttributeError, match="only within"):
+        _ = Account().request_id
