@@ -42,6 +42,7 @@ MAX_STUCK: Final = 100  # So many stuck entities are listed, the oldest first.
 BUSIEST: Final = 5  # So many keys are listed as the busiest.
 RATE_S: Final = 1.0  # Their rates are measured over at least this time.
 BOUNDS: Final = instruments.CALL_DURATION.bounds
+SAVE_BOUNDS: Final = instruments.SAVE_DURATION.bounds
 
 INIT, CALL, CAST, REMINDER = "init", "handle_call", "handle_cast", "handle_reminder"
 _ORDERS: Final = (Refused, Stop)
@@ -86,7 +87,7 @@ class Activity(Subject):
 
 
 class _Saving(Struct, gc=False):
-    """``contextmanager`` would cost several times as much."""
+    """A part of ``Health``. ``contextmanager`` would cost several times as much."""
 
     health: Health
     began: float
@@ -96,7 +97,13 @@ class _Saving(Struct, gc=False):
         pass
 
     def __exit__(self, error_type: type[BaseException] | None, error: object, trace: object) -> None:
-        self.health.saved(self.began, is_ok=error_type is None)
+        health = self.health
+        seconds = health._clock() - self.began
+        if error_type is None and not health._listeners:
+            health._saves.counts[bisect_left(SAVE_BOUNDS, seconds)] += 1
+            health._saves.total += seconds
+        else:
+            health._telemetry.record(instruments.SAVE_DURATION, seconds, health.kind, "failed" if error_type else "ok")
         if self.span is not None:
             self.span.leave()
             self.span.end(None if error_type is None else error_type.__name__)
@@ -232,13 +239,6 @@ class Health:
         """A ``with`` block around one save."""
         spans = self._tracing.spans
         return _Saving(self, self._clock(), None if spans is None else spans.save(self.kind, activity.fields()["key"]))
-
-    def saved(self, began: float, *, is_ok: bool) -> None:
-        seconds = self._clock() - began
-        if is_ok and not self._listeners:
-            self._saves.add(seconds)
-        else:
-            self._telemetry.record(instruments.SAVE_DURATION, seconds, self.kind, "ok" if is_ok else "failed")
 
     # --- starts and crashes -------------------------------------------------------------------------------------------
 
