@@ -1,4 +1,4 @@
-"""What is wrong in a whole cluster, and the load of each kind over time: the top of the page and of ``barrel top``."""
+"""The problems of a whole cluster, and the load of each kind over time. Both views begin with them."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ def problems(now: Cluster) -> list[Row]:
 
 
 def all_clear(now: Cluster) -> str:
-    """What to say if there are no problems. A node that can't report any is not known to be well."""
+    """The text for a cluster without problems. A node that can't report any is not known to be well."""
     silent = sum(why != CLIENT for why in now.unseen.values()) + sum("problems" not in one for one in now.seen.values())
     if not silent:
         return "Nothing is wrong."
