@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import sys
 import threading
 from collections.abc import AsyncIterable, Callable, Coroutine
 from concurrent.futures import Future
@@ -47,11 +48,14 @@ class Client:
 
     Each OS process gets its own node, also after a fork. The node stops with ``close``, at the end of a ``with`` block,
     or when the main thread ends. If the node can't start, the method raises the error and the next use tries again.
+
+    Args:
+        name: Run a ``Node`` of this name instead of a client. Several OS processes then need ``slots``.
     """
 
-    def __init__(self, **options: Unpack[NodeOptions]) -> None:
-        AsyncClient(**options)  # reports a wrong option now, and not in the first request
-        self._options = options
+    def __init__(self, name: str | None = None, /, **options: Unpack[NodeOptions]) -> None:
+        self._new_node: Callable[[], Node] = lambda: AsyncClient(**options) if name is None else Node(name, **options)
+        self._new_node()  # reports a wrong option now, and not in the first request
         # By OS process. A forked child keeps its parent's entry untouched, so that no finalizer of that node runs.
         # Changes of the dictionary are atomic. A lock could be held by another thread at the moment of a fork.
         self._threads: dict[int, _NodeThread] = {}
@@ -115,7 +119,7 @@ class Client:
         process = os.getpid()
         thread = self._threads.get(process)
         if thread is None:
-            new = _NodeThread(self._options, on_end=lambda: self._threads.pop(process))
+            new = _NodeThread(self._new_node, on_end=lambda: self._threads.pop(process))
             thread = self._threads.setdefault(process, new)
             if thread is new:
                 new.begin()
@@ -145,15 +149,16 @@ class Client:
 class _NodeThread(threading.Thread):
     """One run of a node, with its event loop. It is a daemon, so that the program can exit without ``close``."""
 
-    def __init__(self, options: NodeOptions, on_end: Callable[[], object]) -> None:
+    def __init__(self, new_node: Callable[[], Node], on_end: Callable[[], object]) -> None:
         super().__init__(name="barrel_p2p-client", daemon=True)
         #: All threads that wait for the start share its outcome.
         self.started: Future[Node] = Future()
-        self._options = options
+        self._new_node = new_node
         self._on_end = on_end
         self._lock = threading.Lock()  # no work may reach the loop after the request to stop
         self._loop: asyncio.AbstractEventLoop | None = None  # while it takes work
         self._closing = asyncio.Event()
+        self._loop_thread: int | None = None
 
     def begin(self) -> None:
         try:
@@ -163,14 +168,15 @@ class _NodeThread(threading.Thread):
 
     def run(self) -> None:
         try:
-            Context().run(asyncio.run, self._serve())
+            _in_os_thread(lambda: Context().run(asyncio.run, self._serve()))
         except BaseException as error:
             self._end(error)
         else:
             self._end(None)
 
     async def _serve(self) -> None:
-        async with AsyncClient(**self._options) as node:
+        self._loop_thread = threading.get_ident()
+        async with self._new_node() as node:
             self._loop = asyncio.get_running_loop()
             try:
                 self.started.set_result(node)
@@ -208,8 +214,31 @@ class _NodeThread(threading.Thread):
                 loop.call_soon_threadsafe(self._closing.set)
 
     def _refuse_own_thread(self) -> None:
-        if threading.current_thread() is self:
+        if threading.get_ident() == self._loop_thread and self.is_alive():
             raise ConfigError("a coroutine of this client would wait for itself: use `await call(...)` within run")
+
+
+def _in_os_thread(function: Callable[[], None]) -> None:
+    """Under gevent a thread is only a greenlet, and all other greenlets would take its event loop for their own."""
+    monkey = sys.modules.get("gevent.monkey")
+    if monkey is None or not monkey.is_module_patched("threading"):
+        function()
+        return
+    from gevent.threadpool import ThreadPool
+
+    def returning_its_error() -> BaseException | None:  # the pool would print it
+        try:
+            function()
+        except BaseException as error:
+            return error
+        return None
+
+    pool = ThreadPool(1)
+    try:
+        if (error := pool.apply(returning_its_error)) is not None:
+            raise error
+    finally:
+        pool.kill()
 
 
 class _ForCaller(Exception):

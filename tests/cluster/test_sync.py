@@ -210,3 +210,31 @@ async def test_each_forked_worker_has_its_own_node_and_its_exit_loses_no_cast(
 
     await until(all_have_written)
     assert not list(temporary.iterdir())
+
+
+GEVENT = """
+from gevent import monkey
+monkey.patch_all()
+
+import asyncio, sys, gevent, barrel_p2p
+
+DESK = ("desk", "node1@127.0.0.1")
+cluster = barrel_p2p.sync.client(cookie=sys.argv[1], discovery_dir=sys.argv[2])
+views = [gevent.spawn(cluster.call, DESK, ("meet", 5), 30) for _ in range(5)]  # each waits for all the others
+assert len({view.get() for view in views}) == 1
+assert gevent.spawn(asyncio._get_running_loop).get() is None  # else Django's ORM refuses to work
+assert cluster.run(asyncio.to_thread(int, "7")) == 7
+cluster.close()
+cluster.cast(DESK, "before the exit")
+"""
+
+
+async def test_greenlets_of_gevent_call_at_once_and_see_no_event_loop(options: dict[str, Any]) -> None:
+    words = [sys.executable, "-c", GEVENT, options["cookie"], options["discovery_dir"]]
+    done = await asyncio.to_thread(subprocess.run, words, capture_output=True, text=True, timeout=60)
+    assert (done.returncode, done.stderr) == (0, "")
+
+    async def has_arrived() -> bool:
+        return bool(await call("desk", "notes") == ["before the exit"])
+
+    await until(has_arrived)
