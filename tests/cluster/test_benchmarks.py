@@ -89,3 +89,9 @@ def test_each_load_is_offered_and_a_rate_that_was_not_kept_is_marked(tmp_path: P
     assert [row["load"] for row in part["rows"]] == [0.5, 1, 3, 10]
     assert all(row["kept_rate"] for row in part["rows"] if row["offered"] >= row["load"])
     assert not any(row["kept_rate"] for row in part["rows"] if row["offered"] < 0.9 * row["load"])
+
+
+@pytest.mark.tools
+def test_every_channel_layer_delivers_to_both_groups(tmp_path: Path) -> None:
+    rows = measured("group_send.py", "--messages", "50", "--rounds", "1", into=tmp_path / "group_send.json")["rows"]
+    assert [row["channels"] for row in rows if row["system"] == "ours"] == [2, 100]

@@ -1,4 +1,4 @@
-"""The programs in ``examples/agents`` and ``examples/chat``, run as their tutorials say, while nodes stop and die."""
+"""The programs in ``examples/agents``, ``chat`` and ``channels``, run as their pages say, while nodes stop and die."""
 
 from __future__ import annotations
 
@@ -76,7 +76,7 @@ def programs(tmp_path: Path) -> Iterator[Programs]:
         programs.kill(name)
 
 
-@pytest.mark.parametrize(("name", "most"), [("agents", 60), ("chat", 50)])
+@pytest.mark.parametrize(("name", "most"), [("agents", 60), ("chat", 50), ("channels", 50)])
 def test_an_example_is_short(name: str, most: int) -> None:
     lines = [line for file in (ROOT / "examples" / name).glob("*.py") for line in file.read_text().splitlines()]
     assert 0 < len(lines) <= most
@@ -171,3 +171,40 @@ def test_the_chat_goes_on_in_a_browser_while_the_node_of_its_room_is_killed(prog
         expect(ben.locator("#online")).to_have_text("ben")
         expect(ben.locator("li")).to_have_count(0)
         expect(ann.locator("#online")).to_have_text("ann")
+
+
+def test_two_browsers_talk_through_channels_while_a_third_worker_is_killed(programs: Programs) -> None:
+    chromium = shutil.which("chromium")
+    if chromium is None:
+        pytest.skip("needs chromium: make chromium")
+    from playwright.sync_api import expect, sync_playwright
+
+    (programs.directory / "cookie").touch(0o600)
+    (programs.directory / "cookie").write_text("secret")
+    for name in NODES:  # each with a port of its own, so that the test chooses the worker of a browser
+        programs.start(name, "channels", "uvicorn", "chat:application", "--port", "0")
+
+    with sync_playwright() as driver:
+        options = ["--disable-background-networking", "--disable-gpu"]
+        browser = driver.chromium.launch(executable_path=chromium, args=options).new_context()
+        browser.set_default_timeout(60_000)
+        expect.set_options(timeout=60_000)
+        pages = [browser.new_page() for _ in NODES]
+        for name, page in zip(NODES, pages, strict=True):  # the others join through the first one
+            page.goto(f"{programs.url(name)}/tea")
+            expect(page.get_by_role("status")).to_have_text("connected")
+        lines = [f"line {number}" for number in range(4)]
+        for number, line in enumerate(lines):
+            if number == 1:
+                programs.kill(NODES[0])
+                del pages[0]
+            pages[number % 2].get_by_label("Message").fill(line)
+            pages[number % 2].get_by_label("Message").press("Enter")
+            for page in pages:
+                expect(page.locator("li")).to_have_text(lines[: number + 1])
+
+        for name in NODES[1:]:  # Ctrl-C, with a browser that is still there
+            before = len(programs.log(name))
+            programs.running[name].send_signal(signal.SIGINT)
+            programs.running[name].wait(60)
+            assert all(line.startswith("INFO:") for line in programs.log(name)[before:].splitlines())

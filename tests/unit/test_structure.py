@@ -14,7 +14,7 @@ PACKAGE = ROOT / "src" / "barrel_p2p"
 #: From the top to the bottom. Folders of one line don't know each other.
 FLOORS = [
     {"cli"},
-    {"web"},
+    {"web", "contrib"},
     {"testing", "tracing"},
     {"__init__"},
     {"observe", "sync"},
@@ -174,3 +174,8 @@ def test_what_differs_on_macos_is_in_one_file() -> None:
         r"\bos\.(fsync|fdatasync|sched_\w+|eventfd|pipe2|posix_f\w+)", but="support/platform.py"
     )
     assert not found, f"use support/platform.py: {found}"
+
+
+def test_the_adapters_use_only_the_public_api() -> None:
+    used = {module for path in (PACKAGE / "contrib").glob("*.py") for module in imports(path, types=True)}
+    assert {module for module in used if ".contrib." not in module} == {"barrel_p2p", "barrel_p2p.sync"}

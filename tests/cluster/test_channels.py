@@ -1,0 +1,204 @@
+"""The rules of Channels' specification of layers. Each layer here has a node of its own, as a worker has."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import re
+from contextlib import AsyncExitStack
+
+import pytest
+from asgiref.sync import async_to_sync
+from channels.exceptions import ChannelFull, MessageTooLarge
+from django.utils.safestring import mark_safe
+
+from barrel_p2p import ConfigError
+from barrel_p2p.contrib.channels import ChannelLayer
+from harness.async_tests import async_fixture
+from harness.waiting import LIMIT, until
+
+END = {"type": "end"}
+
+
+@async_fixture
+async def layers(tmp_path):
+    """Makes layers that know each other. Without ``name``, they are clients of the first one."""
+    async with AsyncExitStack() as stack:
+
+        async def make(count=2, **options):
+            found = {"cookie": "secret", "discovery_dir": tmp_path / "found"}
+            if "contact_nodes" not in options:
+                found |= {"name": "web-{slot}@127.0.0.1", "slots": 4, "data_dir": tmp_path / "web"}
+            made = [ChannelLayer(**found | options) for _ in range(count)]
+            for layer in made:
+                stack.push_async_callback(layer.close)
+                await layer.new_channel()
+            await until(lambda: all(knows(one, other.token) for one in map(state, made) for other in map(state, made)))
+            return made
+
+        yield make
+
+
+def state(layer):
+    return layer._layer._latest
+
+
+def knows(exchange, token):
+    return exchange.node.groups.members(exchange._address(token), scope="barrel_p2p_exchanges")
+
+
+async def take(layer, channel, count=1):
+    return [await asyncio.wait_for(layer.receive(channel), LIMIT) for _ in range(count)]
+
+
+async def has_nothing(sender, layer, channel):
+    """The messages of one sender keep their order, so nothing is still on its way before this one."""
+    await sender.send(channel, END)
+    return await take(layer, channel) == [END]
+
+
+async def test_messages_keep_their_values_and_their_order_across_channels_and_groups(layers):
+    here, there = await layers()
+    channel = await there.new_channel()
+    values = {"text": "é", "empty": "", "bytes": b"\xff", "int": -(2**63), "float": 0.1, "more": [{"a": None}, True]}
+    await here.send(channel, values | {"tuple": (1, 2), "html": mark_safe("<b>")})
+    assert await take(there, channel) == [values | {"tuple": [1, 2], "html": "<b>"}]
+
+    await there.group_add("room", channel)
+    message = {}
+    for message["number"] in range(60):
+        await (here.group_send("room", message) if message["number"] % 3 else here.send(channel, message))
+    assert await take(there, channel, 60) == [{"number": number} for number in range(60)]
+
+    large = {"floats": [0.5] * 249_990}
+    assert len(json.dumps(large, separators=",:")) <= 1_000_000
+    await here.group_send("room", large)
+    assert await take(there, channel) == [large]
+    for send, to in ((here.send, channel), (here.group_send, "room")):
+        with pytest.raises(MessageTooLarge):
+            await send(to, {"bytes": bytes(4 << 20)})
+        for wrong in ((to, "no dict"), (to, {"object": object()}), ("no name", END), ("n" * 101, END)):
+            with pytest.raises(TypeError):
+                await send(*wrong)
+    await here.send("n" * 100, END)
+    assert here.extensions == ["groups", "flush"] and here.group_expiry == 86_400
+    assert (here.ChannelFull, here.MessageTooLarge) == (ChannelFull, MessageTooLarge)
+
+
+async def test_a_full_channel_refuses_a_send_and_misses_the_messages_of_its_groups(layers):
+    here, there = await layers(capacity=2, channel_capacity={"big.*": 3, re.compile("tiny"): 1})
+    small, big = await there.new_channel(), await there.new_channel("big")
+    for channel in (small, big):
+        await there.group_add("room", channel)
+    for number in range(5):
+        await here.group_send("room", {"number": number})
+    for sender, channel in ((here, small), (here, big), (there, small)):
+        with pytest.raises(ChannelFull):
+            await sender.send(channel, END)
+    assert await take(there, small, 2) == [{"number": 0}, {"number": 1}] and await has_nothing(here, there, small)
+    assert len(await take(there, big, 3)) == 3 and await has_nothing(here, there, big)
+    await here.send("tiny", END)
+    with pytest.raises(ChannelFull):
+        await here.send("tiny", END)
+
+
+async def test_unread_messages_and_memberships_expire_and_are_forgotten(layers):
+    (layer,) = await layers(1, expiry=0.3, group_expiry=0.3, capacity=1)
+    channel = await layer.new_channel()
+    for member in (channel, "normal"):
+        await layer.group_add("room", member)
+        await layer.send(member, {"type": "old"})
+    exchange = state(layer)
+    await until(lambda: not (exchange.inboxes._queues or exchange._memberships() or exchange.normal_members))
+    await until(lambda: not exchange._will_sweep)
+    exchange.inboxes._expiry = LIMIT
+    await layer.group_send("room", {"type": "for nobody"})
+    assert await has_nothing(layer, layer, channel) and await has_nothing(layer, layer, "normal")
+
+
+async def test_any_worker_adds_and_discards_members_and_flushes_all(layers):
+    here, there = await layers()
+    (other,) = await layers(1, prefix="other")
+    members = [(layer, await layer.new_channel()) for layer in (here, there, there)]
+    stranger = await other.new_channel()
+    await other.group_add("room", stranger)
+    for _, channel in members * 2:
+        await here.group_add("room", channel)
+    await here.group_discard("unknown", members[0][1])
+    await here.group_discard("room", members[2][1])
+    await there.group_send("room", {"list": []})
+    for layer, channel in members[:2]:
+        (message,) = await take(layer, channel)
+        assert message == {"list": []}
+        message["list"].append("each member has a copy")
+    assert all([await has_nothing(there, *member) for member in members]) and await has_nothing(other, other, stranger)
+
+    for _, channel in members:
+        await here.send(channel, {"type": "before"})
+    await here.flush()
+    await here.group_send("room", {"type": "after"})
+    assert all([await has_nothing(here, *member) for member in members])
+
+
+async def test_each_message_of_a_normal_channel_waits_for_one_of_its_readers(layers):
+    sender, *workers = await layers(3)
+    done = []
+
+    async def work(layer):
+        while True:
+            done.append((await layer.receive("jobs"))["number"])
+
+    for number in range(10):
+        await sender.send("jobs", {"number": number})
+    readers = [asyncio.create_task(work(layer)) for layer in workers]
+    for layer in workers:
+        await layer.group_add("all", "jobs")
+    for number in range(10, 50):
+        await (sender.send("jobs", {"number": number}) if number % 2 else sender.group_send("all", {"number": number}))
+    await until(lambda: len(done) >= 50)
+    await sender.group_discard("all", "jobs")
+    await sender.group_send("all", {"number": -1})
+    await sender.send("jobs", {"number": 50})
+    await until(lambda: 50 in done)
+    assert sorted(done) == list(range(51))
+    for reader in readers:
+        reader.cancel()
+
+
+async def test_a_cancelled_reader_takes_nothing_and_a_stopped_worker_is_no_error(layers):
+    here, there = await layers()
+    channel = await there.new_channel()
+    reader = asyncio.create_task(there.receive(channel))
+    await asyncio.sleep(0)
+    state(there).inboxes.put([channel], b"\x80")  # an empty dict, which wakes the reader too late
+    reader.cancel()
+    assert await take(there, channel) == [{}] and not state(there).inboxes._readers
+    await there.close()
+    await here.send(channel, END)
+    await here.group_add("room", channel)
+
+
+async def test_blocking_code_of_a_client_sends_with_a_new_event_loop_each_time(layers):
+    (web,) = await layers(1)
+    (task,) = await layers(1, contact_nodes=["web-0@127.0.0.1"])
+    channel = await web.new_channel()
+
+    def view():
+        async_to_sync(task.group_add)("room", channel)
+        async_to_sync(task.group_send)("room", {"number": 1})
+        async_to_sync(task.send)(channel, {"number": 2})
+        own = async_to_sync(task.new_channel)()
+        async_to_sync(web.send)(own, END)
+        assert async_to_sync(task.receive)(own) == END
+        async_to_sync(task.group_send)("room", {"number": 3})
+        async_to_sync(task.close)()
+
+    await asyncio.to_thread(view)
+    assert await take(web, channel, 3) == [{"number": number} for number in (1, 2, 3)]
+
+
+def test_a_layer_whose_workers_would_each_be_alone_is_refused():
+    with pytest.raises(ConfigError, match="could not find each other"):
+        ChannelLayer(cookie="secret")
+    with pytest.raises(ConfigError, match="no option 'hosts'"):
+        ChannelLayer("web@127.0.0.1", hosts=[])
