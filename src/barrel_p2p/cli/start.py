@@ -30,7 +30,8 @@ With --app module:function it also runs your `async def function(node)` as a pro
 in the working directory and among the installed packages. The node stops when the function ends. The exit status is 0,
 the number that the function returns, or 1 if it crashes.
 
-With --app module:Class the node hosts that subclass of Entity.
+With --app module:Class the node hosts that subclass of Entity. Separate several classes with commas, as in
+shop:Cart,Order,billing:Account.
 """
 EXAMPLES = (
     "barrel start bob@127.0.0.1",
@@ -73,7 +74,26 @@ def run(arguments: argparse.Namespace) -> int:
 # --- the app ----------------------------------------------------------------------------------------------------------
 
 
-def _find_app(path: str, source: str) -> App:
+def _find_app(paths: str, source: str) -> App:
+    found: dict[str, Any] = {}
+    module_name = ""
+    for part in map(str.strip, paths.split(",")):
+        path = f"{module_name}:{part}" if module_name and ":" not in part else part
+        found[path] = _find(path, source)
+        module_name = path.partition(":")[0]
+    for path, function in found.items():
+        if isinstance(function, type) and issubclass(function, Entity):
+            continue
+        if len(found) > 1:
+            raise Usage(f"{source}: {path} is no subclass of Entity, and only such classes can be listed together")
+        if not inspect.iscoroutinefunction(function):
+            raise Usage(f"{source}: {path} must be an `async def {path.partition(':')[2]}(node)`, not {function!r:.60}")
+        app: App = function
+        return app
+    return _hosting(list(found.values()))
+
+
+def _find(path: str, source: str) -> Any:
     module_name, colon, function_name = path.partition(":")
     if not colon or not module_name or not function_name:
         raise Usage(f"{source}: {path!r} must be module:function, such as shop:main")
@@ -96,17 +116,13 @@ def _find_app(path: str, source: str) -> App:
         ]
         hint = nearest(function_name, known) if known else ", nor any async function"
         raise Usage(f"{source}: module {module_name} has no {function_name!r}{hint}")
-    if isinstance(function, type) and issubclass(function, Entity):
-        return _hosting(function)
-    if not inspect.iscoroutinefunction(function):
-        raise Usage(f"{source}: {path} must be an `async def {function_name}(node)`, not {function!r:.60}")
-    found: App = function
-    return found
+    return function
 
 
-def _hosting(kind: type[Entity]) -> App:
+def _hosting(kinds: list[type[Entity]]) -> App:
     async def host(node: Node) -> None:
-        node.entities.register(kind)
+        for kind in kinds:
+            node.entities.register(kind)
         while True:
             await receive()
 

@@ -44,7 +44,7 @@ class CommandOptions:
     """The node's name, for ``barrel start`` without NAME."""
     app: str | None = None
     """``module:function`` that ``barrel start`` runs as a process of the node: ``async def function(node)``. The node
-    ends with it. Or ``module:Class``, a subclass of ``Entity`` that the node hosts."""
+    ends with it. Or ``module:Class,Class``, subclasses of ``Entity`` that the node hosts."""
     log_level: Literal["debug", "info", "warning", "error"] = "info"
     """The lowest level that ``barrel start`` logs: ``debug``, ``info``, ``warning`` or ``error``. Other commands log
     only with ``--log-level``."""

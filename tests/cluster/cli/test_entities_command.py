@@ -127,3 +127,12 @@ def test_init_lets_a_new_cluster_save(shell: Shell) -> None:
     assert shell.run("entities", "init", BOB, "--as", OPS) == "the cluster is initialized\n"
     assert add(shell, BOB, '"ann"', "1") == "[1]\n"
     assert "already" in shell.run("entities", "init", BOB, "--as", OPS)
+
+
+def test_an_app_may_be_several_classes_of_several_modules(shell: Shell, tmp_path) -> None:
+    for module, names in (("store", ("Order", "Stock")), ("billing", ("Account",))):
+        classes = "".join(f"class {name}(Entity):\n    kind = {name.lower()!r}\n" for name in names)
+        (tmp_path / f"{module}.py").write_text(f"from barrel_p2p import Entity\n{classes}")
+    shell.start(node := "host@127.0.0.1", "--app", "store:Order,Stock,billing:Account", "--admin-nodes", OPS)
+    for kind in ("order", "stock", "account"):
+        assert node in shell.run("entities", "hosts", node, kind, "--as", OPS)

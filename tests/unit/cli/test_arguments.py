@@ -53,6 +53,7 @@ def test_the_list_of_commands(capsys: pytest.CaptureFixture[str]) -> None:
         (["call", "a@h", "m"], "a MODULE and a FUNCTION are needed"),
         (["ping", "a@h", "--cookie", ""], "--cookie: must not be empty\n"),
         (["start", "a@127.0.0.1", "--app", "workers:nosuch"], "has no 'nosuch'; there are work, more\n"),
+        (["start", "a@127.0.0.1", "--app", "workers:work,more"], "workers:work is no subclass of Entity"),
         (["keys", "pin", "a@h", "xyz"], "not a hexadecimal number"),
     ],
 )
