@@ -28,7 +28,7 @@ class Agent(Entity):
 
     @method
     async def status(self):
-        return {"thinking": any(not task.done() for task in self.tasks), "history": self.history}
+        return {"thinking": any(not task.done() for task in self.tasks), "history": self.history, "pid": os.getpid()}
 
     @method
     async def cancel(self):

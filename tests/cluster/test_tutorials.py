@@ -104,18 +104,22 @@ def test_the_web_service_keeps_its_cart_when_its_node_is_killed(tmp_path: Path) 
             urls[port] = next(line for line in server.stdout if "Uvicorn running" in line).split()[4]
 
         def post(port: str, path: str) -> Any:
-            """The answer, or None for status 503."""
+            """The answer, the reason of a refusal, or None for status 503."""
             try:
                 with urllib.request.urlopen(urls[port] + path, data=b"", timeout=60) as answer:
                     return json.load(answer)
             except urllib.error.HTTPError as error:
                 with error:
+                    if error.code == 409:
+                        return json.load(error)["detail"]
                     assert error.code == 503
                 return None
 
         *before, (_, path, promised) = re.findall(r"localhost:(\d+)(\S+)\n(.*)", session)
         answers = [post(port, path) for port, path, _ in before]
         assert [answer["items"] for answer in answers] == [json.loads(shown)["items"] for *_, shown in before]
+
+        assert post(*before[0][:2]) == "the cart has tea already"
 
         doomed = ports[answers[-1]["node"]]
         servers[doomed].kill()

@@ -93,15 +93,18 @@ def test_an_agent_streams_through_an_update_and_wakes_after_a_restart(programs: 
 
     def status(url: str) -> Any:
         with urllib.request.urlopen(f"{url}/ann/status", timeout=90) as answer:
-            return json.load(answer)
+            found = json.load(answer)
+        pids.append(found.pop("pid"))
+        return found
 
+    pids: list[int] = []
     urls = start(*NODES)
     home = programs.owner("agent", "ann")
     front, other = (urls[name] for name in NODES if name != home)
 
     with post(f"{front}/ann/ask", question="on " * 2000) as answer:
         assert answer.read(4) == b"You "
-        assert status(other) == {"thinking": True, "history": []}
+        assert status(other) == {"thinking": True, "history": []} and pids == [programs.running[home].pid]
         with post(f"{other}/ann/cancel") as cancelled:
             assert json.load(cancelled) == {"cancelled": 1}
         assert len(answer.read()) < 6000
