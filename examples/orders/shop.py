@@ -1,0 +1,28 @@
+"""Places 300 orders, and then counts the money and the stock."""
+
+import asyncio
+from collections import Counter
+
+from orders import Balance, Order
+
+import barrel_p2p
+
+CUSTOMERS = ("ann", "ben", "cem", "dee")
+
+
+async def buy(number: int) -> str:
+    await asyncio.sleep(number / 20)
+    return await Order.ref(f"order-{number}", timeout=120, request_id="place").place(CUSTOMERS[number % 4], "tea", 10)
+
+
+async def main() -> None:
+    async with barrel_p2p.client(contact_nodes=["one@127.0.0.1", "two@127.0.0.1", "three@127.0.0.1"]):
+        for key, amount in {"tea": 200, "ann": 100, "ben": 900, "cem": 900, "dee": 900}.items():
+            await Balance.ref(key, timeout=120, request_id="opening").add(amount)
+        print("the shop is open", flush=True)
+        orders = Counter(await asyncio.gather(*map(buy, range(300))))
+        tea, *money = [await Balance.ref(key, timeout=120).add(0) for key in ("tea", *CUSTOMERS)]
+        print(f"{orders['paid']} orders are paid, {200 - tea} teas are gone, and customers spent {2800 - sum(money)}")
+
+
+asyncio.run(main())
