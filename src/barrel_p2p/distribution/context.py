@@ -18,7 +18,7 @@ from barrel_p2p.distribution.remote.exports import Exports
 from barrel_p2p.metrics.telemetry import Telemetry
 from barrel_p2p.options import Options
 from barrel_p2p.process.runtime import Runtime
-from barrel_p2p.support.clock import Clock
+from barrel_p2p.support.clock import Calendar, Clock
 from barrel_p2p.term.codec import Codec
 from barrel_p2p.term.types import Atom
 
@@ -58,6 +58,9 @@ class ServiceContext(Clock, Protocol):
     def disk(self) -> Disk: ...
 
     # --- time and deferred work -------------------------------------------------------------------------------------
+
+    @property
+    def calendar(self) -> Calendar: ...
 
     def wall_ms(self) -> int:
         """Return the wall time in Unix milliseconds. It can jump."""

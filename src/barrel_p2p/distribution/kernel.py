@@ -45,7 +45,7 @@ from barrel_p2p.process.gen_server import GenServer
 from barrel_p2p.process.process import BoundedProcess
 from barrel_p2p.process.runtime import Runtime
 from barrel_p2p.support import log_limit
-from barrel_p2p.support.clock import Timer
+from barrel_p2p.support.clock import Calendar, Timer
 from barrel_p2p.term.types import Atom, Reference
 
 log = logging.getLogger("barrel_p2p.node")
@@ -83,6 +83,7 @@ class Kernel:
         disk: Disk,
         rng: Random,
         wall_ms: Callable[[], int],
+        calendar: Calendar,
         references: Callable[[Reference], Callable[[], Reference]],
     ) -> None:
         self.name: Final = name
@@ -91,6 +92,7 @@ class Kernel:
         self.disk: Final = disk
         self.rng: Final = rng
         self.wall_ms: Final = wall_ms
+        self.calendar: Final = calendar
         self.carrier: Final = carrier
         self.exports: Final = exports
         self.telemetry: Final = telemetry
@@ -98,6 +100,7 @@ class Kernel:
         self.runtime: Final = Runtime(name, creation, references=references)
         self.runtime.worker_count = options.offload_workers
         self.runtime.tracing = propagation
+        self.runtime.calendar = calendar
         self.connections: Final = Connections(name, options, self.codec, carrier, rng)
         self.kept_peers: Final = KeptPeers(self.connections)
         self.spawner: Final = Spawner(self.runtime, options.codec(), exports, self.connections, propagation)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import random
 import time
 from collections.abc import Callable
@@ -14,6 +15,7 @@ from barrel_p2p.disk.disk import Disk, LocalDisk
 from barrel_p2p.distribution.connect.carrier import Carrier
 from barrel_p2p.distribution.connect.handshake_counts import HandshakeCounts
 from barrel_p2p.options import Address, Options
+from barrel_p2p.support.clock import Calendar
 from barrel_p2p.term.types import Atom, Reference
 
 
@@ -24,6 +26,8 @@ class Environment(Protocol):
     def rng(self) -> random.Random: ...
 
     def wall_ms(self) -> int: ...
+
+    def calendar(self) -> Calendar: ...
 
     def references(self, model: Reference) -> Callable[[], Reference]:
         """Return a function that makes random references like ``model``."""
@@ -48,6 +52,9 @@ class LocalEnvironment:
 
     def wall_ms(self) -> int:
         return wall_ms()
+
+    def calendar(self) -> Calendar:
+        return Calendar(asyncio.get_running_loop(), self.wall_ms)
 
     def references(self, model: Reference) -> Callable[[], Reference]:
         return ReferenceMaker(model)

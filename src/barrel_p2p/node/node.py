@@ -162,6 +162,7 @@ class Node:
             disk=disk,
             rng=environment.rng,
             wall_ms=environment.wall_ms,
+            calendar=environment.calendar(),
             references=environment.references,
         )
         self._set_running(kernel.runtime)

@@ -27,6 +27,8 @@ from barrel_p2p.process.reasons import KILL, NOPROC, NORMAL, SHUTDOWN, reason_of
 from barrel_p2p.process.signals import Remote, Signals, is_answer, name_on_node
 from barrel_p2p.process.task import new_task
 from barrel_p2p.process.traced import Tracing
+from barrel_p2p.support.clock import Clock, LoopClock
+from barrel_p2p.support.clock import Timer as Handle
 from barrel_p2p.support.reason_text import reason_text
 from barrel_p2p.support.shown import Shown
 from barrel_p2p.term.types import Atom, Pid, Reference
@@ -65,6 +67,7 @@ class Runtime(Signals):
         "_newborn",
         "_task_options",
         "aliases",
+        "calendar",
         "creation",
         "deadlines",
         "exit_grace",
@@ -119,13 +122,14 @@ class Runtime(Signals):
         self.tracing = Tracing()
         #: The I/O server of this node, the default group leader.
         self.user: Pid | None = None
-        self.timers: dict[asyncio.TimerHandle, None] = {}
+        self.timers: dict[Handle, None] = {}
         #: The timers that a process has set for itself. Only processes whose work goes on elsewhere have an entry.
         self.own_timers: dict[Pid, dict[Timer, None]] = {}
         #: The worker processes of ``offload``, once it was used.
         self.workers: Workers | None = None
         self.worker_count: int | None = None  # see the option ``offload_workers``
         self.loop: Final = asyncio.get_running_loop()
+        self.calendar: Clock = LoopClock(self.loop)  # the clock of ``own_timers``
         self.deadlines: Final = Deadlines(self.loop)
         #: The thread that runs the event loop.
         self.thread = get_ident()

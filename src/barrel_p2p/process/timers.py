@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import asyncio
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 from barrel_p2p.errors import NoProc
 from barrel_p2p.process.current import current_process
 from barrel_p2p.process.threads import loop_only
+from barrel_p2p.support.clock import Timer as Handle
 from barrel_p2p.term.types import Pid
 
 if TYPE_CHECKING:
@@ -19,17 +19,24 @@ if TYPE_CHECKING:
 class Timer:
     """A message that ``send_after`` will send."""
 
-    __slots__ = ("_handle", "_own", "_runtime", "has_fired", "message")
+    __slots__ = ("_due", "_handle", "_own", "_runtime", "has_fired", "message")
 
     def __init__(self, runtime: Runtime, seconds: float, to: Any, message: Any, setter: Pid | None = None) -> None:
         self._runtime = runtime
         self.message = message
         self.has_fired = False
-        self._handle: asyncio.TimerHandle | None = runtime.loop.call_later(seconds, self._fire, to)
-        runtime.timers[self._handle] = None
         self._own = runtime.own_timers.get(to) if type(to) is Pid and to == setter else None
-        if self._own is not None:
+        self._due = self._now() + seconds
+        self._handle: Handle | None
+        if self._own is None:
+            self._handle = runtime.loop.call_later(seconds, self._fire, to)
+        else:
+            self._handle = runtime.calendar.call_at(self._due, self._fire, to)
             self._own[self] = None
+        runtime.timers[self._handle] = None
+
+    def _now(self) -> float:
+        return self._runtime.loop.time() if self._own is None else self._runtime.calendar.now()
 
     def _fire(self, to: Any) -> None:
         self.has_fired = True
@@ -47,9 +54,9 @@ class Timer:
     def cancel(self) -> float | None:
         """Don't send the message. The result is as for ``cancel_timer``."""
         handle = self._handle
-        if handle is None or handle.cancelled():
+        if handle is None or handle not in self._runtime.timers:  # a node that stops cancels all
             return None
-        left = max(0.0, handle.when() - self._runtime.loop.time())
+        left = max(0.0, self._due - self._now())
         handle.cancel()
         self._forget()
         return left

@@ -84,3 +84,22 @@ class Timers:
     def _fire(self, name: Hashable, callback: Callable[..., Any], args: tuple[Any, ...]) -> None:
         del self._running[name]
         callback(*args)
+
+
+class Calendar(LoopClock):
+    """The clock of a program's own plans: reminders, schedules, and the timers and idle timeouts of entities.
+
+    It shows the time of the node. Only the test kit has one that skips ahead.
+
+    Attributes:
+        skips_until_ms: It is about to reach this wall time.
+    """
+
+    skips_until_ms = 0
+
+    def __init__(self, loop: asyncio.AbstractEventLoop, wall_ms: Callable[[], int]) -> None:
+        super().__init__(loop)
+        self._wall_ms = wall_ms
+
+    def wall_ms(self) -> int:
+        return self._wall_ms()

@@ -6,6 +6,7 @@ import asyncio
 import tempfile
 from collections.abc import Iterable
 from contextlib import AsyncExitStack
+from math import inf
 from pathlib import Path
 from types import TracebackType
 from typing import Any
@@ -163,6 +164,23 @@ class LocalCluster:
     def heal(self) -> None:
         """End all partitions. The nodes find each other again by themselves, which can take some seconds."""
         self._outages.heal()
+
+    async def advance(self, seconds: float) -> None:
+        """Run the reminders, schedules, timers of entities and idle timeouts of so many seconds, in their order.
+
+        ::
+
+            await Cart.ref("ann").add("tea")
+            await cluster.advance(86_400)  # the cart expires
+
+        Leases, timeouts of calls, ``asyncio.sleep`` and ``time.time`` keep the real time.
+
+        Raises:
+            ValueError: ``seconds`` is no number from 0 on.
+        """
+        if not isinstance(seconds, (int, float)) or not 0 <= seconds < inf:
+            raise ValueError(f"the clock only goes forward, by a number of seconds, not by {seconds!r:.100}")
+        await self._outages.calendar().advance(seconds, self.nodes)
 
     def _new_node(self, name: str, options: dict[str, Any]) -> Node:
         assert self._directory is not None, "use the cluster in `async with`"

@@ -26,6 +26,7 @@ from barrel_p2p.options import Address, Options, Way
 from barrel_p2p.process.current import caller_in
 from barrel_p2p.process.reasons import KILLED
 from barrel_p2p.term.types import Atom
+from barrel_p2p.testing.calendar import SkippingCalendar
 
 SO_ATTACH_FILTER: Final = 26
 LOAD_HALF_WORD, JUMP_IF_EQUAL, RETURN = 0x28, 0x15, 0x06  # instructions of classic BPF
@@ -39,6 +40,11 @@ class Outages(LocalEnvironment):
         self._carriers: dict[Atom, _Breakable] = {}  # of the latest run of each node
         self._cuts: set[frozenset[Atom]] = set()
         self._healed = asyncio.Event()
+        self._calendar: SkippingCalendar | None = None
+
+    def calendar(self) -> SkippingCalendar:
+        self._calendar = self._calendar or SkippingCalendar(asyncio.get_running_loop())
+        return self._calendar
 
     def carrier(self, name: Atom, options: Options, *args: Any) -> Carrier:
         carrier = (_Tcp if options.over_tcp else _Quic)(name, options, *args)

@@ -71,7 +71,7 @@ class Reminders:
             NotConnected: This is a client without ``contact_nodes`` that has not joined a cluster.
         """
         _check_name("name of a schedule", name)
-        times = timetable(cron, seconds, timezone, self._context.wall_ms())
+        times = timetable(cron, seconds, timezone, self._context.calendar.wall_ms())
         count = _count_arguments(function, (0, 1), "the time of the run, or nothing")
         run: Callable[..., Any] = function
         service, progress = self._service, self._service.runner.progress
@@ -137,7 +137,7 @@ class Reminders:
         """Set a reminder for ``seconds`` from now, as ``remind`` does."""
         if seconds.__class__ not in (int, float):
             raise ValueError(f"seconds must be a number, not {seconds!r:.100}{advice_for(seconds)}")
-        await self.remind(key, self._context.wall_ms() / 1000 + seconds, payload)
+        await self.remind(key, self._context.calendar.wall_ms() / 1000 + seconds, payload)
 
     async def cancel(self, key: Any) -> None:
         """Remove a reminder, even if it is not known here yet. A reminder that is just firing may still arrive.

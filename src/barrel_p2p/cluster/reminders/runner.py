@@ -96,7 +96,7 @@ class Runner(Driver):
             is_ready=self._is_ready,
             is_claimed=lambda index: any(each.node != context.name for each in registry.lookup(_claim(index))),
         )
-        super().__init__(self._machine, context)
+        super().__init__(self._machine, context.calendar)
         self._context = context
         self._copy = copy
         self._registry = registry
@@ -167,7 +167,9 @@ class Runner(Driver):
         kind = kind_of(key)
         if kind is None:
             return False
-        return kind in self._work or kind.startswith(OURS) or self._marked_until(kind) > self._context.wall_ms()
+        return (
+            kind in self._work or kind.startswith(OURS) or self._marked_until(kind) > self._context.calendar.wall_ms()
+        )
 
     def is_near_miss(self, key: Any) -> bool:
         """Whether a reminder has no function, but seems to be meant for one."""
@@ -190,6 +192,10 @@ class Runner(Driver):
                 next_run = None if at_ms is None else datetime.fromtimestamp(at_ms / 1000, UTC)
                 found.append(ScheduleInfo(key[0].removeprefix(SCHEDULE), str(when[node]), next_run, node))
         return found
+
+    def work_in_progress(self) -> list[Hashable]:
+        """What the test clock waits for."""
+        return [(self, index) for index in self._attempts] + ([self] if self._changed else [])
 
     def _marked_until(self, kind: str) -> int:
         mark = self._copy.find(term_key((MARK, kind)))
@@ -258,7 +264,7 @@ class Runner(Driver):
     def _review(self, work: Work) -> None:
         """Do what depends on the wall clock, and not on a change of the map."""
         self._timers.start(("review", work.kind), REVIEW_S, self._review, work)
-        wall_ms = self._context.wall_ms()
+        wall_ms = self._context.calendar.wall_ms()
         if isinstance(work, Schedule):
             if not any(self._is_old(span.entry) for span in self.progress.spans(work.kind)):
                 self._update(work, work.index(None))
@@ -271,7 +277,7 @@ class Runner(Driver):
     # --- running ------------------------------------------------------------------------------------------------------
 
     def _handle(self, event: Any) -> Sequence[Any]:
-        return self._machine.handle(event, now=self._context.now(), wall_ms=self._context.wall_ms())
+        return self._machine.handle(event, now=self._clock.now(), wall_ms=self._context.calendar.wall_ms())
 
     def _perform(self, action: Any) -> None:
         match action:

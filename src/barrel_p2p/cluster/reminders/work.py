@@ -99,7 +99,7 @@ class Handler(Work):
         assert entry is not None
         at_ms, payload, version = entry.value
         if not is_parked(entry):
-            self._copy.put(entry.key, parked(at_ms, self._context.wall_ms()), payload, version)
+            self._copy.put(entry.key, parked(at_ms, self._context.calendar.wall_ms()), payload, version)
             return None
         codec = self._context.codec
         key, payload = codec.decode(codec.encode((entry.key, payload)))  # the function may change its copy
@@ -127,14 +127,14 @@ class Schedule(Work):
         self._progress = progress
         self._name = name
         self._function = function
-        self._since_ms = context.wall_ms()
+        self._since_ms = context.calendar.wall_ms()
         self._owned_ms: int | None = None  # since when this node is the owner
 
     def note_owner(self, is_ours: bool) -> None:
         if not is_ours:
             self._owned_ms = None
         elif self._owned_ms is None:
-            self._owned_ms = self._context.wall_ms()
+            self._owned_ms = self._context.calendar.wall_ms()
 
     def index(self, key: Any) -> Hashable:
         return term_key((self.kind,))
@@ -149,7 +149,7 @@ class Schedule(Work):
         return Job(self.kind, index, partition((self.kind,)), at_ms, tuple((*span[:2], span.next_ms) for span in spans))
 
     def begin(self, index: Hashable) -> Call | None:
-        spans, wall_ms = self._spans(), self._context.wall_ms()
+        spans, wall_ms = self._spans(), self._context.calendar.wall_ms()
         for span in self._progress.spans(self.kind):
             if span not in spans:
                 self._copy.remove_fired(span.entry)
@@ -203,7 +203,9 @@ class Schedule(Work):
     def _spans(self) -> list[Span]:
         """A time far ahead was written by a wrong clock, and must not stop the schedule until then."""
         return [
-            span for span in self._progress.spans(self.kind) if span.done_ms <= self._context.wall_ms() + MAKE_UP_MS
+            span
+            for span in self._progress.spans(self.kind)
+            if span.done_ms <= self._context.calendar.wall_ms() + MAKE_UP_MS
         ]
 
     def _record(self, since_ms: int, done_ms: int) -> None:
@@ -212,4 +214,4 @@ class Schedule(Work):
 
     def _put(self, since_ms: int, done_ms: int, next_ms: int) -> None:
         # A late run keeps its exact time. An entry counts as parked until that time is a year before the write.
-        self._copy.put((self.kind, since_ms), parked(next_ms, self._context.wall_ms() - YEAR_MS // 2), done_ms)
+        self._copy.put((self.kind, since_ms), parked(next_ms, self._context.calendar.wall_ms() - YEAR_MS // 2), done_ms)

@@ -9,11 +9,22 @@ from __future__ import annotations
 from collections.abc import Callable, Hashable
 from functools import lru_cache, wraps
 from hashlib import blake2b
+from itertools import count
 from math import ceil, inf
 from typing import Any, Final
 
 from barrel_p2p.distribution.context import ServiceContext
-from barrel_p2p.entities.atomic.running import AGAIN, ATOMIC, ID_BYTES, LONGEST_S, NOT_ATOMIC, Running, running
+from barrel_p2p.entities.atomic.running import (
+    AGAIN,
+    ATOMIC,
+    ID_BYTES,
+    LONGEST_S,
+    NOT_ATOMIC,
+    Running,
+    Terms,
+    encode_terms,
+    running,
+)
 from barrel_p2p.entities.keys import Key
 from barrel_p2p.errors import CallError, CallTimeout, NodeDown, NoProc, Refused, StateUnavailable
 from barrel_p2p.process.call import GEN_CALL, gen_call
@@ -42,33 +53,40 @@ class AtomicCalls:
     def __init__(self, context: ServiceContext) -> None:
         self._context = context
         self._runtime = context.runtime
+        self._prefix = context.rng.randbytes(ID_BYTES - 6)
+        self._numbers = count()
         self._done: dict[Hashable, list[bytes]] = {}  # by entity
 
     async def call(
         self, to: ServerName, request: Any, names: tuple[str, ...], timeout: float | None, given: Any
     ) -> Any:
-        context, parent = self._context, _parent_of(given)
+        context, parent = self._context, None if given is None else _parent_of(given)
         address = to.name[0], term_key(to.name[1])
-        id_, arguments = self._identify(request, given, parent)
+        if given is None:
+            id_, arguments = self._prefix + next(self._numbers).to_bytes(6), b""
+        else:
+            id_, arguments = _identify(request, given, parent)
         is_outside = given is not None if parent is None else parent.terms.is_outside
         is_first = parent is None or parent.terms.is_first
-        timeout = None if timeout == inf else timeout
-        deadline = context.now() + (WITHOUT_TIMEOUT_S if timeout is None else timeout)
-        left, pause, done = timeout, FIRST_PAUSE_S, list[bytes]()
+        left = timeout = None if timeout == inf else timeout
+        pinned_s = WITHOUT_TIMEOUT_S if timeout is None else timeout
+        deadline, pause = context.now() + pinned_s, FIRST_PAUSE_S
+        pinned_s += MARGIN_S
+        terms = Terms(id_, arguments, is_outside, is_first, 1, [])
         if parent is not None:
+            pinned_s += max(parent.pinned_until - context.now(), 0)
             await parent.entity.record(max_age_s=MARGIN_S / 2)  # A successor may have made and forgotten this call.
+        terms.pinned_s = min(max(ceil(pinned_s), 1), LONGEST_S)
         try:
             while True:
-                done += self._done.pop(address, ())
-                now = context.now()
-                pinned_s = deadline - now + (MARGIN_S if parent is None else max(parent.pinned_until - now, MARGIN_S))
-                terms = id_, given, arguments, is_outside, is_first, min(max(ceil(pinned_s), 1), LONGEST_S), done
+                terms.done += self._done.pop(address, ())
+                sent = ATOMIC, (encode_terms(terms), given), request
                 try:
-                    reply = await gen_call(GEN_CALL, to, (ATOMIC, terms, request), left, self._runtime, names)
+                    reply = await gen_call(GEN_CALL, to, sent, left, self._runtime, names)
                     break
                 except CallError as error:
                     if isinstance(error, Refused) and is_word(error.reason, NOT_ATOMIC):
-                        if given is None and is_first:
+                        if given is None and terms.is_first:
                             return await gen_call(GEN_CALL, to, request, left, self._runtime, names)
                         raise _not_atomic(to) from None
                     if not _is_passing(error):
@@ -77,24 +95,17 @@ class AtomicCalls:
                     wait = pause * (1 + context.rng.random()) / 4
                     if context.now() + wait >= deadline:
                         raise _gave_up(to, error) from error.__cause__
-                    is_first = is_first and isinstance(error, Refused)
+                    terms.is_first &= isinstance(error, Refused)
                 await context.sleep(wait)
                 left = None if timeout is None else max(round(deadline - context.now(), 2), 0.01)
         except BaseException:
-            self.acknowledge(address, done)
+            self.acknowledge(address, terms.done)
             raise
-        if is_first and parent is None:
+        if terms.is_first and parent is None:
             self.acknowledge(address, [id_])
-        elif is_first and parent is not None:
+        elif terms.is_first and parent is not None:
             parent.nested.append((address, id_))
         return reply
-
-    def _identify(self, request: Any, given: Any, parent: Running | None) -> tuple[bytes, bytes]:
-        """The id of a call and the digest of its arguments. Two entities may derive ids from the same outside id."""
-        if given is None:
-            return _digest(self._runtime.reference()._etf), b""
-        scope = () if parent is None else (parent.entity.kind, parent.entity.key.row())
-        return _digest(canonical((scope, given))), _digest(canonical(request))[:8]
 
     def acknowledge(self, address: Hashable, ids: list[bytes]) -> None:
         """Tell an entity with the next call that nobody will repeat these calls."""
@@ -105,13 +116,19 @@ class AtomicCalls:
                 self._done = dict(list(self._done.items())[MAX_KEYS // 2 :])
 
 
+def _identify(request: Any, given: Any, parent: Running | None) -> tuple[bytes, bytes]:
+    """The id of a call and the digest of its arguments. Two entities may derive ids from the same outside id."""
+    scope = () if parent is None else (parent.entity.kind, parent.entity.key.row())
+    return _digest(canonical((scope, given))), _digest(canonical(request))[:8]
+
+
 def _digest(data: bytes) -> bytes:
     return blake2b(data, digest_size=ID_BYTES).digest()
 
 
 def _parent_of(given: Any) -> Running | None:
     """The atomic method that makes this call, if it has derived the id from its own."""
-    parent = None if given is None else running.get()
+    parent = running.get()
     if parent is None or not parent.is_open or parent.entity.process is not current.get():
         return None
     own = parent.request_id

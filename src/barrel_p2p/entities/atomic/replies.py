@@ -34,6 +34,8 @@ def with_room(
     done, is_crowded = set(terms.done), len(replies) >= MAX_PINNED
     outside, pinned, size = int(terms.is_outside), 0, 0
     for id_, reply in replies.items():
+        if reply.until_ms <= wall_ms:
+            continue
         if reply.pinned_s and (
             id_ in done
             or pins.setdefault(id_, now + reply.pinned_s) <= now
@@ -51,7 +53,7 @@ def with_room(
             outside, size = outside - 1, size - len(kept.pop(id_).value)
             if outside <= MAX_OUTSIDE and size <= MAX_BYTES:
                 break
-    if len(pins) > 2 * pinned:
+    if len(pins) > 2 * pinned + 8:
         for id_ in pins.keys() - kept.keys():
             del pins[id_]
     return kept if pinned < MAX_PINNED and size <= MAX_BYTES else None

@@ -1,15 +1,16 @@
 """The form of an atomic call, and what its method has done so far.
 
-The request is ``{'$atomic', Terms, Request}``, where ``Terms`` is a tuple of the fields of that class.
+The request is ``{'$atomic', {Terms, Given}, Request}``. ``Terms`` is that class in MessagePack, and ``Given`` is the id
+as the program has given it, or None.
 """
 
 from __future__ import annotations
 
 import asyncio
 from contextvars import ContextVar
-from typing import Any, Final, NamedTuple, Protocol
+from typing import Annotated, Any, Final, Protocol
 
-from msgspec import Struct, field
+from msgspec import DecodeError, Meta, Struct, field, msgpack
 
 from barrel_p2p.entities.keys import Key
 from barrel_p2p.entities.record.record import Change, Record
@@ -23,12 +24,11 @@ ID_BYTES: Final = 16
 LONGEST_S: Final = 1 << 40
 
 
-class Terms(NamedTuple):
+class Terms(Struct, array_like=True, gc=False):
     """What a caller says about its call.
 
     Attributes:
         id: The same in each repetition.
-        given: The id as the program has given it, or None.
         arguments: A digest of the request, if the id was given.
         is_outside: The id may be used again after this caller has ended.
         is_first: No other copy of this call can be under way.
@@ -36,13 +36,16 @@ class Terms(NamedTuple):
         done: The ids of earlier calls to the key that nobody will repeat.
     """
 
-    id: bytes
-    given: Any
-    arguments: bytes
+    id: Annotated[bytes, Meta(min_length=ID_BYTES, max_length=ID_BYTES)]
+    arguments: Annotated[bytes, Meta(max_length=ID_BYTES)]
     is_outside: bool
     is_first: bool
-    pinned_s: int
+    pinned_s: Annotated[int, Meta(gt=0, le=LONGEST_S)]
     done: list[bytes]
+
+
+encode_terms: Final = msgpack.Encoder().encode
+_decode_terms: Final = msgpack.Decoder(Terms).decode
 
 
 def is_atomic(request: Any) -> bool:
@@ -50,19 +53,10 @@ def is_atomic(request: Any) -> bool:
 
 
 def read_terms(term: Any) -> Terms | None:
-    if type(term) is not tuple or len(term) < len(Terms._fields):
+    try:
+        return _decode_terms(term[0]) if type(term) is tuple and len(term) == 2 else None
+    except (DecodeError, TypeError, ValueError):
         return None
-    terms = Terms(*term[: len(Terms._fields)])
-    is_valid = (
-        type(terms.id) is type(terms.arguments) is bytes
-        and len(terms.id) == ID_BYTES >= len(terms.arguments)
-        and type(terms.is_outside) is type(terms.is_first) is bool
-        and type(terms.pinned_s) is int
-        and 0 < terms.pinned_s <= LONGEST_S
-        and type(terms.done) is list
-        and all(type(each) is bytes for each in terms.done)
-    )
-    return terms if is_valid else None
 
 
 class RunningEntity(Protocol):
@@ -88,6 +82,7 @@ class Running(Struct):
 
     entity: RunningEntity
     terms: Terms
+    given: Any
     pinned_until: float
     changes: list[Change] = field(default_factory=list)
     nested: list[tuple[Any, bytes]] = field(default_factory=list)
@@ -97,7 +92,7 @@ class Running(Struct):
 
     @property
     def request_id(self) -> Any:
-        return self.terms.id.hex() if self.terms.given is None else self.terms.given
+        return self.terms.id.hex() if self.given is None else self.given
 
 
 #: The tasks that a method starts inherit it.

@@ -90,20 +90,22 @@ class AtomicMethods:
         except BarrelError as error:
             is_passing = terms is not None and isinstance(error, (StateUnavailable, StaleEpoch))
             return error if isinstance(error, Refused) else Refused((AGAIN, str(error)) if is_passing else str(error))
-        now, kept = self._context.now(), None
+        now, kept, given = self._context.now(), None, term and term[1]
         if terms is None:
-            terms = Terms(self._context.rng.randbytes(ID_BYTES), None, b"", False, True, 0, [])
+            terms = Terms(self._context.rng.randbytes(ID_BYTES), b"", False, True, 0, [])
         elif (stored := record.replies.get(terms.id)) is not None:
             if stored.arguments != terms.arguments:
-                return Refused(f"{entity.activity} has had the request_id {terms.given!r:.200} with other arguments")
+                return Refused(f"{entity.activity} has had the request_id {given!r:.200} with other arguments")
             return self._context.codec.decode(stored.value)
         else:
             entity.pins = entity.pins or {}
-            if (kept := replies.with_room(record.replies, terms, entity.pins, now, self._context.wall_ms())) is None:
-                return Refused(
-                    (AGAIN, "it is overloaded, and keeps too many replies that their callers may still need")
-                )
-        return await self._run(entity, Running(entity, terms, now + terms.pinned_s), method, request, from_, kept)
+            if (
+                kept := replies.with_room(record.replies, terms, entity.pins, now, self._context.calendar.wall_ms())
+            ) is None:
+                return Refused((AGAIN, "it is overloaded: too many of its calls may still be repeated"))
+        return await self._run(
+            entity, Running(entity, terms, given, now + terms.pinned_s), method, request, from_, kept
+        )
 
     async def _run(
         self, entity: EntityProcess, call: Running, method: Method, request: Any, from_: Any, kept: Replies | None
@@ -143,9 +145,11 @@ class AtomicMethods:
         terms = call.terms
         try:
             if kept is not None:
-                kept[terms.id] = replies.new_reply(terms, self._context.codec.encode(value), self._context.wall_ms())
+                kept[terms.id] = replies.new_reply(
+                    terms, self._context.codec.encode(value), self._context.calendar.wall_ms()
+                )
                 assert entity.pins is not None
-                entity.pins[terms.id] = self._context.now() + terms.pinned_s
+                entity.pins[terms.id] = call.pinned_until
             if call.changes or kept is not None:
                 await entity.write(partial(_apply, call.changes, kept))
         except StaleEpoch:

@@ -39,6 +39,7 @@ from barrel_p2p.process.gen_server import GenServer
 from barrel_p2p.process.isolation import Isolation
 from barrel_p2p.process.reasons import KILL
 from barrel_p2p.storage.contract import unavailable
+from barrel_p2p.support.clock import Timers
 from barrel_p2p.support.machine import EARLY, Driver
 from barrel_p2p.support.shown import Shown
 from barrel_p2p.support.tasks import start_task
@@ -119,13 +120,15 @@ class HostDriver(Driver):
         self.timers = LeftTimers(context, kind, machine.views, self._timers_of, self._want, self._pass_on)
         self._active = machine.views.active
         self.left: asyncio.Future[None] = self._runtime.loop.create_future()
+        self._idle_checks = Timers(context.calendar)
         if idle_timeout is not None:
-            self._timers.start("idle", idle_timeout / IDLE_CHECKS, self._check_idle)
+            self._idle_checks.start("idle", idle_timeout / IDLE_CHECKS, self._check_idle)
 
     async def close(self) -> None:
         """End the host. Its processes have ended."""
         self.stop()
         self.health.stop()
+        self._idle_checks.close()
         self._waits.stop()
         self.timers.stop()
         self.states.stop()
@@ -302,6 +305,11 @@ class HostDriver(Driver):
     def has_process(self, key: Key) -> bool:
         return key.id in self._entities
 
+    def work_in_progress(self) -> list[Hashable]:
+        """What the test clock waits for."""
+        busy = [(each, each.process.taken) for each in self._entities.values() if each.is_busy()]
+        return [*busy, *self.alarms.work_in_progress(), *((self, key) for key in self.machine.keys_in_transit())]
+
     def busiest(self) -> list[tuple[Key, float]]:
         """The keys with the most messages a second."""
         return self.health.busiest((entity.activity, entity.process.taken) for entity in self._entities.values())
@@ -322,9 +330,11 @@ class HostDriver(Driver):
                 if (ended := ended + 1) == END_SLICE:
                     break
         if entities:
-            self._timers.start("idle", EARLY + (self.machine.end_pause_s() if ended else 0), self._check_idle, entities)
+            self._idle_checks.start(
+                "idle", EARLY + (self.machine.end_pause_s() if ended else 0), self._check_idle, entities
+            )
         else:
-            self._timers.start("idle", self._idle_timeout / IDLE_CHECKS, self._check_idle)
+            self._idle_checks.start("idle", self._idle_timeout / IDLE_CHECKS, self._check_idle)
 
     def _stalled(self, reasons: dict[int, str]) -> None:
         self.tell(events.Stalled(reasons, self._waits.stalled_keys(), self._waits.is_slow()))

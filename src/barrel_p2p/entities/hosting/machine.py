@@ -185,6 +185,10 @@ class Host:
         """The pause before the next slice of processes may be asked to end."""
         return END_PAUSE_S if self._ending >= MANY_ENDING else 0.0
 
+    def keys_in_transit(self) -> list[Hashable]:
+        """The keys that are about to start or to end."""
+        return [*self._wanted, *self._to_end]
+
     def has_keys_to_end(self) -> bool:
         return bool(self._to_end)
 

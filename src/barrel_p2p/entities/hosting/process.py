@@ -192,6 +192,9 @@ class EntityLoop(ServerLoop):
         self._quiet = self._quiet + 1 if is_idle else -1
         return self._quiet == IDLE_CHECKS
 
+    def is_busy(self) -> bool:
+        return not self._is_waiting or self._ending is not None or bool(self.process.mailbox)
+
     def _open_calls(self) -> set[bytes]:
         """The calls whose callers wait, and concurrent calls that still run although their callers have given up."""
         calls = self._awaited_calls()

@@ -73,7 +73,7 @@ class OwnReminders:
             entity.postponed[name] = seconds, payload
             return
         entity.postponed.pop(name, None)
-        reminder = Reminder(self._context.wall_ms() + round(seconds * 1000), payload)
+        reminder = Reminder(self._context.calendar.wall_ms() + round(seconds * 1000), payload)
         if self._layout.has_records or not await self._table.set(entity.key, name, reminder.at_ms):
             key = stored_key(self._context, entity.key)
             await entity.change(lambda record: record.with_reminder(key, name, reminder))
@@ -85,7 +85,7 @@ class OwnReminders:
             at_ms = None if reminder is None else reminder.at_ms
         else:
             at_ms = await self._table.time_of(entity.key, name)
-        return at_ms is not None and at_ms <= self._context.wall_ms() + SKEW_MS
+        return at_ms is not None and at_ms <= self._context.calendar.wall_ms() + SKEW_MS
 
     async def cancel(self, entity: EntityProcess, name: Any) -> None:
         name = _checked(name)
@@ -120,7 +120,7 @@ class OwnReminders:
     async def _run_if_due(self, entity: EntityProcess, name: str) -> Any:
         await self._table.move(entity.key, name, entity.write)
         reminder = (await entity.record(max_age_s=0)).reminders.get(name)
-        if reminder is None or reminder.at_ms > self._context.wall_ms():
+        if reminder is None or reminder.at_ms > self._context.calendar.wall_ms():
             if not entity.lease.is_stored:  # the store would go on finding the reminder
                 await entity.write(lambda record: record)
             return None
@@ -134,7 +134,7 @@ class OwnReminders:
         return result
 
     async def _run(self, entity: EntityProcess, name: str, reminder: Reminder) -> Any:
-        self._health.reminder_late(entity.key, name, (self._context.wall_ms() - reminder.at_ms) / 1000)
+        self._health.reminder_late(entity.key, name, (self._context.calendar.wall_ms() - reminder.at_ms) / 1000)
         function, arguments = type(entity.server).handle_reminder, list[Any]((name,))
         if reminder.payload:
             if not _takes(function, 2):

@@ -163,7 +163,7 @@ class LeftTimers:
         self._send = send
         self._kept: dict[Hashable, _Kept] = {}
         self._bytes = 0
-        self._alarms = Timers(context)
+        self._alarms = Timers(context.calendar)
 
     def leave(self, key: Key, timers: Iterable[Left]) -> None:
         """Take the timers of a process that has ended."""
@@ -231,7 +231,7 @@ class LeftTimers:
         if self._bytes + size > MAX_BYTES:
             self._lose(key, f"{self._bytes} bytes of timers wait for their entities already", timer.message)
             return
-        kept, due = self._kept.setdefault(key.id, _Kept(key)), self._context.now() + timer.seconds
+        kept, due = self._kept.setdefault(key.id, _Kept(key)), self._context.calendar.now() + timer.seconds
         kept.timers.append((due, timer))
         kept.size += size
         self._bytes += size
@@ -245,7 +245,7 @@ class LeftTimers:
             return []
         self._alarms.cancel(key.id)
         self._bytes -= kept.size
-        now = self._context.now()
+        now = self._context.calendar.now()
         return [structs.replace(timer, seconds=max(0.0, due - now)) for due, timer in kept.timers]
 
     def _due(self, key: Key, retry_s: float = RETRY_S) -> None:

@@ -155,9 +155,11 @@ class StateLease:
             with self._waits.watch(self._key):
                 claim, asked = await self._claimed(), self._context.now()
                 before = self._record
-                record = change(before.without_old_replies(self._context.wall_ms()) if before.replies else before)
+                record = change(before)
+                if record.replies and record.replies is before.replies:
+                    record = record.without_old_replies(self._context.calendar.wall_ms())
                 data = record.encode()
-                if not record.is_bare:
+                if data is not record.state:
                     self._check_size(data)
                 self._record, self.is_stored = record, False
                 await (states.store.write(claim, data) if data else states.store.delete(claim))
@@ -165,7 +167,7 @@ class StateLease:
             self._is_closed = True
             raise
         self.is_stored |= self._record is record
-        if not (record.is_bare and before.is_bare):
+        if before.reminders or (data is not record.state and due_of(data) is not None):
             states.due_changed(self._row, due_of(data) if self._record is record else self._record.due_ms())
         states.completed += 1
         self._valid_until = max(self._valid_until, asked + self._trust_s)

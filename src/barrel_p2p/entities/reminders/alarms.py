@@ -77,9 +77,9 @@ class Alarms:
         self._deferred: dict[bytes, int] = {}  # These ringing rows have become due again.
         self._new: set[bytes] = set()
         self._failures: dict[bytes, dict[str, _Failure]] = {}
-        self._timers = Timers(context)
+        self._timers = Timers(context.calendar)
         self._searching: asyncio.Task[None] | None = None
-        self._is_on = False
+        self._is_on = self._is_first_search = False
 
     def start(self) -> None:
         self._is_on = True
@@ -106,10 +106,10 @@ class Alarms:
     def look_at(self, row: bytes) -> None:
         """Another host may have written a record."""
         if len(self._times) < MAX_TIMES:
-            self._add(row, self._context.wall_ms())
+            self._add(row, self._context.calendar.wall_ms())
 
     def _add(self, row: bytes, due_ms: int) -> None:
-        if not self._is_on or due_ms > self._context.wall_ms() + self._ahead_ms or not self._views.may_start[row[0]]:
+        if not self._is_on or due_ms > self._horizon_ms() or not self._views.may_start[row[0]]:
             return
         if due_ms < self._times.get(row, due_ms + 1):
             self._times[row] = due_ms
@@ -121,12 +121,21 @@ class Alarms:
             if self._heap[0][0] == due_ms:
                 self._set_timer()
 
+    def _horizon_ms(self) -> int:
+        calendar = self._context.calendar
+        return max(calendar.wall_ms(), calendar.skips_until_ms) + self._ahead_ms
+
+    def work_in_progress(self) -> list[asyncio.Task[None]]:
+        """What the test clock waits for."""
+        return [*self._ringing.values(), *([self._searching] if self._searching and self._is_first_search else [])]
+
     def search(self) -> None:
         """Search the store now, because this host may have new partitions."""
         if self._is_on:
             if self._searching is not None:
                 self._searching.cancel()
             self._failures = {row: names for row, names in self._failures.items() if self._views.may_start[row[0]]}
+            self._is_first_search = True
             self._searching = start_task(self._search_regularly(), self._context.runtime.loop, context=Context())
 
     async def _search_regularly(self) -> None:
@@ -139,7 +148,7 @@ class Alarms:
                 if failed_s < SEARCH_S <= failed_s + min(pause, SEARCH_S):
                     log.warning("the reminders of %s wait until their store can be read: %r", self._states.kind, error)
                 shortest, longest, failed_s = 0.0, SEARCH_S, failed_s + min(pause, SEARCH_S)
-            pause = min(max(pause, shortest), longest)
+            pause, self._is_first_search = min(max(pause, shortest), longest), False
             self._set_timer()  # The wall clock may have been set.
             await self._context.sleep(pause)
             pause *= 4
@@ -156,7 +165,7 @@ class Alarms:
             find, found, pauses = partial(due.scan, store), self._found, (2 * SEARCH_S, SCAN_S)
         self._ahead_ms = round(2000 * pauses[1])
         if parts := bytes(part for part in range(PARTS) if self._views.may_start[part]):
-            await find(states.kind, parts, self._context.wall_ms() + self._ahead_ms, found)
+            await find(states.kind, parts, self._horizon_ms(), found)
         return pauses
 
     async def _found(self, row: bytes, due_ms: int) -> None:
@@ -172,10 +181,10 @@ class Alarms:
 
     def _set_timer(self) -> None:
         if self._heap and len(self._new) < MAX_NEW and len(self._ringing) < MAX_RINGING:
-            self._timers.start("due", max(self._heap[0][0] - self._context.wall_ms(), 1) / 1000, self.ring_due)
+            self._timers.start("due", max(self._heap[0][0] - self._context.calendar.wall_ms(), 1) / 1000, self.ring_due)
 
     def ring_due(self) -> None:
-        wall_ms, heap = self._context.wall_ms(), self._heap
+        wall_ms, heap = self._context.calendar.wall_ms(), self._heap
         while heap and heap[0][0] <= wall_ms and len(self._new) < MAX_NEW and len(self._ringing) < MAX_RINGING:
             due_ms, row = heappop(heap)
             if self._times.get(row) != due_ms:
@@ -202,7 +211,7 @@ class Alarms:
             record = records.decode(await states.checked_store().read(states.kind, row))
             if (due_ms := record.due_ms()) is None:
                 self._failures.pop(row, None)
-            elif due_ms > self._context.wall_ms():
+            elif due_ms > self._context.calendar.wall_ms():
                 self._add(row, due_ms)
             elif record.reminders:
                 await self._run_reminders(row, record)
@@ -228,7 +237,7 @@ class Alarms:
         later: list[int] = []
         for name, reminder in sorted(reminders.items(), key=lambda item: item[1].at_ms):
             failure = failures.get(name)
-            if (due_ms := reminder.at_ms if failure is None else failure.until_ms) > context.wall_ms():
+            if (due_ms := reminder.at_ms if failure is None else failure.until_ms) > context.calendar.wall_ms():
                 later.append(due_ms)
                 continue
             with suppress(CallError):  # The entity has reported it, or its node has died.
@@ -236,7 +245,7 @@ class Alarms:
                 failures.pop(name, None)
                 continue
             backoff_s = FIRST_BACKOFF_S if failure is None else min(2 * failure.backoff_s, MAX_BACKOFF_S)
-            failures[name] = _Failure(reminder, backoff_s, context.wall_ms() + round(backoff_s * 1000))
+            failures[name] = _Failure(reminder, backoff_s, context.calendar.wall_ms() + round(backoff_s * 1000))
             later.append(failures[name].until_ms)
         if failures and len(self._failures) < MAX_FAILING:
             self._failures[row] = failures

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable
 from contextlib import AsyncExitStack
 from random import Random
@@ -10,6 +11,7 @@ from typing import Any
 from barrel_p2p.disk.directory import DataDir
 from barrel_p2p.disk.disk import Disk
 from barrel_p2p.distribution.connect.carrier import Carrier
+from barrel_p2p.support.clock import Calendar
 from barrel_p2p.term.types import Reference
 from barrel_p2p.testing.world.carrier import SimulatedCarrier
 from barrel_p2p.testing.world.disk import Drive, SimulatedDisk
@@ -28,6 +30,9 @@ class SimulatedEnvironment:
 
     def wall_ms(self) -> int:
         return self._wall_ms()
+
+    def calendar(self) -> Calendar:
+        return Calendar(asyncio.get_running_loop(), self.wall_ms)
 
     def references(self, model: Reference) -> Callable[[], Reference]:
         node, creation, bits = model.node, model.creation, self.rng.getrandbits

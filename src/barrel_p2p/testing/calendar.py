@@ -1,0 +1,140 @@
+"""The test clock: it skips the time in which the programs of a ``LocalCluster`` only wait.
+
+The nodes share one ``Calendar`` that runs ahead of the real clocks. Leases, timeouts and the transport keep real time.
+So a skip may only happen when the work of the present moment is done, which this file finds out from the nodes.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Hashable, Iterator, Sequence
+from contextvars import copy_context
+from heapq import heapify, heappop, heappush
+from itertools import count
+from math import ceil, inf
+from typing import Any, Final
+
+from barrel_p2p.cluster.reminders.service import RemindersService
+from barrel_p2p.entities.service import EntitiesService
+from barrel_p2p.node.environment import wall_ms
+from barrel_p2p.node.node import Node
+from barrel_p2p.support.clock import Calendar
+
+PATIENCE_S: Final = 5.0  # Time goes on beside work that has taken so long.
+QUIET_TURNS: Final = 4  # So many turns of the event loop carry a message from one process to the next.
+SPINS: Final = 200  # After so many turns, it sleeps between two looks.
+POLL_INTERVAL_S: Final = 0.001
+GOSSIP_S: Final = 0.05  # In this time the nodes hear what the test has just registered.
+
+
+class _Timer:
+    __slots__ = ("run",)
+
+    def __init__(self, run: Callable[[], Any]) -> None:
+        self.run: Callable[[], Any] | None = run
+
+    def cancel(self) -> None:
+        self.run = None
+
+
+class SkippingCalendar(Calendar):
+    """A calendar that can be set ahead."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        super().__init__(loop, wall_ms)
+        self._skipped_ms = 0
+        self._timers: list[tuple[float, int, _Timer]] = []
+        self._compact_at = 1000
+        self._numbers = count()
+        self._alarm: asyncio.TimerHandle | None = None
+
+    def now(self) -> float:
+        return self._loop.time() + self._skipped_ms / 1000
+
+    def wall_ms(self) -> int:
+        return wall_ms() + self._skipped_ms
+
+    def call_at(self, when: float, callback: Callable[..., Any], /, *args: Any) -> _Timer:
+        if len(self._timers) >= self._compact_at:
+            self._timers = [each for each in self._timers if each[2].run is not None]
+            heapify(self._timers)
+            self._compact_at = 2 * len(self._timers) + 1000
+        variables = copy_context()
+        timer = _Timer(lambda: variables.run(callback, *args))
+        heappush(self._timers, (when, next(self._numbers), timer))
+        if self._timers[0][2] is timer:
+            self._set_alarm()
+        return timer
+
+    def _next(self) -> float:
+        while self._timers and self._timers[0][2].run is None:
+            heappop(self._timers)
+        return self._timers[0][0] if self._timers else inf
+
+    def _set_alarm(self) -> None:
+        if self._alarm is not None:
+            self._alarm.cancel()
+        when = self._next()
+        self._alarm = None if when == inf else self._loop.call_later(when - self.now(), self._run_due)
+
+    def _run_due(self) -> None:
+        now = self.now()
+        try:
+            while self._next() <= now:
+                run = heappop(self._timers)[2].run
+                assert run is not None
+                run()
+        finally:
+            self._set_alarm()
+
+    async def advance(self, seconds: float, nodes: Sequence[Node]) -> None:
+        """Run the timers of so many seconds in their order. ``nodes`` may change meanwhile."""
+        work = _Work(nodes)
+        await asyncio.sleep(GOSSIP_S)
+        await work.until_done()
+        end = self.now() + seconds
+        self.skips_until_ms = self.wall_ms() + ceil(seconds * 1000)
+        for node in nodes:
+            for host in node._service(EntitiesService).hosts.values():
+                host.alarms.search()
+        await work.until_done()
+        while (when := self._next()) <= end + GOSSIP_S:  # Timers are set a little late, so that none is early.
+            self._skip_to(when)
+            await work.until_done()
+        self._skip_to(end)
+
+    def _skip_to(self, when: float) -> None:
+        self._skipped_ms += max(0, ceil((when - self.now()) * 1000) + 1)
+        self._run_due()
+
+
+class _Work:
+    """What the nodes are doing."""
+
+    def __init__(self, nodes: Sequence[Node]) -> None:
+        self._nodes = nodes
+        self._since: dict[Hashable, float] = {}
+
+    async def until_done(self) -> None:
+        loop, quiet, messages = asyncio.get_running_loop(), 0, -1
+        began = loop.time()
+        for turn in count():
+            await asyncio.sleep(0 if turn < SPINS else POLL_INTERVAL_S)
+            now, before, messages = loop.time(), messages, self._count_messages()
+            self._since = {task: self._since.get(task, now) for node in self._nodes for task in self._tasks(node)}
+            is_busy = any(now - since < PATIENCE_S for since in self._since.values())
+            quiet = 0 if is_busy or (turn and messages != before) else quiet + 1
+            if quiet == QUIET_TURNS or now - began > 2 * PATIENCE_S:  # The test may keep the nodes busy itself.
+                return
+
+    def _count_messages(self) -> int:
+        channels = [channel for node in self._nodes for channel in node._kernel.channels.values()]
+        return sum(channel.sent_messages + channel.received_messages for channel in channels)
+
+    @staticmethod
+    def _tasks(node: Node) -> Iterator[Hashable]:
+        if not node.ready:
+            yield node
+        yield from node._service(RemindersService).runner.work_in_progress()
+        for host in node._service(EntitiesService).hosts.values():
+            yield from host.work_in_progress()
