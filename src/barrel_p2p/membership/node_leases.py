@@ -146,6 +146,11 @@ class NodeLeases(LeaseTable):
         lease = self._leases.get(node)
         return None if lease is None else lease.creation
 
+    def heartbeat(self, node: Atom) -> int:
+        """The number of the newest heartbeat of a node, or 0."""
+        lease = self._leases.get(node)
+        return 0 if lease is None else lease.number
+
     def relayed_heartbeat(self, node: Atom) -> int | None:
         """The number of the newest heartbeat of a living node, if another node brought it."""
         lease = self._leases.get(node)

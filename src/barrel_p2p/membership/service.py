@@ -14,7 +14,8 @@ from typing import Any, Final
 from barrel_p2p.distribution.channel import Channel, Urgency
 from barrel_p2p.distribution.connect.arbiter_events import DownReason
 from barrel_p2p.distribution.connect.connections import PeerListener
-from barrel_p2p.distribution.context import NodeService, ServiceContext
+from barrel_p2p.distribution.context import NodeService
+from barrel_p2p.distribution.kernel import Kernel
 from barrel_p2p.distribution.routine import routine_level
 from barrel_p2p.membership.arrivals import Arrivals
 from barrel_p2p.membership.clock_watch import ClockWatch
@@ -51,7 +52,7 @@ NodeWatcher = Callable[[Atom], None]
 class Membership(PeerListener, NodeService):
     """Knows which nodes are alive. Other services ask ``table``, and keep no evidence of their own."""
 
-    def __init__(self, context: ServiceContext, overlay: Overlay, replication: Replication) -> None:
+    def __init__(self, context: Kernel, overlay: Overlay, replication: Replication) -> None:
         OLD_LOG.warn_if_configured()
         lease_ms = context.options.lease_ms
         self._context = context
@@ -109,7 +110,7 @@ class Membership(PeerListener, NodeService):
         Services that listen to peers already hear of the peer first, so that the watcher finds them up to date.
         """
         if not self._port_watchers:
-            self._context.listen(_ClosedPorts(self.table, self._port_watchers))
+            self._context.listen(_ClosedPorts(self._context, self.table, self._port_watchers))
         self._port_watchers.append(watcher)
 
     def watch_losses(self, watcher: NodeWatcher, matters: Callable[[Atom], bool]) -> None:
@@ -180,6 +181,8 @@ class Membership(PeerListener, NodeService):
             self._timers.start("tick", self._tick_s, self._tick)
         self._clock_watch.look(monotonic_s=self._context.now(), wall_ms=self._context.wall_ms())
         self._vouch()
+        for node in self.table.review_closed_dials():
+            _call_all(self._port_watchers, node)
         self._write_tick(beat=beat, broadcast=self._replication.mixed)
         if self._context.now() >= self._next_sweep:
             self._next_sweep = self._context.now() + SWEEP_S
@@ -322,7 +325,8 @@ class Membership(PeerListener, NodeService):
 
 
 class _ClosedPorts(PeerListener):
-    def __init__(self, table: MembershipTable, watchers: list[NodeWatcher]) -> None:
+    def __init__(self, context: Kernel, table: MembershipTable, watchers: list[NodeWatcher]) -> None:
+        self._context = context
         self._table = table
         self._watchers = watchers
 
@@ -334,6 +338,12 @@ class _ClosedPorts(PeerListener):
         if channel.close_kind == "unreachable":
             self._table.record_closed_port(channel.name, channel.creation)
             _call_all(self._watchers, channel.name)
+
+    def peer_unreachable(self, peer: Atom) -> None:
+        """Over TCP the other nodes wait for the lease, so this one would gain nothing."""
+        is_closed = self._context.connections.failure(peer) == "unreachable" and not self._context.options.over_tcp
+        if is_closed and not is_visitor(peer) and self._table.record_closed_dial(peer):
+            _call_all(self._watchers, peer)
 
 
 def _call_all(watchers: Iterable[Callable[[Any], None]], change: Any) -> None:

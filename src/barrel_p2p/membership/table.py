@@ -6,7 +6,8 @@
 | bytes from a neighbour whose heartbeat ``is_late``; they renew its lease | the same | the same |
 | the time at which a lease ended | ``lease_ended_at`` | the reaper |
 | a lost connection or a failed dial | ``lost_at`` | the registry |
-| a closed port | ``has_closed_port`` | entities |
+| a channel that has ended at a closed port | ``has_ended`` | the roster, publish/subscribe |
+| the same, or a dial that has met a closed port | ``has_closed_port`` | entities |
 | a heartbeat that came through another node | ``relayed_heartbeat`` | entities |
 | the creation of a channel | ``has_restarted`` | the registry |
 | the creation of a channel, or else of a heartbeat | ``creation`` | groups |
@@ -54,6 +55,7 @@ class MembershipTable:
         self._lease_ends: dict[Atom, float] = {}
         self._lost: dict[Atom, float] = {}
         self._closed_ports: dict[Atom, int] = {}  # with the creation that had the port
+        self._closed_dials: dict[Atom, tuple[int, int | None]] = {}  # the creation and its heartbeat; None: it lives
         self._creations: dict[Atom, int | None] = {}  # as last recorded
         self._ticked = now
         self._ran = 0.0  # seconds up to the last tick, without pauses; the next two are times of this clock
@@ -104,12 +106,24 @@ class MembershipTable:
         """When this node last lost a peer or failed to reach it. 0 if it has connected or its lease has changed."""
         return self._lost.get(node, 0.0)
 
-    def has_closed_port(self, node: Atom, creation: int) -> bool:
+    def has_stopped(self, node: Atom) -> bool:
+        """Whether a node of this library has ended its lease by a goodbye, a short time ago."""
+        return self._node_leases.has_stopped(node)
+
+    def has_ended(self, node: Atom, creation: int) -> bool:
         """Whether the channel to this creation of a node ended at a closed port, and the node hasn't connected since.
 
         The operating system of a killed node reports that at once, long before the lease ends.
         """
         return self._closed_ports.get(node) == creation
+
+    def has_closed_port(self, node: Atom, creation: int) -> bool:
+        """Whether this creation ``has_ended``, or a dial has met a closed port and no heartbeat has come since.
+
+        A node that starts after a kill has only its dial. That is weaker evidence, because the address may be wrong.
+        """
+        dialled, heartbeat = self._closed_dials.get(node, (None, None))
+        return self.has_ended(node, creation) or (dialled == creation and heartbeat is not None)
 
     def relayed_heartbeat(self, node: Atom) -> int | None:
         """The number of the newest heartbeat of a living node, if another node brought it."""
@@ -207,7 +221,22 @@ class MembershipTable:
         _put(self._closed_ports, node, creation, MAX_LOST)
 
     def clear_closed_port(self, node: Atom) -> bool:
-        return self._closed_ports.pop(node, None) is not None
+        return (self._closed_ports.pop(node, None), self._closed_dials.pop(node, None)) != (None, None)
+
+    def record_closed_dial(self, node: Atom) -> bool:
+        """Return whether that is new. Only the first dial to a creation counts, else a wrong address would flap."""
+        creation = self._node_leases.creation(node)
+        if creation is None or not self.alive(node) or self._closed_dials.get(node, (None,))[0] == creation:
+            return False
+        _put(self._closed_dials, node, (creation, self._node_leases.heartbeat(node)), MAX_LOST)
+        return True
+
+    def review_closed_dials(self) -> list[Atom]:
+        """Return the nodes whose heartbeats have proved a closed dial wrong. Forget the dials to dead nodes."""
+        dials = self._closed_dials = {node: dial for node, dial in self._closed_dials.items() if self.alive(node)}
+        wrong = [node for node, (_, then) in dials.items() if then not in (None, self._node_leases.heartbeat(node))]
+        dials.update({node: (dials[node][0], None) for node in wrong})
+        return wrong
 
     def record_creation(self, node: Atom) -> bool:
         """Return whether ``creation`` may have changed since the last call."""

@@ -164,7 +164,7 @@ class PubSubService(PeerDriver, PeerListener, NodeService):
         if self._table.creation(name) != creation:
             return False
         return self._kernel.is_connected(name) or (
-            self._table.alive(name) and not self._table.has_closed_port(name, creation)
+            self._table.alive(name) and not self._table.has_ended(name, creation)
         )
 
     def _view_changed(self, what: Notification) -> None:

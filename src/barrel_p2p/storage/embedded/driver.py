@@ -68,11 +68,12 @@ class RosterDriver(Driver):
             rng=context.rng,
             wall_ms=context.wall_ms,
             has_lease=lambda name: members.alive(Atom(name)),
-            has_ended=lambda name, creation: members.has_closed_port(Atom(name), creation),
+            has_ended=lambda name, creation: members.has_ended(Atom(name), creation),
         )
         super().__init__(self.machine, context)
         self.context = context
         self.kind = kind
+        self.describe = describe
         self.copies = copies
         self.serves_alone = serves_alone
         self.timeout_s = context.options.lease_ms / 1000 + SPARE_S

@@ -1,0 +1,45 @@
+"""A host that starts after a kill never had a channel to the killed node, and learns of its end from a dial."""
+
+import asyncio
+
+import pytest
+
+from barrel_p2p import NotConnected, call, entity
+from barrel_p2p.membership.service import Membership
+from harness.storage.histories import KIND, app, is_settled
+from harness.stories import story
+
+
+@pytest.mark.parametrize("seconds", [0.3, 3])
+@story
+async def test_no_key_waits_for_the_lease_of_a_host_that_was_killed_before_a_start(world, seconds):
+    steady, killed, restarted = hosts = await world.cluster(3, app)
+    await world.until(lambda: is_settled(hosts))
+    await steady.run(call, entity(KIND, "ann"), "tea")
+    await restarted.stop()
+    killed.kill()
+    await asyncio.sleep(seconds)
+    await restarted.start()
+    await asyncio.sleep(1.5)
+    await asyncio.gather(*(steady.run(call, entity(KIND, key), "tea", 1) for key in range(12)))
+    assert killed.name in restarted.node.members()
+
+
+@story
+async def test_a_heartbeat_disproves_a_dial_to_a_wrong_port_for_good(world):
+    seed, hidden = await world.cluster(2)
+    world.cut(new := world.host("new"), hidden)
+    await new.start(contact_nodes=[seed.name])
+    await world.until(lambda: hidden.name in new.node.members())
+    table, creation = new.node._service(Membership).table, hidden.node._kernel.creation
+    changes = []
+    new.node._service(Membership).watch_closed_ports(lambda node: changes.append(table.has_closed_port(node, creation)))
+
+    async def refuse(name):
+        raise NotConnected("nobody listens on that port", "unreachable")
+
+    new.port.listener._try = refuse
+    for _ in range(15):
+        assert not await new.run(new.node.ping, hidden.name) and not table.has_ended(hidden.name, creation)
+        await asyncio.sleep(1)
+    assert changes == [True, False]
