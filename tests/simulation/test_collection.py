@@ -70,6 +70,22 @@ async def test_deleted_and_visited_keys_leave_no_row_and_their_processes_go_on(w
 
 
 @story
+async def test_a_deleted_key_is_gone_within_an_hour_although_the_first_attempt_fails(world):
+    hosts = await world.cluster(3, app)
+    await put(hosts[0], "ann", ["tea"])
+    await put(hosts[0], "ann", None)
+    deleted_at = world.now
+    await asyncio.sleep(0.85 * collection.INTERVAL_S)
+    hosts[1].disk.full = True
+    await asyncio.sleep(0.3 * collection.INTERVAL_S)
+    hosts[1].disk.full = False
+    assert await rows(hosts[1]) == {Key("ann").row()}
+    while any([await rows(host) for host in hosts]):
+        assert world.now - deleted_at < 3600
+        await asyncio.sleep(60)
+
+
+@story
 async def test_a_claim_without_a_state_outlives_its_row_and_keeps_its_writes_in_order(world):
     hosts = await world.cluster(3, app)
     await put(hosts[0], "kept", ["tea"])

@@ -8,6 +8,7 @@ from barrel_p2p import Refused, StateUnavailable, StoreError, call, entity
 from barrel_p2p.distribution.announcement import Feature
 from barrel_p2p.distribution.connect.connections import Connections
 from barrel_p2p.membership.joining.redials import MAX_DIALLERS
+from barrel_p2p.storage.embedded.service import EmbeddedStore
 from barrel_p2p.testing.world import World
 from harness.storage.histories import KIND, Lines, app, is_settled, roster_of
 from harness.stories import story
@@ -108,6 +109,73 @@ async def test_a_new_contact_holds_its_answer_back_from_a_host_that_does_not_wai
     await world.until(lambda: roster_of(old), within=2)
 
 
+# --- a partition while the hosts are founding -------------------------------------------------------------------------
+
+
+async def new_hosts(world, size, **options):
+    hosts = [world.host(f"orders-{number}") for number in range(size)]
+    for host in hosts:
+        await host.start(app, contact_nodes=[one.name for one in hosts], **options)
+    return hosts
+
+
+async def until_one_founds(hosts):
+    while not any(host.node._service(EmbeddedStore).kinds[KIND].machine._founding for host in hosts):  # noqa: ASYNC110
+        await asyncio.sleep(0.001)
+
+
+async def only_a_majority_saves(world, hosts, split):
+    world.partition(hosts[:split], hosts[split:])
+    sides = {"left": hosts[:split], "right": hosts[split:]}
+    answers = await asyncio.gather(*(ask(side[0], name, timeout=25) for name, side in sides.items()))
+    saved = [name for name, side in sides.items() if 2 * len(side) > len(hosts)]
+    for name, some in zip(sides, answers, strict=True):
+        assert all(one == saved if name in saved else isinstance(one, StateUnavailable) for one in some)
+    world.heal()
+    await world.until(lambda: is_settled(hosts) and all(len(host.node.members()) == len(hosts) for host in hosts))
+    assert not saved or await ask(hosts[0], None, timeout=25) == [saved] * len(KEYS)
+    assert not logged(world, "two histories")
+
+
+@pytest.mark.parametrize(("size", "split"), [(2, 1), (3, 1), (3, 2)])
+@pytest.mark.parametrize("seconds", [0.3, 2.0, None], ids=["as members", "as hosts", "as the roster is written"])
+@story
+async def test_a_new_cluster_that_splits_has_one_history(world, size, split, seconds):
+    hosts = await new_hosts(world, size)
+    await (until_one_founds(hosts) if seconds is None else asyncio.sleep(seconds))
+    await only_a_majority_saves(world, hosts, split)
+
+
+@pytest.mark.parametrize("seconds", [0.3, 2.0])
+@pytest.mark.parametrize("end", ["stop", "kill"])
+@story
+async def test_a_first_host_that_is_known_to_have_ended_holds_nobody_up(world, end, seconds):
+    ended, other = await new_hosts(world, 2)
+    await asyncio.sleep(seconds)
+    await (ended.stop() if end == "stop" else asyncio.sleep(0, ended.kill()))
+    assert await ask(other, "first", timeout=20) == [["first"]] * len(KEYS)
+
+
+@pytest.mark.parametrize("seconds", [0.3, None])
+@story
+async def test_a_first_host_of_two_that_is_lost_is_named_and_can_be_forgotten(world, seconds):
+    first, lost = hosts = await new_hosts(world, 2)
+    await (until_one_founds(hosts) if seconds is None else asyncio.sleep(seconds))
+    lost.power_off()
+    assert all(f"has lost {lost.name}" in str(error) for error in await ask(first, None, timeout=14))
+    forgotten = await first.run(first.node.entities.forget_host, KIND, accept_loss=True)
+    assert forgotten.hosts == (lost.name,)
+    assert await ask(first, "first") == [["first"]] * len(KEYS)
+
+
+@story
+async def test_members_that_a_host_hears_of_but_cannot_dial_hold_it_up_only_briefly(world):
+    seed, *members = await world.cluster(4)
+    world.partition([host := world.host("host")], members)
+    await host.start(app, contact_nodes=[seed.name])
+    assert await ask(host, "first", timeout=30) == [["first"]] * len(KEYS)
+
+
 # --- auto_init=False --------------------------------------------------------------------------------------------------
 
 
@@ -182,6 +250,37 @@ async def test_empty_nodes_behind_a_partition_found_nothing(world):
     world.heal()
     assert await ask(new, None, timeout=30) == [["before"]] * len(KEYS)
     assert not logged(world, "another roster")
+
+
+@story
+async def test_a_partition_just_after_init_leaves_one_history(world):
+    hosts = await new_hosts(world, 3, auto_init=False)
+    await asyncio.sleep(5)
+    world.partition(hosts[:1], hosts[1:])
+    for host in hosts[:2]:
+        await host.run(host.node.entities.init)
+    await only_a_majority_saves(world, hosts, 1)
+
+
+@pytest.mark.parametrize("seconds", [0.03, 0.08, 0.5])
+@story
+async def test_an_empty_host_that_is_cut_off_while_it_joins_begins_no_second_history(world, seconds):
+    seed, old = await seed_and_hosts(world, auto_init=False)
+    await seed.run(seed.node.entities.init)
+    await ask(old[0], "before")
+    new = await world.start("new", app, contact_nodes=[seed.name], auto_init=False)
+    await asyncio.sleep(seconds)
+    world.partition([new], [seed, *old])
+    assert all(isinstance(error, StateUnavailable) for error in await ask(new, None, timeout=25))
+
+
+@story
+async def test_a_member_that_has_heard_of_saved_states_needs_no_init(world):
+    seed, old = await seed_and_hosts(world)
+    await ask(old[0], "before")
+    await asyncio.sleep(1)
+    await asyncio.gather(*(host.stop() for host in old))
+    assert await later_kind_works(await seed.restart(auto_init=False))
 
 
 @story

@@ -7,11 +7,12 @@ Half of a partition's replicas therefore have every write and every promise that
 
 from __future__ import annotations
 
-from contextlib import suppress
+from collections import deque
+from collections.abc import Callable
 from typing import Final
 
 from barrel_p2p.storage.contract import PARTS
-from barrel_p2p.storage.embedded.compare import Interrupted, perform, pull, restore
+from barrel_p2p.storage.embedded.compare import Interrupted, TooFewCopies, perform, pull, restore, scrub
 from barrel_p2p.storage.embedded.driver import RosterDriver
 from barrel_p2p.storage.embedded.orders import Compare
 from barrel_p2p.storage.embedded.roster import events
@@ -22,14 +23,30 @@ PAUSE_S: Final = 0.5  # The retry interval for the sources.
 GRACE_S: Final = 1.0  # The sources get so long to learn of the change. Then this host says that it is stuck.
 
 
-async def catch_up(driver: RosterDriver, roster: Roster) -> None:
-    """Copy the states for a step of the roster. The caller cancels this when the step has changed."""
+async def catch_up(driver: RosterDriver, roster: Roster, stalled: Callable[[str], None]) -> None:
+    """Copy the states for a step of the roster. The caller cancels this when the step has changed.
+
+    Args:
+        stalled: Gets the reason if the change has to wait for a dead host.
+    """
     assert roster.next is not None
     me, began = driver.machine.record.voter_id, driver.context.now()
     present, future = roster.present.groups(), roster.next.groups()
     mine = [part for part in range(PARTS) if me in future[part]]
+    only_mine = bytes(part for part in mine if len(future[part]) == 1 < len(present[part]))
     copied: set[int] = set()
-    damaged: list[Row] = []
+    damaged: deque[tuple[bytes, Row | None]] = deque()  # each key with the damaged row of a source, unless it is ours
+
+    async def copy(source: int, parts: bytes) -> None:
+        if source != me:
+            damaged.extend((row.key, row) for row in await pull(driver, source, parts, progress=progress))
+            return
+        await perform(driver, Compare(()))  # our own disk is a source too, once it has the change
+        if only_mine:  # this is the last chance to mend these rows
+            await scrub(driver, only_mine, progress=progress)
+
+    def progress() -> None:
+        driver.tell(events.CaughtUp(roster.step, "busy"))
 
     def parts_of(source: int) -> bytes:
         if source in roster.donors or source == me:
@@ -40,32 +57,31 @@ async def catch_up(driver: RosterDriver, roster: Roster) -> None:
     sources = list(
         dict.fromkeys([me, *roster.donors, *sorted(roster.present.holders(), key=lambda voter_id: voter_id ^ me)])
     )
+    has_copied = False
     while True:
         for source in sources:
             if source not in copied and (parts := parts_of(source)):
                 try:
-                    damaged += await _copy(driver, roster, source, parts)
+                    await copy(source, parts)
                 except Interrupted:
                     continue
                 copied.add(source)
         if not any(parts_of(source) for source in sources if source not in copied):
-            with suppress(Interrupted):  # the only whole copy may be on a host that is about to leave
-                for key, doubt in [
-                    *((key, None) for key in sorted(driver.file.damaged)),
-                    *((r.key, r) for r in damaged),
-                ]:
-                    await restore(driver, roster, key, doubt)
-                    driver.tell(events.CaughtUp(roster.step, "busy"))
+            if not has_copied:
+                has_copied = True
+                damaged.extendleft((key, None) for key in sorted(driver.file.damaged))
+            try:  # the only whole copy may be on a host that is about to leave
+                while damaged:
+                    await restore(driver, roster, *damaged[0])
+                    damaged.popleft()
+                    progress()
+            except TooFewCopies as error:
+                stalled(str(error))
+            except Interrupted:
+                pass
+            else:
                 driver.tell(events.CaughtUp(roster.step, "done"))
                 return
         if driver.context.now() - began > GRACE_S:
             driver.tell(events.CaughtUp(roster.step, "stuck"))
         await driver.next_change(PAUSE_S)
-
-
-async def _copy(driver: RosterDriver, roster: Roster, source: int, parts: bytes) -> list[Row]:
-    """Copy from one source. Return its damaged rows."""
-    if source == driver.machine.record.voter_id:
-        await perform(driver, Compare(()))  # our own disk is a source too, once it has the change
-        return []
-    return await pull(driver, source, parts, progress=lambda: driver.tell(events.CaughtUp(roster.step, "busy")))

@@ -7,6 +7,7 @@ from collections.abc import Callable, Sequence
 
 from barrel_p2p.storage.embedded.driver import RosterDriver
 from barrel_p2p.storage.embedded.orders import Compare, Differ, Doubt, Merge, Order, Restore
+from barrel_p2p.storage.embedded.roster.plan import GONE_S
 from barrel_p2p.storage.embedded.roster.roster import Roster, meets_every_majority
 from barrel_p2p.storage.embedded.rows import is_unknown
 from barrel_p2p.storage.embedded.wire import DIGESTS, Copy, Digest, List, Request, Row
@@ -14,6 +15,10 @@ from barrel_p2p.storage.embedded.wire import DIGESTS, Copy, Digest, List, Reques
 
 class Interrupted(Exception):
     """The source or our own disk has failed."""
+
+
+class TooFewCopies(Interrupted):
+    """A row is damaged, and the newest whole copy may be on an absent replica. The text is for the operator."""
 
 
 async def pull(
@@ -63,9 +68,29 @@ async def restore(driver: RosterDriver, roster: Roster, key: bytes, doubt: Row |
         return
     is_outdone = not is_unknown(doubt) and any(row.version >= doubt.version for row in rows)
     absent = (voter for voter in roster.voters() if voter.voter_id in group and voter.voter_id not in found)
-    if not is_outdone and not all(map(driver.machine.peers.has_other_disk, absent)):
-        raise Interrupted  # an absent replica may have the whole copy, and the change would go on without it
+    if not is_outdone and (awaited := [voter for voter in absent if not driver.machine.is_given_up(voter)]):
+        if any(map(driver.machine.peers.is_alive, awaited)):
+            raise Interrupted
+        names = ", ".join(voter.name for voter in awaited)
+        raise TooFewCopies(
+            f"the roster can't change, because a copy of {driver.describe(key)} is damaged, and {names} may have the "
+            f"newest whole one. Start {names}. After {GONE_S / 60:g} minutes, hosts can join and leave without it, but "
+            "that key is refused from then on"
+        )
     await perform(driver, Doubt([doubt]))
+
+
+async def scrub(
+    driver: RosterDriver, parts: bytes, *, pause_s: float = 0.0, progress: Callable[[], None] = lambda: None
+) -> None:
+    """Read every row of these partitions. The file reports the damaged ones."""
+    after = b""
+    while heads := await perform(driver, List(after, parts)):
+        keys, after = [row.key for row in heads], heads[-1].key
+        while keys:
+            keys = keys[len(await perform(driver, Copy(keys))) :]
+            progress()
+            await driver.context.sleep(pause_s)
 
 
 async def perform(driver: RosterDriver, order: Order) -> Sequence[Row]:

@@ -16,6 +16,7 @@ from barrel_p2p.membership.table import MembershipTable
 from barrel_p2p.storage.embedded.driver import RosterDriver
 from barrel_p2p.storage.embedded.known import KnownKinds
 from barrel_p2p.storage.embedded.roster import events
+from barrel_p2p.storage.embedded.roster.met import MetNodes
 from barrel_p2p.storage.embedded.wire import Inquiry
 from barrel_p2p.support.clock import Timers
 from barrel_p2p.term.node_name import is_visitor
@@ -51,17 +52,21 @@ class Founding:
         self._timers = Timers(driver.context)
         self._asked: dict[Atom, float] = {}
         self._answered: set[str] = set()
+        self._unreached: dict[Atom, int | None] = {}  # Dials to these members have failed, after these heartbeats.
+        self._met = MetNodes(lambda name: not members.alive(Atom(name)) and not members.has_stopped(Atom(name)))
         self._began = driver.context.now()
         self._holders: set[str] = set()  # Members have named these hosts.
         self._refused: set[str] = set()  # These nodes were too old, and have not answered since their upgrade.
         self._is_early = False  # The roster was founded before the search for other holders had ended.
+        self._was_searching = False
         self._has_asked_for_init = False
         self.knows_hosts = False
 
     def unreachable(self, peer: Atom) -> None:
-        """A member that is away holds nobody up. The other members know of its states, unless it runs 0.1.0."""
-        if peer not in self._refused:
-            self.answered(peer, ())
+        """A member that is away holds no majority up. The others know of its states, unless it runs 0.1.0."""
+        if peer in self._asked and peer not in self._refused and peer not in self._answered:
+            self._unreached.setdefault(peer, self._members.relayed_heartbeat(peer))
+            self.check()
 
     def answered(self, peer: Atom, hosts: Sequence[str]) -> None:
         if peer in self._asked:
@@ -69,6 +74,7 @@ class Founding:
             self._known.note(self._driver.kind, hosts)
             self._holders.update(hosts[: max(MAX_ASKED - len(self._holders), 0)])
             self._answered.add(peer)
+            self._unreached.pop(peer, None)
             self.check()
 
     def check(self) -> None:
@@ -90,10 +96,16 @@ class Founding:
             return
         self._timers.start("later", min(max(POLL_INTERVAL_S, (now - self._began) / 10), REPEAT_S), self._poll)
         self._refused.update(refused_nodes(self._context))
+        self._met.refresh([self._context.name, *(one for one in self._other_members() if not self._was_killed(one))])
         if not self.knows_hosts:
             return
-        for peer in self._unanswered():
-            if now - self._asked.get(peer, now - REPEAT_S) >= REPEAT_S:
+        was_searching, self._was_searching = self._was_searching, self._is_searching()
+        if was_searching and not self._was_searching:  # The members may have been found, or lost, since they answered.
+            self._asked.clear()
+            self._answered.clear()
+            self._unreached.clear()
+        for peer in self._other_members()[:MAX_ASKED]:
+            if peer not in self._answered and now - self._asked.get(peer, now - REPEAT_S) >= REPEAT_S:
                 self._asked[peer] = now
                 self._driver.send(peer, Inquiry(), dial=True)
         if self.awaits_init and not self._has_asked_for_init and self._machine.may_found():
@@ -107,9 +119,26 @@ class Founding:
         """A contact with an empty disk knows of no states, so its word counts only when members could have found it."""
         return not self._joining.ready or self._joining.redials.may_be_found
 
+    def _other_members(self) -> list[Atom]:
+        return [node for node in self._members.python_nodes() if node != self._context.name and not is_visitor(node)]
+
+    def _was_killed(self, node: Atom) -> bool:
+        creation = self._members.creation(node)
+        return creation is not None and self._members.has_closed_port(node, creation)
+
     def _unanswered(self) -> list[Atom]:
-        members = [node for node in self._members.python_nodes() if node != self._context.name and not is_visitor(node)]
-        return [node for node in members[:MAX_ASKED] if node not in self._answered]
+        members = self._other_members()[:MAX_ASKED]
+        return [node for node in members if node not in self._answered and node not in self._unreached]
+
+    def _missing(self) -> list[str]:
+        """The nodes that a first roster lacks for a majority. Any member may be about to become a host."""
+        if self._driver.serves_alone:
+            return []
+        if self._machine.record.roster is None:
+            silent = {node for node, last in self._unreached.items() if self._members.relayed_heartbeat(node) == last}
+            if missing := self._met.missing({self._context.name, *self._other_members()} - silent):
+                return missing
+        return self._machine.missing_first_hosts()
 
     def unavailable_reason(self) -> str | None:
         """Say why this host may not found a roster."""
@@ -137,7 +166,15 @@ class Founding:
 
     def incomplete_reason(self) -> str | None:
         """Say why a key may have a state although the roster has none for it."""
-        return self._missing_evidence(waits_for_join=True) if self._is_early else None
+        return self._missing_evidence(waits_for_join=True) if self._is_early else self._missing_majority()
+
+    def _missing_majority(self) -> str | None:
+        if not (missing := self._missing()):
+            return None
+        return (
+            f"{self._context.name} has lost {', '.join(missing)}, which may be saving states behind a partition. "
+            f"Start these nodes, or mend the network. If they are gone for good, run: {forget_command(self._driver)}"
+        )
 
     def give_up(self) -> None:
         """An operator says that the missing hosts are gone for good."""
@@ -181,12 +218,13 @@ class Founding:
                 f"{', '.join(self._unanswered()) or name} has not said yet whether it knows of states. A node that "
                 "has refused a node of 0.1.0 can't say, until that node is upgraded: see its log"
             )
-        return None
+        return self._missing_majority()
 
     def awaited(self) -> list[str]:
         """The nodes that may have states, as far as this host knows."""
         holders = self._known.hosts(self._driver.kind) or ()
-        return [*map(str, (*self._joining.absent_contacts, *holders, *self._holders)), *self._refused]
+        named = (*self._joining.absent_contacts, *holders, *self._holders)
+        return [*map(str, named), *self._refused, *self._missing()]
 
     def stop(self) -> None:
         self._timers.close()

@@ -16,7 +16,7 @@ from barrel_p2p.storage.embedded.orders import DropParts
 from barrel_p2p.storage.embedded.register import Registers
 from barrel_p2p.storage.embedded.repair import Repair
 from barrel_p2p.storage.embedded.roster import events, plan
-from barrel_p2p.storage.embedded.roster.roster import Roster, are_majorities
+from barrel_p2p.storage.embedded.roster.roster import Roster, Voters, are_majorities
 from barrel_p2p.support.tasks import start_task
 from barrel_p2p.term.node_name import is_visitor
 from barrel_p2p.term.types import Atom
@@ -43,6 +43,7 @@ class KindStore:
         self._followed: tuple[int, Roster | None] = (0, None)
         self._catching_up: asyncio.Task[None] | None = None
         self._is_last_copy = False  # Only clients hold the states.
+        self._stall: tuple[Voters, str] | None = None  # These voters have had to wait with a change, for this reason.
         self.driver = driver
         self.machine = driver.machine
         self.founding = founding
@@ -80,7 +81,7 @@ class KindStore:
                 self._catching_up.cancel()
                 self._catching_up = None
             if roster is not None and roster.next is not None and voter_id in roster.next.voter_ids():
-                self._catching_up = start_task(catch_up(driver, roster), self._context.runtime.loop)
+                self._catching_up = start_task(catch_up(driver, roster, self._stalled), self._context.runtime.loop)
             elif roster is not None and roster.next is None and voter_id in roster.present.voter_ids():
                 groups = roster.present.groups()
                 if foreign := [part for part in range(PARTS) if voter_id not in groups[part]]:
@@ -89,6 +90,12 @@ class KindStore:
         self.founding.check()
         self._warn_of_last_copy()
         self._changed()
+
+    def _stalled(self, reason: str) -> None:
+        roster = self.machine.record.roster
+        if roster is not None and (roster.present, reason) != self._stall:
+            self._stall = roster.present, reason
+            log.warning("the states of %r on %s: %s", self.driver.kind, self._context.name, reason)
 
     def _warn_of_last_copy(self) -> None:
         name, roster = self._context.name, self.machine.roster
@@ -182,6 +189,8 @@ class KindStore:
             return failure
         if roster is None or self.driver.awaited_hosts() or not plan.can_step(roster, peers.in_step(roster)):
             return self.unavailable_reason(None)
+        if self._stall is not None and self._stall[0] == roster.present:
+            return self._stall[1]
         return "the hosts are still copying states. If that doesn't end, check their disks and the network"
 
     def unavailable_reason(self, part: int | None) -> str:

@@ -10,9 +10,8 @@ from typing import Final
 
 from barrel_p2p.storage.contract import PARTS
 from barrel_p2p.storage.embedded.collection import keep_collecting
-from barrel_p2p.storage.embedded.compare import Interrupted, perform, pull, restore
+from barrel_p2p.storage.embedded.compare import Interrupted, pull, restore, scrub
 from barrel_p2p.storage.embedded.driver import RosterDriver
-from barrel_p2p.storage.embedded.wire import Copy, List
 from barrel_p2p.support.tasks import start_task
 
 INTERVAL_S: Final = 900.0  # The mean time between two comparisons in the background.
@@ -119,16 +118,7 @@ class Repair:
                     await self._pull(source, PAUSE_S)
             if passes % SCRUB_EVERY == 0:
                 with suppress(Interrupted):
-                    await self._scrub()
+                    await scrub(driver, bytes(range(PARTS)), pause_s=PAUSE_S)
             passes += 1
             driver.file.to_restore |= driver.file.damaged
             self.follow()
-
-    async def _scrub(self) -> None:
-        """Read every row. The file reports the damaged ones."""
-        after = b""
-        while heads := await perform(self._driver, List(after, bytes(range(PARTS)))):
-            keys, after = [row.key for row in heads], heads[-1].key
-            while keys:
-                keys = keys[len(await perform(self._driver, Copy(keys))) :]
-                await self._driver.context.sleep(PAUSE_S)

@@ -27,6 +27,7 @@ from barrel_p2p.storage.embedded.roster.messages import (
     Status,
     Vote,
 )
+from barrel_p2p.storage.embedded.roster.met import MetNodes
 from barrel_p2p.storage.embedded.roster.peers import SILENT_S, Peers
 from barrel_p2p.storage.embedded.roster.roster import ID_BITS, Roster, Voter, Voters, is_majority
 from barrel_p2p.support.machine import StartTimer, TableMachine, TimerFired
@@ -77,6 +78,7 @@ class RosterMachine(TableMachine[events.Event, events.Action]):
         self._wall_ms = wall_ms
         self._has_ended = has_ended
         self.peers = Peers(name, has_lease)
+        self._first_hosts = MetNodes(lambda host: not has_lease(host))
         self.record = Record(self._new_voter_id())
         self.is_sure = False
         self.is_loaded = False
@@ -84,6 +86,7 @@ class RosterMachine(TableMachine[events.Event, events.Action]):
         self.wanted_floor = 0
         self._on_disk: Record | None = None
         self._founding: Record | None = None  # a new roster on its way to the disk; this host is silent meanwhile
+        self._unconfirmed: int | None = None  # the id of our first roster, until a majority of the hosts has it
         self._serial = 0
         self._written: dict[int, Record] = {}  # on their way to the disk, by serial
         self._held: list[tuple[int, str, Vote]] = []
@@ -109,11 +112,23 @@ class RosterMachine(TableMachine[events.Event, events.Action]):
     @property
     def roster(self) -> Roster | None:
         """The roster under which requests may be made and answered."""
-        return self.record.roster if self._founding is None else None
+        return self.record.roster if self._founding is None and self._unconfirmed is None else None
 
     def is_voter(self) -> bool:
         roster = self.roster
         return roster is not None and self.record.voter_id in roster.present.voter_ids()
+
+    def is_given_up(self, voter: Voter) -> bool:
+        """Whether a change goes on without a voter, even if it may have the only whole copy of a state.
+
+        A change that would only remove dead voters can wait for their return.
+        """
+        roster = self.record.roster
+        if roster is None or roster.next is None:
+            return False
+        is_needed = roster.next.voter_ids() != roster.present.voter_ids() - self._dead_since.keys()
+        is_gone = self._now - self._dead_since.get(voter.voter_id, self._now) > plan.GONE_S
+        return self.peers.has_other_disk(voter) or (is_needed and is_gone)
 
     def _new_voter_id(self) -> int:
         return self._rng.getrandbits(62)
@@ -263,6 +278,7 @@ class RosterMachine(TableMachine[events.Event, events.Action]):
         self.peers.refresh(self._status())
         self._learn()
         self.peers.refresh(self._status())
+        self._confirm()
         wait = self._steer()
         if self._founding is not None:
             return
@@ -359,6 +375,25 @@ class RosterMachine(TableMachine[events.Event, events.Action]):
     def _no_roster_found(self, _: events.NoRosterFound) -> None:
         if self.may_found():
             self._found(self.record.generation)
+            if self._founding is not None and self._founding.roster is not None and not self._serves_alone:
+                self._unconfirmed = self._founding.roster.id
+
+    def _confirm(self) -> None:
+        """The founder is the only voter. It uses its roster only when the others can't found another one without it."""
+        roster = self.record.roster
+        if roster is not None and roster.id != self._unconfirmed:
+            self._unconfirmed = None
+            self._first_hosts.clear()
+            return
+        statuses = self.peers.statuses
+        self._first_hosts.refresh([*(name for name, one in statuses.items() if not one.leaves), *self.peers.unheard()])
+        informed = [name for name, status in statuses.items() if status.roster == roster]
+        if roster is not None and not self._first_hosts.missing(informed):
+            self._unconfirmed = None
+
+    def missing_first_hosts(self) -> list[str]:
+        """The hosts that this one has met and lost, if a first roster has no majority without them."""
+        return self._first_hosts.missing(self.peers.statuses)
 
     def may_found(self) -> bool:
         """Whether no living host has a roster, and it is this host's turn to found one."""
