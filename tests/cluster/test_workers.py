@@ -8,6 +8,7 @@ import re
 import signal
 import subprocess
 import sys
+import time
 import urllib.request
 from collections import defaultdict
 from contextlib import suppress
@@ -99,6 +100,7 @@ class Shop:
         hosts = {}
 
         def is_settled():
+            time.sleep(0.2)  # leaves the processor to the workers that start
             hosts.clear()
             hosts.update(self.add())
             return len(hosts) == workers and set(gone).isdisjoint(hosts.values())

@@ -1,7 +1,7 @@
 """Slots give the equal workers of a web server lasting names, data directories and ports.
 
-A worker holds its slot by a lock on a file, which ends with its OS process. The file says whether the worker is
-starting, ready or stopping. These rules keep the saved states within reach of the workers:
+A worker holds its slot by a lock on a file, which ends with its OS process. The file has the state of the
+worker. These rules keep the saved states within reach of the workers:
 
 - A worker takes the free slot that was in use last. After a stop of all workers, that slot has the newest states.
 - A reload starts new workers before the old ones stop, and uvicorn gives it up if a new worker waits. So there is a
@@ -34,7 +34,8 @@ log = logging.getLogger("barrel_p2p.discovery")
 
 SLOT: Final = "{slot}"
 SLOTS: Final = "slots:"  # begins the entry of ``contact_nodes`` that stands for the workers of this machine
-STARTING, READY, STOPPING = b"starting", b"ready   ", b"stopping"  # of one length, so that one write replaces another
+#: The states of a worker have one length, so that a write replaces the one before. From ``JOINING`` on it listens.
+STARTING, JOINING, READY, STOPPING = b"starting", b"joining ", b"ready   ", b"stopping"
 TAKE_S: Final = 120.0  # for a slot to become free; longer than a stop takes with default options
 SUCCESSORS_S: Final = 15.0  # for new workers to become ready; gunicorn kills an old worker after 30 s
 POLL_INTERVAL_S: Final = 0.1
@@ -122,14 +123,17 @@ class Slot:
     def await_readiness(self, is_ready: Callable[[], bool]) -> None:
         """Tell the other workers when this one is ready. The first look leaves the program time to register kinds."""
 
+        loop = asyncio.get_running_loop()
+
         def look() -> None:
             if is_ready():
                 self._earlier = []
                 self._say(READY)
             else:
-                self.await_readiness(is_ready)
+                self._timer = loop.call_later(POLL_INTERVAL_S, look)
 
-        self._timer = asyncio.get_running_loop().call_later(POLL_INTERVAL_S, look)
+        self._say(JOINING)
+        self._timer = loop.call_later(POLL_INTERVAL_S, look)
 
     async def await_successors(self) -> None:
         """Keep this slot for the next worker, and wait until the workers that have started meanwhile are ready."""
@@ -140,7 +144,7 @@ class Slot:
             while True:
                 with self._alone():
                     self._say(STOPPING)
-                    starting = [number for number, state in self._held_by_others().items() if state == STARTING]
+                    starting = [n for n, state in self._held_by_others().items() if state in (STARTING, JOINING)]
                 if not starting:
                     return
                 if loop.time() >= end:
@@ -174,7 +178,8 @@ class Slot:
         """The names of the workers of this machine, including this one. Empty if they can't be read."""
         try:
             with self._alone():
-                return [self._name(n) for n in sorted({self._number, *self._earlier, *self._held_by_others()})]
+                listening = [number for number, state in self._held_by_others().items() if state != STARTING]
+            return [self._name(number) for number in sorted({self._number, *self._earlier, *listening})]
         except ConfigError as error:
             log.warning("%s", error)
             return []
