@@ -9,49 +9,32 @@ import pytest
 
 from barrel_p2p.auth import endorsement
 from barrel_p2p.auth import keys as auth_keys
-from barrel_p2p.cluster.election import candidates, votes
+from barrel_p2p.cluster.election import candidates
 from barrel_p2p.cluster.reminders import copy as reminders
 from barrel_p2p.cluster.reminders import runs
-from barrel_p2p.disk import files
-from barrel_p2p.distribution import backpressure, key_rotation, logger_proxy, user
-from barrel_p2p.distribution.connect import arbiter, connections, handshake_wire, migration, penalties
-from barrel_p2p.distribution.remote import guests, own_answers, rex, signals_in, trace_token
+from barrel_p2p.distribution import logger_proxy
+from barrel_p2p.distribution.remote import guests, signals_in, trace_token
 from barrel_p2p.entities import keys as entity_keys
 from barrel_p2p.entities.atomic import replies
-from barrel_p2p.entities.hosting import machine as entity_host
-from barrel_p2p.entities.hosting import starts
 from barrel_p2p.entities.hosting import timers as entity_timers
 from barrel_p2p.entities.hosts import views
-from barrel_p2p.entities.routing import router, routes
+from barrel_p2p.entities.routing import router
 from barrel_p2p.global_names import core as global_core
-from barrel_p2p.global_names import driver as global_driver
-from barrel_p2p.global_names import partitions as global_partitions
-from barrel_p2p.groups import memberships, pg
-from barrel_p2p.membership import lease_table, owned_map, table
+from barrel_p2p.groups import memberships
+from barrel_p2p.membership import lease_table, owned_map
 from barrel_p2p.metrics import telemetry
 from barrel_p2p.net.discovery import contacts, dns, lookup
 from barrel_p2p.node import readings
-from barrel_p2p.observe import observer
 from barrel_p2p.options import Options
-from barrel_p2p.overlay.hyparview import links as hyparview_links
-from barrel_p2p.overlay.hyparview import machine as hyparview
-from barrel_p2p.overlay.hyparview import passive
-from barrel_p2p.overlay.hyparview import wire as hyparview_wire
 from barrel_p2p.overlay.plumtree.machine import PlumtreeConfig
 from barrel_p2p.process import method_calls, process, streamed
-from barrel_p2p.pubsub import exported, history, inbox, known_topics, outbox, phoenix
-from barrel_p2p.registry import proxies, search, search_driver
-from barrel_p2p.replication import entry, hlc, map_state, ormap, send_queues, version_vector
-from barrel_p2p.replication import wire as replication_wire
+from barrel_p2p.pubsub import exported
+from barrel_p2p.replication import hlc, map_state, ormap
 from barrel_p2p.storage.contract import MAX_STATE
-from barrel_p2p.storage.embedded import driver as roster_driver
 from barrel_p2p.storage.embedded import file as state_file
-from barrel_p2p.storage.embedded import founding, known, rounds, versions
 from barrel_p2p.storage.embedded import wire as store_wire
-from barrel_p2p.storage.embedded.roster import machine as roster_machine
-from barrel_p2p.storage.embedded.roster import roster
 from barrel_p2p.support import log_limit
-from barrel_p2p.term import size, values
+from barrel_p2p.term import values
 from harness.pages import ANCHOR, anchors, items
 from harness.paths import ROOT
 
@@ -77,7 +60,6 @@ OWNED = [in_bytes(Options().max_share_bytes), in_bytes(Options().max_share_bytes
 #: For each anchor of the page, the numbers that its row or list item must state, in any order. A pair has a unit.
 LIMITS = {
     "decimal": [values.MAX_DIGITS, values.MAX_EXPONENT],
-    "full-mailboxes": [backpressure.MAX_FULL, backpressure.MAX_PATH],
     "mailbox": [in_bytes(process.MAX_BYTES)],
     "method-calls": [method_calls.MAX_RUNNING],
     "streamed-reply": [streamed.WINDOW],
@@ -97,69 +79,17 @@ LIMITS = {
     "probes": [of_rust("py/term/crowding.rs", "MAX_STEPS")],
     "remote-spawns": [guests.MAX_GUESTS],
     "links": [signals_in.MAX_BONDS],
-    "system-queues": [own_answers.MAX_WAITING],
-    "rex": [rex.MAX_BLOCKED],
     "unauthenticated": [Options().max_unauthenticated],
-    "addresses": [of_rust("budget.rs", "MAX_ADDRESSES")],
-    "handshake": [in_bytes(handshake_wire.MAX_ANNOUNCEMENT)],
-    "penalties": [penalties.MAX_PEERS, connections.MAX_AWAY],
-    "dials": [arbiter.MAX_WANTED, arbiter.MAX_DIALS],
     "contacts": [contacts.MAX_CONTACTS, dns.MAX_RECORDS, lookup.MAX_ADDRESSES],
-    "dns": [dns.MAX_LOOKUPS],
-    "paths": [of_rust("quic/connection/path.rs", "FOLLOW_COST")],
-    "migrations": [migration.MAX_WAITING, (migration.MAX_SECONDS, "s")],
     "pins": [auth_keys.MAX_PINS, (auth_keys.UNUSED_DAYS, "days")],
     "endorsements": [endorsement.MAX_LINKS],
-    "key-changes": [key_rotation.MAX_CHANGES],
-    "directory-lock": [(files.OWN_LOCK_WAIT, "s"), (files.LOCK_WAIT, "s")],
-    "entry-memory": [size.IN_MEMORY],
     "clock": [(hlc.MAX_AHEAD_MS // 1000, "s")],
-    "merges": [replication_wire.Rules().max_entries, replication_wire.SLICE_ENTRIES],
-    "writers": [version_vector.MAX_WRITERS, entry.MAX_NODES],
-    "send-queues": [send_queues.MAX_QUEUES, send_queues.MAX_QUEUED],
-    "dead-nodes": [owned_map.MAX_GONE],
-    "corrections": [owned_map.MAX_OVERRULED, table.MAX_LOST],
-    "searches": [search.MAX_SEARCHES, search.RACE, (search.WAIT_S, "s"), search.MAX_VISITED, search_driver.MAX_ANSWERS],
-    "proxy": [proxies.MAX_WAITING],
-    "pg": [in_bytes(pg.MAX_BYTES)],
-    "history": [in_bytes(history.KEPT_BYTES), (history.KEPT_TICKS * history.TICK_S, "s")],
-    "direct-dials": [outbox.MAX_DIRECT],
-    "topics": [known_topics.MAX_KEYS, lease_table.MAX_NODES, inbox.MAX_PUBLISHERS],
     "erlang-subscriptions": [exported.MAX_SUBSCRIPTIONS, exported.MAX_TOPIC, exported.MAX_WAITING],
-    "phoenix": [phoenix.MAX_POOL, phoenix.MAX_WAITING],
-    "fence-tokens": [candidates.MAX_FENCES, votes.MAX_BALLOTS],
-    "firing": [runs.PER_TURN],
-    "global-reports": [global_driver.MAX_DIALS, global_partitions.MAX_REPORTS, global_partitions.MAX_PARTINGS],
-    "waiting-keys": [entity_host.MAX_WANTED, routes.MAX_PIDS],
-    "starts": [starts.MIN_WINDOW, starts.MAX_WINDOW],
     "waiting-messages": [(router.MAX_WAIT_S, "s"), in_bytes(Options().send_hard_limit)],
     "timers": [in_bytes(entity_timers.MAX_BYTES)],
-    "roster": [roster.MAX_VOTERS, roster_driver.REPLICAS, founding.MAX_ASKED],
-    "replica-window": [in_bytes(rounds.WINDOW), store_wire.MAX_BATCH],
-    "disk-queue": [state_file.MAX_WAITING, roster_machine.MAX_HELD],
-    "new-replica": [store_wire.PAGE],
-    "ancestry": [versions.MAX_ANCESTRY // versions.SIZE],
-    "known-kinds": [known.MAX_KINDS, known.MAX_HOSTS],
-    "views": [Options().active_size, Options().passive_size, passive.MAX_LOST],
-    "full-view": [hyparview_links.YIELDING, (hyparview_links.INSIST_PERIOD, "s"), hyparview_links.MAX_INSISTENT],
-    "overlay-message": [hyparview_wire.MAX_NAMES, hyparview_wire.MAX_TTL, hyparview.MAX_NAMES_TOLD],
-    "failed-dials": [hyparview_links.MAX_FAILURES],
-    "broadcast-cache": [TREE.max_ids, TREE.max_cached],
-    "missing-broadcasts": [TREE.max_missing, TREE.max_missing // 4, TREE.max_announcers, TREE.max_grafts],
-    "erlang-announcements": [TREE.max_strangers],
-    "user": [user.MAX_WAITING, user.MAX_REQUESTS],
     "log-lines": [in_bytes(log_limit.PEER_BYTES), in_bytes(log_limit.PLACE_BYTES)],
     "logger-event": [logger_proxy.MAX_TEXT],
     "metric": [telemetry.MAX_SERIES, readings.MAX_PEERS],
-    "observer": [
-        observer.MAX_PATH,
-        observer.MAX_PROCESSES,
-        observer.MAX_PEERS,
-        observer.MAX_SCHEDULES,
-        observer.MAX_KINDS,
-        observer.MAX_KEYS,
-        observer.MAX_HOSTS,
-    ],
     "trace-context": [trace_token.MAX_HEADERS, trace_token.MAX_HEADER],
 }
 

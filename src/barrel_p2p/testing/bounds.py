@@ -72,7 +72,7 @@ def heaviest(node: Node) -> int:
 
 
 def of_tables(scenario: Scenario, members: int) -> dict[str, int]:
-    """The bounds in ``docs/reference/limits.md``, by the end of the table's path. ``members`` have started so far."""
+    """The bounds of the tables of a node, by the end of the table's path. ``members`` have started so far."""
     view, tree = scenario.membership, scenario.broadcast
     nodes = (members if scenario.malicious is None else scenario.nodes) + STRANGERS
     return {

@@ -16,7 +16,7 @@ from barrel_p2p.entities.record.meter import QueueMeter
 
 MIN_WINDOW: Final = 16  # Starts for which nobody waits never use more.
 FIRST_WINDOW: Final = 64
-MAX_WINDOW: Final = 512
+MAX_WINDOW: Final = 512  # A host fetches the states of at most so many starting entities of a kind at once.
 TARGET_S: Final = 0.25  # A fetch may take so long, or twice as long as the quickest fetch.
 STUCK_S: Final = 0.5  # A fetch stops counting after so long, if later fetches overtake it.
 MAX_MARGIN_S: Final = 1.0

@@ -22,7 +22,7 @@ from msgspec import Meta, Struct
 
 from barrel_p2p.storage.contract import PARTS
 
-MAX_VOTERS: Final = 256
+MAX_VOTERS: Final = 256  # A kind has at most so many hosts.
 ID_BITS: Final = 40  # of a roster's id, which has to fit into the version of a state
 
 Number = Annotated[int, Meta(ge=0, le=1 << 62)]
