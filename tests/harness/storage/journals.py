@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections import Counter
 
-from barrel_p2p import BarrelError, Entity, method
+from barrel_p2p import BarrelError, ConfigError, Entity, method
 from barrel_p2p.testing.world import Killed
 
 KIND = "order_lines"
@@ -75,6 +75,8 @@ class Journals:
                 continue
             try:
                 place = await self.rng.choice(self.run.live()).run(getattr(handle, name), line, *arguments)
+            except ConfigError:  # the node is still starting
+                await asyncio.sleep(0.1)
             except Killed:
                 if request_id is None:
                     return
