@@ -1,6 +1,6 @@
 """Goodput and latency of three hosts that get up to ten times the calls that they can answer, and their recovery.
 
-    python benchmarks/load.py [--only embedded-new,embedded-hot,postgres-new,postgres-hot] [--seconds 12]
+    python benchmarks/load.py [--only embedded-new,embedded-hot,postgres-new,postgres-hot,pool-new] [--seconds 12]
 
 Each call saves 1,000 bytes, under a new key or under one hot key, and has the default timeout. The capacity is the rate
 of 50 or 500 callers that wait for their answers, whichever is higher. A rush offers a multiple of it at a fixed rate,
@@ -9,6 +9,8 @@ capacity follows each rush.
 
 The load generator is a fourth node, with a core of its own. The hosts and PostgreSQL share another core. Each
 combination starts new hosts, and has its own entry in the results, so it can run alone.
+
+``pool-new`` is the rival: the generator writes to PostgreSQL itself, through a pool of asyncpg, with the same timeout.
 """
 
 from __future__ import annotations
@@ -29,7 +31,7 @@ from publishing import Record, has_defaults
 from report import rounded, show
 from saves import STORES, Site, ask, file_system
 
-PARTS: Final = tuple(f"{store}-{keys}" for store in STORES for keys in ("new", "hot"))
+PARTS: Final = (*(f"{store}-{keys}" for store in STORES for keys in ("new", "hot")), "pool-new")
 LOADS: Final = (0.5, 1, 3, 10)  # times the capacity
 IDLE_S: Final = 1.0  # the ``idle_timeout``, so that later rushes don't find more live entities than earlier ones
 REST_S: Final = 5.0  # from the end of a rush until calls have to succeed
@@ -58,9 +60,11 @@ def measure(part: str, given: argparse.Namespace) -> dict[str, Any]:
     with contextlib.ExitStack() as stack:
         site = Site(stack, given.directory)
         with on_core(cores[0]):
-            site.start_hosts({store: site.start_database().new_database() if store == "postgres" else None}, IDLE_S)
+            url = None if store == "embedded" else site.start_database().new_database()
+            if store in STORES:
+                site.start_hosts({store: url}, IDLE_S)
         with on_core(cores[-1]):
-            generator = site.start_node()
+            generator = site.start_node() if store in STORES else site.start(0, "pooled", str(url))
         ask(generator, "aim", store, keys == "hot")
         ask(generator, "capacity", seconds / 12)  # a warm-up
         (capacity,) = ask(generator, "capacity", seconds / 4)

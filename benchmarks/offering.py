@@ -86,7 +86,7 @@ class Generator:
         began = time.perf_counter()
         try:
             await self._request(next(self._numbers))
-        except BarrelError:
+        except (BarrelError, TimeoutError):
             return
         now = time.perf_counter()
         stretch.answers.append((now, now - began))

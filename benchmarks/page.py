@@ -22,8 +22,8 @@ RESULTS = Path(__file__).parent / "results"
 
 def write(results: Path = RESULTS) -> str:
     """Makes the page and the plots; returns a line that says what was made."""
-    latest, one_core, curves, hosts = documents(results)
-    (results / "README.md").write_text(page(latest, one_core, curves, hosts))
+    latest, one_core, curves, *others = documents(results)
+    (results / "README.md").write_text(page(latest, one_core, curves, *others))
     try:
         import plots
     except ImportError as fault:
@@ -36,18 +36,25 @@ def write(results: Path = RESULTS) -> str:
 
 def documents(results: Path = RESULTS) -> tuple[Any, ...]:
     """What the page is made from. Only the first must exist."""
-    paths = [results / name for name in ("latest.json", "one-core.json", "curves.json", "hosts.json")]
+    paths = [results / f"{name}.json" for name in ("latest", "one-core", "curves", "hosts", "saves", "load")]
     return tuple(json.loads(path.read_text()) if path.exists() else None for path in paths)
 
 
 def page(
-    latest: dict[str, Any], one_core: dict[str, Any] | None, curves: dict[str, Any] | None, hosts: dict[str, Any] | None
+    latest: dict[str, Any],
+    one_core: dict[str, Any] | None,
+    curves: dict[str, Any] | None,
+    hosts: dict[str, Any] | None,
+    saves: dict[str, Any] | None = None,
+    load: dict[str, Any] | None = None,
 ) -> str:
     """The text of ``results/README.md``."""
     parts = [
         "# Results",
         "Made by `benchmarks/page.py` from the JSON files beside it; edits are lost. "
         "How to read them and how they were taken: [../README.md](../README.md).",
+        *_entities(saves or {}),
+        *_overload(load or {}),
         *_between_hosts(hosts),
         *_conditions(latest),
         "## Targets",
@@ -61,6 +68,47 @@ def page(
     if curves is not None:
         parts += ["## As the work grows", *_conditions(curves), "![Curves](curves.svg)"]
     return "\n\n".join(parts) + "\n"
+
+
+def _entities(saves: dict[str, Any]) -> list[str]:
+    parts = []
+    for name, title in ("speed", "Calls and saves of entities"), ("failover", "Failover"):
+        if (document := saves.get(name)) is not None:
+            systems = list(next(iter(document["rows"].values())))
+            lines = [f"| row | {' | '.join(systems)} |", "|---" * (1 + len(systems)) + "|"]
+            for row, figures in document["rows"].items():
+                lines.append(f"| `{row}` | {' | '.join(_spread(figures[system]) for system in systems)} |")
+            parts += [f"## {title}", _origin(document), "\n".join(lines)]
+    return parts
+
+
+def _overload(load: dict[str, Any]) -> list[str]:
+    if not load:
+        return []
+    loads = [row["load"] for row in next(iter(load.values()))["rows"]]
+    lines = [f"| system | capacity, calls/s | {' | '.join(f'{each:g}x' for each in loads)} | commit |"]
+    lines.append("|---" * (3 + len(loads)) + "|")
+    for name, part in load.items():
+        cells = " | ".join(map(_goodput, part["rows"]))
+        lines.append(f"| `{name}` | {show(part['capacity_s'])} | {cells} | {part['commit']} |")
+    about = "The calls that succeed, as a share of the capacity, at each load. Hosts and database share one core."
+    return ["## Goodput under overload", about, "\n".join(lines), "![Goodput and latency](load.svg)"]
+
+
+def _goodput(row: dict[str, Any]) -> str:
+    return f"{row['goodput']:.0%}" + ("" if row["kept_rate"] else f" at {row['offered']:.1f}x")
+
+
+def _origin(document: dict[str, Any]) -> str:
+    machine = document["machine"]
+    return (
+        f"`{document['command']}`, commit {document['commit']}, {document['runs']} runs: median (minimum to maximum). "
+        f"{machine['cpu']}, {machine['cores']} cores, {document['file_system']}. {named(document['versions'])}."
+    )
+
+
+def _spread(figure: dict[str, float]) -> str:
+    return f"{show(figure['median'])} ({show(figure['min'])} to {show(figure['max'])})"
 
 
 def _between_hosts(document: dict[str, Any] | None) -> list[str]:
@@ -107,8 +155,7 @@ def _figures(latest: dict[str, Any]) -> str:
     lines = ["| row | unit | system | figure |", "|---|---|---|---|"]
     for row in ROWS:
         for found in (found for found in latest["rows"] if found["work"] == row):
-            spread = f"{show(found['median'])} ({show(found['min'])} to {show(found['max'])})"
-            lines.append(f"| `{row}` | {found['unit']} | `{found['system']}` | {spread} |")
+            lines.append(f"| `{row}` | {found['unit']} | `{found['system']}` | {_spread(found)} |")
     return "\n".join(lines)
 
 

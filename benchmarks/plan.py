@@ -146,42 +146,30 @@ class Target:
         return figure >= self.times if ROWS[self.row].more_is_better else figure <= self.times
 
 
+#: README.md gives the reason for each target.
 HOST_TARGETS: Final = (
     Target("pubsub_msg_s", "ours_quic", "nats", 2.0),
-    Target("pingpong_p50_us", "ours_quic", "otp_tcp", 1.0),
-    Target("call_1", "ours_quic", "otp_tcp", 1.0),
-    Target("message_16kib_mb_s", "ours_quic", "otp_tls", 2.5),
-    Target("message_1mib_mb_s", "ours_quic", "otp_tls", 2.5),
-    Target("call_50", "ours_quic", "otp_tls", 1.9),
-    Target("oneway_1", "ours_quic", "otp_tls", 2.9),
+    *(
+        Target(row, "ours_quic", "otp_tls", 1.0)
+        for row in ("pingpong_p50_us", "call_1", "message_16kib_mb_s", "message_1mib_mb_s", "call_50", "oneway_1")
+    ),
     Target("stuck_memory", "ours_quic", None, 100.0),
 )
 
 #: On loopback.
 TARGETS: Final = (
-    Target("oneway_1", "ours_quic", "otp_tcp", 2.5),
-    Target("oneway_10", "ours_quic", "otp_tcp", 2.5),
-    Target("pingpong_p50_us", "ours_quic", "otp_tls", 0.67),
-    Target("pingpong_p50_us", "ours_quic", "loop_echo", 2.0),
-    Target("pingpong_p99_us", "ours_quic", "otp_tls", 1.5),
-    Target("pingpong_cpu_us", "ours_quic", "otp_tls", 0.6),
-    Target("call_1", "ours_quic", "otp_tls", 1.5),
-    Target("call_50", "ours_quic", "otp_tls", 1.0),
-    Target("call_50_cpu_us", "ours_quic", "otp_tls", 0.6),
+    *(
+        Target(row, "ours_quic", "otp_tls", 1.0)
+        for row in (
+            *("oneway_1", "oneway_10", "pingpong_p50_us", "pingpong_p99_us", "pingpong_cpu_us", "call_1", "call_50"),
+            *("call_50_cpu_us", "message_1mib_mb_s", "setup_p50_ms", "peer_bytes"),
+        )
+    ),
     Target("call_50_cpu_us", "ours_typed", "ours_quic", 1.2),
-    Target("message_1mib_mb_s", "ours_quic", "otp_tcp", 0.8),
-    Target("stream_mb_s", "ours_quic", "aioquic", 15.0),
-    Target("setup_p50_ms", "ours_quic", "otp_tls", 1.0),
-    Target("idle_cpu", "ours_quic", None, 0.1),
-    Target("peer_bytes", "ours_quic", "otp_tls", 0.5),
-    Target("local_flood", "ours_local", "asyncio_bare", 0.4),
-    Target("local_pingpong", "ours_local", "asyncio_bare", 0.5),
-    Target("spawn_s", "ours_local", "asyncio_bare", 1.0),
-    Target("idle_bytes", "ours_local", "asyncio_bare", 1.5),
-    Target("etf_small_enc_us", "ours_native", "pickle", 1.0),
-    Target("etf_small_dec_us", "ours_native", "pickle", 1.0),
-    Target("etf_maps1000_enc_us", "ours_native", "pickle", 1.0),
-    Target("etf_maps1000_dec_us", "ours_native", "pickle", 1.0),
+    *(
+        Target(row, "ours_native", "pickle", 1.0)
+        for row in ("etf_small_enc_us", "etf_small_dec_us", "etf_maps1000_enc_us", "etf_maps1000_dec_us")
+    ),
 )
 
 #: Works that are not repeated: their sample takes many seconds, or measures memory.

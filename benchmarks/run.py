@@ -134,6 +134,7 @@ def _loopback_systems() -> list[System]:
 
 def _host_systems(network: Network) -> list[System]:
     erlang = [otp.Otp("otp_tcp", tls=False, network=network), otp.Otp("otp_tls", tls=True, network=network)]
+    erlang.append(otp.Otp("otp_tcp_delay", tls=False, network=network, batches=True))
     return [ours.OursQuic(network), *erlang, rivals.pulsing(network), *pubsub.systems(network)]
 
 

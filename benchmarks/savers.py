@@ -20,7 +20,7 @@ from typing import Any, Final
 import asyncpg
 
 import event_loop
-from barrel_p2p import GenServer, Node, call, entity, spawn
+from barrel_p2p import BarrelError, GenServer, Node, call, entity, spawn
 from offering import Generator
 
 STATE_BYTES: Final = 1000
@@ -28,6 +28,8 @@ KEYS: Final = 50
 FILLERS: Final = 500  # callers that save new keys
 POOLS: Final = (10, 50)
 PATIENCE_S: Final = 60.0  # of a call, so that a busy machine gives a bad figure instead of none
+RETRY_S: Final = 0.05  # between two saves of a caller that waits for a failover
+TIMEOUT_S: Final = 5.0  # of the rival under load, as that of our calls
 LOOK_S: Final = 0.002  # between two looks at the event loop
 
 _NOISE: Final = os.urandom(2 * STATE_BYTES)  # so that no store gains by compression, or by skipping an equal state
@@ -64,6 +66,38 @@ async def keep_saving(save: Save, callers: int, seconds: float) -> Figures:
     return len(times), took, statistics.median(times), sorted(times)[len(times) * 99 // 100]
 
 
+class Pauses:
+    """Callers that retry, and the longest time in which one of them has had no answer."""
+
+    def __init__(self, save: Save, errors: tuple[type[BaseException], ...]) -> None:
+        self._save = save
+        self._errors = errors
+        self._longest = 0.0
+        self._has_ended = False
+
+    async def begin(self) -> Figures:
+        await asyncio.gather(*(self._save(key(number), state(0)) for number in range(KEYS)))
+        self._callers = asyncio.gather(*map(self._keep_saving, range(KEYS)))
+        return ()
+
+    async def end(self) -> Figures:
+        self._has_ended = True
+        await self._callers
+        return (self._longest,)
+
+    async def _keep_saving(self, number: int) -> None:
+        answered, has_failed = time.perf_counter(), False
+        while has_failed or not self._has_ended:
+            await asyncio.sleep(RETRY_S)
+            try:
+                await self._save(key(number), state(number))
+            except self._errors:
+                has_failed = True
+            else:
+                now = time.perf_counter()
+                self._longest, answered, has_failed = max(self._longest, now - answered), now, False
+
+
 async def obey(commands: dict[str, Callable[..., Awaitable[Figures]]]) -> None:
     """A command is a name and its arguments, as a list in JSON."""
     gc.collect()
@@ -81,7 +115,9 @@ class Saver(GenServer):
     async def init(self, key: str, state: bytes | None = None) -> None:
         self.state = state
 
-    async def handle_call(self, request: bytes, from_: Any) -> bool:
+    async def handle_call(self, request: bytes, from_: Any) -> bool | bytes | None:
+        if not request:
+            return self.state
         self.state = request
         await self.save(request)
         return True
@@ -100,6 +136,9 @@ class Host:
 
     async def save(self, kind: str, callers: int, seconds: float) -> Figures:
         return await keep_saving(partial(self._save, kind), callers, seconds)
+
+    async def read(self, kind: str, callers: int, seconds: float) -> Figures:
+        return await keep_saving(lambda name, _: self._save(kind, name, b""), callers, seconds)
 
     async def fill(self, kind: str, first: int, end: int) -> Figures:
         """Save each of these keys once."""
@@ -142,12 +181,17 @@ class Host:
 
 
 class Caller:
-    """A node that hosts nothing, and offers load."""
+    """A program that hosts nothing, and offers load."""
+
+    def __init__(self, request: Callable[[str, str, bytes], Awaitable[Any]]) -> None:
+        self._request = request
 
     async def aim(self, kind: str, is_hot: bool) -> Figures:
         """Choose between one key and a new key for each call, and wait until the hosts answer."""
-        self._generator = Generator(lambda number: call(entity(kind, key(0 if is_hot else number)), state(number)))
-        await call(entity(kind, "first"), state(0), timeout=PATIENCE_S)
+        self._generator = Generator(lambda number: self._request(kind, key(0 if is_hot else number), state(number)))
+        async with asyncio.timeout(PATIENCE_S):
+            while not await self._generator.capacity(0.01):
+                pass
         return ()
 
     async def capacity(self, seconds: float) -> Figures:
@@ -165,9 +209,11 @@ class Caller:
 
 async def host(options: str) -> None:
     async with Node(**json.loads(options)) as node:
-        ours, caller = Host(node), Caller()
-        hosting = ours.host, ours.save, ours.fill, ours.status, ours.watch, ours.stall
-        await obey({command.__name__: command for command in (*hosting, caller.aim, caller.capacity, caller.rush)})
+        ours, caller = Host(node), Caller(lambda kind, name, data: call(entity(kind, name), data))
+        pauses = Pauses(lambda name, data: call(entity("embedded", name), data), (BarrelError,))
+        commands = [ours.host, ours.save, ours.read, ours.fill, ours.status, ours.watch, ours.stall]
+        commands += [caller.aim, caller.capacity, caller.rush, pauses.begin, pauses.end]
+        await obey({command.__name__: command for command in commands})
 
 
 # --- the rival --------------------------------------------------------------------------------------------------------
@@ -176,6 +222,8 @@ TABLE: Final = (
     "CREATE TABLE states (key text PRIMARY KEY, epoch bigint NOT NULL, state bytea) WITH (fillfactor = 80)"  # as ours
 )
 UPDATE: Final = "UPDATE states SET state = $3 WHERE key = $1 AND epoch = $2"
+SELECT: Final = "SELECT state FROM states WHERE key = $1"
+UPSERT: Final = "INSERT INTO states VALUES ($1, 1, $2) ON CONFLICT (key) DO UPDATE SET state = $2"
 
 
 async def rival(url: str) -> None:
@@ -183,23 +231,38 @@ async def rival(url: str) -> None:
     connections = [await asyncpg.connect(url) for _ in range(max(POOLS))]
     await connections[0].execute(TABLE)
     await connections[0].executemany("INSERT INTO states VALUES ($1, 1)", [(key(number),) for number in range(KEYS)])
-    statements = [await connection.prepare(UPDATE) for connection in connections]
+    updates, selects = [[await connection.prepare(sql) for connection in connections] for sql in (UPDATE, SELECT)]
 
-    async def save(size: int, callers: int, seconds: float) -> Figures:
+    async def run(statements: list[Any], size: int, callers: int, seconds: float) -> Figures:
         free, turns = statements[:size], asyncio.Semaphore(size)
 
-        async def update(name: str, data: bytes) -> None:
+        async def request(name: str, data: bytes) -> None:
             async with turns:
                 statement = free.pop()
-                await statement.fetch(name, 1, data)
-                assert statement.get_statusmsg() == "UPDATE 1"
+                await (statement.fetch(name, 1, data) if statements is updates else statement.fetch(name))
+                assert statement.get_statusmsg() in ("UPDATE 1", "SELECT 1")
                 free.append(statement)
 
-        return await keep_saving(update, callers, seconds)
+        return await keep_saving(request, callers, seconds)
 
-    await obey({"save": save})
+    await obey({"save": partial(run, updates), "read": partial(run, selects)})
     await asyncio.gather(*(connection.close() for connection in connections))
 
 
+async def pooled_rival(url: str) -> None:
+    """A program as people write it: asyncpg's own pool, which reconnects, and a timeout around each request."""
+    async with asyncpg.create_pool(url, min_size=min(POOLS), max_size=min(POOLS)) as pool:
+        await pool.execute(TABLE)
+
+        async def save(name: str, data: bytes) -> None:
+            async with asyncio.timeout(TIMEOUT_S):
+                await pool.execute(UPSERT, name, data)
+
+        caller = Caller(lambda _, name, data: save(name, data))
+        pauses = Pauses(save, (OSError, asyncpg.PostgresError, asyncpg.InterfaceError, asyncpg.InternalClientError))
+        commands = [caller.aim, caller.capacity, caller.rush, pauses.begin, pauses.end]
+        await obey({command.__name__: command for command in commands})
+
+
 if __name__ == "__main__":
-    event_loop.run({"host": host, "rival": rival}[sys.argv[1]](sys.argv[2]))
+    event_loop.run({"host": host, "rival": rival, "pooled": pooled_rival}[sys.argv[1]](sys.argv[2]))

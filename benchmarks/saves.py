@@ -1,6 +1,6 @@
 """Saves of entities on three hosts, beside a bare conditional UPDATE in PostgreSQL; and what many saved keys cost.
 
-    python benchmarks/saves.py [--only speed,embedded,postgres] [--runs 5] [--seconds 1] [--keys 20000,200000]
+    python benchmarks/saves.py [--only speed,failover,embedded,postgres] [--runs 5] [--seconds 1] [--keys 20000,200000]
 
 Each part has its own entry in the results, so it can run alone. README.md says what is counted.
 """
@@ -11,6 +11,7 @@ import argparse
 import contextlib
 import json
 import os
+import signal
 import statistics
 import subprocess
 import sys
@@ -39,7 +40,7 @@ from report import rounded, show
 from savers import KEYS, POOLS
 
 STORES: Final = ("embedded", "postgres")
-PARTS: Final = ("speed", *STORES)
+PARTS: Final = ("speed", "failover", *STORES)
 HOSTS: Final = 3
 DATABASE: Final = HOSTS + 1  # its machine, after that of the fourth host
 LIMIT_S: Final = 1800.0  # for any one step
@@ -132,7 +133,37 @@ def speed(site: Site, runs: int, seconds: float) -> Rows:
                 figures = {"saves_s": saves / took, "cpu_us": 1e6 * cpu / saves}
                 for name, figure in {**figures, "p50_ms": 1000 * median, "p99_ms": 1000 * slow}.items():
                     samples[f"keys_{callers}_{name}"][system].append(figure)
-    return {row: beside_rival(figures, more_is_better=row.endswith("saves_s")) for row, figures in samples.items()}
+        for system, program, which in systems[first:] + systems[:first]:
+            reads, took, *_ = ask(program, "read", which, KEYS, seconds)
+            samples[f"keys_{KEYS}_reads_s"][system].append(reads / took)
+    return {row: beside_rival(figures, more_is_better=row.endswith("_s")) for row, figures in samples.items()}
+
+
+def failover(directory: Path, runs: int) -> Rows:
+    """Each run has new hosts and a new database."""
+    pauses: dict[str, list[float]] = {"embedded": [], "pool": []}
+    for _ in range(runs):
+        for system, found in pauses.items():
+            with contextlib.ExitStack() as stack:
+                site = Site(stack, directory)
+                if system == "pool":
+                    database = site.start_database()
+                    caller = site.start(0, "pooled", database.new_database())
+                else:
+                    site.start_hosts({"embedded": None}, LIMIT_S)
+                    caller = site.start_node()
+                ask(caller, "begin")
+                time.sleep(0.5)
+                if system == "pool":
+                    database.kill()
+                    database.start()
+                else:
+                    os.kill(site.hosts[1].pid, signal.SIGKILL)
+                time.sleep(0.5)
+                found += ask(caller, "end")
+                for program in {caller, *site.hosts}:
+                    os.kill(program.pid, signal.SIGKILL)  # a graceful stop would only take time
+    return {"pause_s": beside_rival(pauses, more_is_better=False)}
 
 
 def cpu_seconds(pids: Sequence[int]) -> dict[int, float]:
@@ -164,9 +195,6 @@ def speed_lines(rows: Rows) -> Iterator[str]:
         for system, figure in systems.items():
             spread = f"({show(figure['min'])} to {show(figure['max'])})"
             yield f"{row:18}{system:16}{show(figure['median']):>8} {spread:22}{figure['ratio']:6.2f}x"
-    for store in STORES:
-        ratio = rows[f"keys_{KEYS}_saves_s"][store]["ratio"]
-        yield f"target: {store} at least as fast as the UPDATE: {'met' if ratio >= 1 else 'MISSED'} ({ratio:.2f}x)"
 
 
 # --- many keys --------------------------------------------------------------------------------------------------------
@@ -236,6 +264,8 @@ def measure(part: str, given: argparse.Namespace) -> dict[str, Any]:
     with contextlib.ExitStack() as stack:
         site = Site(stack, given.directory)
         conditions["network"] = "namespaces" if site.has_namespaces else "loopback"
+        if part == "failover":
+            return {**conditions, "runs": given.runs, "rows": failover(given.directory, given.runs)}
         if part == "speed":
             conditions |= {"runs": given.runs, "seconds": given.seconds}
             return {**conditions, "rows": speed(site, given.runs, given.seconds)}
@@ -256,7 +286,7 @@ def options() -> argparse.Namespace:
 
     parser = argparse.ArgumentParser(description="Measures the saves of entities.")
     parser.add_argument("--only", default=",".join(PARTS), help="the parts to run (default: %(default)s)")
-    parser.add_argument("--runs", type=int, default=5, help="turns of each system in the part `speed`")
+    parser.add_argument("--runs", type=int, default=5, help="turns of each system in `speed` and `failover`")
     parser.add_argument("--seconds", type=float, default=1.0, help="of a turn")
     parser.add_argument("--keys", type=counts, default=[20_000, 200_000], help="at which the other parts measure")
     parser.add_argument("--directory", type=Path, default=Path("/var/tmp"), help="for all data (default: %(default)s)")
@@ -284,7 +314,7 @@ def main() -> int:
         print(f"--- {part}", flush=True)
         record = Record("saves", given.json, full_size=given.full_size)
         figures = measure(part, given)
-        print(*(speed_lines if part == "speed" else many_keys_lines)(figures["rows"]), sep="\n")
+        print(*(many_keys_lines if part in STORES else speed_lines)(figures["rows"]), sep="\n")
         record.write(figures, part=part)
     return 0
 

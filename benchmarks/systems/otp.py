@@ -23,6 +23,11 @@ from systems.star import StarSession
 SOURCE: Final = Path(__file__).parent.parent / "erlang" / "bench_peer.erl"
 CONDA: Final = Path(os.environ.get("TEST_NEWEST") or Path(__file__).parents[2] / ".cache" / "newest")  # .ci/newest
 COOKIE: Final = "bench-cookie"
+#: By default, ``inet_tcp`` makes a system call for each message. With this it writes all that wait, as TLS does.
+DELAY_SEND: Final = (
+    *("-kernel", "inet_dist_connect_options", "[{delay_send,true}]"),
+    *("-kernel", "inet_dist_listen_options", "[{delay_send,true}]"),
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -30,6 +35,7 @@ class Otp:
     name: str
     tls: bool
     network: Network = LOOPBACK
+    batches: bool = False
     works = PAIR_WORKS
     alone = False
 
@@ -47,7 +53,7 @@ class Otp:
 
     def start(self, directory: Path) -> Pair:
         hosts = self.network.hosts[:2]
-        nodes = Nodes(directory, hosts, tls=self.tls)
+        nodes = Nodes(directory, hosts, tls=self.tls, batches=self.batches)
         try:
             names = [f"bench_{self.name}_{side}@{host.address}" for side, host in zip("ab", hosts, strict=True)]
             children = [nodes.start(names[me], names[1 - me], hosts[me]) for me in (0, 1)]
@@ -109,10 +115,10 @@ class OtpRim:
 class Nodes:
     """Erlang VMs that share a compiled program, the epmd of their host and, over TLS, certificates."""
 
-    def __init__(self, directory: Path, hosts: Sequence[Host], *, tls: bool) -> None:
+    def __init__(self, directory: Path, hosts: Sequence[Host], *, tls: bool, batches: bool = False) -> None:
         subprocess.run([_newest("erlc"), "-o", str(directory), str(SOURCE)], check=True)
         self._directory = directory
-        self._options = _tls_options(directory, hosts) if tls else []
+        self._options = _tls_options(directory, hosts) if tls else [*DELAY_SEND] * batches
         self.epmds = epmd.on_each(hosts, _newest("epmd"))
         self._started: list[Child] = [*self.epmds]
 

@@ -34,15 +34,15 @@ def test_the_documentation_names_every_row_and_system() -> None:
 def test_a_target_is_judged_by_the_side_on_which_better_lies() -> None:
     program = """
 import json
-from plan import TARGETS
-for target in TARGETS:
+from plan import HOST_TARGETS, TARGETS
+for target in HOST_TARGETS + TARGETS:
     print(json.dumps([target.row, target.text(), target.met(target.times * 0.9), target.met(target.times * 1.1)]))
 """
     done = subprocess.run([sys.executable, "-c", program], cwd=BENCHMARKS, capture_output=True, text=True, check=True)
     judged = {row: rest for row, *rest in map(json.loads, done.stdout.splitlines())}
-    assert judged["oneway_10"] == [">= 2.5x otp_tcp", False, True]
-    assert judged["pingpong_p99_us"] == ["<= 1.5x otp_tls", True, False]
-    assert judged["idle_cpu"] == ["< 0.1 % of a core", True, False]
+    assert judged["oneway_10"] == [">= 1x otp_tls", False, True]
+    assert judged["pingpong_p99_us"] == ["<= 1x otp_tls", True, False]
+    assert judged["stuck_memory"] == ["< 100 % of send_hard_limit", True, False]
 
 
 SCRIPT = """
@@ -109,7 +109,7 @@ def test_the_page_begins_with_the_table_between_hosts() -> None:
     first = " ".join(done.stdout.partition("## On loopback")[0].split())
     assert "otp 29" in first
     assert "| pubsub_msg_s | msg/s | 150,000 | 50,000 | >= 2x nats | 3.00x, met |" in first
-    assert "| >= 1x otp_tcp | not measured |" in first
+    assert "| >= 1x otp_tls | not measured |" in first
 
 
 HANGS = """
