@@ -10,6 +10,8 @@ from barrel_p2p import CallError, CallTimeout, Entity, Refused, Stop, call, enti
 from barrel_p2p.entities.atomic import replies
 from barrel_p2p.entities.keys import Key
 from barrel_p2p.entities.record.record import decode
+from barrel_p2p.errors import StaleEpoch
+from barrel_p2p.process import process
 from harness.storage.database import Database
 from harness.stories import story
 
@@ -70,6 +72,14 @@ class Account(Entity):
         await asyncio.sleep(pause)
         self.balance -= amount
         await self.save(self.balance)
+
+    @method(atomic=True)
+    async def pay_through(self, middle: str, to: str):
+        await Account.ref(middle, request_id=(self.request_id, "through")).pay(to, 1)
+
+    @method(atomic=True)
+    async def statement(self, size: int):
+        return bytes(size)
 
     @method(atomic=True)
     async def close(self):
@@ -328,6 +338,144 @@ async def test_a_call_ends_at_its_timeout_if_the_store_stays_away(world):
     await asyncio.sleep(30)
     store.is_down = False
     assert await answer == Receipt(2)
+
+
+@pytest.mark.parametrize("when_full", ["wait", "drop"])
+@story
+async def test_a_call_is_repeated_if_a_full_mailbox_turns_it_away(world, monkeypatch, when_full):
+    monkeypatch.setattr(process, "MAX_BYTES", 100)
+    monkeypatch.setattr(Account, "max_mailbox", 2)
+    monkeypatch.setattr(Account, "when_full", when_full)
+    hosts = owner_and_other(await bank(world), "ann")
+    ann = Account.ref("ann", timeout=60)
+    await hosts[0].run(ann.add, 0)
+    slow = hosts[0].run(ann.add, 0, 10)
+    await asyncio.sleep(0.1)
+    calls = [host.run(ann.add, 1) for host in hosts for _ in range(5)]
+    await asyncio.sleep(8)
+    calls += [host.run(ann.add, 1) for host in hosts for _ in range(5)]
+    _, *receipts = await asyncio.gather(slow, *calls)
+    assert sorted(receipt.balance for receipt in receipts) == list(range(1, 21))
+
+
+@story
+async def test_a_hot_key_goes_on_when_all_its_calls_have_been_repeated(world, monkeypatch):
+    monkeypatch.setattr(replies, "MAX_PINNED", 8)
+    owner, caller = owner_and_other(await bank(world), "ann")
+    await caller.run(Account.ref("ann").add, 0)
+    adding = asyncio.gather(*(caller.run(Account.ref("ann", timeout=60).add, 1, 0.1) for _ in range(30)))
+    await asyncio.sleep(0.05)
+    owner.kill()
+    assert sorted(receipt.balance for receipt in await adding) == list(range(1, 31))
+
+
+@story
+async def test_an_early_copy_does_not_run_after_its_reply_was_forgotten(world, events):
+    class Stateless(Entity):
+        kind = "account"
+
+        async def init(self, key):
+            pass
+
+        @method(atomic=True)
+        async def note(self, what):
+            events.append(what)
+
+    rows, stores = {}, {}
+    hosts = await world.cluster(
+        3, lambda node: node.entities.register(Stateless, store=stores.setdefault(node.name, Database(rows)))
+    )
+    owner, caller = owner_and_other(hosts, "ann")
+    await caller.run(Stateless.ref("bob").note, "begins with records")
+    await asyncio.sleep(1)
+    ann, stores[owner.name].is_cut = Stateless.ref("ann", timeout=60), True
+    noting = caller.run(ann.note, "first")
+    await asyncio.sleep(0.1)
+    for host in hosts:
+        if host is not owner:
+            world.cut(owner, host)
+    await noting
+    await caller.run(ann.note, "second")
+    stores[owner.name].is_cut = False
+    await asyncio.sleep(10)
+    assert events[1:] == ["first", "second"]
+
+
+@story
+async def test_a_full_record_keeps_its_replies_on_a_host_whose_clock_is_ahead(world, monkeypatch):
+    monkeypatch.setattr(replies, "MAX_PINNED", 4)
+    hosts = await bank(world, size=5)
+    owner, caller = owner_and_other(hosts, "ann")
+    other = next(host for host in hosts if host not in (owner, caller))
+    await caller.run(Account.ref("ann").add, 0)
+    for host in set(hosts) - {owner}:
+        host.jump_clock(1800)
+    adding = asyncio.gather(*(caller.run(Account.ref("ann", timeout=60).add, 1, 0.2) for _ in range(4)))
+    await asyncio.sleep(0.1)
+    world.cut(owner, caller, one_way=True)
+    await asyncio.sleep(1)
+    caller.freeze(8)
+    owner.kill()
+    await other.run(Account.ref("ann", timeout=200).add, 10)
+    await adding
+    assert await caller.run(Account.ref("ann").read) == 14
+
+
+@story
+async def test_two_chains_of_calls_with_one_outside_id_stay_apart(world):
+    (host,) = await bank(world, size=1)
+    for key in "ann", "bob":
+        await host.run(Account.ref(key, request_id="key 1").pay_through, "bank", "shop")
+    assert [await host.run(Account.ref(key).read) for key in ("bank", "shop")] == [-2, 2]
+
+
+@pytest.mark.parametrize("others", ["many", "large"])
+@story
+async def test_pinned_replies_take_no_room_from_the_last_outside_ids(world, monkeypatch, others):
+    monkeypatch.setattr(replies, "MAX_OUTSIDE", 3)
+    monkeypatch.setattr(replies, "MAX_BYTES", 1000)
+    gone, host, _ = await bank(world)
+    if others == "many":
+        await asyncio.gather(*(gone.run(Account.ref("ann", request_id=number).add, 0) for number in range(5)))
+    else:
+        await gone.run(Account.ref("ann").statement, 600)
+        await host.run(Account.ref("ann", request_id="statement").statement, 500)
+    for request_id in "first", "second", "first":
+        await host.run(Account.ref("ann", request_id=request_id).add, 1)
+    assert await host.run(Account.ref("ann").read) == 2
+    if others == "large":
+        with pytest.raises(Refused, match="other arguments"):
+            await host.run(Account.ref("ann", request_id="statement").statement, 1)
+
+
+@pytest.mark.parametrize("how", ["raise", "refuse"])
+@story
+async def test_a_method_that_fails_runs_once_although_terminate_tries_to_save(world, events, monkeypatch, how):
+    async def terminate(self, reason):
+        try:
+            await self.save(self.balance)
+        except StaleEpoch as error:
+            await asyncio.sleep(0.1)
+            events.append(("cleaned up", str(error)))
+
+    monkeypatch.setattr(Account, "terminate", terminate)
+    (host,) = await bank(world, size=1)
+    with pytest.raises(CallError, match="a fault" if how == "raise" else "no$"):
+        await host.run(Account.ref("ann").fail, how)
+    assert events[1:] == [("cleaned up", "entity('account', 'ann') can't save here, because an atomic call has failed")]
+    assert await host.run(Account.ref("ann").read) == 0
+
+
+@pytest.mark.parametrize("pause", [1, 8], ids=["finishes", "is interrupted"])
+@story
+async def test_a_call_takes_effect_once_while_its_host_stops(world, pause):
+    hosts = await world.cluster(3, lambda node: node.entities.register(Account, drain_timeout=5))
+    owner, caller = owner_and_other(hosts, "ann")
+    adding = [caller.run(Account.ref("ann", timeout=60).add, 1, pause) for _ in range(2)]
+    await asyncio.sleep(0.5)
+    await owner.stop()
+    assert await asyncio.gather(*adding) in ([Receipt(1), Receipt(2)], [Receipt(2), Receipt(1)])
+    assert await caller.run(Account.ref("ann").read) == 2
 
 
 def test_mistakes_are_named():

@@ -11,6 +11,7 @@ from barrel_p2p import CallError, Entity, GenServer, NotInProcess, Refused, Stop
 from barrel_p2p.entities.admin import listings
 from barrel_p2p.entities.record.layout import Layout
 from barrel_p2p.entities.reminders import alarms
+from barrel_p2p.storage.contract import unavailable
 from barrel_p2p.storage.due import due_of
 from barrel_p2p.testing.world import World
 from harness.storage.bits import query
@@ -236,6 +237,10 @@ class Outbox(Entity):
     async def plan(self, name, seconds, payload=None):
         await self.remind_after(name, seconds, payload=payload)
 
+    @method(atomic=True)
+    async def plan_once(self, name, seconds):
+        await self.plan(name, seconds)
+
     @method
     async def cancel(self, name, pause=0):
         await asyncio.sleep(pause)
@@ -284,6 +289,48 @@ async def test_reminders_that_fail_or_hang_delay_no_others(world, sent):
     await asyncio.sleep(101)
     assert Counter(name for _, name, _ in sent) == {"hanging": 150, "broken": 7, "plain": 1}
     host.kill()
+
+
+@story
+async def test_a_reminder_does_not_wait_for_the_next_scan_after_a_short_outage(world, sent):
+    store = Database()
+    (host,) = await world.cluster(1, lambda node: node.entities.register(Outbox, store=store))
+    await host.run(Outbox.ref("ann").plan, "plain", 700)
+    await asyncio.sleep(699)
+    store.is_down = True
+    await asyncio.sleep(2)
+    store.is_down = False
+    await asyncio.sleep(20)
+    assert len(sent) == 1
+
+
+@story
+async def test_a_reminder_does_not_wait_for_the_next_scan_behind_later_ones(world, sent, monkeypatch):
+    monkeypatch.setattr(alarms, "MAX_TIMES", 5)
+    (host,) = await world.cluster(1, lambda node: node.entities.register(Outbox, store=Database()))
+    for key in range(5):
+        await host.run(Outbox.ref(key).plan, "plain", 1000)
+    await host.run(Outbox.ref("ann").plan, "plain", 1)
+    await asyncio.sleep(2)
+    assert len(sent) == 1
+
+
+@story
+async def test_a_reminder_does_not_wait_for_the_next_scan_if_its_write_seemed_to_fail(world, sent):
+    class Doubtful(Database):
+        async def write(self, claim, state):
+            await super().write(claim, state)
+            if b"doubtful" in (state or b"") and not failed:
+                failed.append(claim)
+                raise unavailable("The answer was lost.")
+
+    failed = []
+    (host,) = await world.cluster(1, lambda node: node.entities.register(Outbox, store=Doubtful()))
+    await host.run(Outbox.ref("bob").plan, "plain", 1000)
+    await asyncio.sleep(5)
+    await host.run(Outbox.ref("ann").plan_once, "doubtful", 1)
+    await asyncio.sleep(2)
+    assert failed and len(sent) == 1
 
 
 @story

@@ -1,7 +1,8 @@
 """The caller's side of an atomic call: it gives the call an id, and repeats it until it knows the outcome.
 
-As in RIFL (Lee and others, SOSP 2015), the next call to a key says which replies that key may forget. A call that was
-sent twice is never acknowledged, because its other copy may still be under way. Its reply expires instead.
+As in RIFL (Lee and others, SOSP 2015), the next call to a key says which replies that key may forget. An earlier copy
+of the call can't take effect then: it is ahead in the same mailbox, or its process has lost its claim.
+But a method that has run twice acknowledges no nested call, because its other run may still send that one again.
 """
 
 from __future__ import annotations
@@ -101,9 +102,9 @@ class AtomicCalls:
         except BaseException:
             self.acknowledge(address, terms.done)
             raise
-        if terms.is_first and parent is None:
+        if parent is None:
             self.acknowledge(address, [id_])
-        elif terms.is_first and parent is not None:
+        elif is_first:
             parent.nested.append((address, id_))
         return reply
 
@@ -117,8 +118,8 @@ class AtomicCalls:
 
 
 def _identify(request: Any, given: Any, parent: Running | None) -> tuple[bytes, bytes]:
-    """The id of a call and the digest of its arguments. Two entities may derive ids from the same outside id."""
-    scope = () if parent is None else (parent.entity.kind, parent.entity.key.row())
+    """The id of a call and the digest of its arguments. Different calls may derive ids from the same request_id."""
+    scope = () if parent is None else (parent.entity.kind, parent.entity.key.row(), parent.terms.id)
     return _digest(canonical((scope, given))), _digest(canonical(request))[:8]
 
 

@@ -17,8 +17,8 @@ from barrel_p2p.entities.record.record import Reply
 SKEW_MS: Final = 3_600_000
 OUTSIDE_MS: Final = 86_400_000  # An id from outside is remembered for so long,
 MAX_OUTSIDE: Final = 256  # if it is among so many last ones of its key,
-MAX_BYTES: Final = 512 << 10  # and if all replies have at most this size together.
-MAX_PINNED: Final = 1024  # Further calls of a key have to wait.
+MAX_BYTES: Final = 512 << 10  # and if their replies have at most this size together.
+MAX_PINNED: Final = 1024  # Further calls of a key have to wait. So they do if the pinned replies exceed MAX_BYTES.
 
 
 def new_reply(terms: Terms, value: bytes, wall_ms: int) -> Reply:
@@ -30,30 +30,20 @@ def with_room(
     replies: Mapping[bytes, Reply], terms: Terms, pins: dict[bytes, float], now: float, wall_ms: int
 ) -> dict[bytes, Reply] | None:
     """The replies that stay when a call adds its own. None if too many are pinned. ``pins`` says until when."""
-    kept: dict[bytes, Reply] = {}
-    done, is_crowded = set(terms.done), len(replies) >= MAX_PINNED
-    outside, pinned, size = int(terms.is_outside), 0, 0
-    for id_, reply in replies.items():
+    kept: list[tuple[bytes, Reply]] = []
+    done = set(terms.done)
+    outside, outside_size, pinned, pinned_size = int(terms.is_outside), 0, 0, 0
+    for id_, reply in reversed(list(replies.items())):
         if reply.until_ms <= wall_ms:
             continue
-        if reply.pinned_s and (
-            id_ in done
-            or pins.setdefault(id_, now + reply.pinned_s) <= now
-            or (is_crowded and reply.until_ms - SKEW_MS <= wall_ms)  # The key restarts too often for its own count.
-        ):
-            if not reply.is_outside:
-                continue
-            reply = replace(reply, pinned_s=0)
-        kept[id_] = reply
-        outside += reply.is_outside
-        pinned += reply.pinned_s > 0
-        size += len(reply.value)
-    if outside > MAX_OUTSIDE or size > MAX_BYTES:
-        for id_ in [id_ for id_, reply in kept.items() if not reply.pinned_s]:
-            outside, size = outside - 1, size - len(kept.pop(id_).value)
-            if outside <= MAX_OUTSIDE and size <= MAX_BYTES:
-                break
+        if reply.is_outside:
+            outside, outside_size = outside + 1, outside_size + len(reply.value)
+        if reply.pinned_s and id_ not in done and pins.setdefault(id_, now + reply.pinned_s) > now:
+            pinned, pinned_size = pinned + 1, pinned_size + len(reply.value)
+            kept.append((id_, reply))
+        elif reply.is_outside and outside <= MAX_OUTSIDE and outside_size <= MAX_BYTES:
+            kept.append((id_, replace(reply, pinned_s=0) if reply.pinned_s else reply))
     if len(pins) > 2 * pinned + 8:
-        for id_ in pins.keys() - kept.keys():
+        for id_ in pins.keys() - replies.keys():
             del pins[id_]
-    return kept if pinned < MAX_PINNED and size <= MAX_BYTES else None
+    return dict(reversed(kept)) if pinned < MAX_PINNED and pinned_size <= MAX_BYTES else None

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Hashable
-from functools import lru_cache, partial
+from functools import partial
 from typing import Any, Final
 
 from barrel_p2p.distribution.context import ServiceContext
@@ -37,15 +37,6 @@ def atomic_method(server: GenServer, request: Any) -> Method | None:
     name = request[0] if type(request) is tuple and request else request
     method = methods_of(type(server)).get(name) if isinstance(name, str) else None
     return method if method is not None and method.atomic else None
-
-
-def has_atomic_methods(server: Any) -> bool:
-    return isinstance(server, type) and _has_atomic_methods(server)
-
-
-@lru_cache(maxsize=1024)
-def _has_atomic_methods(server: type) -> bool:
-    return any(method.atomic for method in methods_of(server).values())
 
 
 async def stage(call: Running, change: Change) -> None:
@@ -130,7 +121,7 @@ class AtomicMethods:
                 return result if isinstance(result, Stop) else Stop(SHUTDOWN, value)
             await self._store(entity, call, method, request, value, kept)
         except BaseException as end:
-            entity.lease.close()  # Neither ``handoff`` nor ``terminate`` may save what the method has left.
+            entity.discard()
             if isinstance(end, Stop) and entity.is_over:  # It was replaced, so its caller should ask the successor.
                 raise Stop(SHUTDOWN) from None
             raise

@@ -15,7 +15,7 @@ from msgspec import Struct
 from barrel_p2p.cluster.reminders.service import RemindersService
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.entities.hosting import events
-from barrel_p2p.entities.hosting.atomic import AtomicMethods, has_atomic_methods
+from barrel_p2p.entities.hosting.atomic import AtomicMethods
 from barrel_p2p.entities.hosting.health import Health
 from barrel_p2p.entities.hosting.lag import CallerLags
 from barrel_p2p.entities.hosting.machine import END_SLICE, Host
@@ -26,7 +26,7 @@ from barrel_p2p.entities.hosts.probes import StoreProbe
 from barrel_p2p.entities.keys import Key
 from barrel_p2p.entities.record.lease import StateLease
 from barrel_p2p.entities.record.record import Change
-from barrel_p2p.entities.record.schema import declared_key, state_parameter
+from barrel_p2p.entities.record.schema import declared_key, has_atomic_methods, state_parameter
 from barrel_p2p.entities.record.store import StateStore
 from barrel_p2p.entities.record.waits import StoreWaits
 from barrel_p2p.entities.reminders.alarms import Alarms

@@ -23,9 +23,9 @@ from typing import Any, Final, Protocol
 from msgspec import Struct
 
 from barrel_p2p.distribution.context import ServiceContext
-from barrel_p2p.entities.atomic.running import Running, is_atomic
+from barrel_p2p.entities.atomic.running import AGAIN, Running, is_atomic
 from barrel_p2p.entities.hosting import events
-from barrel_p2p.entities.hosting.atomic import AtomicMethods, atomic_method, has_atomic_methods, stage
+from barrel_p2p.entities.hosting.atomic import AtomicMethods, atomic_method, stage
 from barrel_p2p.entities.hosting.deadlines import SHED, Backlog, is_awaited, is_timed
 from barrel_p2p.entities.hosting.health import Activity, Health
 from barrel_p2p.entities.hosting.reminding import OwnReminders, is_reminder
@@ -33,6 +33,7 @@ from barrel_p2p.entities.hosting.timers import Left, OwnTimers
 from barrel_p2p.entities.keys import Key
 from barrel_p2p.entities.record.lease import StateLease
 from barrel_p2p.entities.record.record import Change, Record
+from barrel_p2p.entities.record.schema import has_atomic_methods
 from barrel_p2p.entities.reminders.table import REMIND
 from barrel_p2p.errors import BarrelError, Refused, StaleEpoch
 from barrel_p2p.process.api import receive
@@ -112,6 +113,7 @@ class EntityLoop(ServerLoop):
         "_ending",
         "_has_atomic_methods",
         "_host",
+        "_is_discarded",
         "_is_waiting",
         "_quiet",
         "_starts_again",
@@ -144,7 +146,7 @@ class EntityLoop(ServerLoop):
         self.atomic: Running | None = None
         self.pins: dict[bytes, float] | None = None
         self._has_atomic_methods = has_atomic_methods(type(server))
-        self._starts_again = False
+        self._is_discarded = self._starts_again = False
         self._quiet = -1  # So many idle checks in a row have found nothing to do.
         self._is_waiting = False  # It waits for its next message, and no WAKE is under way.
         self._ending: _Ending | None = None
@@ -175,12 +177,14 @@ class EntityLoop(ServerLoop):
         process = self.process
         assert isinstance(process, BoundedProcess)
         is_call = call_in(message) is not None
-        if process.when_full == "drop" and not (is_call and is_reminder(message[2])):
-            return  # the class asks for this loss. But a reminder's call has no timeout, and needs an answer
+        is_repeated = is_call and is_atomic(message[2][2] if is_timed(message[2]) else message[2])
+        if process.when_full == "drop" and not (is_repeated or (is_call and is_reminder(message[2]))):
+            return  # the class asks for this loss. But a caller that would try again needs an answer
         if is_call:
             self._host.health.turned_away(self, self.key, _unwrapped(message[2]), "shed")
             why = f"the mailbox of {self.activity} is full, and the entity doesn't keep up"
-            refusal = Refused(f"the request was not handled, because {why}: try again later")
+            text = f"the request was not handled, because {why}: try again later"
+            refusal = Refused((AGAIN, why) if is_repeated else text)
             with suppress(BarrelError):  # the channel closes, which the caller learns
                 process.runtime.send_here(None, reply_address(*message[1]), (message[1][1], refusal))
         else:
@@ -245,13 +249,21 @@ class EntityLoop(ServerLoop):
 
     def _replaced(self) -> StaleEpoch:
         host = self._host
-        why = "another process has taken over the key" if host.is_running(self) else "its process has ended"
-        host.replace(self)
+        if self._is_discarded:  # The process ends by itself. If it were killed, the caller would repeat the call.
+            why = "an atomic call has failed"
+        else:
+            why = "another process has taken over the key" if host.is_running(self) else "its process has ended"
+            host.replace(self)
         return StaleEpoch(f"entity({host.kind!r}, {self.key!r}) can't save here, because {why}")
+
+    def discard(self) -> None:
+        """The process is about to end, and neither ``handoff`` nor ``terminate`` may save what a method has left."""
+        self.lease.close()
+        self._is_discarded = True
 
     def start_again(self) -> None:
         """The process is about to end, because its memory may differ from its record. Its successor gets its timers."""
-        self.lease.close()
+        self.discard()
         self.is_over = self._starts_again = True
 
     def _finish_start(self, outcome: Any) -> None:

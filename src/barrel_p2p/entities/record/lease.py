@@ -5,7 +5,7 @@ So a process relies on its claim for half a lease after the store has last confi
 hosts take over only after a whole lease. If clocks or pauses defeat that, an answer may be old, but no save is lost.
 
 A process may start without a claim, if its kind has never saved or it takes no state. It takes the key when it needs
-to, and goes on only if nobody has saved meanwhile.
+to, and goes on only if nobody has saved meanwhile. The replies of atomic methods count as a state here.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.entities.keys import Key
 from barrel_p2p.entities.record import record as records
 from barrel_p2p.entities.record.record import Change, Record
-from barrel_p2p.entities.record.schema import StateCodec, state_parameter, state_type
+from barrel_p2p.entities.record.schema import StateCodec, has_atomic_methods, state_parameter, state_type
 from barrel_p2p.entities.record.store import StateStore
 from barrel_p2p.entities.record.waits import StoreWaits
 from barrel_p2p.errors import StaleEpoch, StateUnavailable
@@ -31,7 +31,7 @@ class StateLease:
     """The claim of one process on its key.
 
     Attributes:
-        needs_state: The ``init`` of the server takes the state.
+        needs_state: The ``init`` of the server takes the state, or the server has atomic methods.
         is_stored: The last write has succeeded.
     """
 
@@ -45,6 +45,7 @@ class StateLease:
         "_row",
         "_states",
         "_takers",
+        "_takes_state",
         "_trust_s",
         "_turn",
         "_valid_until",
@@ -56,7 +57,8 @@ class StateLease:
     def __init__(
         self, context: ServiceContext, states: StateStore, waits: StoreWaits, key: Key, server: GenServer | None
     ) -> None:
-        self.needs_state = server is not None and state_parameter(server) is not None
+        self._takes_state = server is not None and state_parameter(server) is not None
+        self.needs_state = self._takes_state or has_atomic_methods(type(server))
         self._context = context
         self._states = states
         self._waits = waits
@@ -83,7 +85,7 @@ class StateLease:
             except StateUnavailable as error:
                 await self._waits.back_off(wait, error)
                 raise
-        return self._codec.decode(self._record.state)
+        return self._codec.decode(self._record.state) if self._takes_state else None
 
     def close(self) -> None:
         """The process has ended. Tasks that it has started may live on."""
@@ -144,7 +146,7 @@ class StateLease:
             kind = self._states.kind
             raise ValueError(f"the state of {kind} {self._key!r} takes {len(data)} bytes, and may take {MAX_STATE}")
         self._context.check_size(len(data) + len(self._row))
-        if not self.needs_state:
+        if not self._takes_state:
             self._states.warn_of_unused_state()
         return lambda record: record.with_state(data)
 
@@ -201,11 +203,11 @@ class StateLease:
     async def _take_late(self) -> None:
         """Read first, because a take would end the other process even if this process is the outdated one."""
         store = self._states.checked_store()
-        if self.needs_state and records.decode(await store.read(self._states.kind, self._row)).state:
+        if self.needs_state and records.decode(await store.read(self._states.kind, self._row)).has_history:
             self._is_closed = True
         if not self._is_closed:
             await self._take()
-            self._is_closed |= self.needs_state and bool(self._record.state)
+            self._is_closed |= self.needs_state and self._record.has_history
 
     async def _take(self) -> None:
         asked = self._context.now()
@@ -213,5 +215,6 @@ class StateLease:
         self._record, self._claim = records.decode(data), claim
         if not self._record.is_bare:
             self._states.layout.note_records()
+            self._states.due_changed(self._row, self._record.due_ms())  # A write that has failed may have changed it.
         self._states.completed += 1
         self._valid_until = asked + self._trust_s

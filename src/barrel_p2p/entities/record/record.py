@@ -56,6 +56,11 @@ class Record(Struct, frozen=True, array_like=True, gc=False):
     def is_bare(self) -> bool:
         return not (self.reminders or self.replies)
 
+    @property
+    def has_history(self) -> bool:
+        """Whether a process that has not read this record is outdated."""
+        return bool(self.state or self.replies)
+
     def due_ms(self) -> int | None:
         """When a reminder runs next, or when a record that has only replies can be deleted."""
         if self.reminders:

@@ -11,6 +11,7 @@ from typing import Any, Literal, Union, get_args, get_origin
 from msgspec import Struct, field
 
 from barrel_p2p.process.gen_server import GenServer
+from barrel_p2p.process.methods import methods_of
 from barrel_p2p.term import models, plain_classes, stored, unknown_fields
 from barrel_p2p.term.annotations import Converter, converter_for, hints_of
 from barrel_p2p.term.codec import Codec
@@ -145,3 +146,12 @@ def _takes(signature: inspect.Signature, /, *arguments: Any, **options: Any) -> 
     except TypeError:
         return False
     return True
+
+
+def has_atomic_methods(server: Any) -> bool:
+    return isinstance(server, type) and _has_atomic_methods(server)
+
+
+@lru_cache(maxsize=1024)
+def _has_atomic_methods(server: type) -> bool:
+    return any(method.atomic for method in methods_of(server).values())

@@ -40,7 +40,7 @@ log = logging.getLogger("barrel_p2p.reminders")
 FIRST_PAUSE_S: Final = 1.0  # It lies between the first two searches, and grows fourfold.
 SEARCH_S: Final = 15.0  # An index is searched so often, for twice this time ahead.
 SCAN_S: Final = 600.0  # The same for a store without an index.
-MAX_TIMES: Final = 50_000  # A search waits while the host holds so many times, which take some 10 MB.
+MAX_TIMES: Final = 50_000  # A search of an index waits while the host holds so many times, which take some 10 MB.
 MAX_NEW: Final = 100  # So many keys are being woken at once. Those that take longer than ``SLOW_S`` don't count.
 SLOW_S: Final = 1.0
 MAX_RINGING: Final = 10_000
@@ -100,13 +100,17 @@ class Alarms:
             self._failures.pop(row, None)
         self._deferred.pop(row, None)
         self._times.pop(row, None)
-        if due_ms is not None and len(self._times) < MAX_TIMES:
-            self._add(row, due_ms)
+        if due_ms is not None:
+            self._offer(row, due_ms)
 
     def look_at(self, row: bytes) -> None:
         """Another host may have written a record."""
-        if len(self._times) < MAX_TIMES:
-            self._add(row, self._context.calendar.wall_ms())
+        self._offer(row, self._context.calendar.wall_ms())
+
+    def _offer(self, row: bytes, due_ms: int) -> None:
+        """A full host leaves a time to its next search, unless that is a scan, which may come too late."""
+        if len(self._times) < MAX_TIMES or self._ahead_ms > 2000 * SEARCH_S:
+            self._add(row, due_ms)
 
     def _add(self, row: bytes, due_ms: int) -> None:
         if not self._is_on or due_ms > self._horizon_ms() or not self._views.may_start[row[0]]:
@@ -217,10 +221,10 @@ class Alarms:
                 await self._run_reminders(row, record)
             else:
                 await self._edit(Key(term_of(row)), lambda record: record)  # Each write drops the old replies.
-        except (StateUnavailable, StaleEpoch):
-            pass  # The next search finds it again.
         except Exception as error:  # the store may be the user's
-            log.error("the reminders of %s can't run: %r", describe(states.kind, row), error)
+            if not isinstance(error, (StateUnavailable, StaleEpoch)):
+                log.error("the reminders of %s can't run: %r", describe(states.kind, row), error)
+            self.written(row, self._context.calendar.wall_ms() + round(1000 * SEARCH_S))
         finally:
             del self._ringing[row]
             self._timers.cancel(row)
