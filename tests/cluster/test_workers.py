@@ -86,7 +86,8 @@ class Shop:
             try:
                 with urllib.request.urlopen(f"{self.url}/{user}/{item}", b"", timeout=60) as response:
                     answer = json.load(response)
-            except OSError:  # the item may or may not be in the cart
+            except OSError as error:  # the item may or may not be in the cart
+                assert not isinstance(error, TimeoutError) and not re.search("CallTimeout|Unavailable", self.log())
                 return {}
             cart = answer["items"]
             assert cart[: len(self.confirmed[user])] == self.confirmed[user] and cart == sorted(set(cart))
@@ -127,7 +128,8 @@ def shop(tmp_path):
 
 
 def test_each_user_has_one_cart_while_the_workers_of_uvicorn_die_reload_and_restart(shop):
-    words = ("uvicorn", "--port", "0", "--workers", "4", "--timeout-worker-healthcheck", "60", "--no-access-log")
+    # A new worker must start within the timeout. But uvicorn waits as long if its ping meets a dying worker.
+    words = ("uvicorn", "--port", "0", "--workers", "4", "--timeout-worker-healthcheck", "20", "--no-access-log")
     shop.start(4, *words)
     first = shop.shop_until(4)
     assert sorted(first) == [f"web-{slot}@127.0.0.1" for slot in range(4)]
