@@ -41,6 +41,7 @@ def test_reminders_are_neither_lost_nor_doubled_on_the_way_there_and_back(tmp_pa
             hosts[name] = start(TODAY, name)
             for host in hosts.values():
                 host.ask("see_hosts", NAMES)
+            assert hosts[name].ask("read_atomically", other) == []
         for host in hosts.values():
             host.ask("has_moved")
         hosts[BERLIN].ask("plan", "last", 0)

@@ -24,6 +24,9 @@ class Alarm(Entity):
     async def read(self):
         return self.rung
 
+    async def handle_call(self, request, from_):
+        return "a request that names no method"
+
     async def handle_reminder(self, name):
         self.rung.append(name)
         await self.save(self.rung)
@@ -57,6 +60,16 @@ class Program:
             if all(name in each for each in found):
                 return found
             await asyncio.sleep(0.2)
+
+    async def read_atomically(self, host):
+        class Later(Entity):
+            kind = "alarm"
+
+            @method(atomic=True)
+            async def read(self): ...
+
+        key = next(key for key in range(200) if self.node.entities.owner("alarm", key) == host)
+        return await Later.ref(key, timeout=None).read()
 
     async def has_moved(self):
         await until(lambda: not self.node.reminders._service.copy.entries(), "the table is empty")

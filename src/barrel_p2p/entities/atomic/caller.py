@@ -69,8 +69,8 @@ class AtomicCalls:
             id_, arguments = _identify(request, given, parent)
         is_outside = given is not None if parent is None else parent.terms.is_outside
         is_first = parent is None or parent.terms.is_first
-        left = timeout = None if timeout == inf else timeout
-        pinned_s = WITHOUT_TIMEOUT_S if timeout is None else timeout
+        left = timeout = inf if timeout is None else timeout  # The router sees only calls that have a timeout.
+        pinned_s = WITHOUT_TIMEOUT_S if timeout == inf else timeout
         deadline, pause = context.now() + pinned_s, FIRST_PAUSE_S
         pinned_s += MARGIN_S
         terms = Terms(id_, arguments, is_outside, is_first, 1, [])
@@ -98,7 +98,7 @@ class AtomicCalls:
                         raise _gave_up(to, error) from error.__cause__
                     terms.is_first &= isinstance(error, Refused)
                 await context.sleep(wait)
-                left = None if timeout is None else max(round(deadline - context.now(), 2), 0.01)
+                left = inf if timeout == inf else max(round(deadline - context.now(), 2), 0.01)
         except BaseException:
             self.acknowledge(address, terms.done)
             raise

@@ -17,6 +17,7 @@ from barrel_p2p.distribution.announcement import Feature
 from barrel_p2p.distribution.channel import Channel
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.entities.atomic.caller import AtomicCalls
+from barrel_p2p.entities.atomic.running import NOT_ATOMIC, is_atomic
 from barrel_p2p.entities.keys import Key, log_fields
 from barrel_p2p.entities.routing import routes
 from barrel_p2p.entities.routing.routes import Routes
@@ -28,6 +29,7 @@ from barrel_p2p.errors import (
     ChannelOverflow,
     ConfigError,
     EncodeError,
+    Refused,
     StateUnavailable,
 )
 from barrel_p2p.metrics.instruments import CALLS
@@ -107,7 +109,11 @@ class Router(Driver, Resolver):
         return self._routes.pids.get((kind, key.encode() if key.__class__ is str else term_key(key)))
 
     def with_timeout(self, pid: Pid, request: Any, timeout: float) -> Any:
-        return (WITHIN, float(timeout), request) if timeout < inf and self._knows_deadlines(pid.node) else request
+        if self._knows_deadlines(pid.node):
+            return (WITHIN, float(timeout), request) if timeout < inf else request
+        if is_atomic(request) and self._context.channel(pid.node) is not None:
+            raise Refused(NOT_ATOMIC)  # The host runs 0.2.0, whose ``handle_call`` would get the request.
+        return request
 
     async def find_name(self, name: Any, missed: Sequence[Pid], timeout: float | None) -> Pid:
         """Return the pid of an entity, as soon as it runs.
