@@ -261,3 +261,9 @@ def test_term_maps_compare_keys_exactly() -> None:
 def test_a_reference_without_an_erlang_form_can_not_be_made(creation: int, ids: tuple[int, ...]) -> None:
     with pytest.raises(ValueError, match="1 to 5 ids of 32 bits"):
         Reference(NODE, creation, ids)
+
+
+def test_an_ordered_dict_keeps_its_order_after_move_to_end():
+    recent = OrderedDict(tea=1, milk=2)
+    recent.move_to_end("tea")
+    assert list(decode(encode(recent))) == ["milk", "tea"]

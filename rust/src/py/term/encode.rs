@@ -4,7 +4,8 @@ use pyo3::buffer::PyBuffer;
 use pyo3::exceptions::PyMemoryError;
 use pyo3::ffi;
 use pyo3::prelude::*;
-use pyo3::types::{PyBytes, PyInt};
+use pyo3::sync::PyOnceLock;
+use pyo3::types::{PyBytes, PyInt, PyType};
 
 use super::build::{ATOM, INSTANCE, ITEM, LIST, SET_ITEM, TERM_MAP_PAIR, TUPLE};
 use super::classes::Slot;
@@ -345,7 +346,16 @@ impl Encoder<'_, '_> {
         } else if ffi::PyList_Check(object) != 0 {
             self.list(object)
         } else if ffi::PyDict_Check(object) != 0 {
-            self.dict(object)
+            static ORDERED: PyOnceLock<Py<PyType>> = PyOnceLock::new();
+            let ordered = ORDERED
+                .import(self.py, "collections", "OrderedDict")
+                .map_err(|error| self.foreign(error))?;
+            if ffi::PyType_IsSubtype(ffi::Py_TYPE(object), ordered.as_type_ptr()) == 0 {
+                return self.dict(object);
+            }
+            // `move_to_end` changes only the order in which it iterates, not that of the underlying dict.
+            let copy = self.own(ffi::PyDict_Copy(object))?;
+            self.dict(copy.ptr())
         } else {
             self.value(&value)
         }
