@@ -7,6 +7,7 @@ from devices import SILENCE, Device
 
 import barrel_p2p
 
+HOSTS = ["one@127.0.0.1", "two@127.0.0.1", "three@127.0.0.1"]
 DEVICES = int(os.environ.get("DEVICES", "20000"))
 
 
@@ -20,7 +21,7 @@ async def beat(number: int) -> None:
 
 
 async def main() -> None:
-    async with barrel_p2p.client(contact_nodes=["one@127.0.0.1", "two@127.0.0.1", "three@127.0.0.1"]):
+    async with barrel_p2p.client(cookie="my secret", contact_nodes=HOSTS):
         await asyncio.gather(*map(beat, range(DEVICES)))
 
 

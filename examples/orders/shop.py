@@ -7,6 +7,7 @@ from orders import Balance, Order
 
 import barrel_p2p
 
+HOSTS = ["one@127.0.0.1", "two@127.0.0.1", "three@127.0.0.1"]
 CUSTOMERS = ("ann", "ben", "cem", "dee")
 
 
@@ -16,7 +17,7 @@ async def buy(number: int) -> str:
 
 
 async def main() -> None:
-    async with barrel_p2p.client(contact_nodes=["one@127.0.0.1", "two@127.0.0.1", "three@127.0.0.1"]):
+    async with barrel_p2p.client(cookie="my secret", contact_nodes=HOSTS):
         for key, amount in {"tea": 200, "ann": 100, "ben": 900, "cem": 900, "dee": 900}.items():
             await Balance.ref(key, timeout=120, request_id="opening").add(amount)
         print("the shop is open", flush=True)

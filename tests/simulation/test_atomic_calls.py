@@ -331,8 +331,9 @@ async def test_a_call_ends_at_its_timeout_if_the_store_stays_away(world):
     (host,) = await bank(world, store, size=1)
     await host.run(Account.ref("ann").add, 1)
     store.is_down, began = True, world.now
-    with pytest.raises(CallTimeout):
+    with pytest.raises(CallTimeout, match="within 20 s, and the call may have taken effect") as raised:
         await host.run(Account.ref("ann", timeout=20).add, 1)
+    assert "not sent" not in str(raised.value)
     assert 19 < world.now - began < 20.1
     answer = host.run(Account.ref("ann", timeout=None).add, 1)
     await asyncio.sleep(30)
@@ -483,7 +484,8 @@ def test_mistakes_are_named():
         method(atomic=True, concurrent=True)(Account.handle_info)
     with pytest.raises(TypeError, match=r"Account\.read would ignore the request_id"):
         Account.ref("ann", request_id=1).read()
-    with pytest.raises(ValueError, match="request_id"):
-        Account.ref("ann", request_id=object())
+    for request_id in object(), "":
+        with pytest.raises(ValueError, match="request_id"):
+            Account.ref("ann", request_id=request_id)
     with pytest.raises(AttributeError, match="only within"):
         _ = Account().request_id

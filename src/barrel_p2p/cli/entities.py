@@ -187,6 +187,8 @@ async def _delete(entities: Entities, arguments: argparse.Namespace) -> int:
         arguments.kind, arguments.key, reminders=arguments.reminders, through=arguments.node
     )
     print(f"deleted the state of {_entity(arguments)}" if had_state else f"{_entity(arguments)} had no saved state")
+    if arguments.reminders:
+        print("it has no reminders now")
     return OK
 
 

@@ -52,10 +52,10 @@ def _attribute(server: type, name: str) -> Any:
     if name == "always" and not isinstance(value, Collection):
         fault = "it is no tuple of keys"
     if fault is None and name in _names_in_methods(server):
-        fault = "the methods of the class use that name"
+        fault = "the methods of the class use that name, so pass the option to register"
     if fault is None:
         return value
-    text = "%s.%s is not taken as an option of its kind: %s. Pass the option to register, or rename the attribute"
+    text = "%s.%s is not taken as an option of its kind: %s. If it is not meant as an option, rename it"
     log.warning(text, server.__name__, name, fault)
     return DEFAULTS[name]
 

@@ -7,6 +7,7 @@ But a method that has run twice acknowledges no nested call, because its other r
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Hashable
 from functools import lru_cache, wraps
 from hashlib import blake2b
@@ -42,6 +43,7 @@ MARGIN_S: Final = 10.0  # A reply stays so long after the timeout of its caller.
 FIRST_PAUSE_S: Final = 0.02  # It lies before the first repetition, and doubles.
 LONGEST_PAUSE_S: Final = 1.0
 MAX_KEYS: Final = 10_000  # So many keys wait for an acknowledgement. The replies of others expire.
+NOT_SENT: Final = re.compile("the request was not sent( to its method)?")
 MAX_DONE: Final = 2048  # So many ids wait for one key.
 
 #: A process has ended for one of these reasons. The last three come from the calls that its method has made.
@@ -95,7 +97,9 @@ class AtomicCalls:
                     pause = min(2 * pause, LONGEST_PAUSE_S)
                     wait = pause * (1 + context.rng.random()) / 4
                     if context.now() + wait >= deadline:
-                        raise _gave_up(to, error) from error.__cause__
+                        if left == timeout and isinstance(error, CallTimeout):  # It was the only attempt.
+                            raise
+                        raise _gave_up(to, timeout, error) from None
                     terms.is_first &= isinstance(error, Refused)
                 await context.sleep(wait)
                 left = inf if timeout == inf else max(round(deadline - context.now(), 2), 0.01)
@@ -146,13 +150,11 @@ def _is_passing(error: CallError) -> bool:
     return isinstance(error, (CallTimeout, NodeDown, NoProc)) or (type(reason) is Atom and reason in _AGAIN_AFTER)
 
 
-def _gave_up(to: ServerName, last: CallError) -> CallError:
-    if isinstance(last, CallTimeout):
-        return last
-    if isinstance(last, Refused):
-        return StateUnavailable(TIMEOUT, f"{to!r} could not run the call within its timeout: {last.reason[1]}")
-    text = f"{to!r} has not answered within the timeout, and the call may have taken effect. Its last error: {last}"
-    return CallTimeout(TIMEOUT, text)
+def _gave_up(to: ServerName, timeout: float, last: CallError) -> CallError:
+    """The last error may say "not sent", which doesn't hold for the earlier attempts."""
+    why = NOT_SENT.sub("this attempt has not run", str(last.reason[1] if isinstance(last, Refused) else last))
+    text = f"no answer from {to!r} within {timeout:g} s, and the call may have taken effect. Its last attempt: {why}"
+    return (StateUnavailable if isinstance(last, (Refused, StateUnavailable)) else CallTimeout)(TIMEOUT, text)
 
 
 def _not_atomic(to: ServerName) -> CallError:
@@ -167,6 +169,8 @@ def handle_of(server: type, to: ServerName, node: Any, timeout: float | None, re
     """The handle that ``Entity.ref`` returns."""
     handle = _handle_class(server, request_id is not None)(to, node, timeout)
     if request_id is not None:
+        if isinstance(request_id, (str, bytes)) and not request_id:
+            raise ValueError("a request_id can't be empty, or all such calls would count as one: pass None instead")
         try:
             Key(request_id)
         except ValueError as error:
