@@ -10,6 +10,7 @@ from __future__ import annotations
 import argparse
 import asyncio
 import gc
+import logging
 import multiprocessing
 import os
 import statistics
@@ -131,6 +132,7 @@ def _run(function: Callable[..., Awaitable[Any]], *arguments: Any) -> Any:
     async def main() -> None:
         results.append(await function(*arguments))
 
+    logging.disable()  # the hosts are killed on purpose
     event_loop.run(main())
     return results[0]
 

@@ -86,9 +86,7 @@ class AtomicMethods:
             terms = Terms(self._context.rng.randbytes(ID_BYTES), b"", False, True, 0, [])
         elif (stored := record.replies.get(terms.id)) is not None:
             if stored.arguments != terms.arguments:
-                return Refused(
-                    f"{entity.activity} has had the request_id {given!r:.200} with other arguments, or for another method"
-                )
+                return Refused(f"{entity.activity} has had the request_id {given!r:.200} with other arguments")
             return self._context.codec.decode(stored.value)
         else:
             entity.pins = entity.pins or {}
