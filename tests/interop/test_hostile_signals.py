@@ -207,6 +207,7 @@ async def test_all_that_can_be_called_before_anything_is_exported(epmd: Epmd, tm
     async with alice_and_eve(epmd, tmp_path) as (alice, _):
         functions = {":".join(name) for name in alice.exports._functions | alice.exports._built_in}
         assert functions == {
+            "barrel_p2p_reminders:write",
             "global:resolve_it",
             "barrel_p2p:lookup",
             "barrel_p2p_service_proxy:relay",

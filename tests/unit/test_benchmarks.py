@@ -153,4 +153,4 @@ def test_a_rival_that_hangs_costs_only_its_row() -> None:
 def test_both_sides_of_a_target_get_the_same_number_of_samples() -> None:
     program = "from plan import repeated; print(*sorted(repeated('pingpong')), len(repeated('peers')))"
     done = subprocess.run([sys.executable, "-c", program], cwd=BENCHMARKS, capture_output=True, text=True, check=True)
-    assert done.stdout == "loop_echo otp_tls ours_quic 0\n"
+    assert done.stdout == "otp_tls ours_quic 0\n"

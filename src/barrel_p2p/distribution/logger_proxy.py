@@ -47,7 +47,7 @@ def received(channel: Channel, message: Any) -> None:
     number = LEVELS.get(level)
     if number is None or not log.isEnabledFor(number) or not LIMIT.has_room(channel.name):
         return
-    lines = "\n    ".join(map(printable, _text(form, arguments).split("\n")))  # indented: no line looks like a record
+    lines = "\n".join(map(printable, _text(form, arguments).split("\n")))  # ``LIMIT`` indents them
     pid = next((value for key, value in meta.items() if key == "pid" and isinstance(value, Pid)), None)
     log.log(number, "%s: %.*s", pid, MAX_TEXT, lines, extra={"peer": channel.name})
 

@@ -19,6 +19,7 @@ from typing import Any, Final
 from barrel_p2p.distribution.connect.carrier import Carrier
 from barrel_p2p.distribution.connect.carrier_quic import QuicCarrier
 from barrel_p2p.distribution.connect.carrier_tcp import TcpCarrier
+from barrel_p2p.entities.service import EntitiesService
 from barrel_p2p.errors import NotConnected, NotSupported
 from barrel_p2p.node.environment import LocalEnvironment
 from barrel_p2p.node.node import Node
@@ -60,6 +61,8 @@ class Outages(LocalEnvironment):
         node._serves = False  # so the stop doesn't drain
         if (caller := caller_in(runtime)) is not None:
             caller.links = None  # the test goes on
+        for host in node._service(EntitiesService).hosts.values():
+            host.health.stop()  # a dead node reports no crashes
         for process in list(runtime.processes.values()):
             if process.coro is not None and process is not caller:
                 runtime.terminate(process, KILLED, hard=True)

@@ -24,9 +24,9 @@ def pytest_on(directory: Path, **programs: str) -> str:
 
 def test_the_programs_of_the_page_are_tests_that_pass(tmp_path: Path) -> None:
     programs = re.findall(r"^```python\n# (test_\w+)\.py\n(.*?)^```", PAGE.read_text(), re.MULTILINE | re.DOTALL)
-    assert len(programs) == 2
+    assert len(programs) == 3
     said = pytest_on(tmp_path, **dict(programs))
-    assert "2 passed" in said, said
+    assert "3 passed" in said, said
 
 
 FAILURES = """

@@ -124,7 +124,7 @@ class Health:
         self._methods: dict[str, _Method] = {}  # These are marked methods and callbacks, so their number is bounded.
         self._marked: dict[str, _Method] = {}
         self._busy: dict[Activity, ServerLoop] = {}  # These entities run a callback. The oldest comes first.
-        self._is_watching = False
+        self._is_watching = self._is_stopped = False
         self._watched_until = -inf  # The callbacks that began until then have been reported as stuck.
         self._busiest: list[tuple[Key, float]] = []
         self._busiest_at = context.now()
@@ -137,6 +137,7 @@ class Health:
             self._telemetry.count(counter, kind, by=0)
 
     def stop(self) -> None:
+        self._is_stopped = True
         self._timers.close()
         self._problems.stop()
 
@@ -285,7 +286,7 @@ class Health:
     def ended(self, activity: Activity, reason: Any, *, is_expected: bool) -> None:
         """A process has ended. An exit signal or a full mailbox ends it without an exception in a callback."""
         self._busy.pop(activity, None)
-        if not (is_expected or activity.has_crashed or is_orderly(reason)):
+        if not (is_expected or self._is_stopped or activity.has_crashed or is_orderly(reason)):
             self._count_crash(activity)
             method, detail = activity.method.name, reason_text(reason)
             line = Line(logging.ERROR, "has ended in or after %s: %s", (method, detail))
