@@ -146,7 +146,8 @@ class HostTable:
         """The registry of a new node shows hosts that died before it came, while it waits for their first leases."""
         is_unreached = not self._members.alive(node) and self._members.lost_at(node) > 0
         if is_unreached != (node in self._unreached):
-            self._unreached ^= {node}
+            # The table forgets the losses of past clients without a word.
+            self._unreached = {each for each in self._unreached ^ {node} if self._members.lost_at(each) > 0}
             self._changed()
 
     def _lease_changed(self, change: NodeAlive | NodeDead) -> None:
