@@ -169,7 +169,8 @@ lint-rust: setup
 	cargo fmt --check --manifest-path rust/Cargo.toml
 	cargo clippy --locked --profile quick --all-targets --manifest-path rust/Cargo.toml -- -D warnings
 	cargo fmt --check --manifest-path rust/fuzz/Cargo.toml
-	cargo clippy --locked --release --manifest-path rust/fuzz/Cargo.toml --target-dir rust/target -- -D warnings
+	@# clippy links nothing, so it is spared the build of libFuzzer
+	CUSTOM_LIBFUZZER_PATH=/dev/null cargo clippy --locked --release --manifest-path rust/fuzz/Cargo.toml --target-dir rust/target -- -D warnings
 
 test-rust: setup
 	cargo test --profile quick --locked --quiet --manifest-path rust/Cargo.toml

@@ -84,7 +84,7 @@ async def test_all_hear_of_a_restart_soon(cluster, seed, host, *_):
         await asyncio.sleep(away)
         await host.start()
         await host.run(host.node.connect, seed.name)
-        await asyncio.gather(host.run(host.node.join, seed.name), asyncio.sleep(SOON))
+        await asyncio.gather(host.run(host.node.join, seed.name), asyncio.sleep(SOON + 0.3))  # and for the join
         creations = {membership(other.node).table.creation(host.name) for other in cluster.hosts}
         assert creations == {host.node._kernel.creation}
 

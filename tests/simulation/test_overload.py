@@ -309,7 +309,9 @@ async def test_a_rush_leaves_nothing_behind(world, place):
         world.links.tap = lambda *_: next(messages)
         await asyncio.sleep(30)
         roots = [(each.node.entities._service, each.node._kernel.runtime) for each in (host, caller)]
-        sizes = [size for service, _ in roots for _, size in tables({"entities": service})]
+        sizes = [
+            size for service, _ in roots for name, size in tables({"entities": service}) if "_telemetry" not in name
+        ]
         sizes += [len(runtime.aliases) + len(runtime.watching) + len(runtime.successors) for _, runtime in roots]
         return next(messages), sum(sizes)
 

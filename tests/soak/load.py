@@ -60,13 +60,15 @@ async def log_in(node: Node, user: str) -> None:
             await receive(timeout=5)
             await asyncio.sleep(1)
             sessions.discard(user)
-            ended.set_result(None)
         except Exception as error:
-            ended.set_exception(error)
+            ended.put_nowait(error)
+        else:
+            ended.put_nowait(None)
 
-    ended = asyncio.get_running_loop().create_future()
+    ended = asyncio.Queue()
     spawn(session, node=node)
-    await ended
+    if error := await ended.get():
+        raise error
 
 
 async def buy(node: Node, key: str) -> None:

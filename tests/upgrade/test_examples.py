@@ -123,6 +123,18 @@ def demo_with_exact_output(stage: Stage) -> None:
     assert stage.run("demo.py") in stage.program.promised
 
 
+def agents(stage: Stage) -> None:
+    if "demo.py" in stage.program.files:
+        return demo_with_exact_output(stage)
+    port = free_port()
+    stage.environ |= {"BARREL_NAME": "one@127.0.0.1", "BARREL_COOKIE": COOKIE}
+    stage.start("-m", "uvicorn", "agents:app", "--port", str(port))
+    block_until(lambda: get(f"http://127.0.0.1:{port}/ann/status"), 90)
+    with urllib.request.urlopen(f"http://127.0.0.1:{port}/ann/ask?question=tea", b"", timeout=60) as answer:
+        assert answer.read()
+    assert json.loads(get(f"http://127.0.0.1:{port}/ann/status"))["history"]
+
+
 def relay(stage: Stage) -> None:
     assert [stage.run("swap.py"), stage.run("watchdog.py")] == stage.program.promised
 
@@ -197,7 +209,7 @@ def phoenix(stage: Stage) -> None:
 
 #: By place, or by page and file. All other programs run alone.
 STORIES: dict[str, Callable[[Stage], None]] = {
-    "examples/agents": demo_with_exact_output,
+    "examples/agents": agents,
     "examples/chat": demo_with_exact_output,
     "examples/demo": demo,
     "examples/deploy": deploy,

@@ -199,8 +199,8 @@ async def _backup(entities: Entities, arguments: argparse.Namespace) -> int:
     count = await backup.back_up(entities._admin, arguments.kind, writer, arguments.node)
     if writer.warning is not None:
         print(f"barrel: warning: {printable(writer.warning)}", file=sys.stderr)
-    target = "the pipe" if is_piped else arguments.file
-    print(f"{target}: {_states(count)} of {arguments.kind}", file=sys.stderr if is_piped else sys.stdout)
+    name = "the pipe" if is_piped else arguments.file
+    print(f"{name}: {_states(count)} of {arguments.kind}", file=sys.stderr if is_piped else sys.stdout)
     return OK
 
 
