@@ -19,6 +19,7 @@ import pytest
 
 from harness.cli.shell import BARREL
 from harness.paths import ROOT
+from harness.waiting import block_until
 
 
 def blocks(page: str, language: str) -> list[str]:
@@ -74,10 +75,17 @@ def test_first_cluster(tmp_path: Path, end: signal.Signals) -> None:
         alice.wait()
 
 
+VOTERS = """
+@app.post("/voters")
+async def voters():
+    return sum(host.votes for host in await node.entities.hosts(Cart))
+"""
+
+
 def test_the_web_service_keeps_its_cart_when_its_node_is_killed(tmp_path: Path) -> None:
     """Follows the commands of the page, but on free ports."""
     (program,) = blocks("web-service.md", "python")
-    (tmp_path / "shop.py").write_text(program)
+    (tmp_path / "shop.py").write_text(program + VOTERS)
     session = "".join(blocks("web-service.md", "console"))
     (cookie,) = re.findall(r"^\$ barrel (.*)", session, re.MULTILINE)
     subprocess.run([*BARREL, *cookie.split()], cwd=tmp_path, check=True)
@@ -121,6 +129,8 @@ def test_the_web_service_keeps_its_cart_when_its_node_is_killed(tmp_path: Path) 
 
         assert post(*before[0][:2]) == "the cart has tea already"
 
+        # A reader takes seconds to type, in which the first host shares the states with the others.
+        block_until(lambda: all(post(port, "/voters") == 3 for port in servers), 60)
         doomed = ports[answers[-1]["node"]]
         servers[doomed].kill()
         servers[doomed].wait()

@@ -28,6 +28,8 @@ from foreign.relay import Relay
 from harness.async_tests import async_fixture
 from harness.waiting import until
 
+pytestmark = pytest.mark.asyncio_loop  # as ``run_loop`` of the harness explains
+
 COOKIE = "threat cookie"
 EVE = "eve@127.0.0.1"
 
