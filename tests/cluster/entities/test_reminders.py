@@ -75,7 +75,7 @@ async def test_postgres_finds_due_records_by_an_index_that_it_makes_later(caplog
     assert by_index == expected == sorted(found)
 
 
-def test_a_subclass_that_writes_other_bytes_has_no_index() -> None:
+def test_a_postgres_store_that_writes_other_bytes_has_no_index() -> None:
     class Encrypted(PostgresStore):
         async def write(self, claim, state):
             await super().write(claim, state[::-1])
