@@ -72,7 +72,7 @@ def measure(part: str, given: argparse.Namespace) -> dict[str, Any]:
             sys.exit(f"{part}: no call has succeeded, so there is no capacity to measure against")
         print(f"capacity: {show(capacity)} calls a second", flush=True)
         rows = []
-        for load in LOADS:
+        for load in LOADS if store in STORES else LOADS[:-1]:  # The rival needs minutes to recover from less.
             times = (seconds, given.rest, seconds / 4) if load >= 1 else (seconds / 2, 0, 0)  # less is no rush
             rows.append(row_of(capacity, load, ask(generator, "rush", capacity, load, *times)))
             print(line_of(rows[-1]), flush=True)

@@ -89,7 +89,7 @@ def _overload(load: dict[str, Any]) -> list[str]:
     lines = [f"| system | capacity, calls/s | {' | '.join(f'{each:g}x' for each in loads)} | commit |"]
     lines.append("|---" * (3 + len(loads)) + "|")
     for name, part in load.items():
-        cells = " | ".join(map(_goodput, part["rows"]))
+        cells = " | ".join([*map(_goodput, part["rows"]), *[""] * (len(loads) - len(part["rows"]))])
         lines.append(f"| `{name}` | {show(part['capacity_s'])} | {cells} | {part['commit']} |")
     about = "The calls that succeed, as a share of the capacity, at each load. Hosts and database share one core."
     return ["## Goodput under overload", about, "\n".join(lines), "![Goodput and latency](load.svg)"]
