@@ -15,7 +15,8 @@ from barrel_p2p import BarrelError
 CALLERS: Final = (50, 500)  # that wait for their answers. More of them fill larger batches, but may be refused
 AT_ONCE: Final = 200  # calls that begin in one turn, so that a generator that is behind still reads answers
 TICK_S: Final = 0.002
-COUNTED: Final = 1 / 3  # the last part of a rush. Before it, queues still fill, and no call has timed out yet
+# Only the last part of a stretch counts. Before it, queues still fill, no call has timed out, and no entity has ended.
+COUNTED: Final = 1 / 2
 CALM: Final = 1 / 3  # the load after a rush, as a share of the capacity
 
 
@@ -26,6 +27,11 @@ class Stretch:
     end: float
     begun: int = 0
     answers: list[tuple[float, float]] = field(default_factory=list)
+
+    def counted(self, seconds: float, earlier: Stretch | None = None) -> list[float]:
+        """The durations of the calls that have succeeded in the last seconds, also of those that began earlier."""
+        answers = self.answers + (earlier.answers if earlier else [])
+        return [took for at, took in answers if self.end - seconds <= at < self.end]
 
 
 class Generator:
@@ -48,7 +54,7 @@ class Generator:
                 await self._call(stretch)
 
         await asyncio.gather(*(caller() for _ in range(callers)))
-        return len(stretch.answers) / (time.perf_counter() - stretch.end + seconds)
+        return len(stretch.counted(seconds * COUNTED)) / (seconds * COUNTED)
 
     async def rush(
         self, capacity: float, load: float, seconds: float, rest_s: float, check_s: float
@@ -64,7 +70,7 @@ class Generator:
         await self._offer(capacity * CALM, rest_s)
         check = await self._offer(capacity * CALM, check_s)
         await asyncio.gather(*self._calls)
-        times = sorted(took for at, took in early.answers + late.answers if late.end - counted_s <= at < late.end)
+        times = sorted(late.counted(counted_s, early))
         median, slow = (times[len(times) * percent // 100] if times else math.nan for percent in (50, 99))
         offered = min(early.begun / (seconds - counted_s), late.begun / counted_s)
         return offered, len(times) / counted_s, median, slow, check.begun, len(check.answers)

@@ -190,7 +190,7 @@ class Caller:
         """Choose between one key and a new key for each call, and wait until the hosts answer."""
         self._generator = Generator(lambda number: self._request(kind, key(0 if is_hot else number), state(number)))
         async with asyncio.timeout(PATIENCE_S):
-            while not await self._generator.capacity(0.01):
+            while not await self._generator.capacity(0.5):
                 pass
         return ()
 
