@@ -117,7 +117,7 @@ pubsub-million: setup  ## A million published messages to three hosts, of which 
 
 optimized: $(VENV)/.optimized  ## Build the extension as fast as that of a wheel, with a profile (some five minutes)
 
-bench: optimized bench-rivals  ## The whole benchmark, between machines (as root) and on loopback (some 25 minutes); writes benchmarks/results
+bench: optimized bench-rivals  ## The whole benchmark, between machines (as root) and on loopback (some 17 minutes); writes benchmarks/results
 	$(BIN)/python benchmarks/run.py
 
 bench-hosts: optimized bench-rivals  ## Only the table between machines, with its targets (some five minutes)

@@ -123,7 +123,8 @@ def main(messages: int, rounds: int) -> dict[str, Any]:
         for (members, name), values in samples.items()
     ]
     packages = ["channels", *(["channels_redis", "redis"] if "redis" in layers else [])]
-    return {"unit": "messages/s", "versions": {package: version(package) for package in packages}, "rows": rows}
+    versions = {package: version(package) for package in packages}
+    return {"unit": "messages/s", "runs": rounds, "versions": versions, "rows": rows}
 
 
 if __name__ == "__main__":

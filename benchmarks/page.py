@@ -18,6 +18,7 @@ from plan import ROWS
 from report import headline, judged, medians, named, show, verdict
 
 RESULTS = Path(__file__).parent / "results"
+SOURCES = ("latest", "one-core", "curves", "hosts", "saves", "load", "group_send")
 
 
 def write(results: Path = RESULTS) -> str:
@@ -36,7 +37,7 @@ def write(results: Path = RESULTS) -> str:
 
 def documents(results: Path = RESULTS) -> tuple[Any, ...]:
     """What the page is made from. Only the first must exist."""
-    paths = [results / f"{name}.json" for name in ("latest", "one-core", "curves", "hosts", "saves", "load")]
+    paths = [results / f"{name}.json" for name in SOURCES]
     return tuple(json.loads(path.read_text()) if path.exists() else None for path in paths)
 
 
@@ -47,6 +48,7 @@ def page(
     hosts: dict[str, Any] | None,
     saves: dict[str, Any] | None = None,
     load: dict[str, Any] | None = None,
+    group_send: dict[str, Any] | None = None,
 ) -> str:
     """The text of ``results/README.md``."""
     parts = [
@@ -55,6 +57,7 @@ def page(
         "How to read them and how they were taken: [../README.md](../README.md).",
         *_entities(saves or {}),
         *_overload(load or {}),
+        *_channels(group_send),
         *_between_hosts(hosts),
         *_conditions(latest),
         "## Targets",
@@ -99,11 +102,22 @@ def _goodput(row: dict[str, Any]) -> str:
     return f"{row['goodput']:.0%}" + ("" if row["kept_rate"] else f" at {row['offered']:.1f}x")
 
 
+def _channels(document: dict[str, Any] | None) -> list[str]:
+    if document is None:
+        return []
+    rival = {row["channels"]: row["median"] for row in document["rows"] if row["system"] == "redis"}
+    lines = ["| channels in the group | layer | `group_send` a second | times `redis` |", "|---|---|---|---|"]
+    for row in document["rows"]:
+        ratio = f"{row['median'] / rival[row['channels']]:.1f}" if rival else ""
+        lines.append(f"| {row['channels']} | `{row['system']}` | {_spread(row)} | {ratio} |")
+    return ["## Django Channels", _origin(document), "\n".join(lines)]
+
+
 def _origin(document: dict[str, Any]) -> str:
-    machine = document["machine"]
+    machine, disk = document["machine"], f", {document['file_system']}" if "file_system" in document else ""
     return (
         f"`{document['command']}`, commit {document['commit']}, {document['runs']} runs: median (minimum to maximum). "
-        f"{machine['cpu']}, {machine['cores']} cores, {document['file_system']}. {named(document['versions'])}."
+        f"{machine['cpu']}, {machine['cores']} cores{disk}. {named(document['versions'])}."
     )
 
 

@@ -52,16 +52,14 @@ def _between_hosts(options: argparse.Namespace, here: dict[str, Any]) -> Results
     with three_hosts() as network:
         results = Results(network.about, HOST_TARGETS, machine=here)
         path = options.json or (RESULTS if options.whole and network != LOOPBACK else LOCAL) / "hosts.json"
-        sizes, runs = options.sizes or BETWEEN_HOSTS, options.runs or 3
-        return _measure(options, HOST_WORKS, _host_systems(network), sizes, runs, path, results)
+        return _measure(options, HOST_WORKS, _host_systems(network), options.sizes or BETWEEN_HOSTS, path, results)
 
 
 def _on_loopback(options: argparse.Namespace, here: dict[str, Any]) -> Results | None:
     results = Results(LOOPBACK.about, machine=here)
     published = RESULTS / "one-core.json" if options.one_core else PUBLISHED
     path = options.json or (published if options.whole else LOCAL / "quick.json")
-    sizes, runs = options.sizes or FULL, options.runs or 5
-    measured = _measure(options, LOOPBACK_WORKS, _loopback_systems(), sizes, runs, path, results)
+    measured = _measure(options, LOOPBACK_WORKS, _loopback_systems(), options.sizes or FULL, path, results)
     if measured and options.quick and PUBLISHED.exists():
         print(beside_published(results, PUBLISHED))
     return measured
@@ -72,7 +70,6 @@ def _measure(
     offered: tuple[str, ...],
     candidates: list[System],
     sizes: Sizes,
-    runs: int,
     path: Path,
     results: Results,
 ) -> Results | None:
@@ -84,9 +81,9 @@ def _measure(
         return None
     print(f"\n{results.network}: {named(results.versions)}", flush=True)
     path, begun_at = destination(path), commit()
-    for number in range(runs):
+    for number in range(options.runs):
         turn = number % len(systems)
-        _round(number + 1, runs, works, systems[turn:] + systems[:turn], sizes, results)
+        _round(number + 1, options.runs, works, systems[turn:] + systems[:turn], sizes, results)
         path = destination(path)
     print(table(results))
     write_json(as_json(results) | {"commit": begun_at}, path)
@@ -105,7 +102,7 @@ def _options() -> argparse.Namespace:
     parser.add_argument("--systems", default="*", help="systems by comma, with wildcards: ours_*,otp_tls")
     parser.add_argument("--one-core", action="store_true", help="all systems share one core: a slow machine")
     parser.add_argument("--loop", choices=["asyncio", "uvloop"], help="of all Python programs (default uvloop)")
-    parser.add_argument("--runs", type=int, help="rounds (default 3 between machines, 5 on loopback, with --quick 1)")
+    parser.add_argument("--runs", type=int, help="rounds (default 3, with --quick 1)")
     parser.add_argument("--json", type=Path, help="for one table; default in results/, of a part in results/local/")
     options = parser.parse_args()
     options.quick = options.quick or options.tiny
@@ -120,7 +117,7 @@ def _options() -> argparse.Namespace:
     usual = not (options.quick or options.loop or (options.one_core and options.table == "hosts"))
     options.whole = usual and options.only == options.systems == "*"
     options.sizes = TINY if options.tiny else QUICK if options.quick else None
-    options.runs = options.runs or (1 if options.quick else None)
+    options.runs = options.runs or (1 if options.quick else 3)
     return options
 
 
