@@ -10,7 +10,7 @@ from barrel_p2p.distribution.connect.connections import Connections
 from barrel_p2p.membership.joining.redials import MAX_DIALLERS
 from barrel_p2p.storage.embedded.service import EmbeddedStore
 from barrel_p2p.testing.world import World
-from harness.storage.histories import KIND, Lines, app, is_settled, roster_of
+from harness.storage.histories import KIND, Lines, app, is_settled, roster_of, store_of
 from harness.stories import story
 
 KEYS = [f"customer-{number}" for number in range(6)]
@@ -333,3 +333,28 @@ async def test_a_client_beside_another_host_does_not_warn(world):
     await asyncio.sleep(5)
     await client.stop()
     assert not logged(world, "no lasting disk") and not logged(world, "A client's copy")
+
+
+# --- the first voters -------------------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("sign", ["ready", "saved"])
+@pytest.mark.parametrize("seed", range(3))
+def test_three_new_hosts_survive_their_founder_from_the_first_sign_of_life(seed, sign):
+    async def lose_founder(world):
+        founder, *others = hosts = [world.host(f"shop-{number}") for number in range(3)]
+        for host in hosts:
+            host.disk.delay = 0.0 if host is founder else 0.05
+            await host.start(app, contact_nodes=[other.name for other in hosts])
+        if sign == "saved":
+            store = store_of(founder)
+            claim, _ = await founder.run(store.take, KIND, b"key")
+            await founder.run(store.write, claim, b"first")
+        else:
+            while not all(host.node.ready for host in others):  # noqa: ASYNC110
+                await asyncio.sleep(0.001)
+        founder.power_off()
+        assert await ask(others[0], "after", timeout=30) == [["after"]] * len(KEYS)
+        assert await others[1].run(store_of(others[1]).read, KIND, b"key") == (b"first" if sign == "saved" else None)
+
+    World(seed).play(lose_founder)

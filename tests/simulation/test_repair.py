@@ -9,10 +9,11 @@ from barrel_p2p.entities.keys import Key
 from barrel_p2p.storage.embedded import repair
 from barrel_p2p.storage.embedded.repair import INTERVAL_S
 from barrel_p2p.storage.embedded.roster import plan
-from harness.storage.histories import KIND, app, file_of, is_settled
+from harness.storage.histories import KIND, app, file_of, is_settled, store_of
 from harness.stories import story
 
 DAMAGES = ["data = data || x'00'", "version = x'7f' || substr(version, 2)", "promise = promise + 64", "seal = seal + 1"]
+BEYOND_RECOGNITION = "seal = seal + 1, sum = sum + 2"
 
 
 def rows(host):
@@ -80,7 +81,7 @@ async def test_a_change_of_the_roster_does_not_wait_for_a_wiped_replica(world):
     await asyncio.sleep(10)
     wiped.kill()
     wiped.disk.wipe()
-    file_of(damaged).execute("UPDATE states SET seal = seal + 1")
+    file_of(damaged).execute(f"UPDATE states SET {BEYOND_RECOGNITION}")
     await wiped.start()
     await world.until(lambda: is_settled(hosts))
     with pytest.raises(StateUnavailable, match="damaged"):  # the one whole copy may have missed a save
@@ -93,7 +94,7 @@ async def damage_beside_a_dead_replica(world):
         await first.run(call, entity(KIND, key), "tea", 20)
     await asyncio.sleep(10)
     away.power_off()
-    file_of(damaged).execute("UPDATE states SET seal = seal + 1 WHERE id = ?", Key("ann").row())
+    file_of(damaged).execute(f"UPDATE states SET {BEYOND_RECOGNITION} WHERE id = ?", Key("ann").row())
     return hosts
 
 
@@ -144,12 +145,29 @@ async def test_the_last_voter_mends_its_rows_before_the_other_one_has_stopped(wo
 
 @story
 async def test_a_killed_host_brings_back_a_state_that_is_damaged_on_the_survivor(world):
-    damaged, whole = hosts = await damage_one_of_two(world, DAMAGES[:1])
+    damaged, whole = hosts = await damage_one_of_two(world, DAMAGES)
     whole.kill()
     await world.until(lambda: is_settled([damaged]))
     await whole.start()
     await world.until(lambda: is_settled(hosts))
-    assert await damaged.run(call, entity(KIND, 0), None, 20) == ["tea"]
+    for key in range(len(DAMAGES)):
+        assert await damaged.run(call, entity(KIND, key), None, 20) == ["tea"]
+
+
+@pytest.mark.parametrize("damage", DAMAGES)
+@story
+async def test_a_killed_host_does_not_bring_back_a_state_that_the_survivor_has_replaced(world, damage):
+    survivor, outdated = hosts = await damage_one_of_two(world, [])
+    await survivor.run(call, entity(KIND, "ann"), "tea", 20)
+    outdated.kill()
+    await world.until(lambda: is_settled([survivor]))
+    await survivor.run(call, entity(KIND, "ann"), "milk", 20)
+    await asyncio.sleep(10)
+    file_of(survivor).execute(f"UPDATE states SET {damage}")
+    await outdated.start()
+    await world.until(lambda: is_settled(hosts))
+    with pytest.raises(StateUnavailable, match="damaged"):
+        await outdated.run(call, entity(KIND, "ann"), None, 20)
 
 
 @story
@@ -172,3 +190,13 @@ async def test_every_row_is_read_again_and_again(world, monkeypatch):
         await asyncio.sleep(10)
         file_of(damaged).execute(f"UPDATE states SET {DAMAGES[0]}")
         await world.until(lambda: rows(damaged) == rows(first), within=1.3 * 2.0 * repair.SCRUB_EVERY)
+
+
+@story
+async def test_a_request_without_a_majority_names_the_replica_whose_disk_is_full(world):
+    first, full, away = await three_hosts(world)
+    claim, _ = await first.run(store_of(first).take, KIND, b"key")
+    away.power_off()
+    full.disk.full = True
+    with pytest.raises(StateUnavailable, match=rf"{full.name} \(could not write"):
+        await first.run(store_of(first).write, claim, b"tea")

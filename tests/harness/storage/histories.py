@@ -12,6 +12,7 @@ from barrel_p2p.storage.embedded.roster.plan import GONE_S
 from barrel_p2p.storage.embedded.service import EmbeddedStore
 from barrel_p2p.testing.scenario import Clocks, Network
 from barrel_p2p.testing.world import World
+from barrel_p2p.testing.world.host import EPOCH_MS
 from harness.storage import journals
 from harness.storage.bits import copy_of, flip_value, query
 from harness.storage.journals import KIND, Journals, Lines
@@ -134,6 +135,11 @@ class Histories:
                 if not (host.disk.unreadable or host.disk.full or self.is_overlapping):
                     raise
 
+    def set_clocks(self) -> None:
+        """After a long wait, the clocks have drifted so far apart that handshakes would fail."""
+        for host in self.hosts:
+            host.jump_clock((EPOCH_MS - host.wall_ms()) / 1000 + self.world.now)
+
     async def settle(self) -> None:
         """Beside two hosts, a third one that has stopped for good keeps its vote for a while."""
         within = 200 + (GONE_S if len(self.hosts) == 2 else 0)
@@ -223,6 +229,7 @@ class Histories:
 
     async def rivals(self) -> None:
         """Hosts take one key from each other, past the routing, which hardly ever lets two processes compete."""
+        self.set_clocks()
         key = self.rng.randbytes(8)
         first, second, *rest = self.rng.sample(self.hosts, len(self.hosts))
 
@@ -377,6 +384,7 @@ class Histories:
         if len(self.hosts) > 2:
             await self.delete(DELETED_IN_IDLE)
         await asyncio.sleep(HOUR)
+        self.set_clocks()
         await self.start(host)
         await self.settle()
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Sequence
 
+from barrel_p2p.distribution.announcement import Feature
 from barrel_p2p.storage.embedded.driver import RosterDriver
 from barrel_p2p.storage.embedded.orders import Compare, Differ, Doubt, Merge, Order, Restore
 from barrel_p2p.storage.embedded.roster.plan import GONE_S
@@ -30,7 +31,7 @@ async def pull(
     progress: Callable[[], None] = lambda: None,
 ) -> list[Row]:
     """Take over the promises and the newer states of a source. Return those of its rows that were damaged."""
-    if not driver.compares(source):
+    if not driver.understands(source, Feature.DIGESTS):
         return await _pull_range(driver, source, parts, b"", None, progress)
     after, damaged = b"", []
     while pages := await _ask(driver, source, Digest(after, parts)):
@@ -75,7 +76,7 @@ async def restore(driver: RosterDriver, roster: Roster, key: bytes, doubt: Row |
         raise TooFewCopies(
             f"the roster can't change, because a copy of {driver.describe(key)} is damaged, and {names} may have the "
             f"newest whole one. Start {names}. After {GONE_S / 60:g} minutes, hosts can join and leave without it, but "
-            "that key is refused from then on"
+            "that key may be refused from then on"
         )
     await perform(driver, Doubt([doubt]))
 
@@ -119,8 +120,10 @@ async def _pull_range(
         if heads[-1].key <= after:
             raise Interrupted
         after = heads[-1].key
+    if driver.understands(source, Feature.DIGESTS):
+        return damaged
     # 0.2.0 has one checksum for the version and the state, so the version of its damaged row means nothing.
-    return damaged if driver.compares(source) else [Row(row.key, is_damaged=True) for row in damaged]
+    return [Row(row.key, is_damaged=True) for row in damaged]
 
 
 def _is_whole(row: Row) -> bool:

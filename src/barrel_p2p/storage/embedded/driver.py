@@ -101,11 +101,27 @@ class RosterDriver(Driver):
                 awaited.append(name)
         return awaited
 
-    def compares(self, voter_id: int) -> bool:
-        """Whether a voter understands ``Digest``."""
+    def awaited_voters(self) -> list[str]:
+        """The hosts that are about to vote in a new roster, which so far would not survive the loss of one voter.
+
+        They have nothing to copy, so the first save can wait for them.
+        """
+        roster, peers, now = self.machine.roster, self.machine.peers, self.context.now()
+        if self.machine.record.has_saved or roster is None or len(roster.present.members) >= plan.MIN_VOTERS:
+            return []
+        if not plan.can_step(roster, peers.living(roster)):
+            return []
+        return [
+            name
+            for name, status in peers.statuses.items()
+            if status.voter_id not in roster.present.voter_ids()
+            and not (status.leaves or status.is_failing or peers.is_silent(name, now))
+        ]
+
+    def understands(self, voter_id: int, feature: Feature) -> bool:
         name = self.machine.peers.names.get(voter_id)
         channel = None if name is None else self.context.channel(Atom(name))
-        return channel is not None and channel.understands(Feature.DIGESTS)
+        return name == self.context.name or (channel is not None and channel.understands(feature))
 
     # --- the roster ---------------------------------------------------------------------------------------------------
 

@@ -14,7 +14,6 @@ from barrel_p2p.storage.due import Found
 from barrel_p2p.storage.embedded.driver import RosterDriver
 from barrel_p2p.storage.embedded.roster.roster import are_majorities
 from barrel_p2p.storage.embedded.wire import PAGE, Due
-from barrel_p2p.term.types import Atom
 
 
 class ReplicaIndexes:
@@ -46,7 +45,7 @@ class ReplicaIndexes:
     async def _ask(self, voter_id: int, parts: bytes, until_ms: int, found: Found) -> bool:
         """Return whether the voter has listed all."""
         request = Due(parts, until_ms, 0, b"")
-        while self._understands(voter_id):
+        while self._driver.understands(voter_id, Feature.RECORDS):
             round = await self._driver.ask(request, only=voter_id)
             if round.result != "granted":
                 break
@@ -59,8 +58,3 @@ class ReplicaIndexes:
                 break
             request = Due(parts, until_ms, rows[-1].promise, rows[-1].key)
         return False
-
-    def _understands(self, voter_id: int) -> bool:
-        context, name = self._driver.context, self._driver.machine.peers.names.get(voter_id)
-        channel = None if name is None else context.channel(Atom(name))
-        return name == context.name or (channel is not None and channel.understands(Feature.RECORDS))

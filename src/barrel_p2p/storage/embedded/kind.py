@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Mapping
 from typing import Final
 
 from barrel_p2p.membership.table import MembershipTable
@@ -65,7 +65,7 @@ class KindStore:
         """Whether this host has caught up, so that another one may stop."""
         machine = self.machine
         if machine.is_sure and not machine.record.has_saved:
-            return True
+            return self._context.name not in self.driver.awaited_voters()
         has_joined = machine.roster is not None if is_visitor(self._context.name) else machine.is_voter()
         return has_joined and not self.driver.awaited_hosts() and self.repair.is_current()
 
@@ -193,8 +193,12 @@ class KindStore:
             return self._stall[1]
         return "the hosts are still copying states. If that doesn't end, check their disks and the network"
 
-    def unavailable_reason(self, part: int | None) -> str:
-        """Say why a request for a partition has to wait, and what an operator can do."""
+    def unavailable_reason(self, part: int | None, failures: Mapping[int, str] | None = None) -> str:
+        """Say why a request for a partition has to wait, and what an operator can do.
+
+        Args:
+            failures: What the replicas have answered to a round that has ended.
+        """
         machine, driver, now = self.machine, self.driver, self._context.now()
         roster, peers = machine.roster, machine.peers
         if roster is None:
@@ -206,11 +210,13 @@ class KindStore:
         groups = (
             {group for groups in roster.groups() for group in groups} if part is None else driver.rounds.groups(part)
         )
-        reasons = {} if part is None else driver.rounds.failures(part)
+        reasons = failures or ({} if part is None else driver.rounds.failures(part))
         answering = {voter_id for voter_id in peers.in_step(roster) if not peers.is_silent(peers.names[voter_id], now)}
         if are_majorities(answering - reasons.keys(), groups):
             if awaited := driver.awaited_hosts():
                 return f"{', '.join(awaited)} may have states that the other hosts are still copying"
+            if awaited := driver.awaited_voters():
+                return f"the first save waits until {', '.join(awaited)} can vote. Check the disks and the network"
             return "the replicas of the state have not answered yet"
         replicas = [voter for voter in roster.voters() if any(voter.voter_id in group for group in groups)]
         missing = [

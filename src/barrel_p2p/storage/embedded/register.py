@@ -11,7 +11,7 @@ claim then gets a new epoch, provided that the key is still as the claim has lef
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -65,14 +65,14 @@ class Registers(Store):
     """The ``Store`` of one kind.
 
     Args:
-        unavailable_reason: Says why a request for a partition has to wait.
+        unavailable_reason: Says why a request for a partition has to wait, given the failures of its replicas.
         incomplete_reason: Says why a key without a state may have one elsewhere.
     """
 
     def __init__(
         self,
         driver: RosterDriver,
-        unavailable_reason: Callable[[int | None], str],
+        unavailable_reason: Callable[[int | None, Mapping[int, str] | None], str],
         incomplete_reason: Callable[[], str | None],
     ) -> None:
         self._incomplete_reason = incomplete_reason
@@ -84,7 +84,7 @@ class Registers(Store):
     async def take(self, kind: str, key: bytes) -> tuple[Claim, bytes | None]:
         epoch, attempts = 0, 0
         while True:
-            await self._roster(key[0], is_complete=True)
+            await self._roster(key[0], lambda: self._driver.awaited_hosts() or self._driver.awaited_voters())
             known = await self._local(key)
             epoch = max(epoch, known.promise) + 1
             round = await self._ask(Promise(key, epoch, known.version), key[0])
@@ -195,7 +195,7 @@ class Registers(Store):
         """Ask the replicas, since the first save may be a moment ago. Without a majority, go by what was last known."""
         machine, driver = self._machine, self._driver
         while not machine.record.has_saved:
-            roster = await self._roster(key[0], is_complete=True)
+            roster = await self._roster(key[0], driver.awaited_hosts)
             if machine.is_sure and not are_majorities(machine.peers.living(roster), driver.rounds.groups(key[0])):
                 break
             try:
@@ -210,7 +210,7 @@ class Registers(Store):
     def obstacle(self, kind: str, key: bytes) -> str:
         if damaged := self._driver.rounds.damaged(key):
             return self._damage(key, damaged)
-        return self._unavailable_reason(key[0])
+        return self._unavailable_reason(key[0], None)
 
     def _damage(self, key: bytes, voter_ids: list[int]) -> str:
         names = ", ".join(sorted(self._machine.peers.names.get(voter_id, "?") for voter_id in voter_ids))
@@ -221,12 +221,12 @@ class Registers(Store):
 
     # --- steps --------------------------------------------------------------------------------------------------------
 
-    async def _roster(self, part: int | None, *, is_complete: bool = False) -> Roster:
-        """Wait for a roster. ``is_complete``: also until it has the states of all living hosts."""
+    async def _roster(self, part: int | None, awaited: Callable[[], list[str]] = list) -> Roster:
+        """Wait for a roster, and until ``awaited`` names no host."""
         deadline = self._context.now() + self._driver.timeout_s
-        while (roster := self._machine.roster) is None or (is_complete and self._driver.awaited_hosts()):
+        while (roster := self._machine.roster) is None or awaited():
             if self._context.now() >= deadline:
-                raise unavailable(self._unavailable_reason(part))
+                raise unavailable(self._unavailable_reason(part, None))
             await self._driver.next_change(TICK_S)
         return roster
 
@@ -249,12 +249,12 @@ class Registers(Store):
             damaged = [voter_id for voter_id, text in round.failures.items() if text == DAMAGED_COPY.failure]
             if damaged and isinstance(request, (Get, Promise, Write, Check)):
                 raise unavailable(self._damage(request.key, damaged))
-            raise unavailable(self._unavailable_reason(part))
+            raise unavailable(self._unavailable_reason(part, round.failures))
         return round
 
     async def _until_answered(self, request: Request, part: int | None) -> Round:
         while True:
-            await self._roster(part, is_complete=not isinstance(request, Check))
+            await self._roster(part, list if isinstance(request, Check) else self._driver.awaited_hosts)
             round = await self._ask(request, part)
             if round.result != "replaced":
                 return round

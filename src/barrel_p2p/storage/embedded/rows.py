@@ -3,7 +3,8 @@
 Changes are collected, and go to the disk in one script with the next read or with the commit.
 
 A damaged row keeps its promise and its version if only its state is damaged. Otherwise it has ``NO_VERSION``, and
-nothing but its key is known. If an index disagrees with the table, the transaction ends as with a corrupt file.
+nothing but its key is certain. Its data is then its *remains*, by which a whole copy of the same write is recognized.
+If an index disagrees with the table, the transaction ends as with a corrupt file.
 """
 
 from __future__ import annotations
@@ -11,6 +12,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from hashlib import blake2b
 from itertools import groupby
+from struct import Struct
 from typing import Any, Final, NoReturn
 from zlib import crc32
 
@@ -24,6 +26,8 @@ from barrel_p2p.storage.embedded.versions import NO_VERSION, epoch_of
 from barrel_p2p.storage.embedded.wire import DIGESTS, PAGE, Due, Row
 
 INLINE: Final = 16 << 10  # bytes; a larger state is read on its own, so that a slice holds a bounded amount
+_REMAINS: Final = Struct(">QII")  # the greater promise, the stored seal, and the seal of the stored columns
+_MAX_PROMISE: Final = 1 << 48  # No key gets so far, so a greater promise is the damaged one.
 
 # Damage can change the type of a column.
 _HEAD: Final = "promise, promise_copy, CAST(version AS BLOB), CAST(ancestry AS BLOB), octet_length(data), sum, seal"
@@ -239,14 +243,18 @@ class Rows:
         self, key: bytes, promise: Any, copy: Any, version: Any, ancestry: Any, size: Any, checksum: Any, seal: Any
     ) -> Row:
         has_types = type(promise) is type(checksum) is type(size) is int and type(version) is type(ancestry) is bytes
-        if has_types and promise == copy and len(version) == versions.SIZE:
-            is_lost = checksum == DAMAGED or (size == 0 and checksum != crc32(version))
-            if seal == schema.seal(key, version, ancestry, checksum):
+        remains = None
+        if has_types and type(copy) is type(seal) is int and len(version) == versions.SIZE:
+            expected = schema.seal(key, version, ancestry, checksum)
+            if promise == copy and seal == expected:
+                is_lost = checksum == DAMAGED or (size == 0 and checksum != crc32(version))
                 if is_lost:
                     self.damaged.add(key)
                 return Row(key, promise, version, ancestry, size, None, is_lost)
+            if promises := [one for one in (promise, copy) if 0 <= one < _MAX_PROMISE]:
+                remains = _REMAINS.pack(max(promises), seal & 0xFFFFFFFF, expected)
         self.damaged.add(key)
-        return Row(key, is_damaged=True)
+        return Row(key, data=remains, is_damaged=True)
 
     def _check_data(self, key: bytes, data: bytes | None, checksum: int) -> None:
         head = self.heads[key]
@@ -271,6 +279,18 @@ class Rows:
 def is_unknown(row: Row) -> bool:
     """Whether a row is so damaged that neither its promise nor its version is known."""
     return row.is_damaged and row.version == NO_VERSION
+
+
+def recognized(unknown: Row, whole: Row) -> Row | None:
+    """Return the whole row with the promise of the unknown one, if the remains show that both have the same write.
+
+    Damage to one column leaves either the stored seal or the sealed columns as they were, and one of the promises.
+    """
+    if whole.is_damaged or unknown.data is None or len(unknown.data) != _REMAINS.size:
+        return None
+    promise, *seals = _REMAINS.unpack(unknown.data)
+    *_, seal, _ = schema.columns(whole.key, 0, whole.version, whole.ancestry, whole.data or b"")
+    return replace(whole, promise=promise) if seal in seals and promise < _MAX_PROMISE else None
 
 
 def _bounds(after: bytes, parts: bytes, limit: int, last: bytes | None = None) -> tuple[Value, ...]:

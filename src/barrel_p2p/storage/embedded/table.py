@@ -21,7 +21,7 @@ from barrel_p2p.storage.embedded.orders import (
     Order,
     Restore,
 )
-from barrel_p2p.storage.embedded.rows import Execute, Rows, is_unknown
+from barrel_p2p.storage.embedded.rows import Execute, Rows, is_unknown, recognized
 from barrel_p2p.storage.embedded.schema import columns
 from barrel_p2p.storage.embedded.versions import NO_VERSION, epoch_of
 from barrel_p2p.storage.embedded.wire import (
@@ -216,6 +216,8 @@ class Batch:
 
     async def _doubt(self, theirs: Row) -> None:
         ours = await self.rows.get(theirs.key)
+        if is_unknown(theirs):
+            theirs = recognized(theirs, ours) or theirs
         if not is_unknown(ours) and (is_unknown(theirs) or theirs.version > ours.version):
             await self._discard(ours, theirs)
             self.rows.put(theirs)

@@ -33,7 +33,7 @@ class Row(Struct, array_like=True, gc=False):
 
     Attributes:
         promise: The greatest epoch that the replica has seen. It refuses lower ones.
-        data: None if it was not asked for, or is damaged.
+        data: None if it was not asked for, or is damaged. A row of unknown version has its remains, see ``rows``.
     """
 
     key: Key
