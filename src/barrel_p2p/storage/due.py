@@ -6,16 +6,16 @@ big-endian. Our stores index these bytes. A store of a program has no index, so 
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import AsyncGenerator, Awaitable, Callable
+from collections.abc import Awaitable, Callable
+from contextlib import aclosing
 from typing import Final, Protocol
 
+from barrel_p2p.storage import listing
 from barrel_p2p.storage.contract import Store
 
 TIMED: Final = b"BR1@"
 HEADER: Final = len(TIMED) + 8
 LATEST_MS: Final = 1 << 62
-AT_ONCE: Final = 32  # So many records are read together.
 
 #: Gets a key and its time. It may make the search wait.
 Found = Callable[[bytes, int], Awaitable[None]]
@@ -42,26 +42,7 @@ def due_of(data: bytes | None) -> int | None:
 
 async def scan(store: Store, kind: str, parts: bytes, until_ms: int, found: Found) -> None:
     """Do the same as ``DueIndex.find`` in any store."""
-
-    async def read(keys: list[bytes]) -> None:
-        for key, data in zip(keys, await read_all(store, kind, keys), strict=True):
+    async with aclosing(listing.items(store, kind, lambda key: key[0] in parts)) as items:
+        async for key, data in items:
             if (due_ms := due_of(data)) is not None and due_ms <= until_ms:
                 await found(key, due_ms)
-
-    some: list[bytes] = []
-    keys = store.keys(kind)
-    try:
-        async for key in keys:
-            if key[0] in parts:
-                some.append(key)
-            if len(some) == AT_ONCE:
-                await read(some)
-                some = []
-    finally:
-        if isinstance(keys, AsyncGenerator):
-            await keys.aclose()
-    await read(some)
-
-
-async def read_all(store: Store, kind: str, keys: list[bytes]) -> list[bytes | None]:
-    return await asyncio.gather(*(store.read(kind, key) for key in keys))

@@ -9,36 +9,23 @@ from barrel_p2p.entities.admin import wire
 from barrel_p2p.entities.hosting.driver import HostDriver
 from barrel_p2p.entities.keys import LAYOUT_ROW, Key, term_of
 from barrel_p2p.entities.record.record import Change, Record, decode
-from barrel_p2p.storage.due import AT_ONCE, read_all
+from barrel_p2p.storage import listing
 
 
-async def rows(host: HostDriver) -> AsyncGenerator[bytes, None]:
+def rows(host: HostDriver) -> AsyncGenerator[bytes, None]:
     """Yield each row that has a record."""
-    keys = host.states.checked_store().keys(host.kind)
-    try:
-        async for row in keys:
-            if row != LAYOUT_ROW:
-                yield row
-    finally:
-        if isinstance(keys, AsyncGenerator):
-            await keys.aclose()
+    return listing.keys(host.states.checked_store(), host.kind, LAYOUT_ROW.__ne__)
 
 
-async def _records(host: HostDriver) -> AsyncGenerator[tuple[bytes, Record], None]:
-    async with aclosing(rows(host)) as found:
-        is_last = False
-        while not is_last:
-            some = [row for _ in range(AT_ONCE) if (row := await anext(found, None)) is not None]
-            is_last = len(some) < AT_ONCE
-            for row, data in zip(some, await read_all(host.states.checked_store(), host.kind, some), strict=True):
-                yield row, decode(data)
+def _items(host: HostDriver) -> aclosing[AsyncGenerator[tuple[bytes, bytes | None], None]]:
+    return aclosing(listing.items(host.states.checked_store(), host.kind, LAYOUT_ROW.__ne__))
 
 
 async def rows_with_states(host: HostDriver) -> AsyncIterator[bytes]:
     if await host.states.layout.look():
-        async with aclosing(_records(host)) as records:
-            async for row, record in records:
-                if record.state:
+        async with _items(host) as items:
+            async for row, data in items:
+                if decode(data).state:
                     yield row
     else:
         async with aclosing(rows(host)) as found:
@@ -52,8 +39,9 @@ async def reminders(host: HostDriver, *, also_of_records: bool) -> AsyncIterator
     async for key, name, at_ms in host.table_reminders.all():
         yield wire.Reminder(Key(key).row(), encode(key), name, at_ms)
     if also_of_records and await host.states.layout.look():
-        async with aclosing(_records(host)) as records:
-            async for row, record in records:
+        async with _items(host) as items:
+            async for row, data in items:
+                record = decode(data)
                 for name, reminder in record.reminders.items():
                     yield wire.Reminder(row, record.key or encode(term_of(row)), name, reminder.at_ms)
 

@@ -17,6 +17,7 @@ from typing import Any, Final, TypeVar
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.entities.keys import LAYOUT_ROW, describe, probe_row
 from barrel_p2p.errors import StateUnavailable, StoreError
+from barrel_p2p.storage import listing
 from barrel_p2p.storage.contract import Claim, IdentifiedStore, Identity, Store, unavailable
 from barrel_p2p.storage.embedded.driver import file_name
 from barrel_p2p.storage.service import is_marked, keys_on_disk, mark_name, marked_identity
@@ -294,13 +295,9 @@ class _Gated(Store):
 
     async def keys(self, kind: str) -> AsyncIterator[bytes]:
         await self._admit(kind)
-        keys = self._store.keys(kind)
-        try:
+        async with aclosing(listing.keys(self._store, kind)) as keys:
             async for key in keys:
                 yield key
-        finally:
-            if (close := getattr(keys, "aclose", None)) is not None:
-                await close()
 
     async def may_have_state(self, kind: str, key: bytes) -> bool:
         """Only the right store may say no. ``take`` comes next, and waits for the check."""
