@@ -7,7 +7,7 @@ The class of an error says whose fault it is. The message says what failed and w
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import Any
+from typing import Any, Self
 
 from barrel_p2p.support.reason_text import reason_text
 from barrel_p2p.support.shown import shown
@@ -164,9 +164,18 @@ class CallError(ExitReason):
     ``gen_server:call`` does.
     """
 
+    _unsent_because: str | None = None  # for a caller that repeats its call, and may have sent it before
+
     def __init__(self, reason: Any, message: str | None = None, *, call: Any = None) -> None:
         super().__init__(reason, message)
         self.call = call
+
+    @classmethod
+    def _unsent(cls, reason: Any, what: str, why: str, *, call: Any = None) -> Self:
+        """The error of a request that has certainly had no effect. The manual promises the words "not sent"."""
+        error = cls(reason, f"{what}, and the request was not sent: {why}", call=call)
+        error._unsent_because = f"{what}: {why}"
+        return error
 
     @property
     def exit_term(self) -> Any:

@@ -7,10 +7,10 @@ from dataclasses import dataclass
 import pytest
 
 from barrel_p2p import CallError, CallTimeout, Entity, Refused, Stop, call, entity, method, self_pid, send_after
-from barrel_p2p.entities.atomic import replies
+from barrel_p2p.entities.atomic import caller, replies
 from barrel_p2p.entities.keys import Key
 from barrel_p2p.entities.record.record import decode
-from barrel_p2p.errors import StaleEpoch
+from barrel_p2p.errors import NodeDown, StaleEpoch
 from barrel_p2p.process import process
 from harness.storage.database import Database
 from harness.stories import story
@@ -489,3 +489,50 @@ def test_mistakes_are_named():
             Account.ref("ann", request_id=request_id)
     with pytest.raises(AttributeError, match="only within"):
         _ = Account().request_id
+
+
+@pytest.mark.parametrize("has_run", [True, False], ids=["it has run the method", "it has met the stored reply"])
+@pytest.mark.parametrize("restarts", [False, True], ids=["in one process", "in two"])
+@story
+async def test_a_caller_keeps_its_reply_when_another_one_with_its_id_is_done(world, monkeypatch, has_run, restarts):
+    monkeypatch.setattr(replies, "MAX_OUTSIDE", 2)
+    owner, other = owner_and_other(await bank(world), "ann")
+    send, may_repeat = caller.gen_call, False
+
+    async def lose_replies(kind, to, request, timeout, runtime, names):
+        reply = await send(kind, to, request, timeout, runtime, names)
+        if runtime.name != other.name or may_repeat:
+            return reply
+        while not may_repeat:  # noqa: ASYNC110
+            await asyncio.sleep(0.1)
+        raise NodeDown("noconnection")
+
+    monkeypatch.setattr(caller, "gen_call", lose_replies)
+    add = Account.ref("ann", request_id="order", timeout=60).add
+    if not has_run:
+        await owner.run(add, 1)
+    waiting = other.run(add, 1)
+    await asyncio.sleep(1)
+    if restarts:
+        await owner.run(owner.node.entities.restart, Account, "ann")
+    assert await owner.run(add, 1) == Receipt(1)
+    for number in range(5):
+        await owner.run(Account.ref("ann", request_id=number).add, 0)
+    may_repeat = True
+    assert await waiting == Receipt(1)
+    await other.run(Account.ref("ann", request_id="next").add, 0)
+    assert len((await record_of(owner, "ann")).replies) == 2
+
+
+@story
+async def test_an_id_with_very_many_callers_is_pinned_until_their_timeouts(world, monkeypatch):
+    monkeypatch.setattr(replies, "MAX_OUTSIDE", 1)
+    (host,) = await bank(world, size=1)
+    add = Account.ref("ann", request_id="order").add
+    await asyncio.gather(*(host.run(add, 1) for _ in range(5 * replies.MAX_CALLERS)))
+    (reply,) = (await record_of(host, "ann")).replies.values()
+    assert len(reply.callers) <= replies.MAX_CALLERS
+    for number, (pause, kept) in enumerate([(0, 2), (20, 1)]):
+        await asyncio.sleep(pause)
+        await host.run(Account.ref("ann", request_id=number).add, 0)
+        assert len((await record_of(host, "ann")).replies) == kept

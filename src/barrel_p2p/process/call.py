@@ -184,8 +184,7 @@ def _most_missed(name: ServerName, runtime: Runtime) -> int:
 
 def overloaded(to: Any, location: Any = None) -> CallTimeout:
     """The error of a call that an entity or its host has shed."""
-    text = f"{address_text(to)} is overloaded, and the request was not sent to its method: try again later"
-    return CallTimeout(TIMEOUT, text, call=location)
+    return CallTimeout._unsent(TIMEOUT, f"{address_text(to)} is overloaded", "try again later", call=location)
 
 
 def refusal_of(answer: Refused, location: Any) -> Refused:

@@ -48,9 +48,8 @@ def _caller(method: Method) -> Callable[..., Any]:
     async def call(self: Handle, /, *arguments: Any, **keywords: Any) -> Any:
         to, timeout, node = self._target
         if keywords:
-            positional, keywords = method.parameters.by_position(arguments, keywords)
-            names = method.parameters.positional[len(arguments) : len(positional)]
-            reply = await gen_call(GEN_CALL, to, method.request(positional, keywords), timeout, runtime_of(node), names)
+            request, names = method.request_by_position(arguments, keywords)
+            reply = await gen_call(GEN_CALL, to, request, timeout, runtime_of(node), names)
         else:
             reply = await gen_call(GEN_CALL, to, name + arguments if arguments else name[0], timeout, runtime_of(node))
         return reply if method.rebuild is None else method.rebuild(reply)

@@ -86,6 +86,11 @@ class Method:
         request = (self.name, *arguments) if arguments else self.name
         return (KEYWORDS, request, {Atom(name): value for name, value in keywords.items()}) if keywords else request
 
+    def request_by_position(self, arguments: tuple[Any, ...], keywords: dict[str, Any]) -> tuple[Any, tuple[str, ...]]:
+        """The request for a call, and the names of the keyword arguments that it has by position."""
+        positional, keywords = self.parameters.by_position(arguments, keywords) if keywords else (arguments, keywords)
+        return self.request(positional, keywords), self.parameters.positional[len(arguments) : len(positional)]
+
     def accept(self, request: tuple[Any, ...], keywords: dict[str, Any]) -> Arguments:
         """Return the arguments for ``function``, without ``self``. Raise ``Refused`` if they are wrong."""
         if self._wrapper is None:

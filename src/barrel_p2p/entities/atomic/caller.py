@@ -3,11 +3,11 @@
 As in RIFL (Lee and others, SOSP 2015), the next call to a key says which replies that key may forget. An earlier copy
 of the call can't take effect then: it is ahead in the same mailbox, or its process has lost its claim.
 But a method that has run twice acknowledges no nested call, because its other run may still send that one again.
+Several callers may share an id from outside, so each acknowledges only a *ticket* of its own.
 """
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Hashable
 from functools import lru_cache, wraps
 from hashlib import blake2b
@@ -43,7 +43,6 @@ MARGIN_S: Final = 10.0  # A reply stays so long after the timeout of its caller.
 FIRST_PAUSE_S: Final = 0.02  # It lies before the first repetition, and doubles.
 LONGEST_PAUSE_S: Final = 1.0
 MAX_KEYS: Final = 10_000  # So many keys wait for an acknowledgement. The replies of others expire.
-NOT_SENT: Final = re.compile("the request was not sent( to its method)?")
 MAX_DONE: Final = 2048  # So many ids wait for one key.
 
 #: A process has ended for one of these reasons. The last three come from the calls that its method has made.
@@ -65,17 +64,15 @@ class AtomicCalls:
     ) -> Any:
         context, parent = self._context, None if given is None else _parent_of(given)
         address = to.name[0], term_key(to.name[1])
-        if given is None:
-            id_, arguments = self._prefix + next(self._numbers).to_bytes(6), b""
-        else:
-            id_, arguments = _identify(request, given, parent)
+        unique = self._prefix + next(self._numbers).to_bytes(6)
+        id_, arguments = (unique, b"") if given is None else _identify(request, given, parent)
         is_outside = given is not None if parent is None else parent.terms.is_outside
         is_first = parent is None or parent.terms.is_first
         left = timeout = inf if timeout is None else timeout  # The router sees only calls that have a timeout.
         pinned_s = WITHOUT_TIMEOUT_S if timeout == inf else timeout
         deadline, pause = context.now() + pinned_s, FIRST_PAUSE_S
         pinned_s += MARGIN_S
-        terms = Terms(id_, arguments, is_outside, is_first, 1, [])
+        terms = Terms(id_, arguments, is_outside, is_first, 1, [], unique if is_outside else b"")
         if parent is not None:
             pinned_s += max(parent.pinned_until - context.now(), 0)
             await parent.entity.record(max_age_s=MARGIN_S / 2)  # A successor may have made and forgotten this call.
@@ -107,13 +104,13 @@ class AtomicCalls:
             self.acknowledge(address, terms.done)
             raise
         if parent is None:
-            self.acknowledge(address, [id_])
+            self.acknowledge(address, [terms.ticket or id_])
         elif is_first:
-            parent.nested.append((address, id_))
+            parent.nested.append((address, terms.ticket or id_))
         return reply
 
     def acknowledge(self, address: Hashable, ids: list[bytes]) -> None:
-        """Tell an entity with the next call that nobody will repeat these calls."""
+        """Tell an entity with the next call that the calls with these tickets won't be repeated."""
         if ids:
             waiting = self._done.setdefault(address, [])
             waiting += ids[: MAX_DONE - len(waiting)]
@@ -152,7 +149,7 @@ def _is_passing(error: CallError) -> bool:
 
 def _gave_up(to: ServerName, timeout: float, last: CallError) -> CallError:
     """The last error may say "not sent", which doesn't hold for the earlier attempts."""
-    why = NOT_SENT.sub("this attempt has not run", str(last.reason[1] if isinstance(last, Refused) else last))
+    why = last.reason[1] if isinstance(last, Refused) else last._unsent_because or last
     text = f"no answer from {to!r} within {timeout:g} s, and the call may have taken effect. Its last attempt: {why}"
     return (StateUnavailable if isinstance(last, (Refused, StateUnavailable)) else CallTimeout)(TIMEOUT, text)
 
@@ -194,12 +191,9 @@ def _handle_class(server: type, has_id: bool) -> type[Any]:
 def _caller(method: Method) -> Callable[..., Any]:
     async def call(self: Any, /, *arguments: Any, **keywords: Any) -> Any:
         to, timeout, node = self._target
-        positional, names = arguments, tuple[str, ...]()
-        if keywords:
-            positional, keywords = method.parameters.by_position(arguments, keywords)
-            names = method.parameters.positional[len(arguments) : len(positional)]
+        request, names = method.request_by_position(arguments, keywords)
         calls: AtomicCalls = to.resolver(runtime_of(node)).atomic
-        reply = await calls.call(to, method.request(positional, keywords), names, timeout, self._request_id)
+        reply = await calls.call(to, request, names, timeout, self._request_id)
         return reply if method.rebuild is None else method.rebuild(reply)
 
     return call

@@ -33,7 +33,8 @@ class Terms(Struct, array_like=True, gc=False):
         is_outside: The id may be used again after this caller has ended.
         is_first: No other copy of this call can be under way.
         pinned_s: The call may be repeated for so long.
-        done: The ids of earlier calls to the key that nobody will repeat.
+        done: The tickets of earlier calls to the key that their callers won't repeat.
+        ticket: It tells the callers of an id from outside apart. Any other id is its own ticket.
     """
 
     id: Annotated[bytes, Meta(min_length=ID_BYTES, max_length=ID_BYTES)]
@@ -42,6 +43,7 @@ class Terms(Struct, array_like=True, gc=False):
     is_first: bool
     pinned_s: Annotated[int, Meta(gt=0, le=LONGEST_S)]
     done: list[bytes]
+    ticket: Annotated[bytes, Meta(max_length=ID_BYTES)] = b""
 
 
 encode_terms: Final = msgpack.Encoder().encode
@@ -76,7 +78,7 @@ class Running(Struct):
     Attributes:
         pinned_until: Its caller may repeat it until this time.
         changes: What it has staged.
-        nested: The entities and ids of the calls that it has made with ids derived from its own.
+        nested: The entities and tickets of the calls that it has made with ids derived from its own.
         ended: Tasks outside the method wait for it with their changes. It exists only if there are any.
     """
 

@@ -78,6 +78,8 @@ class AtomicMethods:
             if not self._layout.has_records:
                 await self._layout.require_records(f"the atomic method {method.title}")
             record = await entity.record()
+            if terms is not None and terms.ticket:
+                await self._pin(entity, record, terms)
         except BarrelError as error:
             is_passing = terms is not None and isinstance(error, (StateUnavailable, StaleEpoch))
             return error if isinstance(error, Refused) else Refused((AGAIN, str(error)) if is_passing else str(error))
@@ -97,6 +99,14 @@ class AtomicMethods:
         return await self._run(
             entity, Running(entity, terms, given, now + terms.pinned_s), method, request, from_, kept
         )
+
+    async def _pin(self, entity: EntityProcess, record: Record, terms: Terms) -> None:
+        """A further caller of an id may lose its answer too, so the stored reply has to wait for that caller."""
+        stored, context = record.replies.get(terms.id), self._context
+        if stored is not None and stored.arguments == terms.arguments and terms.ticket not in stored.callers:
+            entity.pins = entity.pins or {}
+            kept = replies.with_caller(record.replies, terms, entity.pins, context.now(), context.calendar.wall_ms())
+            await entity.write(partial(_apply, [], kept))
 
     async def _run(
         self, entity: EntityProcess, call: Running, method: Method, request: Any, from_: Any, kept: Replies | None
@@ -149,8 +159,8 @@ class AtomicMethods:
             fault = error.in_content() if isinstance(error, EncodeError) else error
             raise entity.crash("handle_call", method.function, request, fault) from None
         call.is_stored = True
-        for address, id_ in call.nested:
-            self._acknowledge(address, [id_])
+        for address, ticket in call.nested:
+            self._acknowledge(address, [ticket])
 
     def _memory_of(self, server: GenServer) -> bytes | None:
         """Bytes that change with the attributes of a server. None if some of them can't be compared."""

@@ -35,6 +35,7 @@ class Reply(Struct, frozen=True, array_like=True, gc=False):
         is_outside: Others may use the id again, after its caller has ended.
         pinned_s: Its caller may repeat the call for so long. 0: no longer.
         until_ms: After this time nobody needs it.
+        callers: The tickets of those who may repeat an id from outside. Any other id is the ticket of its one caller.
     """
 
     value: bytes
@@ -42,6 +43,7 @@ class Reply(Struct, frozen=True, array_like=True, gc=False):
     is_outside: bool
     pinned_s: int
     until_ms: int
+    callers: tuple[bytes, ...] = ()
 
 
 class Record(Struct, frozen=True, array_like=True, gc=False):

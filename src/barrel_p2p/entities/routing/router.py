@@ -143,8 +143,9 @@ class Router(Driver, Resolver):
         except CallTimeout:  # The host has refused.
             raise
         except TimeoutError:
-            text = f"entity({kind!r}, {known!r}) didn't run within {timeout} s, and the request was not sent"
-            raise self._explain(name, text) or CallTimeout(TIMEOUT, f"{text}: {self._why_not(kind, known)}") from None
+            why = self._routes.unavailable_reason(kind, known, self._context.now())
+            error, text = StateUnavailable if why else CallTimeout, f"entity({kind!r}, {known!r}) didn't run"
+            raise error._unsent(TIMEOUT, f"{text} within {timeout} s", why or self._why_not(kind, known)) from None
         finally:
             if not found.done() or found.cancelled():
                 self.tell(routes.Dropped(kind, known, found))
@@ -157,16 +158,13 @@ class Router(Driver, Resolver):
         pid = self.known_pid(name)
         if pid is not None and self._context.now() - self._heard_at.get(pid.node, -inf) > ALIVE_S:
             self.tell(routes.Missed(name[0], Key(name[1]), pid))
-        return self._explain(name, text)
+        kind, key = _split(name)
+        unavailable_reason = self._routes.unavailable_reason(kind, Key(key), self._context.now())
+        return None if unavailable_reason is None else StateUnavailable(TIMEOUT, f"{text}: {unavailable_reason}")
 
     def _knows_deadlines(self, node: Atom) -> bool:
         channel = self._context.channel(node)
         return node == self._runtime.name if channel is None else Feature.DEADLINES not in channel.lacks
-
-    def _explain(self, name: Any, text: str) -> CallTimeout | None:
-        kind, key = _split(name)
-        unavailable_reason = self._routes.unavailable_reason(kind, Key(key), self._context.now())
-        return None if unavailable_reason is None else StateUnavailable(TIMEOUT, f"{text}: {unavailable_reason}")
 
     def _why_not(self, kind: str, key: Key) -> str:
         owner = self._owner(kind, key.part, None)
@@ -326,8 +324,8 @@ class Router(Driver, Resolver):
     def _fail(self, kind: str, key: Key, item: Any, node: Atom, reason: Any) -> None:
         if isinstance(item, asyncio.Future):
             if not item.done():
-                text = f"entity({kind!r}, {key!r}) did not start, and the request was not sent: {reason_text(reason)}"
-                item.set_exception(CallError(self._snapshots.copy(reason), text))
+                text = f"entity({kind!r}, {key!r}) did not start"
+                item.set_exception(CallError._unsent(self._snapshots.copy(reason), text, reason_text(reason)))
         elif isinstance(item, _Message):
             self._take_out(item)
             text = "a message to %s %r is lost, because the entity did not start on %s: %s"
