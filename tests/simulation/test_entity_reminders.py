@@ -8,7 +8,9 @@ from dataclasses import dataclass
 import pytest
 
 from barrel_p2p import CallError, Entity, GenServer, NotInProcess, Refused, Stop, call, entity, method
+from barrel_p2p.cluster.reminders.copy import Copy
 from barrel_p2p.entities.admin import listings
+from barrel_p2p.entities.keys import Key
 from barrel_p2p.entities.record.layout import Layout
 from barrel_p2p.entities.reminders import alarms
 from barrel_p2p.storage.contract import unavailable
@@ -388,6 +390,28 @@ async def test_reminders_move_from_the_table_into_the_records(world, sent, monke
     await hosts[0].stop()
     await asyncio.sleep(200)
     assert sorted(key for key, _, _ in sent) == list(range(38))
+
+
+@story
+async def test_the_reminders_of_one_key_are_found_without_a_walk_through_the_table(world, sent, monkeypatch):
+    settings = Layout.settings
+    monkeypatch.setattr(Layout, "settings", lambda self: {} if name_of(self._context) == "old" else settings(self))
+    old, new = hosts = [world.host("old"), world.host("new")]
+    for host in hosts:
+        await host.start(lambda node: node.entities.register(Outbox), contact_nodes=[new.name])
+    await world.until(lambda: old.node.ready and new.node.ready)
+    keys = [key for key in range(20) if new.node.entities.owner(Outbox, key) == new.name][:2]
+    for key, name in [(keys[0], "mail"), (keys[0], "cancelled"), (keys[1], "other")]:
+        await new.run(Outbox.ref(key).plan, name, 1000)
+    await new.run(Outbox.ref(keys[0]).cancel, "cancelled")
+    for _ in range(2):  # The second time, the table comes from the disk.
+        with monkeypatch.context() as patch:
+            patch.delattr(Copy, "entries")
+            table = new.node.entities._service.hosts["outbox"].table_reminders
+            assert list(await new.run(table.times, Key(keys[0]))) == ["mail"]
+        await asyncio.sleep(1)
+        new.kill()
+        await new.start()
 
 
 def name_of(context):

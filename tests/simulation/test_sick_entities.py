@@ -231,6 +231,17 @@ async def test_a_failing_reminder_is_listed_until_it_succeeds(world):
     assert series(host, "reminder.delay")["account",].count >= 3
 
 
+@pytest.mark.parametrize("asked", range(2))
+@story
+async def test_a_failing_reminder_is_not_listed_after_its_key_was_deleted(world, asked):
+    hosts = await hosts_of(world, 2)
+    await ask(hosts[0], "ann", "remind")
+    await asyncio.sleep(100)
+    assert any(map(problems, hosts))
+    await hosts[asked].run(lambda: hosts[asked].node.entities.delete(Account, "ann", reminders=True))
+    await world.until(lambda: not any(map(problems, hosts)), within=1)
+
+
 @story
 async def test_a_restart_ends_a_stuck_method_and_keeps_the_state(world):
     hosts = await hosts_of(world, 3)

@@ -18,7 +18,7 @@ from contextlib import closing
 from typing import Any, Final
 
 from barrel_p2p.cluster.reminders.file import FILE, REMINDER_FORMAT, ReminderFile
-from barrel_p2p.cluster.reminders.kinds import check, token
+from barrel_p2p.cluster.reminders.kinds import ENTITY, check, token
 from barrel_p2p.distribution.announcement import Feature
 from barrel_p2p.distribution.context import NodeService, ServiceContext
 from barrel_p2p.errors import ConfigError, MessageTooLarge, StoreError
@@ -28,7 +28,7 @@ from barrel_p2p.replication.entry import Entry, tombstone
 from barrel_p2p.replication.hlc import Clock, pack, successor, to_term
 from barrel_p2p.replication.map_state import Announce, Commit, MapFull, MapState, Put, Remove
 from barrel_p2p.replication.ormap import Change
-from barrel_p2p.replication.service import ReplicaDriver, Replication
+from barrel_p2p.replication.service import ReplicaDriver, Replication, in_steps
 from barrel_p2p.replication.version_vector import Span
 from barrel_p2p.replication.wire import Rules, delta_slices
 from barrel_p2p.support.clock import Timers
@@ -49,6 +49,7 @@ MAX_COMPARE_S: Final = 30.0  # as often as replicas compare anyway
 PARTNER_S: Final = 10.0  # for each partner of a node that has not caught up; as long as a silent round
 HAND_OVER_S: Final = (0.25, 0.75, 2.0)  # for each comparison of a node that stops
 POLL_S: Final = 0.005  # between two looks whether that has ended
+INDEXED_AT_ONCE: Final = 1000  # reminders in one turn of the event loop; not measured
 RECENT_MS: Final = 1_200_000  # within which a vector has heard of each living node: four of its periods
 
 
@@ -91,6 +92,7 @@ class Copy(NodeService):
         self._unconfirmed = False  # this node has written since the copies were last found equal
         self._written_meanwhile = False  # and since the last comparison began
         self._clients: dict[Atom, Span] = {}  # what the vector said of the clients among the neighbours
+        self._names: dict[Hashable, set[str]] = {}  # of the reminders of entities, by tag and key
         self._partner: Atom | None = None
         self._flushing: asyncio.Task[None] | None = None
         self._is_closed = self.is_replicated = self.caught_up = False
@@ -103,6 +105,9 @@ class Copy(NodeService):
                 for _ in steps:
                     await self._context.sleep(0)
             self._file = file
+            async for entries in in_steps(self.entries(), INDEXED_AT_ONCE):
+                for entry in entries:
+                    self._index(entry.key, is_live=True)
         self.former_members = self._members = self._read_members()
 
     def attach(
@@ -115,8 +120,21 @@ class Copy(NodeService):
         if not self.is_replicated and not self._is_closed:
             self.is_replicated = True
             self._replica = self._replication.open(
-                REMINDERS, self._state, notify=self._notify, persist=self._persist, slices=delta_slices
+                REMINDERS, self._state, notify=self._changed, persist=self._persist, slices=delta_slices
             )
+
+    def _changed(self, changes: Sequence[Change]) -> None:
+        for change in changes:
+            self._index(change.key, is_live=change.new is not None and change.new.live)
+        self._notify(changes)
+
+    def _index(self, key: Any, *, is_live: bool) -> None:
+        match key:
+            case (str() as tag, term, str() as name) if tag.startswith(ENTITY):
+                names = self._names.pop(entity := term_key((tag, term)), set())
+                (names.add if is_live else names.discard)(name)
+                if names:
+                    self._names[entity] = names
 
     async def stop(self) -> None:
         if self._is_closed:
@@ -140,6 +158,10 @@ class Copy(NodeService):
     def entries(self) -> list[Entry]:
         """The live entries."""
         return list(self._state.map.view.values())
+
+    def names(self, tag: str, key: Any) -> list[str]:
+        """The names of the reminders that an entity has here."""
+        return sorted(self._names.get(term_key((tag, key)), ()))
 
     def by_index(self) -> dict[Hashable, Entry]:
         return dict(self._state.map.view)

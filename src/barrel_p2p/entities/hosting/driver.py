@@ -109,6 +109,7 @@ class HostDriver(Driver):
         self.atomic = AtomicMethods(context, states.layout, router.atomic.acknowledge)
         self.alarms = Alarms(context, states, machine.views, self.edit)
         states.due_changed = self.alarms.written
+        self.alarms.removed = self.health.reminder_done
         states.layout.on_records.append(self.alarms.search)
         if may_remind(make) or has_atomic_methods(make):
             self.alarms.start()

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Container
 from contextlib import suppress
 from contextvars import Context
 from functools import partial
@@ -60,6 +60,9 @@ class Alarms:
 
     Args:
         edit: Changes the record of a key without starting its process.
+
+    Attributes:
+        removed: Called with the key and the name of a failing reminder that its record no longer has.
     """
 
     def __init__(
@@ -80,6 +83,7 @@ class Alarms:
         self._timers = Timers(context.calendar)
         self._searching: asyncio.Task[None] | None = None
         self._is_on = self._is_first_search = False
+        self.removed: Callable[[Key, str], None] = lambda key, name: None
 
     def start(self) -> None:
         self._is_on = True
@@ -97,7 +101,7 @@ class Alarms:
     def written(self, row: bytes, due_ms: int | None) -> None:
         """This host has written or taken a record."""
         if due_ms is None:
-            self._failures.pop(row, None)
+            self._take_failures(row, {})
         self._deferred.pop(row, None)
         self._times.pop(row, None)
         if due_ms is not None:
@@ -214,7 +218,7 @@ class Alarms:
         try:
             record = records.decode(await states.checked_store().read(states.kind, row))
             if (due_ms := record.due_ms()) is None:
-                self._failures.pop(row, None)
+                self._take_failures(row, {})
             elif due_ms > self._context.calendar.wall_ms():
                 self._add(row, due_ms)
             elif record.reminders:
@@ -232,11 +236,18 @@ class Alarms:
                 self._add(row, self._deferred.pop(row))
             self._make_way(row)
 
+    def _take_failures(self, row: bytes, remaining: Container[str]) -> dict[str, _Failure]:
+        failures = self._failures.pop(row, {})
+        for name in failures:
+            if name not in remaining:
+                self.removed(Key(term_of(row)), name)
+        return failures
+
     async def _run_reminders(self, row: bytes, record: Record) -> None:
         """A reminder that fails delays no other one of its key."""
         context, reminders = self._context, record.reminders
         to = entity(self._states.kind, context.codec.decode_stored(record.key) if record.key else term_of(row))
-        before = self._failures.pop(row, {})
+        before = self._take_failures(row, reminders)
         failures = {name: each for name, each in before.items() if reminders.get(name) == each.reminder}
         later: list[int] = []
         for name, reminder in sorted(reminders.items(), key=lambda item: item[1].at_ms):

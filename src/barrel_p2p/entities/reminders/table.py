@@ -206,7 +206,8 @@ class TableReminders:
         """The reminders of one key."""
         if self._ledger is not None:
             return await self._ledger.times(key)
-        return {name: at_ms async for term, name, at_ms in self.all() if term_key(term) == key.id}
+        names = self._copy.names(self._tag, key.term)
+        return {name: at_ms for name in names if (at_ms := await self.time_of(key, name)) is not None}
 
     async def all(self) -> AsyncIterator[tuple[Any, str, int]]:
         """Yield the key, the name and the time of each reminder of the kind."""
