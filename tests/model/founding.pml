@@ -9,7 +9,7 @@
  * nodes which could found a roster hear of the first save; MISSES_FIRST_SAVE shows that.
  *
  * Left out: several kinds, files of 0.1.0, forget-host, on_partition="serve", liveness, and the majority that keeps
- * two sides of a new cluster from founding before the first save.
+ * two sides of a new cluster from founding before the first save, which is in first_roster.pml.
  *
  * Faults: NO_WAIT, SLOW_DIALS, KEEPS_WAIT, IGNORES_CONTACT, IGNORES_NOTE, NOTE_TRAVELS_ALONE, INIT_AT_EACH_START,
  * MISSES_FIRST_SAVE. NEVER_SAVES asserts that no run gets as far as a save, so the model is not idle.
