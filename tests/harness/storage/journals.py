@@ -10,7 +10,7 @@ from barrel_p2p.testing.world import Killed
 
 KIND = "order_lines"
 KEYS = ("journal-1", "journal-2")
-TIMEOUT = 3000.0  # longer than any outage
+TIMEOUT = 5000.0  # longer than any outage, such as the idle hour of one of two hosts
 LATEST = 12.0  # a reminder is due after at most so many seconds
 
 
