@@ -188,6 +188,9 @@ class Histories:
 
     async def check_copies(self) -> None:
         """A replica that has missed a write may have to wait for its next comparison in the background."""
+        if self.world.seed % IDLE_EVERY == 0:  # The first scrub has passed, and the next one is hours away.
+            for key in sorted(self.flipped):
+                await self.hosts[0].run(store_of(self.hosts[0]).read, KIND, key)
         await asyncio.sleep(0.3)
         deadline, began = self.world.now + 1.3 * INTERVAL_S, self.world.now
         while (keys := self.incomplete_keys()) and self.world.now < deadline:  # noqa: ASYNC110
