@@ -25,11 +25,11 @@ Departures from ``erlang_leases``:
 - A lease is measured by the time that passes here, not by comparing wall clocks. The clocks of hosts may differ by a
   minute.
 - Numbers are wall times of the sender, only so that they grow over its restarts. A node that hears a greater number of
-  its own continues above it. Nodes that remember it as dead tell it that number. A node that restarts with an earlier
-  clock is therefore alive at once.
-- Time in which this node did not run doesn't count, because it heard nobody then. Its process was stopped, its event
-  loop was blocked, or its host slept. A ``Tick`` counts for half a lease at most.
-- The number of a dead node is remembered for ``REMEMBER_MS``, so that late copies and broadcasts don't revive the node.
+  its own continues above it. Nodes that remember it as dead tell it that number. So a restart with an earlier clock
+  causes no delay.
+- A pause of this node doesn't count, because it heard nobody then. Its process was stopped, its event loop was blocked,
+  or its host slept. A ``Tick`` counts for half a lease at most.
+- A dead node's number is remembered for ``REMEMBER_MS``. Otherwise late copies and broadcasts would revive the node.
   Clients are many, and own nothing. So they are forgotten as soon as all copies of their leases have ended.
 """
 

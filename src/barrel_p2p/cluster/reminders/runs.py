@@ -3,9 +3,9 @@
 Each partition of a kind has an owner. A reminder stays in the map until its run has ended, so the next owner repeats
 what a dead node has begun, with the same token. A reminder runs once if no node fails. These rules see to that:
 
-- A node that has just become the owner waits for ``HANDOVER_S``. By then the former owner knows that it lost the key,
-  and the new owner knows what the former one has done.
-- A function may run for longer than that. So its node *claims* the key, and the next owner waits while the claim lasts.
+- A node that has just become the owner waits for ``HANDOVER_S``. By then the former owner knows that it lost the key.
+  The new owner has also learned which runs are done.
+- A function may outlast ``HANDOVER_S``. So its node *claims* the key, and the next owner waits while the claim lasts.
   Short runs need no claim, and cost no message for it.
 - A node that restarts may have reminders on its disk that others have run since. This machine hears of them only when
   ``absence`` releases them.
@@ -37,7 +37,7 @@ MAX_BACKOFF_S: Final = 300.0  # not measured
 
 
 class Job(Struct, frozen=True):
-    """What there is to do for a key. ``index`` is its ``term_key``, and ``version`` tells its reminders apart."""
+    """The pending work of a key. ``index`` is its ``term_key``, and ``version`` tells its reminders apart."""
 
     kind: str
     index: Hashable

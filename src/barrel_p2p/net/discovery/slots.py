@@ -4,10 +4,10 @@ A worker holds its slot by a lock on a file, which ends with its OS process. The
 worker. These rules keep the saved states within reach of the workers:
 
 - A worker takes the free slot that was in use last. After a stop of all workers, that slot has the newest states.
-- A reload starts new workers before the old ones stop, and uvicorn gives it up if a new worker waits. So there is a
-  spare for each slot.
-- gunicorn stops the old workers without waiting for the new ones. So a new worker waits for a slot whose worker is
-  stopping, and a worker that stops waits for those that have taken another slot and aren't ready yet.
+- Each slot has a spare. A reload starts new workers before the old ones stop. A new worker must not wait for a slot
+  then, or uvicorn abandons the reload.
+- gunicorn stops the old workers without waiting for the new ones. So a new worker waits for the slot of a stopping
+  worker. A stopping worker waits until the new workers in other slots are ready.
 """
 
 from __future__ import annotations
