@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 import os
 import sys
 import threading
 from collections.abc import AsyncIterable, Callable, Coroutine
 from concurrent.futures import Future
 from contextvars import Context, copy_context
-from typing import Any, Self, TypeVar, Unpack
+from typing import Any, Final, Self, TypeVar, Unpack
 
 from barrel_p2p.errors import ConfigError
+from barrel_p2p.node.client import JOIN_S, await_services_and_groups
 from barrel_p2p.node.client import Client as AsyncClient
 from barrel_p2p.node.node import Node
 from barrel_p2p.node.node_options import NodeOptions
@@ -21,6 +23,9 @@ from barrel_p2p.support.threads import make_way
 
 __all__ = ["Client", "client"]
 
+log = logging.getLogger("barrel_p2p.node")
+
+POLL_INTERVAL_S: Final = 0.02
 Result = TypeVar("Result")
 
 
@@ -50,7 +55,8 @@ class Client:
     or when the main thread ends. If the node can't start, the method raises the error and the next use tries again.
 
     Args:
-        name: Run a ``Node`` of this name instead of a client. Several OS processes then need ``slots``.
+        name: Run a ``Node`` of this name instead of a client. Several OS processes then need ``slots``. The first use
+            waits for the cluster as a client does, but goes on with a warning after ten seconds.
     """
 
     def __init__(self, name: str | None = None, /, **options: Unpack[NodeOptions]) -> None:
@@ -177,6 +183,8 @@ class _NodeThread(threading.Thread):
     async def _serve(self) -> None:
         self._loop_thread = threading.get_ident()
         async with self._new_node() as node:
+            if not isinstance(node, AsyncClient):
+                await _await_cluster(node)
             self._loop = asyncio.get_running_loop()
             try:
                 self.started.set_result(node)
@@ -216,6 +224,17 @@ class _NodeThread(threading.Thread):
     def _refuse_own_thread(self) -> None:
         if threading.get_ident() == self._loop_thread and self.is_alive():
             raise ConfigError("a coroutine of this client would wait for itself: use `await call(...)` within run")
+
+
+async def _await_cluster(node: Node) -> None:
+    """A node joins in the background. Its first use may be its only one, and must find the other nodes."""
+    try:
+        async with asyncio.timeout(JOIN_S):
+            while not node.ready:  # noqa: ASYNC110 - readiness has no event
+                await asyncio.sleep(POLL_INTERVAL_S)
+    except TimeoutError:
+        log.warning("%s has not joined its cluster yet, so other nodes may miss its messages", node.name)
+    await await_services_and_groups(node)
 
 
 def _in_os_thread(function: Callable[[], None]) -> None:

@@ -25,13 +25,16 @@ async def layers(tmp_path):
     """Makes layers that know each other. Without ``name``, they are clients of the first one."""
     async with AsyncExitStack() as stack:
 
-        async def make(count=2, **options):
+        async def make(count=2, *, is_started=True, **options):
             found = {"cookie": "secret", "discovery_dir": tmp_path / "found"}
             if "contact_nodes" not in options:
                 found |= {"name": "web-{slot}@127.0.0.1", "slots": 4, "data_dir": tmp_path / "web"}
             made = [ChannelLayer(**found | options) for _ in range(count)]
             for layer in made:
                 stack.push_async_callback(layer.close)
+            if not is_started:
+                return made
+            for layer in made:
                 await layer.new_channel()
             await until(lambda: all(knows(one, other.token) for one in map(state, made) for other in map(state, made)))
             return made
@@ -195,6 +198,23 @@ async def test_blocking_code_of_a_client_sends_with_a_new_event_loop_each_time(l
 
     await asyncio.to_thread(view)
     assert await take(web, channel, 3) == [{"number": number} for number in (1, 2, 3)]
+
+
+async def test_a_new_worker_knows_the_others_at_its_first_use(layers):
+    """A management command sends once and exits."""
+    (web,) = await layers(1, capacity=1)
+    full = await web.new_channel()
+    await web.send(full, END)
+
+    async def make_the_copy_long(exchange):
+        for number in range(1000):
+            exchange.node.groups.join(number, exchange._pid)
+
+    await web._layer._run(make_the_copy_long)
+    (command,) = await layers(1, is_started=False)
+    with pytest.raises(ChannelFull):
+        await command.send(full, END)
+    assert len(state(command).node.groups.which()) == 1000
 
 
 def test_a_layer_whose_workers_would_each_be_alone_is_refused():

@@ -7,7 +7,6 @@ which a node could start.
 from __future__ import annotations
 
 import asyncio
-import logging
 import os
 import secrets
 from collections.abc import Callable, Coroutine
@@ -18,10 +17,6 @@ from barrel_p2p.contrib.exchange import Exchange, token_in
 from barrel_p2p.contrib.inboxes import Inboxes
 from barrel_p2p.sync import Client
 
-log = logging.getLogger("barrel_p2p.contrib")
-
-JOIN_S: Final = 10.0  # for a node with a name; a client waits as long
-POLL_INTERVAL_S: Final = 0.02
 MAX_SWEEP_S: Final = 30.0
 Result = TypeVar("Result")
 
@@ -45,7 +40,6 @@ class Layer:
                 "and slots=8, or the contact_nodes of a cluster"
             )
         self._client = Client(name, **options)
-        self._has_name = name is not None
         sweep_s = min(expiry, group_expiry, MAX_SWEEP_S)
         self._new_exchange: Callable[[Node], Exchange] = lambda node: Exchange(
             node, Inboxes(capacity_of, expiry), prefix, group_expiry, sweep_s
@@ -106,10 +100,4 @@ class Layer:
             spawn(self._latest.run)
         exchange = self._latest
         await exchange.started.wait()
-        try:
-            async with asyncio.timeout(JOIN_S):
-                while self._has_name and not node.ready:  # noqa: ASYNC110 - readiness has no event
-                    await asyncio.sleep(POLL_INTERVAL_S)
-        except TimeoutError:
-            log.warning("%s has not joined its cluster yet, so other workers may miss its messages", node.name)
         return exchange

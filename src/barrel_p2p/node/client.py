@@ -93,10 +93,7 @@ class Visitor(Node):
     async def _join(self) -> None:
         """Join the cluster, so that the first call finds its services already."""
         await self._service(Overlay).join_contacts(JOIN_S)
-        for _ in range(2):  # replicas compare in two round trips, and a peer answers in order
-            await asyncio.gather(*map(self.ping, self.active_view()))
-        for name in (REGISTRY, GROUPS):  # a program can't tell a part from the whole. A silent peer is given up
-            await self._service(Replication).filled(name)
+        await await_services_and_groups(self)
 
     async def rotate_identity(self) -> None:
         """Raises ConfigError, because the name of a client belongs to its key."""
@@ -147,6 +144,14 @@ class Client(Visitor):
         if self._directory is not None and self._process == os.getpid():
             shutil.rmtree(self._directory, ignore_errors=True)
             self._directory = None
+
+
+async def await_services_and_groups(node: Node) -> None:
+    """Wait until a node that has just joined has copied them from its neighbours."""
+    for _ in range(2):  # replicas compare in two round trips, and a peer answers in order
+        await asyncio.gather(*map(node.ping, node.active_view()))
+    for name in (REGISTRY, GROUPS):  # a program can't tell a part from the whole. A silent peer is given up
+        await node._service(Replication).filled(name)
 
 
 def own_address(target: str) -> str | None:
