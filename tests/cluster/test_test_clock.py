@@ -86,3 +86,31 @@ async def test_time_goes_on_beside_a_handler_that_hangs_or_fails(monkeypatch):
         assert runs == ["hangs", *["fails"] * 8, "works"]
         with pytest.raises(ValueError, match="only goes forward"):
             await cluster.advance(-1)
+
+
+async def test_the_clock_waits_for_a_failover():
+    runs = []
+
+    class Job(Entity):
+        kind = "job"
+
+        async def init(self, key):
+            pass
+
+        @method
+        async def plan(self):
+            await self.remind_after("run", 60)
+
+        async def handle_reminder(self, name):
+            runs.append(self.key)
+
+    async with LocalCluster(3, lease_ms=3000) as cluster:
+        for node in cluster.nodes:
+            node.entities.register(Job)
+        await cluster.advance(0)
+        await asyncio.gather(*(Job.ref(key, timeout=30).plan() for key in range(12)))
+        for node in cluster.nodes[::-1]:
+            await cluster.kill(node)
+            (await cluster.restart(node)).entities.register(Job)
+        await cluster.advance(60)
+        assert set(runs) == set(range(12))

@@ -114,6 +114,7 @@ class _Work:
     def __init__(self, nodes: Sequence[Node]) -> None:
         self._nodes = nodes
         self._since: dict[Hashable, float] = {}
+        self._failover_since: float | None = None
 
     async def until_done(self) -> None:
         loop, quiet, messages = asyncio.get_running_loop(), 0, -1
@@ -121,11 +122,29 @@ class _Work:
         for turn in count():
             await asyncio.sleep(0 if turn < SPINS else POLL_INTERVAL_S)
             now, before, messages = loop.time(), messages, self._count_messages()
+            if self._awaits_failover(now):
+                began, quiet = now, 0
+                continue
             self._since = {task: self._since.get(task, now) for node in self._nodes for task in self._tasks(node)}
             is_busy = any(now - since < PATIENCE_S for since in self._since.values())
             quiet = 0 if is_busy or (turn and messages != before) else quiet + 1
             if quiet == QUIET_TURNS or now - began > 2 * PATIENCE_S:  # The test may keep the nodes busy itself.
                 return
+
+    def _awaits_failover(self, now: float) -> bool:
+        """Hosts that disagree about who lives run no reminders. That can take a lease, which keeps the real time."""
+        leases_s = [
+            node.options.lease_ms / 1000
+            for node in self._nodes
+            for host in node._service(EntitiesService).hosts.values()
+            if not host.machine.views.is_open
+        ]
+        if not leases_s:
+            self._failover_since = None
+            return False
+        if self._failover_since is None:
+            self._failover_since = now
+        return now - self._failover_since < max(leases_s) + PATIENCE_S
 
     def _count_messages(self) -> int:
         channels = [channel for node in self._nodes for channel in node._kernel.channels.values()]
