@@ -107,6 +107,8 @@ class Client(Visitor):
     def __init__(self, **options: Unpack[NodeOptions]) -> None:
         self._directory: Path | None = None
         options = without_those_of_the_node(options)
+        if "name" in options:
+            raise ConfigError("a client makes up its own name: use Node for a node with a given name", "name")
         super().__init__(self._new_identity(_own_host(read_arguments(options))), **options)
 
     def _new_identity(self, host: str) -> Atom:

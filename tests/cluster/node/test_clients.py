@@ -173,6 +173,8 @@ async def test_a_client_leaves_the_directory_the_port_and_the_ready_file_to_the_
     options = barrel_p2p.client(**load()).options
     assert (options.data_dir, options.listen_port, options.ready_file, options.lease_ms) == (None, 0, None, 7000)
     assert barrel_p2p.client(**load() | {"listen_port": 9200}).options.listen_port == 9200
+    with pytest.raises(ConfigError, match="a client makes up its own name"):
+        barrel_p2p.client(name="ops@127.0.0.1")
     with pytest.raises(ConfigError, match="a client keeps no data"):
         barrel_p2p.client(**load() | {"data_dir": "other"})
 

@@ -126,7 +126,7 @@ class StateAdmin(NodeService):
         if not (channel.is_admin or (is_passed_on and channel.name in self._entities.table.living(kind))):
             raise Refused(
                 f"{channel.name} may not manage saved states on {self.context.name}: add it to the admin_nodes of "
-                "that host. If it has admin_nodes, give a barrel command one of these names with --as"
+                "that host. A client has no fixed name, so use a Node, or give a barrel command such a name with --as"
             )
 
     async def _perform(self, asker: Atom, kind: str, request: wire.Request) -> wire.Result:
