@@ -5,10 +5,12 @@ import re
 
 from barrel_p2p import Entity, export_observer, method
 from barrel_p2p.cli.top_view import View
+from barrel_p2p.metrics import prometheus_text
 from barrel_p2p.metrics.instruments import CATALOGUE
 from barrel_p2p.metrics.prometheus import name_of
 from barrel_p2p.observe import health
 from barrel_p2p.observe.crawl import Source, crawl
+from barrel_p2p.storage.embedded.service import EmbeddedStore
 from harness.paths import ROOT
 from harness.stories import story
 
@@ -25,6 +27,10 @@ class Note(Entity):
     @method
     async def write(self, text: str) -> None:
         await self.save(text)
+
+    @method
+    async def never_called(self) -> None:
+        pass
 
 
 def app(node):
@@ -46,6 +52,18 @@ def test_each_alert_names_metrics_and_labels_that_exist():
         labels = re.findall(r'(\w+)!?="', query) + re.findall(r"\w+", " ".join(re.findall(r"by \((.*?)\)", query)))
         for name in re.findall(r"barrel_p2p_\w+", query):
             assert labels_of[name] >= set(labels), query
+
+
+@story
+async def test_the_series_of_an_alert_about_entities_exist_before_the_first_failure(world):
+    """Prometheus sees no increase in a series that has just appeared."""
+    (host,) = await world.cluster(1, app)
+    await host.run(write, "ann")
+    page = await host.run(prometheus_text, host.node)
+    wanted = re.findall(r"(barrel_p2p_entit\w+)(?:\{(.*?)\})?", " ".join(QUERIES))
+    for name in ("write", "never_called"):
+        wanted += [("barrel_p2p_entity_calls_total", f'method="{name}",outcome="{why}"') for why in ("shed", "dropped")]
+    assert [each for each in wanted if not re.search(r"^{}\{{.*{}.*\}} 0$".format(*each), page, re.MULTILINE)] == []
 
 
 @story
@@ -75,3 +93,25 @@ async def test_a_new_host_and_a_restarted_one_are_behind_until_they_have_the_sta
     third.kill()
     await asyncio.gather(*(first.run(write, key) for key in range(20, 40)))
     await sees_it_catch_up()
+
+
+@story
+async def test_a_host_is_behind_after_a_partition_until_it_has_caught_up(world):
+    first, second, away = await world.cluster(3, app)
+
+    async def signs():
+        rows = health.problems(await away.run(crawl, Source.within(away.node), 1))
+        lagging = away.node.statistics().metrics["barrel_p2p.entities.replicas.lagging"].value
+        return lagging, ("behind", away.name) in [(row[0], row[3]) for row in rows]
+
+    await first.run(write, "ann")
+    world.partition([first, second], [away])
+    await asyncio.sleep(25)
+    await asyncio.gather(*(first.run(write, key) for key in range(200)))
+    for host in (first, second):
+        world.link(host, away).bandwidth = 10_000
+    world.heal()
+    await world.until(away.node._service(EmbeddedStore).kinds["note"].repair.is_behind)
+    assert await signs() == (1, True)
+    await asyncio.sleep(60)
+    assert await signs() == (0, False)

@@ -74,7 +74,7 @@ def _of_the_node(node: Node, metrics: Mapping[str, Metric]) -> Iterator[Finding]
         reasons = node._services.unready_reasons() or ["it stops, or its program holds its readiness"]
         yield from (Finding("unready", name, reason) for reason in reasons)
     for kind, store in node._service(EmbeddedStore).kinds.items():
-        if not store.repair.is_current():
+        if store.repair.is_behind():
             yield Finding("behind", name, "it catches up with the other replicas", kind)
     for (kind,), rows in metrics[DAMAGED_ROWS.name].series.items():
         if rows:

@@ -122,8 +122,6 @@ class HostDriver(Driver):
         self._active = machine.views.active
         self.left: asyncio.Future[None] = self._runtime.loop.create_future()
         self._idle_checks = Timers(context.calendar)
-        if idle_timeout is not None:
-            self._idle_checks.start("idle", idle_timeout / IDLE_CHECKS, self._check_idle)
 
     async def close(self) -> None:
         """End the host. Its processes have ended."""
@@ -228,6 +226,7 @@ class HostDriver(Driver):
             return
         process.label, process.isolation = entity.activity, self._isolation
         self._entities[key.id] = entity
+        self._plan_idle_check()
         entity.watch = self._runtime.monitor(self._runtime.pid, entity, process.pid, self._runtime.reference())
 
     def started(self, entity: EntityLoop, failure: Any) -> None:
@@ -319,9 +318,12 @@ class HostDriver(Driver):
         if is_for_successor(message):
             self._router.send(self.kind, key, None, message)
 
+    def _plan_idle_check(self) -> None:
+        if self._idle_timeout is not None and self._entities and "idle" not in self._idle_checks:
+            self._idle_checks.start("idle", self._idle_timeout / IDLE_CHECKS, self._check_idle)
+
     def _check_idle(self, entities: list[EntityLoop] | None = None) -> None:
         """Check a slice of the entities that this round has left. The next is the last in the list."""
-        assert self._idle_timeout is not None
         entities = list(reversed(self._entities.values())) if entities is None else entities
         ended = 0
         for _ in range(min(IDLE_SLICE, len(entities))):
@@ -335,7 +337,7 @@ class HostDriver(Driver):
                 "idle", EARLY + (self.machine.end_pause_s() if ended else 0), self._check_idle, entities
             )
         else:
-            self._idle_checks.start("idle", self._idle_timeout / IDLE_CHECKS, self._check_idle)
+            self._plan_idle_check()
 
     def _stalled(self, reasons: dict[int, str]) -> None:
         self.tell(events.Stalled(reasons, self._waits.stalled_keys(), self._waits.is_slow()))

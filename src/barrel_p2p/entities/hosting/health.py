@@ -132,7 +132,10 @@ class Health:
         self.starting = _Method(INIT, Buckets(()))
         # Prometheus sees no increase in a series that begins with 1, so an alert would miss the first failure.
         self._telemetry.buckets(instruments.SAVE_DURATION, kind, "failed")
+        self._telemetry.buckets(instruments.REMINDER_DELAY, kind)
         self._telemetry.count(instruments.STARTS, kind, "failed", by=0)
+        for method in (INIT, CAST):
+            self._telemetry.count(instruments.CALLS, kind, method, "shed", by=0)
         for counter in (instruments.CRASHES, instruments.REMINDER_FAILURES):
             self._telemetry.count(counter, kind, by=0)
 
@@ -210,11 +213,19 @@ class Health:
         name = _marked_name(entity, request) or callback
         method = self._methods.get(name)
         if method is None:
+            if not self._methods:  # Only a running entity reveals its class.
+                self._expect_refusals(methods_of(type(entity.server)))
             durations = self._telemetry.buckets(instruments.CALL_DURATION, self.kind, name)
             method = self._methods[name] = _Method(name, durations)
             if name != callback:
                 self._marked[name] = method
         return method
+
+    def _expect_refusals(self, marked: Iterable[str]) -> None:
+        """Begin the series of ``turned_away`` with 0, so that an alert sees the first overload."""
+        for method in (CALL, *marked):
+            for outcome in ("shed", "dropped"):
+                self._telemetry.count(instruments.CALLS, self.kind, str(method), outcome, by=0)
 
     def ok_calls(self) -> Iterator[tuple[Values, float]]:
         """The series of ``CALLS`` that are not counted one by one."""

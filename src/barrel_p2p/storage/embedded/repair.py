@@ -39,14 +39,18 @@ class Repair:
 
     def is_current(self) -> bool:
         """Whether this host has compared itself with the replicas that answer, at some time since its start."""
-        return self._has_caught_up or self._sources() <= self._compared
+        return self._has_caught_up or not self.is_behind()
+
+    def is_behind(self) -> bool:
+        """Whether this host has yet to compare itself with a replica that has connected, as after a partition."""
+        return not self._sources() <= self._compared
 
     def count_lagging(self) -> int:
         machine = self._driver.machine
         if machine.roster is None:
             return 0
         able = {voter_id for voter_id, one in machine.peers.in_step(machine.roster).items() if not one.is_failing}
-        if not self.is_current():
+        if self.is_behind():
             able.discard(machine.record.voter_id)
         return len(machine.roster.present.voter_ids() - able)
 
@@ -57,11 +61,10 @@ class Repair:
             return
         self._compared &= set() if driver.file.unavailable_reason else driver.machine.peers.names.keys()
         self._has_caught_up |= driver.machine.is_sure and not driver.machine.record.has_saved  # nothing to catch up on
-        is_behind = bool(self._sources() - self._compared)
         for name, is_due, work in (
             ("background", True, self._in_background),
             ("collection", True, partial(keep_collecting, driver)),
-            ("catch up", is_behind and not driver.file.unavailable_reason, self._catch_up),
+            ("catch up", self.is_behind() and not driver.file.unavailable_reason, self._catch_up),
             ("restore", bool(driver.file.to_restore), self._restore),
         ):
             if is_due and (name not in self._tasks or self._tasks[name].done()):
