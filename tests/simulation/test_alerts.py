@@ -105,7 +105,7 @@ async def test_a_host_is_behind_after_a_partition_until_it_has_caught_up(world):
         return lagging, ("behind", away.name) in [(row[0], row[3]) for row in rows]
 
     await first.run(write, "ann")
-    world.partition([first, second], [away])
+    world.partition([first, second], [away])  # It also interrupts the comparison that follows the first save.
     await asyncio.sleep(25)
     await asyncio.gather(*(first.run(write, key) for key in range(200)))
     for host in (first, second):
@@ -115,3 +115,4 @@ async def test_a_host_is_behind_after_a_partition_until_it_has_caught_up(world):
     assert await signs() == (1, True)
     await asyncio.sleep(60)
     assert await signs() == (0, False)
+    assert len(away.disk.open["entities/note.db"].execute("SELECT id FROM states")) == 201

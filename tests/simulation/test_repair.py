@@ -50,6 +50,7 @@ async def test_a_host_lags_while_it_is_away_and_has_caught_up_when_it_is_ready(w
     away.kill()
     await asyncio.sleep(15)
     await first.run(call, entity(KIND, "ann"), "tea", 20)
+    await asyncio.sleep(1)  # The first save makes the other two compare their files.
     assert gauge(first, "replicas.lagging") == 1
     await away.start()
     await world.until(lambda: away.node.ready)

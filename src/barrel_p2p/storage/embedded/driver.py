@@ -255,3 +255,5 @@ class RosterDriver(Driver):
             if name != self.context.name:
                 self.tell(events.Suspected(name))
         self._advance_rounds()
+        if silent:  # Otherwise an idle host would go on taking these replicas for silent after their return.
+            self._timers.start("rounds", TICK_S, self._tick)

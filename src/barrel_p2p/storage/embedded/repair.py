@@ -18,6 +18,7 @@ from barrel_p2p.support.tasks import start_task
 INTERVAL_S: Final = 900.0  # The mean time between two comparisons in the background.
 SCRUB_EVERY: Final = 24  # Every row is read after so many of them, and after the first.
 PAUSE_S: Final = 0.2  # between two slices in the background
+RETRY_S: Final = 1.0  # before a failed comparison is repeated. It doubles, up to ``INTERVAL_S``.
 AT_ONCE: Final = 32  # So many damaged rows are restored together.
 
 
@@ -32,6 +33,8 @@ class Repair:
         self._driver = driver
         self._changed = changed
         self._compared: set[int] = set()  # since they connected
+        self._failed: set[int] = set()  # These sources wait for their next attempt.
+        self._retry_s = RETRY_S
         self._tasks: dict[str, asyncio.Task[None]] = {}
         self._is_closed = False
         self._has_caught_up = False
@@ -39,7 +42,7 @@ class Repair:
 
     def is_current(self) -> bool:
         """Whether this host has compared itself with the replicas that answer, at some time since its start."""
-        return self._has_caught_up or not self.is_behind()
+        return self._has_caught_up or not self._due()
 
     def is_behind(self) -> bool:
         """Whether this host has yet to compare itself with a replica that has connected, as after a partition."""
@@ -60,11 +63,13 @@ class Repair:
         if roster is None or self._is_closed:
             return
         self._compared &= set() if driver.file.unavailable_reason else driver.machine.peers.names.keys()
+        self._failed &= driver.machine.peers.names.keys()
         self._has_caught_up |= driver.machine.is_sure and not driver.machine.record.has_saved  # nothing to catch up on
         for name, is_due, work in (
             ("background", True, self._in_background),
             ("collection", True, partial(keep_collecting, driver)),
-            ("catch up", self.is_behind() and not driver.file.unavailable_reason, self._catch_up),
+            ("catch up", bool(self._due()) and not driver.file.unavailable_reason, self._catch_up),
+            ("retry", bool(self._failed), self._retry),
             ("restore", bool(driver.file.to_restore), self._restore),
         ):
             if is_due and (name not in self._tasks or self._tasks[name].done()):
@@ -84,24 +89,38 @@ class Repair:
         in_step = machine.peers.in_step(machine.roster).keys()
         return in_step & machine.roster.present.voter_ids() - {machine.record.voter_id}
 
+    def _due(self) -> list[int]:
+        return sorted(self._sources() - self._compared - self._failed)
+
     async def _catch_up(self) -> None:
         driver = self._driver
-        while not driver.file.unavailable_reason and (sources := sorted(self._sources() - self._compared)):
+        while not driver.file.unavailable_reason and (sources := self._due()):
             step = driver.machine.roster
-            await self._pull(sources[0], PAUSE_S if self._has_caught_up else 0.0)
-            if driver.machine.roster == step:  # a source that has failed gets its next turn in the background
-                self._compared.add(sources[0])
+            is_done = await self._pull(sources[0], PAUSE_S if self._has_caught_up else 0.0)
+            if driver.machine.roster == step:
+                (self._compared if is_done else self._failed).add(sources[0])
+        if not self._failed:
+            self._retry_s = RETRY_S
         self._has_caught_up |= not driver.awaited_hosts() and not driver.file.unavailable_reason
         driver.file.to_restore |= driver.file.damaged
         self.follow()
         self._changed()
 
-    async def _pull(self, source: int, pause_s: float) -> None:
+    async def _retry(self) -> None:
+        await self._driver.context.sleep(self._retry_s)
+        self._retry_s = min(2 * self._retry_s, INTERVAL_S)
+        self._failed.clear()
+        self.follow()
+
+    async def _pull(self, source: int, pause_s: float) -> bool:
         machine = self._driver.machine
         groups = () if machine.roster is None else machine.roster.present.groups()
         if parts := bytes(part for part, group in enumerate(groups) if {source, machine.record.voter_id} <= group):
-            with suppress(Interrupted):
+            try:
                 await pull(self._driver, source, parts, pause_s=pause_s)
+            except Interrupted:
+                return False
+        return True
 
     async def _restore(self) -> None:
         file = self._driver.file
