@@ -94,7 +94,7 @@ def main() -> int:
     curves = [curve for curve in CURVES if matches(curve.name, options.only)]
     known: list[System] = [*ours.systems(), *otp.systems(), *rivals.systems()]
     systems = [system for system in known if matches(system.name, options.systems) and system.missing() is None]
-    full_size = not options.quick and options.only == options.systems == "*" and options.runs == RUNS
+    full_size = not options.quick and options.only == options.systems == "*"
     record, points = Record("curves", options.json, full_size=full_size), Points()
     for _ in range(options.runs):
         begin = time.monotonic()
