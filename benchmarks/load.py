@@ -3,10 +3,10 @@
     python benchmarks/load.py [--only embedded-new,embedded-hot,postgres-new,postgres-hot,pool-new] [--seconds 12]
 
 Each call saves 1,000 bytes, under a new key or under one hot key, and has the default timeout. The capacity is the rate
-of 50 or 500 callers that wait for their answers, whichever is higher. It is measured before each rush, because the
-speed of a shared machine drifts. A rush offers a multiple of it at a fixed rate, see ``offering.py``. Capacity, goodput
-and latency are those of the calls that succeed in the second half of their time. A third of the capacity follows each
-rush.
+of 50 or 500 callers that wait for their answers, whichever is higher. It is measured on fresh hosts, because a lower
+figure after a rush would flatter the next one. A rush offers a multiple of it at a fixed rate, see ``offering.py``.
+Capacity, goodput and latency are those of the calls that succeed in the second half of their time. A third of the
+capacity follows each rush.
 
 The load generator is a fourth node, with a core of its own. The hosts and PostgreSQL share another core. Each
 combination starts new hosts, and has its own entry in the results, so it can run alone.
@@ -21,7 +21,6 @@ import contextlib
 import json
 import math
 import os
-import statistics
 import sys
 from collections.abc import Iterator
 from pathlib import Path
@@ -68,11 +67,12 @@ def measure(part: str, given: argparse.Namespace) -> dict[str, Any]:
         with on_core(cores[-1]):
             generator = site.start_node() if store in STORES else site.start(0, "pooled", str(url))
         ask(generator, "aim", store, keys == "hot")
+        (capacity,) = ask(generator, "capacity", max(seconds / 3, 1))
+        if not capacity:
+            sys.exit(f"{part}: no call has succeeded, so there is no capacity to measure against")
+        print(f"capacity: {show(capacity)} calls a second", flush=True)
         rows = []
         for load in LOADS if store in STORES else LOADS[:-1]:  # The rival needs minutes to recover from less.
-            (capacity,) = ask(generator, "capacity", max(seconds / 3, 1))
-            if not capacity:
-                sys.exit(f"{part}: no call has succeeded, so there is no capacity to measure against")
             times = (seconds, given.rest, seconds / 4) if load >= 1 else (seconds / 2, 0, 0)  # less is no rush
             rows.append(row_of(capacity, load, ask(generator, "rush", capacity, load, *times)))
             print(line_of(rows[-1]), flush=True)
@@ -82,7 +82,7 @@ def measure(part: str, given: argparse.Namespace) -> dict[str, Any]:
         "network": "namespaces" if site.has_namespaces else "loopback",
         "generator_has_own_core": len(cores) > 1,
         "seconds": seconds,
-        "capacity_s": rounded(statistics.median(row["capacity_s"] for row in rows)),
+        "capacity_s": rounded(capacity),
         "rows": rows,
     }
 
@@ -92,7 +92,6 @@ def row_of(capacity: float, load: float, figures: list[float]) -> Row:
     offered, answered, median, slow, checked, succeeded = figures
     return {
         "load": load,
-        "capacity_s": rounded(capacity),
         "offered": rounded(offered / capacity),
         "kept_rate": offered >= KEPT_RATE * load * capacity,
         "goodput": rounded(answered / capacity),
@@ -103,7 +102,7 @@ def row_of(capacity: float, load: float, figures: list[float]) -> Row:
 
 
 def line_of(row: Row) -> str:
-    text = f"{row['load']:>4g} times {show(row['capacity_s'])} calls a second: goodput {row['goodput']:4.0%}"
+    text = f"load {row['load']:>4g}: goodput {row['goodput']:4.0%}"
     if row["p50_ms"] is not None:
         text += f", p50 {show(row['p50_ms'])} ms, p99 {show(row['p99_ms'])} ms"
     if row["recovered"] is not None:
