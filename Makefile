@@ -89,7 +89,7 @@ mutate: setup $(VENV)/.mutate  ## Small changes to a module that no test notices
 sim: setup  ## Simulated clusters of the protocol machines, faults included: the standard scenarios, as a table
 	$(BIN)/barrel sim --all
 
-sim-states: setup  ## Saved states on simulated hosts with random faults (SEEDS=2000: about an hour of CPU time)
+sim-states: setup  ## Saved states on simulated hosts with random faults (SEEDS=2000: some 90 minutes of CPU time)
 	TEST_SEEDS=$(or $(SEEDS),2000) $(BIN)/python -m pytest -n auto tests/simulation/test_histories.py
 
 kill-maps: setup  ## Kill all nodes with SIGKILL fifty times in the middle of acknowledged puts (some ten minutes)
@@ -129,7 +129,7 @@ bench-one-core: optimized bench-rivals  ## The table of loopback on one core, to
 bench-quick: setup erlang  ## A short run beside the rivals that are installed, compared with the committed results as ratios
 	$(BIN)/python benchmarks/run.py --quick
 
-bench-curves: optimized bench-rivals  ## How the figures move with more bytes, pairs, callers, peers (some 10 minutes)
+bench-curves: optimized bench-rivals  ## How the figures move with more bytes, pairs, callers, peers (some 15 minutes)
 	$(BIN)/python benchmarks/curves.py
 
 bench-network: setup  ## Congestion controllers and TCP on a long link that loses packets (root only, some 30 minutes)
@@ -141,7 +141,7 @@ bench-saves: setup postgres  ## Saves of entities beside a bare UPDATE in Postgr
 bench-handover: setup  ## One of three hosts stops with 40,000 live entities, under light load (some two minutes)
 	$(BIN)/python benchmarks/handover.py
 
-bench-load: setup postgres  ## Three hosts at up to ten times their capacity (some five minutes; ONLY=embedded-new runs a quarter)
+bench-load: setup postgres  ## Three hosts at up to ten times their capacity (some eight minutes; ONLY=embedded-new runs a fifth)
 	@$(BIN)/python -m pip install --quiet --disable-pip-version-check matplotlib || echo "the benchmark goes on without a plot"
 	$(BIN)/python benchmarks/load.py $(if $(ONLY),--only $(ONLY))
 
