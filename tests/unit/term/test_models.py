@@ -145,7 +145,7 @@ def opened(old):
 def test_a_value_arrives_as_it_was_sent(value, travel):
     back = travel(value)
     assert back == value
-    assert repr(back) == repr(value).replace("TzInfo(0)", "datetime.timezone.utc")
+    assert repr(back) == re.sub(r"TzInfo\((0|UTC)\)", "datetime.timezone.utc", repr(value))  # by version of Pydantic
     assert getattr(back, "model_fields_set", None) == getattr(value, "model_fields_set", None)
 
 
