@@ -1,6 +1,7 @@
 """An entity works only for callers who wait, and an overloaded one answers as many calls as it can."""
 
 import asyncio
+from contextlib import suppress
 
 import pytest
 
@@ -21,6 +22,8 @@ from barrel_p2p import (
 )
 from barrel_p2p.distribution.announcement import Feature
 from barrel_p2p.entities.hosting import deadlines
+from barrel_p2p.entities.hosting.health import Health
+from barrel_p2p.entities.routing.windows import CALM_S
 from harness.stories import story
 
 both = pytest.mark.parametrize("place", ["same node", "other node"])
@@ -140,7 +143,77 @@ async def test_a_hot_key_stays_at_its_capacity_and_recovers(world, place, load):
     assert all(type(each) is CallTimeout and "overloaded" in str(each) and "not sent" in str(each) for each in errors)
     assert begun == sorted(begun)
     assert not [number for number in begun if "overloaded" in str(outcomes[number])]
+    await asyncio.sleep(CALM_S)
     assert await caller.run(offer, 40, 10_000) == list(range(40)), "the next burst only waits"
+
+
+@both
+@story
+async def test_the_callers_of_a_hot_key_refuse_the_excess_and_no_other_call(world, place, monkeypatch):
+    _, caller, _ = await shop(world, place)
+    turned_away, by_host = Health.turned_away, []
+    monkeypatch.setattr(Health, "turned_away", lambda *given: by_host.append(world.now) or turned_away(*given))
+
+    async def browse():
+        for _ in range(40):
+            await asyncio.gather(*(Product.ref(key).price(0, 0) for key in range(40)))
+            await asyncio.sleep(0.5)
+
+    others = caller.run(browse)
+    outcomes = await caller.run(offer, 1200, 60)
+    errors = [each for each in outcomes if type(each) is not int]
+    assert all("overloaded" in str(each) for each in errors), "refusals begin before a call times out"
+    assert sum(type(each) is int for each in outcomes[600:]) >= 0.95 * 10 / SERVICE_S
+    assert sum(at > world.now - 10 for at in by_host) < 30
+    await others
+
+
+@both
+@story
+async def test_bursts_only_wait_again_after_a_rush(world, place):
+    _, caller, _ = await shop(world, place)
+    await caller.run(offer, 300, 30)
+
+    async def bursts():
+        for _ in range(3):
+            await asyncio.sleep(1)
+            await asyncio.gather(*(Product.ref("tea").price(number, 0) for number in range(100)))
+
+    await asyncio.gather(caller.run(bursts), caller.run(offer, 12, 3))
+
+
+@both
+@story
+async def test_calls_behind_a_pause_only_wait(world, place):
+    _, caller, _ = await shop(world, place)
+
+    async def steady():
+        calls = []
+        for number in range(400):
+            calls.append(asyncio.create_task(Product.ref("tea").price(number, 4 if number == 5 else 0.01)))
+            await asyncio.sleep(0.025)
+        return await asyncio.gather(*calls)
+
+    assert await caller.run(steady) == list(range(400))
+
+
+@story
+async def test_callers_that_retry_at_once_let_the_event_loop_turn(world):
+    _, caller, _ = await shop(world, "other node")
+
+    async def insist(number):
+        for _ in range(1000):
+            with suppress(CallTimeout):
+                return await Product.ref("tea", timeout=0.1).price(number, 0.005)
+        return None
+
+    async def all_insist():
+        return await asyncio.gather(*map(insist, range(50)))
+
+    rush = caller.run(offer, 20, 20, 0.1)
+    await asyncio.sleep(0.9)
+    assert await caller.run(all_insist) == list(range(50))
+    await rush
 
 
 @both

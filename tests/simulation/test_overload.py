@@ -7,6 +7,8 @@ import pytest
 
 from barrel_p2p import Atom, CallError, CallTimeout, Entity, StateUnavailable, cast, entity, method
 from barrel_p2p.distribution.announcement import Feature
+from barrel_p2p.entities.hosting import driver
+from barrel_p2p.entities.hosting.health import Health
 from barrel_p2p.entities.hosting.machine import Host
 from barrel_p2p.entities.hosting.process import EntityLoop
 from barrel_p2p.entities.hosts.table import HostTable
@@ -220,6 +222,31 @@ async def test_a_rush_on_running_entities_is_served_at_the_capacity_of_the_store
     assert not any(await caller.run(offer, range(50), capacity / 3))
 
 
+@both
+@story
+async def test_a_backlog_that_is_spread_over_many_mailboxes_is_served_at_capacity(world, place, monkeypatch):
+    """The queue of the store is short, and so is each mailbox."""
+    _, caller, database, _ = await shop(world, place)
+    await caller.run(offer, range(80), None, 60)
+    capacity, by_host = round(1 / database.request_s), count_by_turn(monkeypatch, Health, "turned_away")
+    keys = [world.rng.randrange(80) for _ in range(36 * capacity)]
+    rush = await caller.run(offer, keys, 3 * capacity)
+    late = rush[18 * capacity :]
+    assert late.count(None) >= 0.9 * 6 * capacity
+    assert are_refusals(filter(None, late))
+    assert sum(by_host) < len(rush) / 10
+    await asyncio.sleep(1)
+    assert not any(await caller.run(offer, keys[:200]))
+
+
+@both
+@story
+async def test_a_burst_on_running_entities_only_waits_although_the_host_warns(world, place):
+    _, caller, _, _ = await shop(world, place)
+    await caller.run(offer, range(100), None, 60)
+    assert not any(await caller.run(offer, [*range(100)] * 4, 2000))
+
+
 @story
 async def test_calls_that_have_queued_on_their_way_are_refused(world):
     host, caller, database, _ = await shop(world)
@@ -402,9 +429,27 @@ async def test_idle_entities_end_in_slices(world, monkeypatch):
 
 
 @story
+async def test_idle_entities_end_as_fast_as_a_busy_host_starts_them(world, monkeypatch):
+    monkeypatch.setattr(driver, "EARLY", 0.2)  # The turns of a simulated loop take no time otherwise.
+    (host,) = await world.cluster(1, lambda node: node.entities.register(Cart, lambda: Cart({}), idle_timeout=0.5))
+    await host.run(offer, range(2400), 200, 60)
+    assert len(await host.run(host.node.entities.running, "cart")) < 900
+
+
+@story
 async def test_many_kinds_join_one_after_the_other(world, monkeypatch):
     host, _ = await world.cluster(2)
     opinions = count_by_turn(monkeypatch, HostTable, "opinion")
     await host.run(lambda: [host.node.entities.register(f"kind{number}", lambda: Cart({})) for number in range(20)])
     await asyncio.sleep(10)
     assert host.node.ready and max(opinions) <= 4 * 20
+
+
+@pytest.mark.parametrize("warning", [(-1, 5000), (1 << 70, 5000), (1, -1), (1, 1 << 70), ("many", 5000), (1, 0.5)])
+@story
+async def test_a_senseless_warning_stops_no_calls(world, warning, caplog):
+    host, caller, _, _ = await shop(world)
+    await host.run(host.node.entities._service.send, "cart", Atom(caller.name), (Atom("busy"), *warning))
+    await asyncio.sleep(0.1)
+    assert not any(await caller.run(offer, ["first"] * 50))
+    assert not [record for record in caplog.records if record.levelname == "ERROR"]

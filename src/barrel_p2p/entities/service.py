@@ -48,6 +48,8 @@ log = logging.getLogger("barrel_p2p.entities")
 STATES: Final = "barrel_p2p_states:"  # Hosts that know of saved states offer a service with this prefix.
 MAX_UNSENT: Final = 10_000  # So many messages wait for one connection.
 JOIN_POLL_S: Final = 0.1  # A new host checks so often whether it knows the other nodes.
+REPEATED: Final = (wire.WAITS, wire.STALLED, wire.BUSY, wire.TRY_STORE, wire.PING, wire.PONG)  # not worth a connection
+ANSWERS: Final = (wire.FOUND, wire.FAILED, wire.GONE, wire.WAITS, wire.STALLED, wire.OVERLOADED, wire.BUSY, wire.PING)
 
 
 class EntitiesService(PeerListener, NodeService):
@@ -277,8 +279,8 @@ class EntitiesService(PeerListener, NodeService):
             self._dispatch(peer, kind, message)
             return
         channel = self._context.channel(peer)
-        if channel is None and message[0] in (wire.WAITS, wire.STALLED, wire.TRY_STORE, wire.PING, wire.PONG):
-            return  # these are repeated, and not worth a connection
+        if channel is None and message[0] in REPEATED:
+            return
         if not self._context.is_connected(peer):
             unsent = self._unsent.setdefault(peer, [])
             if len(unsent) < MAX_UNSENT:
@@ -303,7 +305,7 @@ class EntitiesService(PeerListener, NodeService):
 
     def _dispatch(self, peer: Atom, kind: str, message: Any) -> None:
         what = message[0] if message.__class__ is tuple and message and message[0].__class__ is Atom else None
-        if what in (wire.FOUND, wire.FAILED, wire.GONE, wire.WAITS, wire.STALLED, wire.OVERLOADED, wire.PING):
+        if what in ANSWERS:
             self._router.heard(peer, kind, message)
         elif (host := self.hosts.get(kind)) is None:
             pass
@@ -311,11 +313,11 @@ class EntitiesService(PeerListener, NodeService):
             host.store_probe.heard(peer, message)
         elif what == wire.PONG:
             if (pong := wire.read(message)) is not None:
-                host.lags.answered(peer, pong[1])
+                host.admission.lags.answered(peer, pong[1])
         else:
             lag = 0.0
             if what == wire.FIND_ALL and len(message) > 1 and message[1].__class__ is list:
-                lag = host.lags.arrived(peer, self._context.now(), len(message[1]))
+                lag = host.admission.lags.arrived(peer, self._context.now(), len(message[1]))
             host.tell(events.Heard(peer, message, lag))
 
     def peer_up(self, channel: Channel) -> None:
@@ -331,5 +333,5 @@ class EntitiesService(PeerListener, NodeService):
         self._unsent.pop(peer, None)  # they are repeated, or the node has died
         self._router.peer_lost(peer)
         for host in self.hosts.values():
-            host.lags.forget(peer)
+            host.admission.lags.forget(peer)
             host.tell(PeerLost(peer))

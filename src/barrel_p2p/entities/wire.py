@@ -17,6 +17,7 @@ and to any node that has asked for a process::
     {stalled, [{Text, Partitions}], Text}   keys of these partitions wait, and why queued starts wait, or "" (*)
     {overloaded, Keys, Timeouts}            these keys don't start for callers who wait for at most so many ms (*)
                                             Without keys, it says that a stalled store is only slow.
+    {busy, Count, Timeout}                  calls with this timeout wait too long, and Count entities are at work (*)
     {ping, Number}                          see ``hosting.lag``; the answer is ``{pong, Number}`` (*)
     {gone, Key, Pid}                        it has ended, so forget the pid
     {forgotten, Key, Pid}                   the answer: no further message to the pid will come
@@ -45,11 +46,12 @@ FOUND, FAILED, GONE, FORGOTTEN = Atom("found"), Atom("failed"), Atom("gone"), At
 WAITS, TIMER = Atom("waits"), Atom("timer")
 TRY_STORE, STORE_WORKS = Atom("try_store"), Atom("store_works")
 FIND_ALL, STALLED, OVERLOADED = Atom("find_all"), Atom("stalled"), Atom("overloaded")
-PING, PONG = Atom("ping"), Atom("pong")
+BUSY, PING, PONG = Atom("busy"), Atom("ping"), Atom("pong")
 
 MAX_KEYS: Final = 64  # in one ``find_all``
 MAX_BYTES: Final = 32 << 10  # A message with a list is full at this size, which is half of the least ``max_message``.
 MAX_TIMEOUT_S: Final = 1e6  # A longer timeout counts as none.
+WARNING_S: Final = 0.5  # ``busy`` holds for so long. A host repeats it sooner.
 HOLD_S: Final = 20.0  # A question is kept for so long. Its node repeats it sooner.
 
 
@@ -84,10 +86,16 @@ def to_ms(timeout: float) -> int:
     return -1 if timeout > MAX_TIMEOUT_S else max(0, ceil(timeout * 1000))
 
 
-def _timeouts(part: Any) -> list[float]:
-    if part.__class__ is not list or any(ms.__class__ is not int for ms in part):
+def _timeout(ms: Any) -> float:
+    if ms.__class__ is not int:
         raise ValueError
-    return [ms / 1000 if 0 <= ms <= MAX_TIMEOUT_S * 1000 else inf for ms in part]
+    return ms / 1000 if 0 <= ms <= MAX_TIMEOUT_S * 1000 else inf
+
+
+def _timeouts(part: Any) -> list[float]:
+    if part.__class__ is not list:
+        raise ValueError
+    return list(map(_timeout, part))
 
 
 def _reasons(part: Any) -> dict[int, str]:
@@ -112,6 +120,7 @@ _FIELDS: Final[dict[str, tuple[Any, ...]]] = {
     WAITS: (Key, str),
     STALLED: (_reasons, str),
     OVERLOADED: (_keys, _timeouts),
+    BUSY: (int, _timeout),
     PING: (int,),
     PONG: (int,),
     GONE: (Key, Pid),

@@ -13,6 +13,7 @@ from __future__ import annotations
 import asyncio
 import math
 from collections.abc import Coroutine
+from functools import partial
 from typing import Any, Final
 
 from barrel_p2p._native import Waiter
@@ -112,6 +113,7 @@ async def gen_call(
     runtime: Runtime,
     names: tuple[str, ...] = (),
     missed: tuple[Any, ...] = (),
+    is_admitted: bool = False,
 ) -> Any:
     """Call a server with any kind of message: ``$gen_call``, or ``system`` for the requests of OTP's ``sys``.
 
@@ -119,12 +121,16 @@ async def gen_call(
     process, it goes to another one that has the name. ``missed`` are the processes that were tried.
 
     ``names`` are those of the last arguments of the request, if the caller gave them by keyword.
+    ``is_admitted``: The call has passed the throttle of its registry.
     """
     if timeout is not None and not isinstance(timeout, (float, int)):
         raise TypeError(f"timeout must be seconds or None, not {timeout!r}")
     target, caller, sent = to, None, request
     if type(to) is ServerName:
         resolver, process = to.resolver(runtime), current.get()
+        if resolver.throttled and not (is_admitted or missed) and timeout is not None and kind is GEN_CALL:
+            admitted = partial(gen_call, kind, to, request, timeout, runtime, names, is_admitted=True)
+            return await resolver.throttle(to.name, timeout, admitted)
         target = None if missed or (process is not None and process.gates) else resolver.known_pid(to.name)
         if target is None:
             target, timeout = await _look_up(to, runtime, missed, timeout)
@@ -172,7 +178,8 @@ async def gen_call(
         error.call = _call_location(to, request, timeout)
         raise error
     if isinstance(answer, Refused):
-        if sent is not request and is_word(answer.reason, OVERLOADED):
+        if sent is not request and timeout is not None and is_word(answer.reason, OVERLOADED):
+            resolver.shed(target, timeout, found)
             raise overloaded(to, _call_location(to, request, timeout))
         raise refusal_of(answer, _call_location(to, request, timeout))
     return answer

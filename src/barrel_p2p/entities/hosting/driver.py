@@ -15,9 +15,9 @@ from msgspec import Struct
 from barrel_p2p.cluster.reminders.service import RemindersService
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.entities.hosting import events
+from barrel_p2p.entities.hosting.admission import Admission
 from barrel_p2p.entities.hosting.atomic import AtomicMethods
 from barrel_p2p.entities.hosting.health import Health
-from barrel_p2p.entities.hosting.lag import CallerLags
 from barrel_p2p.entities.hosting.machine import END_SLICE, Host
 from barrel_p2p.entities.hosting.process import IDLE_CHECKS, EntityLoop, is_for_successor
 from barrel_p2p.entities.hosting.reminding import OwnReminders, may_remind
@@ -117,11 +117,12 @@ class HostDriver(Driver):
         self._starting: dict[Hashable, _Starting] = {}
         self._fetches: dict[Hashable, asyncio.Task[None]] = {}
         self._waits = StoreWaits(context, states, self._stalled, self._store_failed)
-        self.lags = CallerLags(context, send)
+        self.admission = Admission(context, self._waits, self.health, send)
         self.timers = LeftTimers(context, kind, machine.views, self._timers_of, self._want, self._pass_on)
         self._active = machine.views.active
         self.left: asyncio.Future[None] = self._runtime.loop.create_future()
         self._idle_checks = Timers(context.calendar)
+        self._started = 0  # So many entities have started since the last slice of idle checks.
 
     async def close(self) -> None:
         """End the host. Its processes have ended."""
@@ -226,6 +227,7 @@ class HostDriver(Driver):
             return
         process.label, process.isolation = entity.activity, self._isolation
         self._entities[key.id] = entity
+        self._started += 1
         self._plan_idle_check()
         entity.watch = self._runtime.monitor(self._runtime.pid, entity, process.pid, self._runtime.reference())
 
@@ -323,14 +325,18 @@ class HostDriver(Driver):
             self._idle_checks.start("idle", self._idle_timeout / IDLE_CHECKS, self._check_idle)
 
     def _check_idle(self, entities: list[EntityLoop] | None = None) -> None:
-        """Check a slice of the entities that this round has left. The next is the last in the list."""
+        """Check a slice of the entities that this round has left. The next is the last in the list.
+
+        A busy host has few turns. Its slices grow with its starts, or its entities would pile up.
+        """
+        most = END_SLICE if entities is None else END_SLICE + 2 * self._started
         entities = list(reversed(self._entities.values())) if entities is None else entities
-        ended = 0
+        ended = self._started = 0
         for _ in range(min(IDLE_SLICE, len(entities))):
             entity = entities.pop()
             if self.is_running(entity) and entity.check_idle():
                 self.tell(events.Idle(entity.key))
-                if (ended := ended + 1) == END_SLICE:
+                if (ended := ended + 1) == most:
                     break
         if entities:
             self._idle_checks.start(
@@ -361,11 +367,6 @@ class HostDriver(Driver):
 
     def may_serve(self) -> bool:
         return self.context.now() < self.machine.views.serves_until
-
-    def refuses(self, caller: Atom, timeout: float) -> bool:
-        """Whether the event loop or the store is too far behind to answer a call in time."""
-        now = self.context.now()
-        return self.lags.refuses(caller, timeout, now) or self._waits.refuses(timeout, now)
 
     def is_running(self, entity: EntityLoop) -> bool:
         return self._entities.get(entity.key.id) is entity

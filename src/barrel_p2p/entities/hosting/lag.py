@@ -61,9 +61,8 @@ class CallerLags:
         # One late pong may be due to a pause of the caller or of the network.
         return now - caller.pings[1] if len(caller.pings) > 1 else 0.0
 
-    def refuses(self, node: Atom, timeout: float, now: float) -> bool:
-        """Note a call, and return whether it has been under way for too long."""
-        lag = self.arrived(node, now)
+    def refuses(self, node: Atom, lag: float, timeout: float, now: float) -> bool:
+        """Whether a call has been under way for too long. ``lag`` is the result of ``arrived``."""
         if not lag:
             return False
         caller = self._callers[node]

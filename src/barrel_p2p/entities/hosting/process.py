@@ -25,6 +25,7 @@ from msgspec import Struct
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.entities.atomic.running import AGAIN, Running, is_atomic
 from barrel_p2p.entities.hosting import events
+from barrel_p2p.entities.hosting.admission import Admission
 from barrel_p2p.entities.hosting.atomic import AtomicMethods, atomic_method, stage
 from barrel_p2p.entities.hosting.deadlines import SHED, Backlog, is_awaited, is_timed
 from barrel_p2p.entities.hosting.health import Activity, Health
@@ -69,11 +70,11 @@ class ProcessHost(Protocol):
     reminders: OwnReminders
     atomic: AtomicMethods
     health: Health
+    admission: Admission
 
     def tell(self, event: Any) -> None: ...
     def kill(self, entity: EntityLoop) -> None: ...
     def may_serve(self) -> bool: ...
-    def refuses(self, caller: Atom, timeout: float) -> bool: ...
     def is_running(self, entity: EntityLoop) -> bool: ...
     def replace(self, entity: EntityLoop) -> None: ...
     def ended(self, entity: EntityLoop, reason: Any) -> None: ...
@@ -371,12 +372,13 @@ class EntityLoop(ServerLoop):
             verdict = None
             if is_timed(request):
                 _, timeout, request = request
-                waits = is_awaited(self.process, from_, ref)
+                waits, waited = is_awaited(self.process, from_, ref), 0.0
                 if self._backlog is not None:
-                    verdict = self._backlog.verdict(ref, timeout, self._host.context.now(), is_awaited=waits)
+                    waited = self._backlog.take(ref, self._host.context.now())
+                    verdict = self._backlog.verdict(waited, timeout, is_awaited=waits)
                 elif not waits:
                     verdict = NOREPLY
-                if verdict is None and self._host.refuses(from_[0].node, timeout):
+                if verdict is None and self._host.admission.refuses(from_[0].node, timeout, waited):
                     verdict = SHED
             elif is_signal(request, STREAM, 3) and not is_awaited(self.process, from_, ref):
                 verdict = NOREPLY

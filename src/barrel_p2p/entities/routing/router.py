@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Collection, Coroutine, Sequence
+from collections.abc import Awaitable, Callable, Collection, Coroutine, Sequence
 from dataclasses import dataclass
 from itertools import islice
 from math import inf
@@ -21,7 +21,8 @@ from barrel_p2p.entities.atomic.running import NOT_ATOMIC, is_atomic
 from barrel_p2p.entities.keys import Key, log_fields
 from barrel_p2p.entities.routing import routes
 from barrel_p2p.entities.routing.routes import Routes
-from barrel_p2p.entities.wire import FIND, FIND_ALL, MAX_BYTES, MAX_KEYS, PING, PONG, PeerLost, read, to_ms
+from barrel_p2p.entities.routing.throttle import Throttle
+from barrel_p2p.entities.wire import BUSY, FIND, FIND_ALL, MAX_BYTES, MAX_KEYS, PING, PONG, PeerLost, read, to_ms
 from barrel_p2p.errors import (
     BarrelError,
     CallError,
@@ -55,6 +56,7 @@ MAX_WAIT_S: Final = 60.0  # A message waits so long for its entity, which is sev
 FINISH_S: Final = 2.0  # A stopping node waits so long while no entity of its messages can start.
 POLL_INTERVAL_S: Final = 0.02  # A stopping node checks so often whether these messages have left.
 ALIVE_S: Final = 1.0  # A host doesn't hang if it was heard within this time.
+REFUSAL_S: Final = 0.002  # A refusal by this node takes so long, or a caller that retries at once would block the loop.
 MAX_LOGGED: Final = 10  # So many lost messages are logged one by one.
 
 Send = Callable[[str, Atom, Any], None]
@@ -99,6 +101,8 @@ class Router(Driver, Resolver):
         self._questions: dict[tuple[str, Atom], list[routes.Ask]] = {}  # Those of one turn share their messages.
         self._heard_at: dict[Atom, float] = {}
         self._silent = SilentHosts(context)
+        self._throttle = Throttle(context)
+        self.throttled = self._throttle.windows
         self.atomic = AtomicCalls(context)
         self._snapshots = Isolation(context.codec, None)  # the sender may change a key or a message while it waits
 
@@ -114,6 +118,17 @@ class Router(Driver, Resolver):
         if is_atomic(request) and self._context.channel(pid.node) is not None:
             raise Refused(NOT_ATOMIC)  # The host runs 0.2.0, whose ``handle_call`` would get the request.
         return request
+
+    def shed(self, pid: Pid, timeout: float, sent_at: float) -> None:
+        self._throttle.refused(pid, timeout, sent_at)
+
+    async def throttle(self, name: Any, timeout: float, call: Callable[[], Awaitable[Any]]) -> Any:
+        pid, now = self.known_pid(name), self._context.now()
+        windows = [] if pid is None else self._throttle.windows_of(name[0], pid, timeout)
+        if any(window.is_full(timeout, now) for window in windows):
+            await self._context.sleep(REFUSAL_S)
+            raise self._refusal(name[0], name[1], "handle_call")
+        return await self._throttle.count(windows, call)
 
     async def find_name(self, name: Any, missed: Sequence[Pid], timeout: float | None) -> Pid:
         """Return the pid of an entity, as soon as it runs.
@@ -134,7 +149,8 @@ class Router(Driver, Resolver):
                 self.tell(routes.Missed(kind, known, pid))
         now = self._context.now()
         if timeout is not None and self._routes.refuses(kind, known, timeout, now):
-            raise self._shed(kind, known)
+            await self._context.sleep(REFUSAL_S)
+            raise self._refusal(kind, known.term, "init")
         found: asyncio.Future[Pid] = self._runtime.loop.create_future()
         self.tell(routes.Wanted(kind, known, found, inf if timeout is None else now + timeout))
         try:
@@ -263,6 +279,8 @@ class Router(Driver, Resolver):
         checked = read(message)
         if checked is not None and checked[0] == PING:
             self._send(kind, peer, (PONG, checked[1]))
+        elif checked is not None and checked[0] == BUSY:
+            self._throttle.warned(kind, peer, *checked[1:])
         elif checked is not None:
             self.tell(routes.Told(peer, kind, checked))
 
@@ -288,12 +306,12 @@ class Router(Driver, Resolver):
             case routes.Fail(kind, key, item, node, reason):
                 self._fail(kind, key, item, node, reason)
             case routes.Refuse(kind, key, item) if isinstance(item, asyncio.Future) and not item.done():
-                item.set_exception(self._shed(kind, key))
+                item.set_exception(self._refusal(kind, key.term, "init"))
 
-    def _shed(self, kind: str, key: Key) -> CallTimeout:
+    def _refusal(self, kind: str, key: Any, method: str) -> CallTimeout:
         """Only the caller's node can count a call that was never sent. It doesn't look into the request."""
-        self._context.telemetry.count(CALLS, kind, "init", "shed")
-        return overloaded(entity(kind, key.term))
+        self._context.telemetry.count(CALLS, kind, method, "shed")
+        return overloaded(entity(kind, key))
 
     def _send_questions(self) -> None:
         questions, self._questions = self._questions, {}
@@ -334,6 +352,7 @@ class Router(Driver, Resolver):
     def stop(self) -> None:
         super().stop()
         self._silent.stop()
+        self._throttle.stop()
         self._gate.open()
         for waiting in islice(self._waiting, MAX_LOGGED):
             text = "a message to %s %r is lost, because this node stops and the entity doesn't run: %s"

@@ -16,7 +16,7 @@ are also repeated with exponential backoff, and those for one host share their m
 
 from __future__ import annotations
 
-from collections import OrderedDict
+from collections import OrderedDict, defaultdict
 from collections.abc import Callable, Hashable, Sequence
 from math import inf
 from typing import Any, ClassVar, Final
@@ -24,7 +24,7 @@ from typing import Any, ClassVar, Final
 from msgspec import Struct, field
 
 from barrel_p2p.entities.keys import Key
-from barrel_p2p.entities.routing.windows import Windows
+from barrel_p2p.entities.routing.windows import Window
 from barrel_p2p.entities.wire import (
     FAILED,
     FORGOTTEN,
@@ -44,6 +44,7 @@ MAX_PIDS: Final = 50_000  # A node caches so many pids, in some 15 MB. Then it f
 BACKOFF_S: Final = (1.0, 2.0, 4.0, 8.0)  # The pauses between the repeats of a question.
 TICK_S: Final = 1.0
 SLICE: Final = 256  # So many questions are repeated in one turn of the event loop.
+MIN_WINDOW: Final = 64  # So many questions may be open, however overloaded their host is.
 MAX_REASON: Final = 2000  # characters
 REASON_TTL_S: Final = 1.5  # A key counts as waiting for its store for so long. Hosts repeat that twice a second.
 
@@ -198,7 +199,7 @@ class Routes(TableMachine[Event, Action]):
         self._reasons: OrderedDict[Id, tuple[str, float]] = OrderedDict()  # the oldest first
         self._stalls: dict[tuple[str, Atom], _Stall] = {}
         self._hosts: set[Atom] = set()  # Only these nodes may be in the other tables.
-        self._windows = Windows()
+        self._windows: defaultdict[tuple[str, Atom | None], Window] = defaultdict(lambda: Window(MIN_WINDOW))
         self._ticks = False
         self.pids: OrderedDict[Id, Pid] = OrderedDict()  # the oldest first
 
@@ -221,9 +222,8 @@ class Routes(TableMachine[Event, Action]):
 
     def refuses(self, kind: str, key: Key, timeout: float, now: float) -> bool:
         """Whether a call needs a question for which the overloaded owner has no room."""
-        if not self._windows or (kind, key.id) in self._searches:
-            return False
-        return self._windows.is_full((kind, self._owner(kind, key.part, None)), timeout, now)
+        window = self._windows.get((kind, self._owner(kind, key.part, None)))
+        return window is not None and window.is_full(timeout, now) and (kind, key.id) not in self._searches
 
     # --- searches -----------------------------------------------------------------------------------------------------
 
@@ -249,9 +249,9 @@ class Routes(TableMachine[Event, Action]):
     def _ask(self, search: _Search, *, avoid: Atom | None = None, repeats: int = 0) -> None:
         id = (search.kind, search.key.id)
         if self._asked[search.repeats].pop(id, None) is not None:
-            self._windows.closed((search.kind, search.host))
+            self._windows[search.kind, search.host].open -= 1
         host = search.host = search.through or self._owner(search.kind, search.key.part, avoid)
-        self._windows.opened((search.kind, host))
+        self._windows[search.kind, host].open += 1
         search.asked = self._now
         search.repeats = repeats if repeats and (host is None or self._keeps_questions(host)) else 0
         self._asked[search.repeats][id] = search
@@ -268,7 +268,7 @@ class Routes(TableMachine[Event, Action]):
         search = self._searches.pop(id, None)
         if search is not None:
             del self._asked[search.repeats][id]
-            self._windows.closed((search.kind, search.host))
+            self._windows[search.kind, search.host].open -= 1
         return search
 
     def _dropped(self, event: Dropped) -> None:
@@ -304,13 +304,14 @@ class Routes(TableMachine[Event, Action]):
     def _told_of_key(self, event: Told, what: Atom, key: Key, detail: Any) -> None:
         id = (event.kind, key.id)
         if what == FOUND:
-            search = self._end(id) if detail.node == event.peer else None
-            if search is None:
+            search = self._searches.get(id)
+            if search is None or detail.node != event.peer:
                 return
+            self._windows[search.kind, search.host].answered(self._now - search.began, self._now)
+            self._end(id)
             if len(self.pids) >= MAX_PIDS:
                 self.pids.popitem(last=False)
             self.pids[id] = detail
-            self._windows.started((event.kind, event.peer), self._now)
             self._hosts.add(event.peer)
             self._out += [Deliver(search.kind, search.key, detail, item) for item in search.items]
         elif what == FAILED:
@@ -336,7 +337,8 @@ class Routes(TableMachine[Event, Action]):
         if self._keep_items(search, {item: at for item, at in search.items.items() if at > last}):
             self._tell_host(search)
         else:
-            self._windows.refused((search.kind, host), patience, self._now)
+            window = self._windows[search.kind, host]
+            window.bound(window.open, patience, self._now)
             self._keep_ticking()
 
     def _missed(self, event: Missed) -> None:
@@ -383,7 +385,9 @@ class Routes(TableMachine[Event, Action]):
             while self._reasons and next(iter(self._reasons.values()))[1] <= self._now:
                 self._reasons.popitem(last=False)
             self._stalls = {source: stall for source, stall in self._stalls.items() if self._now < stall.until}
-            self._windows.expire(self._now)
+            for target, window in list(self._windows.items()):
+                if not window.open and not window.is_bounded(self._now):
+                    del self._windows[target]
             if self._left_before or self._reasons or self._stalls or self._searches or self._windows:
                 self._keep_ticking()
         self._repeat()

@@ -1,68 +1,67 @@
-"""Keeps a node from asking an overloaded host for more starts than that host takes.
+"""Keeps a node from sending an overloaded host or entity more than it takes.
 
-A refusal by the host costs both nodes almost as much as a start, and comes late if either is behind. So a node that
-was refused bounds its open questions to that host, and refuses further calls itself, as gRPC's adaptive throttling
-does. Each start widens the window a little, until the host refuses again or the calls no longer fill it.
+A refusal by the host costs both nodes a good part of an answer, and comes late if either is behind. So a node that was
+refused bounds its open requests, and refuses further calls itself, as gRPC's adaptive throttling does. Each quick
+answer widens the window a little, until the host refuses again or the calls no longer fill it.
 """
 
 from __future__ import annotations
 
-from collections import Counter
+from math import inf
 from typing import Final
 
 from msgspec import Struct
 
 from barrel_p2p.entities.record.meter import PAUSE_S
-from barrel_p2p.term.types import Atom
 
-MIN_WINDOW: Final = 64
-GROWTH: Final = 0.125  # for each start, so the host refuses about one question of nine
+GROWTH: Final = 0.125  # for each answer, so the host refuses at most one request of nine
+QUICK_SHARE: Final = 0.25  # An answer is quick within this share of the timeout, plus twice the quickest answer.
 PATIENCE: Final = 1.5  # A call with so many times the timeout of the refused ones is left to the host.
-
-Target = tuple[str, Atom | None]  # a kind and its host
-
-
-class _Window(Struct):
-    size: float
-    timeout: float  # The longest timeout that the host has refused.
-    until: float  # The window ends if the host is silent until then, because its keys may only wait for their store.
+CALM_S: Final = 0.5  # A bound ends when the window has been less than half full for so long.
 
 
-class Windows:
-    """Counts the open questions of a node to each host."""
+class Window(Struct, gc=False):
+    """The open requests of a node to one target. Its owner counts them in ``open``."""
 
-    def __init__(self) -> None:
-        self._open: Counter[Target] = Counter()
-        self._windows: dict[Target, _Window] = {}
+    least: int
+    open: int = 0
+    size: float = inf
+    since: float = inf  # The bound has begun then.
+    timeout: float = 0.0  # The longest timeout that was refused.
+    quickest_s: float = inf
+    heard_at: float = -inf
+    filled_at: float = -inf
+    shrinks_until: float = -inf  # Until then, answers narrow the window.
 
-    def __bool__(self) -> bool:
-        return bool(self._windows)
+    def is_bounded(self, now: float) -> bool:
+        """A silent target has no bound, because it may only wait for its store. Its callers need that reason."""
+        is_calm = 2 * self.open < self.size and now - self.filled_at >= CALM_S
+        if is_calm or now - self.heard_at >= PAUSE_S:
+            self.size = inf
+        return self.size < inf
 
-    def opened(self, target: Target) -> None:
-        self._open[target] += 1
+    def applies_to(self, timeout: float, now: float) -> bool:
+        return timeout < self.timeout * PATIENCE and self.is_bounded(now)
 
-    def closed(self, target: Target) -> None:
-        self._open[target] -= 1
-        if not self._open[target]:
-            del self._open[target]
+    def is_full(self, timeout: float, now: float) -> bool:
+        """Whether to refuse a call that needs a further request."""
+        return self.open + 1 > self.size and self.applies_to(timeout, now)
 
-    def started(self, target: Target, now: float) -> None:
-        window = self._windows.get(target)
-        if window is not None and 2 * self._open[target] >= window.size:
-            window.size, window.until = window.size + GROWTH, now + PAUSE_S
+    def bound(self, size: float, timeout: float, now: float) -> None:
+        """Allow at most ``size`` open requests."""
+        if not self.is_bounded(now):
+            self.since, self.timeout, self.quickest_s = now, 0.0, inf
+        self.size, self.timeout = max(self.least, min(self.size, size)), max(self.timeout, timeout)
+        self.heard_at = self.filled_at = now
 
-    def refused(self, target: Target, timeout: float, now: float) -> None:
-        size, window = max(MIN_WINDOW, self._open[target]), self._windows.get(target)
-        if window is not None and now < window.until:
-            size, timeout = min(size, int(window.size)), max(timeout, window.timeout)
-        self._windows[target] = _Window(size, timeout, now + PAUSE_S)
-
-    def is_full(self, target: Target, timeout: float, now: float) -> bool:
-        """Whether to refuse a call that needs a further question."""
-        window = self._windows.get(target)
-        if window is None or now >= window.until:
-            return False
-        return self._open[target] >= window.size and timeout < window.timeout * PATIENCE
-
-    def expire(self, now: float) -> None:
-        self._windows = {target: window for target, window in self._windows.items() if now < window.until}
+    def answered(self, seconds: float, now: float) -> None:
+        """A request that still counts as open has succeeded after so many seconds."""
+        if self.size == inf or not self.is_bounded(now):
+            return
+        self.heard_at, self.quickest_s = now, min(self.quickest_s, seconds)
+        if 2 * self.open >= self.size:
+            self.filled_at = now
+            if now < self.shrinks_until:
+                self.size = max(self.least, self.size - 2 * GROWTH)
+            elif seconds <= self.timeout * QUICK_SHARE + 2 * self.quickest_s:
+                self.size += GROWTH
