@@ -9,8 +9,10 @@ from barrel_p2p import Atom, CallError, CallTimeout, Entity, StateUnavailable, c
 from barrel_p2p.distribution.announcement import Feature
 from barrel_p2p.entities.hosting import driver
 from barrel_p2p.entities.hosting.health import Health
+from barrel_p2p.entities.hosting.lag import CallerLags
 from barrel_p2p.entities.hosting.machine import Host
 from barrel_p2p.entities.hosting.process import EntityLoop
+from barrel_p2p.entities.hosting.starts import StartQueue
 from barrel_p2p.entities.hosts.table import HostTable
 from barrel_p2p.entities.keys import Key
 from barrel_p2p.storage.contract import Claim, Store
@@ -453,3 +455,15 @@ async def test_a_senseless_warning_stops_no_calls(world, warning, caplog):
     await asyncio.sleep(0.1)
     assert not any(await caller.run(offer, ["first"] * 50))
     assert not [record for record in caplog.records if record.levelname == "ERROR"]
+
+
+@pytest.mark.parametrize(("lag", "is_bounded"), [(0.0, False), (0.3, True)])
+@story
+async def test_a_host_starts_fewer_entities_at_once_while_questions_arrive_late(world, monkeypatch, lag, is_bounded):
+    _, caller, database, _ = await shop(world)
+    monkeypatch.setattr(CallerLags, "arrived", lambda *_: lag)
+    monkeypatch.setattr(database, "request", lambda _: asyncio.sleep(0.1))  # It serves any number of requests at once.
+    fetching, begun = [], StartQueue.begun
+    monkeypatch.setattr(StartQueue, "begun", lambda *given: fetching.append(len(given[0]._fetching)) or begun(*given))
+    await caller.run(offer, range(1000), 1500, 60)
+    assert (max(fetching[:400]) < 100) is is_bounded

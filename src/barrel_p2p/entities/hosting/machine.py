@@ -217,6 +217,8 @@ class Host:
 
     def _find_all(self, asker: Atom, lag: float, keys: list[Key], timeouts: list[float]) -> None:
         self._callers[asker], now = True, self._out.now
+        if lag:
+            self._starts.yield_to_network()
         refused: list[tuple[Any, int]] = []
         for key, timeout in zip(keys, timeouts, strict=False):
             is_new = key.id not in self._processes and key.id not in self._wanted and self.may_start(key)

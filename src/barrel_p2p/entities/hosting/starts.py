@@ -17,9 +17,7 @@ from barrel_p2p.entities.record.meter import QueueMeter
 MIN_WINDOW: Final = 16  # Starts for which nobody waits never use more.
 FIRST_WINDOW: Final = 64
 MAX_WINDOW: Final = 512  # A host fetches the states of at most so many starting entities of a kind at once.
-# A fetch may take twice as long as the quickest fetch, and so much more. On a host that is short of CPU, that is two or
-# three turns of the event loop. Longer turns would leave too little time to read, so the backlog would stay unseen.
-TARGET_S: Final = 0.15
+TARGET_S: Final = 0.25  # A fetch may take so long, or twice as long as the quickest fetch.
 STUCK_S: Final = 0.5  # A fetch stops counting after so long, if later fetches overtake it.
 MAX_MARGIN_S: Final = 1.0
 
@@ -76,13 +74,20 @@ class StartQueue:
         self._moved_at, self._latest_s = now, now - began
         self._quickest_s = min(self._quickest_s, self._latest_s)
         self._meter.served(now, others_wait=bool(self._awaited))
-        if self._latest_s > 2 * self._quickest_s + TARGET_S:
+        if self._latest_s > max(TARGET_S, 2 * self._quickest_s):
             self._window = max(MIN_WINDOW, self._window - 0.5)
         elif self._awaited:
             self._window = min(MAX_WINDOW, self._window + 0.5)
         stuck = now - max(STUCK_S, 2 * self._latest_s)
         while self._fetching and next(iter(self._fetching.values())) < stuck:
             self._fetching.popitem(last=False)
+
+    def yield_to_network(self) -> None:
+        """Questions arrive late. Fewer starts at once make the turns of the event loop shorter, so it reads more.
+
+        Otherwise the backlog would stay in the network, where the calls of entities that have started wait behind it.
+        """
+        self._window = min(self._window, FIRST_WINDOW)
 
     def given_up(self, key: Key) -> None:
         self._fetching.pop(key.id, None)
