@@ -1,0 +1,135 @@
+"""A calling node bounds its calls only for an overload, shares a host with other nodes, and forgets its bounds."""
+
+import asyncio
+
+import pytest
+
+from barrel_p2p import CallTimeout, Entity, method
+from barrel_p2p.storage.contract import Claim, Store
+from harness.stories import story
+
+
+class Database(Store):
+    """It serves one request at a time."""
+
+    def __init__(self, world):
+        self.world = world  # Each host has a clock of its own.
+        self.free_at = self.request_s = 0.0
+
+    async def request(self):
+        now = self.world.now
+        self.free_at = max(self.free_at, now) + self.request_s
+        await asyncio.sleep(self.free_at - now)
+
+    async def take(self, kind, key):
+        await self.request()
+        return Claim(kind, key, 1), None
+
+    async def write(self, claim, state):
+        await self.request()
+
+    async def delete(self, claim): ...
+
+    async def holds(self, claim):
+        return True
+
+    async def read(self, kind, key): ...
+
+    def keys(self, kind): ...
+
+
+class Till(Entity):
+    kind = "till"
+
+    def __init__(self, begun):
+        self.begun = begun
+
+    async def init(self, key, state=None): ...
+
+    @method
+    async def add(self) -> None:
+        await self.save(1)
+
+    @method
+    async def work(self, seconds: float) -> None:
+        await asyncio.sleep(seconds)
+
+    @method(atomic=True)
+    async def pay(self, number: int) -> None:
+        self.begun.append(number)
+        await asyncio.sleep(0.1)
+
+
+async def shop(world, keys, callers=1):
+    """The store, the payments that have begun, the host, and the callers, which know the pids of all keys."""
+    host, *others = await world.cluster(1 + callers)
+    database, begun = Database(world), []
+    await host.run(lambda: host.node.entities.register(Till, lambda: Till(begun), store=database))
+    for other in others:
+        assert not any(await other.run(offer, lambda key: Till.ref(key, timeout=60).work(0), keys, 1000))
+    return database, begun, host, *others
+
+
+async def offer(call, count, rate):
+    """Call with each number at a fixed rate. Return None or the error for each call."""
+    calls = []
+    for number in range(count):
+        calls.append(asyncio.create_task(call(number)))
+        await asyncio.sleep(1 / rate)
+    return await asyncio.gather(*calls, return_exceptions=True)
+
+
+def is_refusal(error):
+    return type(error) is CallTimeout and "overloaded" in str(error) and "not sent" in str(error)
+
+
+@story
+async def test_several_nodes_share_a_hot_key_at_its_capacity(world):
+    _, _, _, *callers = await shop(world, 1, callers=4)
+    rushes = [caller.run(offer, lambda _: Till.ref(0).work(0.1), 300, 10) for caller in callers]
+    late = [rush[150:] for rush in await asyncio.gather(*rushes)]
+    assert sum(each.count(None) for each in late) >= 0.9 * 150
+    assert all(is_refusal(error) for each in late for error in filter(None, each))
+
+
+@pytest.mark.parametrize("blocked", ["host", "caller"])
+@story
+async def test_a_node_that_pauses_for_half_a_timeout_causes_no_refusal(world, blocked):
+    _, _, host, caller = await shop(world, 20)
+    calls = caller.run(offer, lambda number: Till.ref(number % 20).add(), 600, 100)
+    await asyncio.sleep(1)
+    (host if blocked == "host" else caller).block(2.5)
+    assert not any(await calls)
+
+
+@story
+async def test_atomic_calls_outlast_refusals_and_run_once(world):
+    _, begun, _, caller = await shop(world, 1)
+    rush = caller.run(offer, lambda _: Till.ref(0).work(0.1), 300, 30)
+    await asyncio.sleep(7)
+    assert not any(await caller.run(offer, lambda number: Till.ref(0).pay(number), 6, 2))
+    assert sum(map(is_refusal, (await rush)[210:])) > 45
+    assert sorted(begun) == list(range(6))
+
+
+@pytest.mark.parametrize("event", ["cancel", "kill"])
+@story
+async def test_calls_that_get_no_answer_leave_their_window(world, event):
+    database, _, host, caller = await shop(world, 80)
+    database.request_s, windows = 0.02, caller.node.entities._service._router.throttled
+    calls = []
+
+    def add(_):
+        calls.append(asyncio.ensure_future(Till.ref(world.rng.randrange(80)).add()))
+        return asyncio.sleep(0)
+
+    await caller.run(offer, add, 600, 150)
+    (window,) = (window for target, window in windows.items() if type(target) is tuple)
+    assert window.open > 0
+    if event == "kill":
+        host.kill()
+    else:
+        await caller.run(lambda: [each.cancel() for each in calls])
+    await asyncio.sleep(10)
+    await caller.run(lambda: asyncio.gather(*calls, return_exceptions=True))
+    assert window.open == 0 and not windows
