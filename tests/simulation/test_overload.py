@@ -7,6 +7,7 @@ import pytest
 
 from barrel_p2p import Atom, CallError, CallTimeout, Entity, StateUnavailable, cast, entity, method
 from barrel_p2p.distribution.announcement import Feature
+from barrel_p2p.entities import wire
 from barrel_p2p.entities.hosting import driver
 from barrel_p2p.entities.hosting.health import Health
 from barrel_p2p.entities.hosting.lag import CallerLags
@@ -14,6 +15,7 @@ from barrel_p2p.entities.hosting.machine import Host
 from barrel_p2p.entities.hosting.process import EntityLoop
 from barrel_p2p.entities.hosting.starts import StartQueue
 from barrel_p2p.entities.hosts.table import HostTable
+from barrel_p2p.entities.hosts.views import Views
 from barrel_p2p.entities.keys import Key
 from barrel_p2p.storage.contract import Claim, Store
 from barrel_p2p.testing.growth import tables
@@ -419,6 +421,26 @@ async def test_a_host_hands_over_in_slices_and_awaited_keys_restart_first(world,
     await asyncio.sleep(30)
     assert restarted.keys() >= set(range(400))
     assert sum(ends) >= 400 and max(ends) <= 16 and database.most_under_way <= 20
+
+
+@story
+async def test_the_keys_that_a_stopping_host_still_runs_are_read_in_steps(world, monkeypatch):
+    host, other, database, seen = await shop(world)
+    database.request_s = 0
+    await other.run(lambda: other.node.entities.register(Cart, lambda: Cart(seen), store=database))
+    await asyncio.sleep(3)
+    await other.run(offer, range(400), None, 60)
+    monkeypatch.setattr(wire, "TERMS_AT_ONCE", 20)
+    reads, held = count_by_turn(monkeypatch, wire, "term_key"), []
+    monkeypatch.setattr(Views, "released", lambda views, node, key: held.append(views.holder(key)))
+    await host.stop()
+    assert max(reads) == 20 and held.count(host.name) > 150
+    await world.until(lambda: len(other.node.entities._service.hosts["cart"].machine.running()) == 401)
+
+
+def test_a_long_view_with_something_that_is_no_key_is_ignored():
+    view, heard = (wire.VIEW, 1, 1, 1, 1, False, 0, 0, [*range(2000), object()]), []
+    assert wire.is_long_view(view) and list(wire.read_long_view(view, heard.append)) and not heard
 
 
 @story

@@ -299,7 +299,10 @@ class EntitiesService(PeerListener, NodeService):
     def _received(self, channel: Channel, term: Any) -> None:
         match term:
             case (str() as kind, message) if kind.__class__ is str:
-                self._dispatch(channel.name, kind, message)
+                if wire.is_long_view(message):
+                    channel.steps = wire.read_long_view(message, partial(self._dispatch, channel.name, kind))
+                else:
+                    self._dispatch(channel.name, kind, message)
             case (Atom(), *_):
                 self.table.discovery.heard(channel.name, term)
 

@@ -29,7 +29,7 @@ Each is sent as ``{Kind, Message}`` to the registered name ``barrel_p2p_entities
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Sequence
+from collections.abc import Callable, Hashable, Iterator, Sequence
 from math import ceil, inf
 from typing import Any, Final
 
@@ -49,6 +49,7 @@ FIND_ALL, STALLED, OVERLOADED = Atom("find_all"), Atom("stalled"), Atom("overloa
 BUSY, PING, PONG = Atom("busy"), Atom("ping"), Atom("pong")
 
 MAX_KEYS: Final = 64  # in one ``find_all``
+TERMS_AT_ONCE: Final = 1024  # So many keys of a view are read in one step.
 MAX_BYTES: Final = 32 << 10  # A message with a list is full at this size, which is half of the least ``max_message``.
 MAX_TIMEOUT_S: Final = 1e6  # A longer timeout counts as none.
 WARNING_S: Final = 0.5  # ``busy`` holds for so long. A host repeats it sooner.
@@ -74,8 +75,31 @@ def _keys(part: Any) -> list[Key]:
     return [Key(term) for term in part]
 
 
+class _Terms(dict[Hashable, Any]):
+    """The keys of a view that ``read_long_view`` has read."""
+
+
+def is_long_view(message: Any) -> bool:
+    is_view = message.__class__ is tuple and message and message[0].__class__ is Atom and message[0] == VIEW
+    return bool(is_view) and message[-1].__class__ is list and len(message[-1]) > TERMS_AT_ONCE
+
+
+def read_long_view(message: tuple[Any, ...], then: Callable[[Any], None]) -> Iterator[None]:
+    """Read the keys of a view in steps. ``then`` gets the message, unless it is malformed."""
+    terms = _Terms()
+    for first in range(0, len(message[-1]), TERMS_AT_ONCE):
+        try:
+            terms.update(_terms(message[-1][first : first + TERMS_AT_ONCE]))
+        except (ValueError, TypeError, RecursionError):
+            return
+        yield
+    then((*message[:-1], terms))
+
+
 def _terms(part: Any) -> dict[Hashable, Any]:
     """Keys by their ids. A view may list all keys of a host, and a ``Key`` for each would take too long."""
+    if isinstance(part, _Terms):
+        return part
     if part.__class__ is not list:
         raise ValueError
     return dict(zip(map(term_key, part), part, strict=True))

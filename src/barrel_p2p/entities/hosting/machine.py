@@ -46,7 +46,6 @@ from barrel_p2p.entities.wire import (
     read,
     to_ms,
 )
-from barrel_p2p.storage.contract import PARTS
 from barrel_p2p.support.machine import StartTimer, TimerFired
 from barrel_p2p.term.types import Atom, Pid
 
@@ -111,11 +110,12 @@ class Host:
         self._out = Outbox(tick_period(quorum, lease_s))
         self.views = Views(self._out, node, creation, quorum=quorum, lease_s=lease_s)
         self._processes: dict[Hashable, _Process] = {}
+        self._fetching: dict[Hashable, Key] = {}  # ``Start`` was not ordered for these processes yet.
         self._wanted: dict[Hashable, _Wanted] = {}
         self._starts = StartQueue()
         self._chores: deque[Iterator[None]] = deque()  # Each step deals with one key.
         self._is_resting = False  # A slice is used up, and the timer ``GO_ON`` runs.
-        self._to_end: list[Key] = []  # These keys move, but their processes were not asked to end yet.
+        self._to_end: list[Hashable] = []  # These keys move, but their processes were not asked to end yet.
         self._ending = 0  # So many processes were asked to end or killed.
         self._callers: dict[Atom, bool] = {node: True}  # These nodes have asked. True: with ``find_all``.
         self._late_at: dict[Atom, float] = {}  # A question of each of these nodes was refused for its lag then.
@@ -240,7 +240,7 @@ class Host:
     def _find(self, key: Key, asker: Atom, deadline: float = inf) -> None:
         process = self._processes.get(key.id)
         self._callers.setdefault(asker, False)
-        if self.views.owner(key.part) != self._node and key.id not in self.views.moving:
+        if self.views.owner(key.part) != self._node and not self.views.is_moving(key):
             self._out.append(events.Pass(key, asker, deadline))
         elif process is not None and process.pid is not None and (process.lingers or not process.is_ending):
             self._answer(process, asker)
@@ -300,7 +300,7 @@ class Host:
                 continue  # It is queued again when that changes.
             if wanted.lives_on or (wanted.is_awaited(now) and now + self._starts.margin_s(now) <= wanted.deadline):
                 self._starts.begun(key, now)
-                self._processes[key.id] = _Process(key)
+                self._processes[key.id], self._fetching[key.id] = _Process(key), key
                 self._out.append(events.Fetch(key))
             else:
                 self._give_up(wanted)
@@ -318,6 +318,7 @@ class Host:
             self._give_up(wanted)
         else:
             process.is_starting = True
+            self.views.started[key.part][process.key.id] = self._fetching.pop(key.id).term
             self._out.append(events.Start(key))
 
     def _not_fetched(self, key: Key) -> None:
@@ -331,7 +332,7 @@ class Host:
         self._advance(key)
 
     def _abandon(self, key: Key) -> None:
-        del self._processes[key.id]
+        del self._processes[key.id], self._fetching[key.id]
         self._starts.given_up(key)
         self._out.append(events.Abandon(key))
 
@@ -349,10 +350,10 @@ class Host:
                 self._out.send(node, STALLED, report, of_starts)
                 if event.is_slow:  # A refusal of no key says that the wait will end.
                     self._out.send(node, OVERLOADED, [], [])
-        gives_way = self.views.cordon.lacks_store and bool(self.views.moving)
+        gives_way = self.views.cordon.lacks_store
         for key in event.keys if old or gives_way else ():
             self._tell_reason(key, event.reasons.get(key.part, report[0][0]), old)
-            if gives_way and key.id in self.views.moving:  # its successor must not wait for it
+            if gives_way and self.views.is_moving(key):  # its successor must not wait for it
                 self._outdated(key)
         for key in self._starts.awaited() if old else ():
             self._tell_reason(key, of_starts, old)
@@ -366,7 +367,7 @@ class Host:
     def _running(self, event: events.Running) -> None:
         process = self._processes[event.key.id]
         process.pid = event.pid
-        process.lives_on |= event.key.id in self.views.moving
+        process.lives_on |= self.views.is_moving(event.key)
         if process.lives_on or process.is_ending:
             self._end(process)
         else:
@@ -401,7 +402,8 @@ class Host:
 
     def _remove(self, key: Key) -> _Process:
         process = self._processes.pop(key.id)
-        process.lives_on |= self.views.moving.pop(key.id, None) is not None
+        process.lives_on |= self.views.is_moving(key)
+        del (self.views.started[key.part] if process.is_starting else self._fetching)[key.id]
         self._ending -= process.is_ending
         self._starts.given_up(key)
         return process
@@ -441,8 +443,8 @@ class Host:
 
     def _end_moving(self) -> None:
         for _ in range(min(END_SLICE, len(self._to_end))):
-            key = self._to_end.pop()
-            if key.id in self.views.moving and (process := self._processes[key.id]).pid is not None:
+            process = self._processes.get(self._to_end.pop())
+            if process is not None and process.pid is not None and self.views.is_moving(process.key):
                 process.lives_on = True
                 if not process.is_ending:
                     self._end(process)
@@ -522,25 +524,17 @@ class Host:
 
     def _hand_over(self) -> None:
         """Give up the keys that others own now."""
-        is_foreign = [self.views.owner(part) != self._node for part in range(PARTS)]
-        moving = self.views.moving = {}
-        fetching = []
-        for id, process in self._processes.items():
-            if is_foreign[process.key.part]:
-                if process.is_starting:
-                    moving[id] = process.key
-                else:
-                    fetching.append(process.key)
-        for key in fetching:
+        for key in [key for key in self._fetching.values() if self.views.owner(key.part) != self._node]:
             self._abandon(key)
-        self._to_end = list(reversed(moving.values()))
+        self._to_end = self.views.moving()
+        self._to_end.reverse()
         self._end_moving()
         self._for_each(list(self._wanted.values()), lambda wanted: self._pass_on(wanted.key))
 
     def _pass_on(self, key: Key) -> None:
         """Let the owner of a wanted key look after it, unless its process still runs here."""
         owner = self.views.owner(key.part)
-        if owner is None or owner == self._node or key.id in self.views.moving or key.id not in self._wanted:
+        if owner is None or owner == self._node or self.views.is_moving(key) or key.id not in self._wanted:
             return
         wanted = self._wanted.pop(key.id)
         self._out.actions += [events.Pass(key, asker, wanted.deadline) for asker in wanted.askers]

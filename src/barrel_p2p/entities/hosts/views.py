@@ -36,6 +36,7 @@ A change costs about ``2 * n * (n - 1)`` small messages among ``n`` hosts. ``MAX
 from __future__ import annotations
 
 from collections.abc import Hashable, Mapping
+from itertools import chain, compress
 from math import inf
 from typing import Any, Final
 
@@ -102,7 +103,7 @@ class _Peer(Struct):
 class NewView(Struct, frozen=True):
     """This host has entered a view, or has stopped waiting for a silent peer.
 
-    Its caller updates ``Views.moving``, and then calls ``announce`` and ``pass_barrier``.
+    Its caller ends the keys that are ``moving``, and then calls ``announce`` and ``pass_barrier``.
     """
 
     orphans: list[Any]  # The keys with these terms are ours, and their last hosts have left the view or are silent.
@@ -119,7 +120,8 @@ class Views:
         members: The hosts of the view, each with its creation and whether it leaves or is cordoned.
         active: The members that own keys.
         peers: The other members.
-        moving: Keys that still run here, and that others own. The caller keeps this table.
+        started: For each partition, the terms of the keys that have started here, by id. The caller keeps this table.
+            So a new view needs no step in Python for each key, which would make its turn of the event loop long.
         is_open: The barrier is passed.
         may_start: For each partition, whether this host may start its keys.
         serves_until: When the quorum ends, in monotonic seconds.
@@ -146,13 +148,22 @@ class Views:
         self.may_start = [False] * PARTS
         self._owners: tuple[Atom, ...] = ()
         self.active: tuple[Atom, ...] = ()
-        self.moving: dict[Hashable, Key] = {}
+        self.started: list[dict[Hashable, Any]] = [{} for _ in range(PARTS)]
         self.serves_until = self._support.until
 
     def owner(self, part: int, avoid: Atom | None = None) -> Atom | None:
         """The owner of a partition in this view, or the next in its preference list if that is ``avoid``."""
         owner = self._owners[part] if self._owners else None
         return owner if owner is None or owner != avoid else next_owner(self.active, part, owner)
+
+    def is_moving(self, key: Key) -> bool:
+        """Whether a key still runs here, although this host doesn't own it."""
+        return key.id in self.started[key.part] and self.owner(key.part) != self._node
+
+    def moving(self) -> list[Hashable]:
+        """The ids of those keys."""
+        foreign = (keys for part, keys in enumerate(self.started) if self.owner(part) != self._node)
+        return list(chain.from_iterable(foreign))
 
     # --- members ------------------------------------------------------------------------------------------------------
 
@@ -256,8 +267,8 @@ class Views:
             self._support.ask(question, now, remember=4 * RENEWALS * max(len(self.members), 1))
             if peer is not None:
                 peer.waited_s, peer.asked_at = peer.unanswered_s(now), now
-        is_theirs = [owner == node for owner in self._owners] if self.moving else []
-        keys = [key.term for key in self.moving.values() if is_theirs[key.part]] if is_theirs else []
+        theirs = compress(self.started, map(node.__eq__, self._owners))
+        keys = list(chain.from_iterable(map(dict.values, theirs)))
         seen = peer.number if peer is not None else 0
         self._out.send(node, VIEW, self._creation, self.digest, self.number, seen, self.leaves, question, answers, keys)
 
