@@ -536,3 +536,39 @@ async def test_an_id_with_very_many_callers_is_pinned_until_their_timeouts(world
         await asyncio.sleep(pause)
         await host.run(Account.ref("ann", request_id=number).add, 0)
         assert len((await record_of(host, "ann")).replies) == kept
+
+
+@story
+async def test_an_atomic_call_that_took_effect_does_not_say_not_sent(world):
+    store, paid = Database(), []
+
+    class Account(Entity):
+        kind = "account"
+
+        async def init(self, key, state=None):
+            if state:
+                raise ConnectionError("a service that init needs is away")
+
+        @method
+        async def ping(self) -> None: ...
+
+        @method(atomic=True)
+        async def pay(self) -> None:
+            await self.save(1)
+            paid.append(1)
+
+    first, second, caller = await world.cluster(3)
+    for each in first, second:
+        await each.run(each.node.entities.register, Account, Account, store=store)
+    await caller.run(Account.ref(1, timeout=60).ping)
+    host = first if await first.run(first.node.entities.running, "account") else second
+    world.cut(host, caller, one_way=True)  # The reply is lost.
+    call = caller.run(Account.ref(1, timeout=60).pay)
+    await asyncio.sleep(0.3)
+    host.kill()
+    world.heal()
+    with pytest.raises(CallError) as error:
+        await call
+    assert paid == [1]
+    assert "not sent" not in str(error.value)
+    assert "may have taken effect" in str(error.value)

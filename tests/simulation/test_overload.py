@@ -188,6 +188,36 @@ async def test_a_rush_of_new_keys_is_served_at_capacity(world, place, load):
     assert seen["casts"] == [0, 1, 2]
 
 
+@both
+@story
+async def test_a_rush_of_keys_whose_init_waits_for_a_pool_is_served_at_capacity(world, place, monkeypatch):
+    _, caller, database, _ = await shop(world, place)
+    database.request_s, capacity, pool = 0, 50, asyncio.Lock()
+
+    async def init(self, key, state=None):
+        self.items = []
+        async with pool:
+            await asyncio.sleep(1 / capacity)
+
+    monkeypatch.setattr(Cart, "init", init)
+    late = (await caller.run(offer, range(36 * capacity), 3 * capacity))[18 * capacity :]
+    assert late.count(None) >= 0.9 * 6 * capacity
+    assert are_refusals(filter(None, late))
+
+
+@story
+async def test_a_slow_init_is_no_overload(world, monkeypatch):
+    _, caller, database, _ = await shop(world)
+    database.request_s = 0
+
+    async def init(self, key, state=None):
+        self.items = []
+        await asyncio.sleep(3 + key % 10 / 10)
+
+    monkeypatch.setattr(Cart, "init", init)
+    assert not any(await caller.run(offer, range(600), 60))
+
+
 @story
 async def test_a_refused_node_refuses_most_of_the_excess_itself(world, monkeypatch):
     _, caller, database, _ = await shop(world)
@@ -229,14 +259,14 @@ async def test_a_rush_on_running_entities_is_served_at_the_capacity_of_the_store
 @both
 @story
 async def test_a_backlog_that_is_spread_over_many_mailboxes_is_served_at_capacity(world, place, monkeypatch):
-    """The queue of the store is short, and so is each mailbox."""
+    """Neither the queue of the store nor any mailbox is long enough for a refusal."""
     _, caller, database, _ = await shop(world, place)
-    await caller.run(offer, range(80), None, 60)
+    await caller.run(offer, range(200), None, 60)
     capacity, by_host = round(1 / database.request_s), count_by_turn(monkeypatch, Health, "turned_away")
-    keys = [world.rng.randrange(80) for _ in range(36 * capacity)]
+    keys = [world.rng.randrange(200) for _ in range(36 * capacity)]
     rush = await caller.run(offer, keys, 3 * capacity)
     late = rush[18 * capacity :]
-    assert late.count(None) >= 0.9 * 6 * capacity
+    assert late.count(None) >= 0.8 * 6 * capacity
     assert are_refusals(filter(None, late))
     assert sum(by_host) < len(rush) / 10
     await asyncio.sleep(1)

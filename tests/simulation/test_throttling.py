@@ -10,16 +10,16 @@ from harness.stories import story
 
 
 class Database(Store):
-    """It serves one request at a time."""
+    """It serves one request at a time, for ``request_s``. Any number of them wait for ``latency_s`` together."""
 
     def __init__(self, world):
         self.world = world  # Each host has a clock of its own.
-        self.free_at = self.request_s = 0.0
+        self.free_at = self.request_s = self.latency_s = 0.0
 
     async def request(self):
         now = self.world.now
         self.free_at = max(self.free_at, now) + self.request_s
-        await asyncio.sleep(self.free_at - now)
+        await asyncio.sleep(self.free_at - now + self.latency_s)
 
     async def take(self, kind, key):
         await self.request()
@@ -52,6 +52,10 @@ class Till(Entity):
 
     @method
     async def work(self, seconds: float) -> None:
+        await asyncio.sleep(seconds)
+
+    @method(concurrent=True)
+    async def poll(self, seconds: float) -> None:
         await asyncio.sleep(seconds)
 
     @method(atomic=True)
@@ -133,3 +137,57 @@ async def test_calls_that_get_no_answer_leave_their_window(world, event):
     await asyncio.sleep(10)
     await caller.run(lambda: asyncio.gather(*calls, return_exceptions=True))
     assert window.open == 0 and not windows
+
+
+@story
+async def test_the_bound_of_a_key_ends_although_its_other_calls_are_slow(world):
+    _, _, _, caller = await shop(world, 1)
+    polls = caller.run(offer, lambda _: Till.ref(0).poll(2), 350, 25)
+    assert any(await caller.run(offer, lambda _: Till.ref(0).work(0.1), 180, 30))
+    assert not any((await polls)[11 * 25 :])
+
+
+@story
+async def test_the_bound_of_a_host_ends_although_its_other_calls_are_slow(world):
+    database, _, _, caller = await shop(world, 200)
+    database.request_s = 0.02
+    polls = caller.run(offer, lambda number: Till.ref(100 + number % 100).poll(2), 16 * 60, 60)
+    assert any(await caller.run(offer, lambda number: Till.ref(number % 100).add(), 900, 150))
+    assert not any((await polls)[13 * 60 :])
+
+
+@pytest.mark.parametrize("what", ["store", "network"])
+@story
+async def test_latency_is_no_overload(world, what):
+    database, _, host, caller = await shop(world, 200)
+    if what == "store":
+        database.latency_s = 1.6
+    else:
+        world.link(host, caller).latency_ms = world.link(caller, host).latency_ms = 900
+    assert not any(await caller.run(offer, lambda number: Till.ref(number % 200).add(), 800, 100))
+
+
+@story
+async def test_hasty_calls_keep_no_bound_on_patient_ones(world):
+    database, _, _, caller = await shop(world, 300)
+    hasty = caller.run(offer, lambda _: Till.ref(299, timeout=1).work(0), 75, 5)
+    patient = caller.run(offer, lambda number: Till.ref(number % 299).add(), 15 * 200, 200)
+    for database.latency_s, seconds in (0.4, 1), (1.8, 4), (0.4, 0):
+        await asyncio.sleep(seconds)
+    await hasty
+    assert not any((await patient)[10 * 200 :])
+
+
+@story
+async def test_hot_keys_that_share_nothing_cost_other_keys_nothing(world):
+    _, _, _, caller = await shop(world, 100)
+    hot = caller.run(offer, lambda number: Till.ref(number % 70).work(1), 1400, 140)
+    assert not any(await caller.run(offer, lambda number: Till.ref(70 + number % 30).work(0.01), 200, 20))
+    assert any(map(is_refusal, await hot))
+
+
+@story
+async def test_a_hot_key_stays_at_its_capacity_if_its_callers_cancel(world):
+    _, _, _, caller = await shop(world, 1)
+    outcomes = await caller.run(offer, lambda _: asyncio.wait_for(Till.ref(0).work(0.1), 0.4), 450, 30)
+    assert outcomes[150:].count(None) >= 90

@@ -125,7 +125,7 @@ async def gen_call(
     """
     if timeout is not None and not isinstance(timeout, (float, int)):
         raise TypeError(f"timeout must be seconds or None, not {timeout!r}")
-    target, caller, sent = to, None, request
+    target, caller, sent, allowed = to, None, request, timeout
     if type(to) is ServerName:
         resolver, process = to.resolver(runtime), current.get()
         if resolver.throttled and not (is_admitted or missed) and timeout is not None and kind is GEN_CALL:
@@ -172,7 +172,7 @@ async def gen_call(
         reason = isolated(monitor.target, answer.reason)
         raise call_error(runtime, reason, to, monitor.reported_as, _call_location(to, request, timeout))
     if answer is EXPIRED:
-        text = f"no answer from {address_text(to)} within {timeout} s"
+        text = f"no answer from {address_text(to)} within {allowed} s"
         error = to.resolver(runtime).timed_out(to.name, text) if isinstance(to, ServerName) else None
         error = error or CallTimeout(TIMEOUT, text)
         error.call = _call_location(to, request, timeout)
@@ -191,7 +191,9 @@ def _most_missed(name: ServerName, runtime: Runtime) -> int:
 
 def overloaded(to: Any, location: Any = None) -> CallTimeout:
     """The error of a call that an entity or its host has shed."""
-    return CallTimeout._unsent(TIMEOUT, f"{address_text(to)} is overloaded", "try again later", call=location)
+    return CallTimeout._unsent(
+        TIMEOUT, f"{address_text(to)} or its host is overloaded", "try again later", call=location
+    )
 
 
 def refusal_of(answer: Refused, location: Any) -> Refused:

@@ -90,7 +90,10 @@ class AtomicCalls:
                             return await gen_call(GEN_CALL, to, request, left, self._runtime, names)
                         raise _not_atomic(to) from None
                     if not _is_passing(error):
-                        raise
+                        if terms.is_first or not error._unsent_because:
+                            raise
+                        text = f"{error._unsent_because}. An earlier attempt of the call may have taken effect"
+                        raise CallError(error.reason, text) from None
                     pause = min(2 * pause, LONGEST_PAUSE_S)
                     wait = pause * (1 + context.rng.random()) / 4
                     if context.now() + wait >= deadline:

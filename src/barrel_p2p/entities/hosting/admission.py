@@ -14,12 +14,15 @@ from typing import Any, Final
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.entities.hosting.health import Health
 from barrel_p2p.entities.hosting.lag import CallerLags
-from barrel_p2p.entities.record.meter import BURST_SHARE
 from barrel_p2p.entities.record.waits import StoreWaits
+from barrel_p2p.entities.routing.windows import LIFE_SHARE, PATIENCE
 from barrel_p2p.entities.wire import BUSY, WARNING_S, to_ms
 from barrel_p2p.term.types import Atom
 
-WARNING_SHARE: Final = 0.3  # A node is warned when its calls wait for this share of their timeouts.
+# These are shares of a call's timeout.
+WARNING_SHARE: Final = 0.3  # Warnings begin when calls wait for so long,
+RENEWAL_SHARE: Final = 0.1  # and go on while they wait for so long.
+SHARED_SHARE: Final = 0.05  # But the calls of all keys must wait for so long.
 
 
 class Admission:
@@ -33,27 +36,28 @@ class Admission:
         self._health = health
         self._send = send
         self.lags = CallerLags(context, send)
-        self._warned: set[Atom] = set()
-        self._warned_until = -inf
+        self._warned: dict[Atom, float] = {}  # the longest timeout of which each node was warned
+        self._warned_at = -inf
 
     def refuses(self, caller: Atom, timeout: float, waited: float) -> bool:
         """Whether to refuse a call that has been in its mailbox for ``waited`` seconds."""
         now = self._now()
         lag = self.lags.arrived(caller, now)
-        if lag + waited + self._waits.mean_s <= timeout * BURST_SHARE:
+        if lag + self._waits.meter.mean_s <= timeout * SHARED_SHARE:
             return False
-        shared = lag + self._waits.delay_s(now)  # The calls of all keys wait for so long.
-        if shared + waited > timeout * WARNING_SHARE and (
-            shared > timeout * WARNING_SHARE or self._health.are_most_behind()
-        ):
+        in_store = self._waits.meter.delay_s(now)
+        shared = self.lags.delay_s(caller, lag) + in_store  # A long mailbox alone is the matter of its own key.
+        share = RENEWAL_SHARE if now - self._warned_at < timeout * LIFE_SHARE else WARNING_SHARE
+        if shared > timeout * SHARED_SHARE and shared + waited > timeout * share:
             self._warn(caller, timeout, now)
-        is_too_late = shared + waited > timeout
+        is_too_late = lag + in_store + waited > timeout
         return is_too_late or self.lags.refuses(caller, lag, timeout, now) or self._waits.refuses(timeout, now)
 
     def _warn(self, caller: Atom, timeout: float, now: float) -> None:
-        if now >= self._warned_until:
+        """Timeouts that are far apart get a warning each."""
+        if now - self._warned_at >= WARNING_S / 2:
             self._warned.clear()
-            self._warned_until = now + WARNING_S / 2
-        if caller not in self._warned:
-            self._warned.add(caller)
+            self._warned_at = now
+        if timeout > self._warned.get(caller, 0.0) * PATIENCE:
+            self._warned[caller] = timeout
             self._send(caller, (BUSY, self._health.count_busy(), to_ms(timeout)))

@@ -5,18 +5,26 @@ sees the call in its mailbox, so a deadline is never too early, and no clocks ar
 removes its monitor. A call is dropped if either shows that nobody waits, as Orleans drops expired messages.
 The call of a stream has no timeout, so only its monitor shows that.
 
-Dropping alone would let each call begin just before its deadline, and end after it. So an entity counts as overloaded
-when a call has expired in its mailbox, or has waited for half its timeout while the mailbox keeps growing. Until its
-mailbox is empty again, it then refuses the calls that have waited for more than a small share of their timeouts, as
-CoDel does (Nichols and Jacobson, 2012). After a burst or a pause the mailbox shrinks, so its calls only wait. So do
-calls with at least twice the timeout of those that have marked the entity.
+Dropping alone would let each call begin just before its deadline, and end after it. So an overloaded entity refuses the
+calls that have waited for more than a small share of their timeouts, as CoDel does (Nichols and Jacobson, 2012). It
+counts as overloaded from one of these signs on, until it has had some idle time:
+
+- A call has expired in the mailbox.
+- A call has waited for half its timeout, and the mailbox keeps growing. After a burst or a pause, it shrinks.
+- Callers keep cancelling the calls in the mailbox. They have less patience than their timeouts say.
+
+Calls with at least twice the timeout of those that gave the sign only wait.
 """
 
 from __future__ import annotations
 
 from itertools import islice
+from math import inf
 from typing import Any, Final
 
+from msgspec import Struct
+
+from barrel_p2p.entities.routing.windows import CALM_S
 from barrel_p2p.errors import Refused
 from barrel_p2p.process.call import GEN_CALL, OVERLOADED, WITHIN, call_reference, reply_address
 from barrel_p2p.process.process import Process
@@ -26,7 +34,7 @@ from barrel_p2p.term.types import Atom, Pid
 SCAN_INTERVAL_S: Final = 0.05  # A mailbox that drains more quickly than this is never scanned.
 TARGET_SHARE: Final = 0.1  # An overloaded entity lets a call wait for this share of its timeout.
 SAMPLE_S: Final = 0.5  # The length of a mailbox is noted at most so often.
-GROWING: Final = 3  # A mailbox keeps growing if so many samples in a row were longer than the one before.
+STEADY: Final = 3  # So many samples in a row make a trend.
 
 SHED: Final = Refused(OVERLOADED)
 
@@ -49,25 +57,46 @@ def is_awaited(process: Process, from_: Any, ref: bytes) -> bool:
     return any(ref in other.watched for other in runtime.peers.values())  # A proxy monitors in place of its caller.
 
 
-class Backlog:
-    """How long the calls in one mailbox have waited. It exists only while that mailbox has messages."""
+class _Trend(Struct, gc=False):
+    """Samples of a mailbox."""
 
-    __slots__ = ("_arrivals", "_expired_s", "_growths", "_length", "_sampled_at", "_scanned_at", "_seen_at")
+    sampled_at: float
+    length: int = 0
+    growths: int = 0  # So many samples in a row were longer than the one before.
+    leavers: float = 0.0  # It is above 0 if more than a fifth of the callers in this sample have left.
+    leavings: int = 0  # So many such samples came in a row.
+
+    def sample(self, length: int, now: float) -> None:
+        if now - self.sampled_at >= SAMPLE_S:
+            self.growths = self.growths + 1 if length > self.length else 0
+            self.leavings = self.leavings + 1 if self.leavers > 0 else 0
+            self.length, self.leavers, self.sampled_at = length, 0.0, now
+
+
+class _Overload(Struct, gc=False):
+    timeout: float  # The longest one of the calls that gave a sign.
+    patience_s: float = inf  # Callers have cancelled after so long.
+    idle_s: float = 0.0  # since the last refusal
+    idle_since: float = inf
+
+
+class Backlog:
+    """How long the calls in one mailbox have waited. It exists only while there are messages, or an overload."""
+
+    __slots__ = ("_arrivals", "_overload", "_scanned_at", "_seen_at", "_trend")
 
     def __init__(self, now: float) -> None:
         self._seen_at: dict[bytes, float] = {}  # by the reference of the call
-        self._scanned_at = self._sampled_at = now
-        self._length = self._growths = 0
+        self._scanned_at = now
         self._arrivals = 0  # The process had got so many messages at the last scan.
-        self._expired_s = 0.0  # The longest time after which a call has expired here, or was about to.
+        self._trend = _Trend(now)
+        self._overload: _Overload | None = None
 
     def scan(self, process: Process, now: float) -> None:
         """Note the calls that have arrived since the last scan."""
         if now - self._scanned_at < SCAN_INTERVAL_S:
             return
-        if now - self._sampled_at >= SAMPLE_S:
-            self._growths = self._growths + 1 if len(process.mailbox) > self._length else 0
-            self._length, self._sampled_at = len(process.mailbox), now
+        self._trend.sample(len(process.mailbox), now)
         arrivals = process.taken + len(process.mailbox)
         new, self._arrivals, self._scanned_at = max(0, arrivals - self._arrivals), arrivals, now
         for message in islice(reversed(process.mailbox), new):
@@ -78,16 +107,43 @@ class Backlog:
                         return
                     self._seen_at[ref._etf] = now
 
+    def outlasts_pause(self, now: float) -> bool:
+        """The mailbox is empty. Return whether the entity is still overloaded."""
+        if self._overload is None:
+            return False
+        self._seen_at, self._trend = {}, _Trend(now)
+        self._overload.idle_since = min(self._overload.idle_since, now)
+        return True
+
     def take(self, ref: bytes, now: float) -> float:
         """A call leaves the mailbox. Return for how long it has waited."""
+        if (overload := self._overload) is not None and overload.idle_since < inf:
+            overload.idle_s, overload.idle_since = overload.idle_s + now - overload.idle_since, inf
+            if overload.idle_s >= CALM_S:
+                self._overload = None
         return now - self._seen_at.pop(ref, now)
 
     def verdict(self, waited: float, timeout: float, *, is_awaited: bool) -> Any:
         """None if a call may begin. Otherwise its result: ``NOREPLY`` drops it, and ``SHED`` refuses it."""
+        trend = self._trend
+        trend.leavers += -0.25 if is_awaited else 1
         if not is_awaited or waited > timeout:
-            if waited > timeout / 2:  # a caller who leaves early was cancelled
-                self._expired_s = max(self._expired_s, min(waited, timeout))
+            if waited > timeout / 2:
+                self._mark(min(waited, timeout))
+            elif trend.leavings >= STEADY:
+                self._mark(timeout).patience_s = waited
             return NOREPLY
-        if self._growths >= GROWING and waited > timeout / 2:
-            self._expired_s = max(self._expired_s, timeout)
-        return SHED if self._expired_s > timeout / 2 and waited > timeout * TARGET_SHARE else None
+        if trend.growths >= STEADY and waited > timeout / 2:
+            self._mark(timeout)
+        overload = self._overload
+        if overload is None or overload.timeout <= timeout / 2:
+            return None
+        if waited <= min(timeout * TARGET_SHARE, overload.patience_s / 2):
+            return None
+        overload.idle_s = 0.0
+        return SHED
+
+    def _mark(self, timeout: float) -> _Overload:
+        overload = self._overload = self._overload or _Overload(timeout)
+        overload.timeout = max(overload.timeout, timeout)
+        return overload

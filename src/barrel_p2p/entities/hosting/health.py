@@ -11,7 +11,6 @@ from bisect import bisect_left
 from collections.abc import Iterable, Iterator
 from functools import partial
 from heapq import nlargest
-from itertools import islice
 from math import inf
 from operator import itemgetter
 from typing import Any, Final
@@ -40,7 +39,6 @@ from barrel_p2p.term.types import Atom
 STUCK_S: Final = 10.0  # A method is stuck if it holds up its key for so long. That is twice the default timeout.
 LATE_S: Final = 60.0  # A reminder is reported if it runs so late. A failover takes less.
 MAX_STUCK: Final = 100  # So many stuck entities are listed, the oldest first.
-SAMPLE: Final = 64  # So many busy entities stand for all.
 BUSIEST: Final = 5  # So many keys are listed as the busiest.
 RATE_S: Final = 1.0  # Their rates are measured over at least this time.
 BOUNDS: Final = instruments.CALL_DURATION.bounds
@@ -236,10 +234,6 @@ class Health:
 
     def count_busy(self) -> int:
         return len(self._busy)
-
-    def are_most_behind(self) -> bool:
-        """Whether many entities are at work, and most of them have further messages. They then share a bottleneck."""
-        return 4 * sum(bool(each.process.mailbox) for each in islice(self._busy.values(), SAMPLE)) > 3 * SAMPLE
 
     def turned_away(self, entity: ServerLoop, key: Key, request: Any, outcome: str) -> None:
         """A call was ``dropped`` because nobody waits for it, or ``shed`` because it would be answered too late."""

@@ -33,6 +33,7 @@ class _Caller(Struct):
     number: int = 0  # of the last ping
     pings: deque[float] = field(default_factory=lambda: deque(maxlen=MAX_PINGS))  # the times of unanswered ones
     refused_at: float = -inf
+    round_trip_s: float = 0.0  # as the transport measures it, without the queues of the nodes
 
 
 class CallerLags:
@@ -57,9 +58,15 @@ class CallerLags:
                 caller.number += 1
                 caller.pings.append(now)
                 self._send(node, (PING, caller.number))
+                if (channel := self._context.channel(node)) is not None:
+                    caller.round_trip_s = channel.connection.stats().get("rtt_us", 0) / 1e6
             caller.since, caller.calls = now, 0
         # One late pong may be due to a pause of the caller or of the network.
         return now - caller.pings[1] if len(caller.pings) > 1 else 0.0
+
+    def delay_s(self, node: Atom, lag: float) -> float:
+        """The part of a lag that calls have spent in queues."""
+        return max(0.0, lag - self._callers[node].round_trip_s) if lag else 0.0
 
     def refuses(self, node: Atom, lag: float, timeout: float, now: float) -> bool:
         """Whether a call has been under way for too long. ``lag`` is the result of ``arrived``."""

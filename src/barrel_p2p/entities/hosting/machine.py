@@ -319,6 +319,7 @@ class Host:
         else:
             process.is_starting = True
             self.views.started[key.part][process.key.id] = self._fetching.pop(key.id).term
+            self._starts.init_begun(key, self._out.now)
             self._out.append(events.Start(key))
 
     def _not_fetched(self, key: Key) -> None:
@@ -367,6 +368,7 @@ class Host:
     def _running(self, event: events.Running) -> None:
         process = self._processes[event.key.id]
         process.pid = event.pid
+        self._starts.init_done(event.key, self._out.now)
         process.lives_on |= self.views.is_moving(event.key)
         if process.lives_on or process.is_ending:
             self._end(process)

@@ -283,7 +283,9 @@ class EntityLoop(ServerLoop):
             ending.is_orderly = True
             raise Stop(SHUTDOWN)
         if not process.mailbox:
-            self._backlog, process.mailbox = None, NO_MAILBOX  # most entities wait most of the time
+            process.mailbox = NO_MAILBOX  # most entities wait most of the time
+            if self._backlog is not None and not self._backlog.outlasts_pause(self._host.context.now()):
+                self._backlog = None
         elif self._backlog is None:
             self._backlog = Backlog(self._host.context.now())
         else:

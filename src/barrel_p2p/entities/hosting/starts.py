@@ -1,7 +1,8 @@
 """Bounds the starts that are under way on a host, so that a backlog waits where it is cheap and can be refused.
 
-A start counts while it fetches its state. ``init`` doesn't count, because it may call other entities. The window grows
-while the store answers quickly, and shrinks while requests queue there, as the window of TCP Vegas does.
+A start counts while it fetches its state. The window grows while the store answers quickly, and shrinks while requests
+queue there, as the window of TCP Vegas does. ``init`` doesn't count, because it may wait for other entities to start.
+But while those calls queue, as for a pool of the program, further starts are refused.
 """
 
 from __future__ import annotations
@@ -12,7 +13,7 @@ from math import inf
 from typing import Final
 
 from barrel_p2p.entities.keys import Key
-from barrel_p2p.entities.record.meter import QueueMeter
+from barrel_p2p.entities.record.meter import QueueMeter, WorkMeter
 
 MIN_WINDOW: Final = 16  # Starts for which nobody waits never use more.
 FIRST_WINDOW: Final = 64
@@ -34,6 +35,8 @@ class StartQueue:
         self._latest_s = 0.0
         self._moved_at = 0.0
         self._meter = QueueMeter(in_burst=0.75, standing=0.2)  # The call itself needs time too.
+        self._in_init: dict[Hashable, float] = {}  # Each has the time at which it began.
+        self._inits = WorkMeter(in_burst=0.75)
 
     def __len__(self) -> int:
         return len(self._awaited) + len(self._others)
@@ -89,12 +92,21 @@ class StartQueue:
         """
         self._window = min(self._window, FIRST_WINDOW)
 
+    def init_begun(self, key: Key, now: float) -> None:
+        self._in_init[key.id] = now
+
+    def init_done(self, key: Key, now: float) -> None:
+        self._inits.served(now - self._in_init.pop(key.id, now), len(self._in_init), now)
+
     def given_up(self, key: Key) -> None:
         self._fetching.pop(key.id, None)
+        self._in_init.pop(key.id, None)
 
     def refuses(self, timeout: float, now: float) -> bool:
         """Whether a further key would wait too long for a caller with this timeout."""
-        return self._meter.refuses(timeout, len(self._awaited), now)
+        return self._meter.refuses(timeout, len(self._awaited), now) or self._inits.refuses(
+            timeout, len(self._in_init), now
+        )
 
     def margin_s(self, now: float) -> float:
         """While the queue stands, a start is in vain if its callers have less time left. They also need an answer."""

@@ -9,13 +9,12 @@ from typing import Final
 
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.entities.keys import Key
-from barrel_p2p.entities.record.meter import BURST_SHARE, PAUSE_S, QueueMeter
+from barrel_p2p.entities.record.meter import PAUSE_S, WorkMeter
 from barrel_p2p.entities.record.store import RETRY_S, StateStore
 from barrel_p2p.errors import StateUnavailable
 from barrel_p2p.support.clock import Timers
 
 REPORT_INTERVAL_S: Final = 0.5  # A working store answers within milliseconds.
-FEW_WAITS: Final = 64  # So many requests don't overload a store, however slow it is.
 
 
 class Wait:
@@ -58,8 +57,7 @@ class StoreWaits:
         self._failed = failed
         self._waiting: dict[int, OrderedDict[Wait, None]] = {}  # by partition, whose keys have the same replicas
         self._count = 0
-        self._meter = QueueMeter(in_burst=1.0, standing=0.5)
-        self.mean_s = 0.0  # The moving average of the time that the store takes for a request.
+        self.meter = WorkMeter(in_burst=1.0)
         self._served_at = -inf
         self._timers = Timers(context)
 
@@ -83,26 +81,16 @@ class StoreWaits:
         self._count -= 1
         if is_served:
             now = self._served_at = self._context.now()
-            self.mean_s += (now - wait.since - self.mean_s) / 8
-            others_wait = self._count > FEW_WAITS
-            if not others_wait or now - wait.since >= self.mean_s / 8:  # A quick read may have passed the writes.
-                self._meter.served(now, others_wait=others_wait)
+            self.meter.served(now - wait.since, self._count, now)
 
     def refuses(self, timeout: float, now: float) -> bool:
-        """Whether the store is too far behind for a call with this timeout.
-
-        If it serves requests quickly, then the others only wait for replicas that are out of reach.
-        """
-        return self.mean_s > timeout * BURST_SHARE and self._meter.refuses(timeout, self._count, now)
-
-    def delay_s(self, now: float) -> float:
-        """For how long a request waits in the store's queue, if that queue stands."""
-        return self.mean_s if self._meter.is_standing(now) else 0.0
+        """Whether the store is too far behind for a call with this timeout."""
+        return self.meter.refuses(timeout, self._count, now)
 
     def is_slow(self) -> bool:
         """Whether the store still serves requests, but so slowly that they count as stalled."""
-        is_moving = self._context.now() - self._served_at <= max(PAUSE_S, 2 * self.mean_s)
-        return is_moving and self.mean_s > REPORT_INTERVAL_S / 4
+        is_moving = self._context.now() - self._served_at <= max(PAUSE_S, 2 * self.meter.mean_s)
+        return is_moving and self.meter.mean_s > REPORT_INTERVAL_S / 4
 
     async def back_off(self, wait: Wait, error: StateUnavailable) -> None:
         """Pause after the store has given up on a request."""

@@ -185,7 +185,7 @@ class Router(Driver, Resolver):
     def _why_not(self, kind: str, key: Key) -> str:
         owner = self._owner(kind, key.part, None)
         if owner is not None:
-            return f"{owner} has not started it yet; it may wait for a node that has died, or for a quorum"
+            return f"{owner} has not started it yet; its init may be slow, or it waits for a dead node or a quorum"
         text = f"no living node hosts {kind!r}: call node.entities.register on one, or on as many as its quorum"
         if not self._context.channels and not self._options.contact_nodes:
             text += ". If you have, this node can't know, because it has joined no cluster: give it contact_nodes"

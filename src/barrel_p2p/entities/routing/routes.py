@@ -307,7 +307,7 @@ class Routes(TableMachine[Event, Action]):
             search = self._searches.get(id)
             if search is None or detail.node != event.peer:
                 return
-            self._windows[search.kind, search.host].answered(self._now - search.began, self._now)
+            self._windows[search.kind, search.host].answered(self._now)
             self._end(id)
             if len(self.pids) >= MAX_PIDS:
                 self.pids.popitem(last=False)

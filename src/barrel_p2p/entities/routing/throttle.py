@@ -17,7 +17,7 @@ from barrel_p2p.errors import Refused
 from barrel_p2p.support.clock import Clock, Timers
 from barrel_p2p.term.types import Atom, Pid
 
-FIRST_WINDOW: Final = 16  # for one process
+FIRST_WINDOW: Final = 1024  # for one process. It shrinks at once, but would take long to grow.
 MIN_WINDOW: Final = 2  # So an entity finds its next call in the mailbox.
 MIN_HOST_WINDOW: Final = 64
 MAX_WINDOWS: Final = 100_000  # A warning may name any kind and any number, so both have this bound.
@@ -34,15 +34,17 @@ class Throttle:
     def refused(self, pid: Pid, timeout: float, sent_at: float) -> None:
         """An entity has refused a call. The backlog from before its bound says nothing about the right size."""
         window, now = self._window(pid, MIN_WINDOW), self._clock.now()
-        size = int(window.size) - (sent_at > window.since) if window.is_bounded(now) else FIRST_WINDOW
+        size: float = FIRST_WINDOW
+        if window.is_bounded(now) and sent_at > window.since:
+            size = window.open if window.size > 2 * window.open else window.size - 1
         window.bound(size, timeout, now)
 
     def warned(self, kind: str, host: Atom, busy: int, timeout: float) -> None:
         """A host is behind. One call for each of its ``busy`` entities keeps it at work."""
         if timeout < inf and len(self.windows) < MAX_WINDOWS:
             window, now = self._window((kind, host), MIN_HOST_WINDOW), self._clock.now()
-            window.bound(window.size if window.is_bounded(now) else min(busy, MAX_WINDOWS), timeout, now)
-            window.shrinks_until = now + WARNING_S
+            size = window.size if window.is_bounded(now) else min(busy, MAX_WINDOWS)
+            window.bound(size, timeout, now, shrinks_s=WARNING_S)
 
     def _window(self, target: Hashable, least: int) -> Window:
         if "expire" not in self._timers:
@@ -56,7 +58,7 @@ class Throttle:
 
     async def count(self, windows: list[Window], call: Callable[[], Awaitable[Any]]) -> Any:
         """Make a call that is open in these windows."""
-        began, is_answered = self._clock.now(), True
+        is_answered = True
         for window in windows:
             window.open += 1
         try:
@@ -68,7 +70,7 @@ class Throttle:
             now = self._clock.now()
             for window in windows:
                 if is_answered:
-                    window.answered(now - began, now)
+                    window.answered(now)
                 window.open -= 1
 
     def _expire(self) -> None:

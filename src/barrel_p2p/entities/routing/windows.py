@@ -1,8 +1,9 @@
 """Keeps a node from sending an overloaded host or entity more than it takes.
 
 A refusal by the host costs both nodes a good part of an answer, and comes late if either is behind. So a node that was
-refused bounds its open requests, and refuses further calls itself, as gRPC's adaptive throttling does. Each quick
-answer widens the window a little, until the host refuses again or the calls no longer fill it.
+refused bounds its open requests, and refuses further calls itself, as gRPC's adaptive throttling does. Each answer
+widens the window a little, until the host refuses again. Only the host can tell a queue from slow work, so the bound
+ends unless the host renews it.
 """
 
 from __future__ import annotations
@@ -14,8 +15,8 @@ from msgspec import Struct
 
 from barrel_p2p.entities.record.meter import PAUSE_S
 
-GROWTH: Final = 0.125  # for each answer, so the host refuses at most one request of nine
-QUICK_SHARE: Final = 0.25  # An answer is quick within this share of the timeout, plus twice the quickest answer.
+GROWTH: Final = 0.25  # for each answer, so the host refuses at most one request of five
+LIFE_SHARE: Final = 0.7  # A bound lasts for this share of the timeout. A window grows back to its limit sooner.
 PATIENCE: Final = 1.5  # A call with so many times the timeout of the refused ones is left to the host.
 CALM_S: Final = 0.5  # A bound ends when the window has been less than half full for so long.
 
@@ -28,7 +29,7 @@ class Window(Struct, gc=False):
     size: float = inf
     since: float = inf  # The bound has begun then.
     timeout: float = 0.0  # The longest timeout that was refused.
-    quickest_s: float = inf
+    until: float = -inf
     heard_at: float = -inf
     filled_at: float = -inf
     shrinks_until: float = -inf  # Until then, answers narrow the window.
@@ -36,7 +37,7 @@ class Window(Struct, gc=False):
     def is_bounded(self, now: float) -> bool:
         """A silent target has no bound, because it may only wait for its store. Its callers need that reason."""
         is_calm = 2 * self.open < self.size and now - self.filled_at >= CALM_S
-        if is_calm or now - self.heard_at >= PAUSE_S:
+        if is_calm or now >= self.until or now - self.heard_at >= PAUSE_S:
             self.size = inf
         return self.size < inf
 
@@ -47,21 +48,21 @@ class Window(Struct, gc=False):
         """Whether to refuse a call that needs a further request."""
         return self.open + 1 > self.size and self.applies_to(timeout, now)
 
-    def bound(self, size: float, timeout: float, now: float) -> None:
-        """Allow at most ``size`` open requests."""
+    def bound(self, size: float, timeout: float, now: float, *, shrinks_s: float = 0.0) -> None:
+        """Allow at most ``size`` open requests. A much shorter timeout says nothing about those that are bounded."""
         if not self.is_bounded(now):
-            self.since, self.timeout, self.quickest_s = now, 0.0, inf
+            self.since, self.timeout = now, 0.0
+        elif timeout * PATIENCE < self.timeout:
+            return
         self.size, self.timeout = max(self.least, min(self.size, size)), max(self.timeout, timeout)
         self.heard_at = self.filled_at = now
+        self.until, self.shrinks_until = now + self.timeout * LIFE_SHARE, now + shrinks_s
 
-    def answered(self, seconds: float, now: float) -> None:
-        """A request that still counts as open has succeeded after so many seconds."""
+    def answered(self, now: float) -> None:
+        """A request that still counts as open has succeeded."""
         if self.size == inf or not self.is_bounded(now):
             return
-        self.heard_at, self.quickest_s = now, min(self.quickest_s, seconds)
+        self.heard_at = now
         if 2 * self.open >= self.size:
             self.filled_at = now
-            if now < self.shrinks_until:
-                self.size = max(self.least, self.size - 2 * GROWTH)
-            elif seconds <= self.timeout * QUICK_SHARE + 2 * self.quickest_s:
-                self.size += GROWTH
+            self.size = max(self.least, self.size + (-GROWTH if now < self.shrinks_until else GROWTH))
