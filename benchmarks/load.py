@@ -1,12 +1,15 @@
 """Goodput and latency of three hosts that get up to ten times the calls that they can answer, and their recovery.
 
-    python benchmarks/load.py [--only embedded-new,embedded-hot,postgres-new,postgres-hot,pool-new] [--seconds 12]
+    python benchmarks/load.py [--only embedded-new,embedded-hot,embedded-running,postgres-new,...] [--seconds 12]
 
-Each call saves 1,000 bytes, under a new key or under one hot key, and has the default timeout. The capacity is the rate
-of 50 or 500 callers that wait for their answers, whichever is higher. It is measured on fresh hosts, because a lower
-figure after a rush would flatter the next one. A rush offers a multiple of it at a fixed rate, see ``offering.py``.
-Capacity, goodput and latency are those of the calls that succeed in the second half of their time. A third of the
-capacity follows each rush.
+Each call saves 1,000 bytes, and has the default timeout. It goes to a new key, to one hot key, or to one of 3,000
+running ones. The capacity is the rate of 50 or 500 callers that wait for their answers, whichever is higher at first.
+A rush offers a multiple of it at a fixed rate, see ``offering.py``. A third of the capacity follows each rush.
+Capacity, goodput and latency are those of the calls that succeed in the second half of their time.
+
+The speed of a shared machine can change by half within a minute. So the capacity is measured before and after each
+rush, and the rush is compared with the mean of both. The target's load runs three times, and its row is the median.
+The results list all capacities in their order, which would show if a rush had lowered them for good.
 
 The load generator is a fourth node, with a core of its own. The hosts and PostgreSQL share another core. Each
 combination starts new hosts, and has its own entry in the results, so it can run alone.
@@ -18,23 +21,31 @@ from __future__ import annotations
 
 import argparse
 import contextlib
+import itertools
 import json
 import math
 import os
+import statistics
 import sys
 from collections.abc import Iterator
+from operator import itemgetter
 from pathlib import Path
 from typing import Any, Final
 
 import event_loop
 from barrel_p2p._native import PGO
+from offering import CALLERS
 from publishing import Record, has_defaults
 from report import rounded, show
-from saves import STORES, Site, ask, file_system
+from saves import LIMIT_S, STORES, Site, ask, file_system
 
-PARTS: Final = (*(f"{store}-{keys}" for store in STORES for keys in ("new", "hot")), "pool-new")
-LOADS: Final = (0.5, 1, 3, 10)  # times the capacity
-IDLE_S: Final = 1.0  # the ``idle_timeout``, so that later rushes don't find more live entities than earlier ones
+KEYS: Final = {"new": None, "hot": 1, "running": 3000}
+PARTS: Final = (*(f"{store}-{keys}" for store in STORES for keys in KEYS), "pool-new")
+LOADS: Final = (0.5, 1, 3, 3, 3, 10)  # times the capacity
+RIVAL_LOADS: Final = (0.5, 1, 3)  # The rival needs minutes to recover from the last.
+IDLE_S: Final = (
+    1.0  # the ``idle_timeout`` of new keys, so that later rushes don't find more live entities than earlier ones
+)
 REST_S: Final = 5.0  # from the end of a rush until calls have to succeed
 KEPT_RATE: Final = 0.95  # a generator that offers less of its rate has failed to offer it
 GOODPUT_LOAD: Final = 3
@@ -63,37 +74,53 @@ def measure(part: str, given: argparse.Namespace) -> dict[str, Any]:
         with on_core(cores[0]):
             url = None if store == "embedded" else site.start_database().new_database()
             if store in STORES:
-                site.start_hosts({store: url}, IDLE_S)
+                site.start_hosts({store: url}, LIMIT_S if KEYS[keys] else IDLE_S)
         with on_core(cores[-1]):
             generator = site.start_node() if store in STORES else site.start(0, "pooled", str(url))
-        ask(generator, "aim", store, keys == "hot")
-        (capacity,) = ask(generator, "capacity", max(seconds / 3, 1))
-        if not capacity:
-            sys.exit(f"{part}: no call has succeeded, so there is no capacity to measure against")
-        print(f"capacity: {show(capacity)} calls a second", flush=True)
-        rows = []
-        for load in LOADS if store in STORES else LOADS[:-1]:  # The rival needs minutes to recover from less.
+        ask(generator, "aim", store, KEYS[keys])
+
+        def capacity_of(callers: int) -> float:
+            (capacity,) = ask(generator, "capacity", callers, max(seconds / 2, 0.5))
+            if not capacity:
+                sys.exit(f"{part}: no call has succeeded, so there is no capacity to measure against")
+            return capacity
+
+        first, callers = max((capacity_of(callers), callers) for callers in CALLERS)
+        rushes, capacities = [], [first]
+        for load in LOADS if store in STORES else RIVAL_LOADS:
             times = (seconds, given.rest, seconds / 4) if load >= 1 else (seconds / 2, 0, 0)  # less is no rush
-            rows.append(row_of(capacity, load, ask(generator, "rush", capacity, load, *times)))
-            print(line_of(rows[-1]), flush=True)
+            figures = ask(generator, "rush", before := capacities[-1], load, *times)
+            capacities.append(capacity_of(callers) if store in STORES else first)
+            rushes.append(row_of(before, capacities[-1], load, figures))
+            print(line_of(rushes[-1]), flush=True)
     return {
         "file_system": file_system(given.directory),
         "versions": {"loop": event_loop.name(), "extension": "optimized" if PGO else "not optimized"},
         "network": "namespaces" if site.has_namespaces else "loopback",
         "generator_has_own_core": len(cores) > 1,
         "seconds": seconds,
-        "capacity_s": rounded(capacity),
-        "rows": rows,
+        "capacity_s": rounded(statistics.median(capacities)),
+        "capacities_s": list(map(rounded, capacities)),
+        "rows": [median_of(list(rows)) for _, rows in itertools.groupby(rushes, key=itemgetter("load"))],
     }
 
 
-def row_of(capacity: float, load: float, figures: list[float]) -> Row:
+def median_of(rows: list[Row]) -> Row:
+    """The rush with the median goodput, but with the worst recovery of all."""
+    goodputs = sorted(row["goodput"] for row in rows)
+    median = next(row for row in rows if row["goodput"] == statistics.median_low(goodputs))
+    return median | {"goodputs": goodputs, "recovered": min((row["recovered"] for row in rows), key=lambda x: x or 0)}
+
+
+def row_of(before: float, after: float, load: float, figures: list[float]) -> Row:
     """``offered`` and ``goodput`` are multiples of the capacity. A figure that no call gave is None."""
     offered, answered, median, slow, checked, succeeded = figures
+    capacity = (before + after) / 2
     return {
         "load": load,
-        "offered": rounded(offered / capacity),
-        "kept_rate": offered >= KEPT_RATE * load * capacity,
+        "capacity_s": rounded(capacity),
+        "offered": rounded(offered / before),
+        "kept_rate": offered >= KEPT_RATE * load * before,
         "goodput": rounded(answered / capacity),
         "p50_ms": None if math.isnan(median) else rounded(1000 * median),
         "p99_ms": None if math.isnan(slow) else rounded(1000 * slow),
@@ -102,7 +129,7 @@ def row_of(capacity: float, load: float, figures: list[float]) -> Row:
 
 
 def line_of(row: Row) -> str:
-    text = f"load {row['load']:>4g}: goodput {row['goodput']:4.0%}"
+    text = f"load {row['load']:>4g}: goodput {row['goodput']:4.0%} of {show(row['capacity_s'])} calls a second"
     if row["p50_ms"] is not None:
         text += f", p50 {show(row['p50_ms'])} ms, p99 {show(row['p99_ms'])} ms"
     if row["recovered"] is not None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import itertools
 import math
 import time
 from collections.abc import Awaitable, Callable, Sequence
@@ -39,14 +38,11 @@ class Generator:
 
     def __init__(self, request: Callable[[int], Awaitable[object]]) -> None:
         self._request = request
-        self._numbers = itertools.count()
+        self.begun = 0
         self._calls: set[asyncio.Task[None]] = set()
 
-    async def capacity(self, seconds: float) -> float:
-        """The most calls a second that succeed while each caller waits for its answer."""
-        return max([await self._rate(callers, seconds) for callers in CALLERS])
-
-    async def _rate(self, callers: int, seconds: float) -> float:
+    async def capacity(self, callers: int, seconds: float) -> float:
+        """The calls a second that succeed while each caller waits for its answer."""
         stretch = Stretch(time.perf_counter() + seconds)
 
         async def caller() -> None:
@@ -90,8 +86,9 @@ class Generator:
 
     async def _call(self, stretch: Stretch) -> None:
         began = time.perf_counter()
+        self.begun += 1
         try:
-            await self._request(next(self._numbers))
+            await self._request(self.begun)
         except (BarrelError, TimeoutError):
             return
         now = time.perf_counter()

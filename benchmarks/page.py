@@ -75,7 +75,8 @@ def page(
 
 def _entities(saves: dict[str, Any]) -> list[str]:
     parts = []
-    for name, title in ("speed", "Calls and saves of entities"), ("failover", "Failover"):
+    titles = {"speed": "Calls and saves of entities", "calls": "What an entity costs", "failover": "Failover"}
+    for name, title in titles.items():
         if (document := saves.get(name)) is not None:
             systems = list(next(iter(document["rows"].values())))
             lines = [f"| row | {' | '.join(systems)} |", "|---" * (1 + len(systems)) + "|"]
@@ -99,7 +100,9 @@ def _overload(load: dict[str, Any]) -> list[str]:
 
 
 def _goodput(row: dict[str, Any]) -> str:
-    return f"{row['goodput']:.0%}" + ("" if row["kept_rate"] else f" at {row['offered']:.1f}x")
+    runs = row.get("goodputs", ())
+    spread = f" ({runs[0]:.0%} to {runs[-1]:.0%})" if len(runs) > 1 else ""
+    return f"{row['goodput']:.0%}{spread}" + ("" if row["kept_rate"] else f" at {row['offered']:.1f}x")
 
 
 def _channels(document: dict[str, Any] | None) -> list[str]:

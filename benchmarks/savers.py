@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import gc
+import itertools
 import json
 import os
 import statistics
@@ -20,8 +21,8 @@ from typing import Any, Final
 import asyncpg
 
 import event_loop
-from barrel_p2p import BarrelError, GenServer, Node, call, entity, spawn
-from offering import Generator
+from barrel_p2p import BarrelError, Entity, GenServer, Node, call, entity, method, spawn
+from offering import CALLERS, Generator
 
 STATE_BYTES: Final = 1000
 KEYS: Final = 50
@@ -123,12 +124,23 @@ class Saver(GenServer):
         return True
 
 
+class EchoServer(GenServer):
+    @method
+    async def echo(self, data: bytes) -> bytes:
+        return data
+
+
+class Echo(Entity, EchoServer):
+    kind = "echo"
+
+
 class Host:
     """A node with a kind for each store."""
 
     def __init__(self, node: Node) -> None:
         self._node = node
         self._longest_stall = 0.0
+        self._new_keys = map(key, itertools.count(KEYS))
 
     @staticmethod
     def _save(kind: str, name: str, data: bytes) -> Awaitable[Any]:
@@ -139,6 +151,21 @@ class Host:
 
     async def read(self, kind: str, callers: int, seconds: float) -> Figures:
         return await keep_saving(lambda name, _: self._save(kind, name, b""), callers, seconds)
+
+    async def save_new(self, kind: str, callers: int, seconds: float) -> Figures:
+        return await keep_saving(lambda _, data: self._save(kind, next(self._new_keys), data), callers, seconds)
+
+    async def offer_echoes(self) -> Figures:
+        self._node.entities.register(Echo)
+        for name in map(key, range(KEYS)):
+            await EchoServer.start(name=name)
+        return ()
+
+    async def echo(self, as_entities: bool, callers: int, seconds: float) -> Figures:
+        """Each plain server runs on the node that owns the key of its name."""
+        owners = {name: self._node.entities.owner(Echo.kind, name) for name in map(key, range(callers))}
+        handles = {name: Echo.ref(name) if as_entities else EchoServer.at((name, owners[name])) for name in owners}
+        return await keep_saving(lambda name, data: handles[name].echo(data), callers, seconds)
 
     async def fill(self, kind: str, first: int, end: int) -> Figures:
         """Save each of these keys once."""
@@ -186,16 +213,18 @@ class Caller:
     def __init__(self, request: Callable[[str, str, bytes], Awaitable[Any]]) -> None:
         self._request = request
 
-    async def aim(self, kind: str, is_hot: bool) -> Figures:
-        """Choose between one key and a new key for each call, and wait until the hosts answer."""
-        self._generator = Generator(lambda number: self._request(kind, key(0 if is_hot else number), state(number)))
+    async def aim(self, kind: str, keys: int | None) -> Figures:
+        """Call so many keys in turn, or a new one each time. Wait until the hosts answer, and those keys run."""
+        self._generator = Generator(
+            lambda number: self._request(kind, key(number % keys if keys else number), state(number))
+        )
         async with asyncio.timeout(PATIENCE_S):
-            while not await self._generator.capacity(0.5):
+            while not await self._generator.capacity(max(CALLERS), 0.5) or self._generator.begun < (keys or 0):
                 pass
         return ()
 
-    async def capacity(self, seconds: float) -> Figures:
-        return (await self._generator.capacity(seconds),)
+    async def capacity(self, callers: int, seconds: float) -> Figures:
+        return (await self._generator.capacity(callers, seconds),)
 
     async def rush(self, *plan: float) -> Figures:
         """Collections among thousands of waiting calls would take a fifth of the generator's core."""
@@ -212,6 +241,7 @@ async def host(options: str) -> None:
         ours, caller = Host(node), Caller(lambda kind, name, data: call(entity(kind, name), data))
         pauses = Pauses(lambda name, data: call(entity("embedded", name), data), (BarrelError,))
         commands = [ours.host, ours.save, ours.read, ours.fill, ours.status, ours.watch, ours.stall]
+        commands += [ours.save_new, ours.offer_echoes, ours.echo]
         commands += [caller.aim, caller.capacity, caller.rush, pauses.begin, pauses.end]
         await obey({command.__name__: command for command in commands})
 

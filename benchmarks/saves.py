@@ -1,6 +1,6 @@
 """Saves of entities on three hosts, beside a bare conditional UPDATE in PostgreSQL; and what many saved keys cost.
 
-    python benchmarks/saves.py [--only speed,failover,embedded,postgres] [--runs 5] [--seconds 1] [--keys 20000,200000]
+    python benchmarks/saves.py [--only speed,calls,failover,embedded,postgres] [--runs 5] [--seconds 1] [--keys 20000]
 
 Each part has its own entry in the results, so it can run alone. README.md says what is counted.
 """
@@ -40,7 +40,7 @@ from report import rounded, show
 from savers import KEYS, POOLS
 
 STORES: Final = ("embedded", "postgres")
-PARTS: Final = ("speed", "failover", *STORES)
+PARTS: Final = ("speed", "calls", "failover", *STORES)
 HOSTS: Final = 3
 DATABASE: Final = HOSTS + 1  # its machine, after that of the fourth host
 LIMIT_S: Final = 1800.0  # for any one step
@@ -139,6 +139,26 @@ def speed(site: Site, runs: int, seconds: float) -> Rows:
     return {row: beside_rival(figures, more_is_better=row.endswith("_s")) for row, figures in samples.items()}
 
 
+def calls(site: Site, runs: int, seconds: float) -> Rows:
+    """What it costs to start an entity, and to call one. The ``baseline`` has running entities, or plain servers."""
+    site.start_hosts({"embedded": None, "postgres": site.start_database().new_database()}, LIMIT_S)
+    for host in site.hosts:
+        ask(host, "offer_echoes")
+    site.settle(savers.Echo.kind)
+    caller = site.hosts[0]
+    commands = {
+        f"first_calls_{store}_s": {"entities": ("save_new", store), "baseline": ("save", store)} for store in STORES
+    }
+    commands["typed_calls_s"] = {"entities": ("echo", True), "baseline": ("echo", False)}
+    samples: dict[str, dict[str, list[float]]] = defaultdict(lambda: defaultdict(list))
+    for row, systems in reversed(commands.items()):
+        for run in range(1 + runs):  # The first one warms up.
+            for system, command in systems.items():
+                answers, took, *_ = ask(caller, *command, KEYS, seconds)
+                samples[row][system] += [answers / took] if run else []
+    return {row: beside_rival(samples[row], more_is_better=True) for row in commands}
+
+
 def failover(directory: Path, runs: int) -> Rows:
     """Each run has new hosts and a new database."""
     pauses: dict[str, list[float]] = {"embedded": [], "pool": []}
@@ -178,7 +198,8 @@ def cpu_seconds(pids: Sequence[int]) -> dict[int, float]:
 def beside_rival(samples: dict[str, list[float]], *, more_is_better: bool) -> Rows:
     """The ratio is to the better of the rival's pools."""
     medians = {system: statistics.median(values) for system, values in samples.items()}
-    best = (max if more_is_better else min)(median for system, median in medians.items() if system not in STORES)
+    rivals = [median for system, median in medians.items() if system not in (*STORES, "entities")]
+    best = max(rivals) if more_is_better else min(rivals)
     return {
         system: {
             "median": rounded(medians[system]),
@@ -194,7 +215,7 @@ def speed_lines(rows: Rows) -> Iterator[str]:
     for row, systems in rows.items():
         for system, figure in systems.items():
             spread = f"({show(figure['min'])} to {show(figure['max'])})"
-            yield f"{row:18}{system:16}{show(figure['median']):>8} {spread:22}{figure['ratio']:6.2f}x"
+            yield f"{row:24}{system:16}{show(figure['median']):>8} {spread:22}{figure['ratio']:6.2f}x"
 
 
 # --- many keys --------------------------------------------------------------------------------------------------------
@@ -266,9 +287,9 @@ def measure(part: str, given: argparse.Namespace) -> dict[str, Any]:
         conditions["network"] = "namespaces" if site.has_namespaces else "loopback"
         if part == "failover":
             return {**conditions, "runs": given.runs, "rows": failover(given.directory, given.runs)}
-        if part == "speed":
+        if part in ("speed", "calls"):
             conditions |= {"runs": given.runs, "seconds": given.seconds}
-            return {**conditions, "rows": speed(site, given.runs, given.seconds)}
+            return {**conditions, "rows": (speed if part == "speed" else calls)(site, given.runs, given.seconds)}
         return {**conditions, "rows": many_keys(site, part, given.keys)}
 
 
@@ -286,7 +307,7 @@ def options() -> argparse.Namespace:
 
     parser = argparse.ArgumentParser(description="Measures the saves of entities.")
     parser.add_argument("--only", default=",".join(PARTS), help="the parts to run (default: %(default)s)")
-    parser.add_argument("--runs", type=int, default=5, help="turns of each system in `speed` and `failover`")
+    parser.add_argument("--runs", type=int, default=5, help="turns of each system in `speed`, `calls` and `failover`")
     parser.add_argument("--seconds", type=float, default=1.0, help="of a turn")
     parser.add_argument("--keys", type=counts, default=[20_000, 200_000], help="at which the other parts measure")
     parser.add_argument("--directory", type=Path, default=Path("/var/tmp"), help="for all data (default: %(default)s)")

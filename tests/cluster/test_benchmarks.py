@@ -73,11 +73,12 @@ def test_the_curves_have_a_point_for_every_step(tmp_path: Path) -> None:
 def test_saves_are_measured_beside_their_rival_and_a_part_keeps_the_results_of_the_others(tmp_path: Path) -> None:
     results = tmp_path / "saves.json"
     results.write_text('{"postgres": "of an earlier run"}')
-    document = measured("saves.py", "--tiny", "--only", "speed,embedded", into=results)
+    document = measured("saves.py", "--tiny", "--only", "speed,calls,embedded", into=results)
     assert list(document["speed"]["rows"]["keys_50_saves_s"]) == [
         *("embedded", "postgres"),
         *("update_pool_10", "update_pool_50"),
     ]
+    assert all(row["baseline"]["ratio"] == 1 < row["entities"]["min"] for row in document["calls"]["rows"].values())
     copies = document["embedded"]["rows"]["join_copy_bytes"]
     assert len(copies) == 4 and min(copies) > 1000
     assert document["postgres"] == "of an earlier run"
@@ -85,7 +86,7 @@ def test_saves_are_measured_beside_their_rival_and_a_part_keeps_the_results_of_t
 
 def test_each_load_is_offered_and_a_rate_that_was_not_kept_is_marked(tmp_path: Path) -> None:
     part = measured("load.py", "--tiny", "--only", "embedded-hot", into=tmp_path / "load.json")["embedded-hot"]
-    assert part["capacity_s"] > 0
+    assert part["capacity_s"] > 0 and [len(row["goodputs"]) for row in part["rows"]] == [1, 1, 3, 1]
     assert [row["load"] for row in part["rows"]] == [0.5, 1, 3, 10]
     assert all(row["kept_rate"] for row in part["rows"] if row["offered"] >= row["load"])
     assert not any(row["kept_rate"] for row in part["rows"] if row["offered"] < 0.9 * row["load"])
