@@ -23,7 +23,6 @@ from barrel_p2p import (
 from barrel_p2p.distribution.announcement import Feature
 from barrel_p2p.entities.hosting import deadlines
 from barrel_p2p.entities.hosting.health import Health
-from barrel_p2p.entities.routing.windows import CALM_S
 from harness.stories import story
 
 both = pytest.mark.parametrize("place", ["same node", "other node"])
@@ -143,7 +142,7 @@ async def test_a_hot_key_stays_at_its_capacity_and_recovers(world, place, load):
     assert all(type(each) is CallTimeout and "overloaded" in str(each) and "not sent" in str(each) for each in errors)
     assert begun == sorted(begun)
     assert not [number for number in begun if "overloaded" in str(outcomes[number])]
-    await asyncio.sleep(CALM_S)
+    await asyncio.sleep(2)
     assert await caller.run(offer, 40, 10_000) == list(range(40)), "the next burst only waits"
 
 
@@ -174,12 +173,13 @@ async def test_bursts_only_wait_again_after_a_rush(world, place):
     _, caller, _ = await shop(world, place)
     await caller.run(offer, 300, 30)
 
-    async def bursts():
-        for _ in range(3):
-            await asyncio.sleep(1)
-            await asyncio.gather(*(Product.ref("tea").price(number, 0) for number in range(100)))
+    async def burst():
+        await asyncio.sleep(1)
+        calls = (Product.ref("tea").price(number, 0.005) for number in range(150))
+        return await asyncio.gather(*calls, return_exceptions=True)
 
-    await asyncio.gather(caller.run(bursts), caller.run(offer, 12, 3))
+    outcomes = [await caller.run(burst) for _ in range(6)]
+    assert outcomes[4:] == [list(range(150))] * 2
 
 
 @both

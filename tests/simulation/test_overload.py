@@ -1,6 +1,7 @@
 """Waiting for an entity costs nothing, and a host with too much work stays at its capacity."""
 
 import asyncio
+import gc
 from itertools import count
 
 import pytest
@@ -17,8 +18,10 @@ from barrel_p2p.entities.hosting.starts import StartQueue
 from barrel_p2p.entities.hosts.table import HostTable
 from barrel_p2p.entities.hosts.views import Views
 from barrel_p2p.entities.keys import Key
+from barrel_p2p.entities.routing.routes import MIN_WINDOW
 from barrel_p2p.storage.contract import Claim, Store
 from barrel_p2p.testing.growth import tables
+from barrel_p2p.testing.world.connection import SimulatedConnection
 from harness.stories import story
 
 both = pytest.mark.parametrize("place", ["same node", "other node"])
@@ -234,6 +237,57 @@ async def test_a_refused_node_refuses_most_of_the_excess_itself(world, monkeypat
     assert await caller.run(offer, range(-220, -20)) == [None] * 200
 
 
+@story
+async def test_a_node_that_was_refused_asks_nothing_more_while_its_backlog_is_long(world):
+    """Each question would wait in its own event loop too, and be refused anyway."""
+    host, caller, _, _ = await shop(world)
+    refused, health = [], host.node.entities._service.hosts["cart"].health
+    health.starts_refused = refused.extend
+    rush = await caller.run(offer, range(1800), 300)
+    assert 0 < len(refused) < 150 and sum(are_refusals([each]) for each in rush) > 1200
+
+
+@pytest.mark.parametrize("lag", [0.0, 1.0])
+@story
+async def test_a_node_that_reads_its_answers_late_bounds_its_questions_by_itself(world, monkeypatch, lag):
+    _, caller, database, _ = await shop(world)
+    database.request_s = 0.002
+    monkeypatch.setattr(SimulatedConnection, "lag_s", lambda _: lag)
+    await caller.run(offer, range(-10, 0))
+    errors = list(filter(None, await caller.run(offer, range(200))))
+    assert are_refusals(errors) and len(errors) == (200 - MIN_WINDOW if lag else 0)
+
+
+@pytest.mark.parametrize("keys", [[0] * 1200, range(1200)], ids=["hot", "new"])
+@story
+async def test_calls_that_fail_leave_no_work_for_the_garbage_collector(world, keys):
+    """A caller that collects garbage during a rush falls behind, and then all its calls are late."""
+    _, caller, _, _ = await shop(world)
+
+    async def add(key):
+        try:
+            await Cart.ref(key, timeout=1).add(1)
+        except CallTimeout as error:
+            texts.add("overloaded" in str(error))
+
+    async def rush():
+        calls = [asyncio.create_task(add(key)) for key in keys[:400]]
+        for key in keys[400:]:
+            calls.append(asyncio.create_task(add(key)))
+            await asyncio.sleep(0.003)
+        await asyncio.gather(*calls)
+
+    texts = set()
+    gc.collect()
+    gc.disable()
+    try:
+        await caller.run(rush)
+        assert sum(isinstance(each, CallTimeout) for each in gc.get_objects()) < 10
+    finally:
+        gc.enable()
+    assert texts == {False, True}
+
+
 def spy(find_all, asked):
     def noted(host, asker, lag, keys, timeouts):
         asked.extend(key.term for key in keys)
@@ -269,7 +323,7 @@ async def test_a_backlog_that_is_spread_over_many_mailboxes_is_served_at_capacit
     assert late.count(None) >= 0.8 * 6 * capacity
     assert are_refusals(filter(None, late))
     assert sum(by_host) < len(rush) / 10
-    await asyncio.sleep(1)
+    await asyncio.sleep(2)
     assert not any(await caller.run(offer, keys[:200]))
 
 

@@ -149,6 +149,9 @@ class Connection(Protocol):
     def put_back(self, rest: Batch | Iterator[None]) -> None:
         """Deliver the rest of a batch later, or run the steps of a message. Only ``Handler.messages`` may call this."""
 
+    def lag_s(self) -> float:
+        """For how long messages that have arrived have been waiting for the event loop."""
+
     def limit_sends(self, user: tuple[int, str], service: tuple[int, str]) -> None:
         """Make ``send`` raise MessageTooLarge above a limit: its bytes and its name. Call it after ``start_dist``.
 

@@ -17,6 +17,7 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
+from math import inf
 from time import perf_counter
 from typing import Final, Protocol
 
@@ -150,16 +151,21 @@ class Scheduler:
 class Inbox:
     """The messages that arrive on one connection, in order."""
 
-    __slots__ = ("_receiver", "_scheduler", "_waiting")
+    __slots__ = ("_receiver", "_scheduler", "_since", "_waiting")
 
     def __init__(self, receiver: Receiver, scheduler: Scheduler) -> None:
         self._receiver = receiver
         self._scheduler = scheduler
         self._waiting: deque[Backlog | Batch | Iterator[None] | Callable[[], None]] = deque()
+        self._since = inf  # Messages have been waiting since then.
 
     @property
     def is_waiting(self) -> bool:
         return bool(self._waiting)
+
+    def lag_s(self) -> float:
+        """For how long messages have been waiting, because the event loop is busy."""
+        return max(0.0, self._scheduler.loop.time() - self._since)
 
     def take(self, messages: Backlog | Batch) -> None:
         """Handle messages: a few at once, many when it is their turn."""
@@ -168,15 +174,18 @@ class Inbox:
             self._waiting.append(messages)
         elif type(messages) is Backlog:
             self._waiting.append(messages)
-            self._receiver.hold()
-            self._scheduler.add(self)
+            self._begin_to_wait()
         else:
             if self._scheduler.quick is not self:
                 self._scheduler.was_quick(self)
             self._receiver.messages(messages)
             if self._waiting:  # some were put back
-                self._receiver.hold()
-                self._scheduler.add(self)
+                self._begin_to_wait()
+
+    def _begin_to_wait(self) -> None:
+        self._since = self._scheduler.loop.time()
+        self._receiver.hold()
+        self._scheduler.add(self)
 
     def put_back(self, rest: Batch | Iterator[None]) -> None:
         """Handle the rest of a batch later, or the remaining steps of a message. They come before all that waits."""
@@ -215,6 +224,7 @@ class Inbox:
     def _has_more(self) -> bool:
         """Whether something is still waiting. If not, the peer is read again."""
         if not self._waiting:
+            self._since = inf
             self._receiver.go_on()
         return bool(self._waiting)
 

@@ -164,6 +164,9 @@ class QuicConnection(Connection):
     def put_back(self, rest: Batch | Iterator[None]) -> None:
         self.inbox.put_back(rest)
 
+    def lag_s(self) -> float:
+        return self.inbox.lag_s()
+
     def push(self) -> None:
         self._transport.wake(at_once=True)
 

@@ -175,6 +175,9 @@ class TcpConnection(Connection):
     def put_back(self, rest: Batch | Iterator[None]) -> None:
         self._inbox.put_back(rest)
 
+    def lag_s(self) -> float:
+        return self._inbox.lag_s()
+
     def push(self) -> None:
         self._wake(at_once=True)
 

@@ -172,11 +172,7 @@ async def gen_call(
         reason = isolated(monitor.target, answer.reason)
         raise call_error(runtime, reason, to, monitor.reported_as, _call_location(to, request, timeout))
     if answer is EXPIRED:
-        text = f"no answer from {address_text(to)} within {allowed} s"
-        error = to.resolver(runtime).timed_out(to.name, text) if isinstance(to, ServerName) else None
-        error = error or CallTimeout(TIMEOUT, text)
-        error.call = _call_location(to, request, timeout)
-        raise error
+        raise _timed_out(runtime, to, allowed, _call_location(to, request, timeout))
     if isinstance(answer, Refused):
         if sent is not request and timeout is not None and is_word(answer.reason, OVERLOADED):
             resolver.shed(target, timeout, found)
@@ -189,11 +185,19 @@ def _most_missed(name: ServerName, runtime: Runtime) -> int:
     return MOST_RESTARTS if name.resolver(runtime).starts_processes else MOST_MISSED
 
 
+def _timed_out(runtime: Runtime, to: Any, timeout: float | None, location: Any) -> CallTimeout:
+    """A variable with this error, in the frame that raises it, would make a reference cycle."""
+    text = f"no answer from {address_text(to)} within {timeout} s"
+    error = to.resolver(runtime).timed_out(to.name, text) if isinstance(to, ServerName) else None
+    error = error or CallTimeout(TIMEOUT, text)
+    error.call = location
+    return error
+
+
 def overloaded(to: Any, location: Any = None) -> CallTimeout:
     """The error of a call that an entity or its host has shed."""
-    return CallTimeout._unsent(
-        TIMEOUT, f"{address_text(to)} or its host is overloaded", "try again later", call=location
-    )
+    what = f"{address_text(to)} or its host is overloaded"
+    return CallTimeout._unsent(TIMEOUT, what, "try again later", call=location)
 
 
 def refusal_of(answer: Refused, location: Any) -> Refused:

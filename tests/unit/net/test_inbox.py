@@ -57,6 +57,22 @@ async def test_a_peer_that_sends_many_messages_lets_others_overtake_it() -> None
         assert [message for _, message in busy_end.received] == list(range(100_000))
 
 
+async def test_a_connection_has_a_lag_only_while_its_messages_wait() -> None:
+    async with sites() as (left, right):
+        busy = (await left.dial(right)).start()
+        end = await right.accepted.get()
+        for number in range(100_000):
+            busy.connection.send(CONTROL, number)
+        assert await busy.connection.probe(5)
+        end.start()
+        lags = []
+        while len(end.received) < 100_000:
+            lags.append(end.connection.lag_s())
+            await asyncio.sleep(0)
+        await until(lambda: end.connection.lag_s() == 0)
+        assert max(lags) > 0
+
+
 def test_a_heavy_message_that_nobody_keeps_is_freed_by_the_thread_and_leaves_the_collector_on(
     many_lists: list[object],
 ) -> None:

@@ -24,7 +24,6 @@ from typing import Any, Final
 
 from msgspec import Struct
 
-from barrel_p2p.entities.routing.windows import CALM_S
 from barrel_p2p.errors import Refused
 from barrel_p2p.process.call import GEN_CALL, OVERLOADED, WITHIN, call_reference, reply_address
 from barrel_p2p.process.process import Process
@@ -34,6 +33,7 @@ from barrel_p2p.term.types import Atom, Pid
 SCAN_INTERVAL_S: Final = 0.05  # A mailbox that drains more quickly than this is never scanned.
 TARGET_SHARE: Final = 0.1  # An overloaded entity lets a call wait for this share of its timeout.
 SAMPLE_S: Final = 0.5  # The length of a mailbox is noted at most so often.
+CALM_S: Final = 0.5  # An overload ends after so much idle time without a refusal.
 STEADY: Final = 3  # So many samples in a row make a trend.
 
 SHED: Final = Refused(OVERLOADED)

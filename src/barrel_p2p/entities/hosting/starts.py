@@ -104,9 +104,8 @@ class StartQueue:
 
     def refuses(self, timeout: float, now: float) -> bool:
         """Whether a further key would wait too long for a caller with this timeout."""
-        return self._meter.refuses(timeout, len(self._awaited), now) or self._inits.refuses(
-            timeout, len(self._in_init), now
-        )
+        is_behind = self._meter.refuses(timeout, len(self._awaited), now)
+        return is_behind or self._inits.refuses(timeout, len(self._in_init), now)
 
     def margin_s(self, now: float) -> float:
         """While the queue stands, a start is in vain if its callers have less time left. They also need an answer."""

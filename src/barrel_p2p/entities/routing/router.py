@@ -165,6 +165,7 @@ class Router(Driver, Resolver):
         finally:
             if not found.done() or found.cancelled():
                 self.tell(routes.Dropped(kind, known, found))
+            del found  # Its error refers to this frame. In a rush, such cycles would keep the garbage collector busy.
 
     def timed_out(self, name: Any, text: str) -> CallTimeout | None:
         """Look the entity up again if its host may hang. Later calls then wait here, and go to its successor.
@@ -282,7 +283,8 @@ class Router(Driver, Resolver):
         elif checked is not None and checked[0] == BUSY:
             self._throttle.warned(kind, peer, *checked[1:])
         elif checked is not None:
-            self.tell(routes.Told(peer, kind, checked))
+            channel = self._context.channel(peer)
+            self.tell(routes.Told(peer, kind, checked, 0.0 if channel is None else channel.connection.lag_s()))
 
     def peer_lost(self, peer: Atom) -> None:
         self._heard_at.pop(peer, None)

@@ -45,6 +45,9 @@ BACKOFF_S: Final = (1.0, 2.0, 4.0, 8.0)  # The pauses between the repeats of a q
 TICK_S: Final = 1.0
 SLICE: Final = 256  # So many questions are repeated in one turn of the event loop.
 MIN_WINDOW: Final = 64  # So many questions may be open, however overloaded their host is.
+WINDOW_SHARE: Final = 0.3  # At most so many are open as that host answers in this share of their timeout.
+# A node that reads answers so late is overloaded itself. It would read the refusals of a host too late as well.
+LATE_SHARE: Final = 0.1
 MAX_REASON: Final = 2000  # characters
 REASON_TTL_S: Final = 1.5  # A key counts as waiting for its store for so long. Hosts repeat that twice a second.
 
@@ -76,11 +79,12 @@ class Dropped(Struct, frozen=True):
 
 
 class Told(Struct, frozen=True):
-    """A host has answered, or tells of an end."""
+    """A host has answered, or tells of an end. This node has read that ``lag`` seconds late."""
 
     peer: Atom
     kind: str
     message: Sequence[Any]
+    lag: float = 0.0
 
 
 class Missed(Struct, frozen=True):
@@ -309,6 +313,8 @@ class Routes(TableMachine[Event, Action]):
                 return
             self._windows[search.kind, search.host].answered(self._now)
             self._end(id)
+            if event.lag > (patience := search.deadline - search.began) * LATE_SHARE:
+                self._bound(search.kind, search.host, patience)
             if len(self.pids) >= MAX_PIDS:
                 self.pids.popitem(last=False)
             self.pids[id] = detail
@@ -337,9 +343,13 @@ class Routes(TableMachine[Event, Action]):
         if self._keep_items(search, {item: at for item, at in search.items.items() if at > last}):
             self._tell_host(search)
         else:
-            window = self._windows[search.kind, host]
-            window.bound(window.open, patience, self._now)
-            self._keep_ticking()
+            self._bound(search.kind, host, patience)
+
+    def _bound(self, kind: str, host: Atom | None, timeout: float) -> None:
+        window = self._windows[kind, host]
+        rate = max(window.answers, window.earlier_answers) / TICK_S
+        window.bound(min(window.open, rate * timeout * WINDOW_SHARE), timeout, self._now)
+        self._keep_ticking()
 
     def _missed(self, event: Missed) -> None:
         self._forget((event.kind, event.key.id), event.pid)
@@ -386,6 +396,7 @@ class Routes(TableMachine[Event, Action]):
                 self._reasons.popitem(last=False)
             self._stalls = {source: stall for source, stall in self._stalls.items() if self._now < stall.until}
             for target, window in list(self._windows.items()):
+                window.earlier_answers, window.answers = window.answers, 0
                 if not window.open and not window.is_bounded(self._now):
                     del self._windows[target]
             if self._left_before or self._reasons or self._stalls or self._searches or self._windows:

@@ -18,7 +18,6 @@ from barrel_p2p.entities.record.meter import PAUSE_S
 GROWTH: Final = 0.25  # for each answer, so the host refuses at most one request of five
 LIFE_SHARE: Final = 0.7  # A bound lasts for this share of the timeout. A window grows back to its limit sooner.
 PATIENCE: Final = 1.5  # A call with so many times the timeout of the refused ones is left to the host.
-CALM_S: Final = 0.5  # A bound ends when the window has been less than half full for so long.
 
 
 class Window(Struct, gc=False):
@@ -26,18 +25,18 @@ class Window(Struct, gc=False):
 
     least: int
     open: int = 0
+    answers: int = 0  # Its owner may reset this, to measure their rate.
+    earlier_answers: int = 0
     size: float = inf
     since: float = inf  # The bound has begun then.
     timeout: float = 0.0  # The longest timeout that was refused.
     until: float = -inf
-    heard_at: float = -inf
-    filled_at: float = -inf
+    busy_at: float = -inf  # An answer came then, while the window was at least half full.
     shrinks_until: float = -inf  # Until then, answers narrow the window.
 
     def is_bounded(self, now: float) -> bool:
-        """A silent target has no bound, because it may only wait for its store. Its callers need that reason."""
-        is_calm = 2 * self.open < self.size and now - self.filled_at >= CALM_S
-        if is_calm or now >= self.until or now - self.heard_at >= PAUSE_S:
+        """A bound also ends if the load has fallen, or if the target is silent. Its callers then need the reason."""
+        if now >= self.until or now - self.busy_at >= PAUSE_S:
             self.size = inf
         return self.size < inf
 
@@ -55,14 +54,12 @@ class Window(Struct, gc=False):
         elif timeout * PATIENCE < self.timeout:
             return
         self.size, self.timeout = max(self.least, min(self.size, size)), max(self.timeout, timeout)
-        self.heard_at = self.filled_at = now
+        self.busy_at = now
         self.until, self.shrinks_until = now + self.timeout * LIFE_SHARE, now + shrinks_s
 
     def answered(self, now: float) -> None:
         """A request that still counts as open has succeeded."""
-        if self.size == inf or not self.is_bounded(now):
-            return
-        self.heard_at = now
-        if 2 * self.open >= self.size:
-            self.filled_at = now
+        self.answers += 1
+        if 2 * self.open >= self.size and self.is_bounded(now):
+            self.busy_at = now
             self.size = max(self.least, self.size + (-GROWTH if now < self.shrinks_until else GROWTH))

@@ -285,6 +285,9 @@ class SimulatedConnection(Connection):
     def put_back(self, rest: Batch | Iterator[None]) -> None:
         self._inbox.put_back(rest)
 
+    def lag_s(self) -> float:
+        return self._inbox.lag_s()
+
     def messages(self, batch: Batch) -> None:
         assert self._handler is not None
         self._handler.messages(batch)
