@@ -116,13 +116,15 @@ def user_traceback(error: BaseException) -> tuple[type[BaseException], BaseExcep
 
 
 def _stack(error: BaseException) -> list[Any]:
-    frames = [f for f in traceback.extract_tb(error.__traceback__) if not f.filename.startswith(OURS)]
-    frames = [f for f in frames if not is_pythons(f.filename)] or frames
+    """``extract_tb`` would also read the source files and find the columns, which costs more than the crash itself."""
+    frames = [(frame.f_code, line) for frame, line in traceback.walk_tb(error.__traceback__)]
+    frames = [(code, line) for code, line in frames if not code.co_filename.startswith(OURS)]
+    frames = [(code, line) for code, line in frames if not is_pythons(code.co_filename)] or frames
     stack = []
-    for frame in reversed(frames[-MAX_FRAMES:]):
-        file = Path(frame.filename).name[:MAX_ATOM]
-        location = [(Atom("file"), list(os.fsencode(file))), (Atom("line"), frame.lineno or 0)]
-        stack.append((Atom(file.removesuffix(".py")), Atom(frame.name[:MAX_ATOM]), 0, location))
+    for code, line in reversed(frames[-MAX_FRAMES:]):
+        file = Path(code.co_filename).name[:MAX_ATOM]
+        location = [(Atom("file"), list(os.fsencode(file))), (Atom("line"), line or 0)]
+        stack.append((Atom(file.removesuffix(".py")), Atom(code.co_name[:MAX_ATOM]), 0, location))
     return stack
 
 
