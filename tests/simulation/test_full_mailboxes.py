@@ -192,3 +192,46 @@ async def test_a_lost_connection_lets_the_senders_go_on(world):
     assert len(sent) < 5
     await bob.stop()
     await world.until(lambda: len(sent) == 20)
+
+
+@pytest.mark.parametrize("is_known", [True, False])
+@story
+async def test_the_calls_of_tasks_time_out_at_a_busy_channel_while_their_process_waits(world, is_known):
+    async def add(item, seconds):
+        try:
+            outcomes[item] = await call(name if is_known else neighbours[0], ("add", item), seconds)
+        except CallTimeout as error:
+            outcomes[item] = str(error)
+
+    async def client():
+        for _ in range(200):
+            send(("nobody", host.name), bytes(100_000))
+        async with asyncio.TaskGroup() as group:
+            group.create_task(add(1, 1))
+            group.create_task(add(2, 30))
+            await add(3, 2)
+
+    host, sender, name, neighbours = await setting(world, "remote")
+    outcomes = {}
+    world.cut(host, sender)
+    await sender.run(spawn, client)
+    await asyncio.sleep(2.5)
+    assert list(outcomes) == [1] and "overloaded" in outcomes[1] and "not sent" in outcomes[1]
+    world.heal()
+    await world.until(lambda: len(outcomes) == 3)
+    assert sorted(await sender.run(call, name if is_known else neighbours[0], "items")) == [2, 3]
+
+
+@story
+async def test_a_full_mailbox_does_not_use_up_the_timeout_of_a_call_to_another_entity(world):
+    async def client():
+        cast(name, ("sleep", 10_000))
+        for number in range(10):
+            cast(name, number)
+        answers.append(await asyncio.create_task(call(neighbours[0], ("add", 7), process.CALL_DELAY_S / 2)))
+
+    _, sender, name, neighbours = await setting(world, "local")
+    answers = []
+    await sender.run(spawn, client)
+    await world.until(lambda: answers)
+    assert answers == [[7]]

@@ -226,13 +226,32 @@ async def _look_up(
     """Return the process of a name or None, and the rest of the timeout."""
     caller = caller_in(runtime)
     if caller is not None and caller.gates:
-        await caller.pass_gates()  # first, because the name may move meanwhile
+        timeout = await _pass_gates(caller, name, timeout)  # first, because the name may move meanwhile
     began = runtime.loop.time()
     target = await name.whereis(runtime, missed, timeout)
     waited = runtime.loop.time() - began
     if timeout is not None and waited > WORTH_COUNTING:
         timeout = max(0.0, round(timeout - waited, 2))
+    if caller is not None and caller.gates:
+        timeout = await _pass_gates(caller, name, timeout)
     return target, timeout
+
+
+async def _pass_gates(caller: Process, name: ServerName, timeout: float | None) -> float | None:
+    """Return the rest of the timeout.
+
+    The process's own task is suspended for what it has sent, and its call begins afterwards, as in Erlang. Its other
+    tasks pile up meanwhile, such as one for each web request. So their wait counts, if they call entities.
+    """
+    if timeout is None or _is_running(caller, caller.pid) or not name.resolver(caller.runtime).starts_processes:
+        await caller.pass_gates()
+        return timeout
+    try:
+        rest = await caller.pass_gates(timeout)
+    except TimeoutError:
+        what = f"this node is overloaded with messages that wait to leave before a call of {address_text(name)}"
+        raise CallTimeout._unsent(TIMEOUT, what, "send less at once, or check the connections") from None
+    return timeout if rest is None or timeout - rest <= WORTH_COUNTING else round(rest, 2)
 
 
 def _begin_call(

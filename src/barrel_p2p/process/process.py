@@ -217,16 +217,25 @@ class Process(StepRunner):
         while self.gates:
             await next(iter(self.gates)).future()
 
-    async def pass_gates(self) -> None:
-        """Wait for the gates before a call. One stuck receiver must not block the calls of all tasks to all others."""
+    async def pass_gates(self, timeout: float | None = None) -> float | None:
+        """Wait for the gates before a call, and return the rest of its timeout. Raise TimeoutError if none is left.
+
+        One stuck receiver must not block the calls of all tasks to all others, nor use up their time.
+        """
+        loop = self.runtime.loop
         while self.gates:
-            gate = next(iter(self.gates))
-            timer = None if gate.blocks_calls else self.runtime.loop.call_later(CALL_DELAY_S, self._open_for_call)
+            gate, began = next(iter(self.gates)), loop.time()
+            if gate.blocks_calls:
+                async with asyncio.timeout(timeout):
+                    await gate.future()
+                timeout = None if timeout is None else max(0.0, timeout - (loop.time() - began))
+                continue
+            timer = loop.call_later(CALL_DELAY_S, self._open_for_call)
             try:
                 await gate.future()
             finally:
-                if timer is not None:
-                    timer.cancel()
+                timer.cancel()
+        return timeout
 
     def _open_for_call(self) -> None:
         for gate in list(self.gates or ()):
