@@ -308,3 +308,26 @@ async def test_a_host_that_knows_no_deadlines_gets_plain_requests(world):
     outcomes = await caller.run(offer, 30, 10_000, 1.0)
     await asyncio.sleep(5)
     assert isinstance(outcomes[-1], CallError) and begun == list(range(30))
+
+
+@both
+@pytest.mark.parametrize("trouble", ["rush", "slow call"])
+@story
+async def test_workers_that_keep_a_key_busy_are_refused_only_while_it_is_overloaded(world, place, trouble):
+    _, caller, _ = await shop(world, place)
+    end, failed_at = world.now + 40, []
+
+    async def work():
+        while world.now < end:
+            try:
+                await Product.ref("tea").price(0)
+            except CallTimeout:
+                failed_at.append(world.now)
+                await asyncio.sleep(0.2)
+
+    workers = [caller.run(work) for _ in range(10)]
+    await asyncio.sleep(2)
+    await (caller.run(offer, 180, 30) if trouble == "rush" else caller.run(Product.ref("tea", timeout=60).price, 0, 5))
+    over = world.now
+    await asyncio.gather(*workers)
+    assert not [at for at in failed_at if at > over + 5]

@@ -111,7 +111,7 @@ async def test_atomic_calls_outlast_refusals_and_run_once(world):
     _, begun, _, caller = await shop(world, 1)
     rush = caller.run(offer, lambda _: Till.ref(0).work(0.1), 300, 30)
     await asyncio.sleep(7)
-    assert not any(await caller.run(offer, lambda number: Till.ref(0).pay(number), 6, 2))
+    assert not any(await caller.run(offer, lambda number: Till.ref(0, timeout=7).pay(number), 6, 2))
     assert sum(map(is_refusal, (await rush)[210:])) > 45
     assert sorted(begun) == list(range(6))
 

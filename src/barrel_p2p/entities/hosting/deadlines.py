@@ -6,8 +6,9 @@ removes its monitor. A call is dropped if either shows that nobody waits, as Orl
 The call of a stream has no timeout, so only its monitor shows that.
 
 Dropping alone would let each call begin just before its deadline, and end after it. So an overloaded entity refuses the
-calls that have waited for more than a small share of their timeouts, as CoDel does (Nichols and Jacobson, 2012). It
-counts as overloaded from one of these signs on, until it has had some idle time:
+calls that have waited for more than half their timeouts, much as CoDel does (Nichols and Jacobson, 2012). A shorter
+limit would refuse for ever a pool of workers that keeps the entity busy, although each of its calls ends in time.
+An entity counts as overloaded from one of these signs on, until it has refused nothing for half a timeout:
 
 - A call has expired in the mailbox.
 - A call has waited for half its timeout, and the mailbox keeps growing. After a burst or a pause, it shrinks.
@@ -31,9 +32,7 @@ from barrel_p2p.process.results import NOREPLY
 from barrel_p2p.term.types import Atom, Pid
 
 SCAN_INTERVAL_S: Final = 0.05  # A mailbox that drains more quickly than this is never scanned.
-TARGET_SHARE: Final = 0.1  # An overloaded entity lets a call wait for this share of its timeout.
 SAMPLE_S: Final = 0.5  # The length of a mailbox is noted at most so often.
-CALM_S: Final = 0.5  # An overload ends after so much idle time without a refusal.
 STEADY: Final = 3  # So many samples in a row make a trend.
 
 SHED: Final = Refused(OVERLOADED)
@@ -75,9 +74,8 @@ class _Trend(Struct, gc=False):
 
 class _Overload(Struct, gc=False):
     timeout: float  # The longest one of the calls that gave a sign.
+    seen_at: float  # The last sign or refusal came then.
     patience_s: float = inf  # Callers have cancelled after so long.
-    idle_s: float = 0.0  # since the last refusal
-    idle_since: float = inf
 
 
 class Backlog:
@@ -109,41 +107,39 @@ class Backlog:
 
     def outlasts_pause(self, now: float) -> bool:
         """The mailbox is empty. Return whether the entity is still overloaded."""
-        if self._overload is None:
+        if self._current(now) is None:
             return False
         self._seen_at, self._trend = {}, _Trend(now)
-        self._overload.idle_since = min(self._overload.idle_since, now)
         return True
 
     def take(self, ref: bytes, now: float) -> float:
         """A call leaves the mailbox. Return for how long it has waited."""
-        if (overload := self._overload) is not None and overload.idle_since < inf:
-            overload.idle_s, overload.idle_since = overload.idle_s + now - overload.idle_since, inf
-            if overload.idle_s >= CALM_S:
-                self._overload = None
         return now - self._seen_at.pop(ref, now)
 
-    def verdict(self, waited: float, timeout: float, *, is_awaited: bool) -> Any:
+    def verdict(self, waited: float, timeout: float, now: float, *, is_awaited: bool) -> Any:
         """None if a call may begin. Otherwise its result: ``NOREPLY`` drops it, and ``SHED`` refuses it."""
         trend = self._trend
         trend.leavers += -0.25 if is_awaited else 1
         if not is_awaited or waited > timeout:
             if waited > timeout / 2:
-                self._mark(min(waited, timeout))
+                self._mark(min(waited, timeout), now)
             elif trend.leavings >= STEADY:
-                self._mark(timeout).patience_s = waited
+                self._mark(timeout, now).patience_s = waited
             return NOREPLY
         if trend.growths >= STEADY and waited > timeout / 2:
-            self._mark(timeout)
-        overload = self._overload
-        if overload is None or overload.timeout <= timeout / 2:
+            self._mark(timeout, now)
+        overload = self._current(now)
+        if overload is None or overload.timeout <= timeout / 2 or waited <= min(timeout, overload.patience_s) / 2:
             return None
-        if waited <= min(timeout * TARGET_SHARE, overload.patience_s / 2):
-            return None
-        overload.idle_s = 0.0
+        overload.seen_at = now
         return SHED
 
-    def _mark(self, timeout: float) -> _Overload:
-        overload = self._overload = self._overload or _Overload(timeout)
-        overload.timeout = max(overload.timeout, timeout)
+    def _current(self, now: float) -> _Overload | None:
+        if self._overload is not None and now - self._overload.seen_at > self._overload.timeout / 2:
+            self._overload = None
+        return self._overload
+
+    def _mark(self, timeout: float, now: float) -> _Overload:
+        overload = self._overload = self._current(now) or _Overload(timeout, now)
+        overload.timeout, overload.seen_at = max(overload.timeout, timeout), now
         return overload

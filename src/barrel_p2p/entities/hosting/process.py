@@ -376,8 +376,8 @@ class EntityLoop(ServerLoop):
                 _, timeout, request = request
                 waits, waited = is_awaited(self.process, from_, ref), 0.0
                 if self._backlog is not None:
-                    waited = self._backlog.take(ref, self._host.context.now())
-                    verdict = self._backlog.verdict(waited, timeout, is_awaited=waits)
+                    waited = self._backlog.take(ref, now := self._host.context.now())
+                    verdict = self._backlog.verdict(waited, timeout, now, is_awaited=waits)
                 elif not waits:
                     verdict = NOREPLY
                 if verdict is None and self._host.admission.refuses(from_[0].node, timeout, waited):
