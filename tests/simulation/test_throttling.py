@@ -191,3 +191,12 @@ async def test_a_hot_key_stays_at_its_capacity_if_its_callers_cancel(world):
     _, _, _, caller = await shop(world, 1)
     outcomes = await caller.run(offer, lambda _: asyncio.wait_for(Till.ref(0).work(0.1), 0.4), 450, 30)
     assert outcomes[150:].count(None) >= 90
+
+
+@story
+async def test_starts_do_not_crowd_out_their_calls_if_the_store_had_a_queue_before_them(world):
+    database, _, _, caller = await shop(world, 100)
+    database.request_s = 0.02  # A first call needs two requests, so 25 a second can succeed.
+    outcomes = await caller.run(offer, lambda key: Till.ref(key).add(), 2400, 120)
+    assert outcomes[1200:].count(None) >= 0.9 * 250
+    assert all(map(is_refusal, filter(None, outcomes[1200:])))

@@ -24,12 +24,19 @@ WARNING_SHARE: Final = 0.3  # Warnings begin when calls wait for so long,
 RENEWAL_SHARE: Final = 0.1  # and go on while they wait for so long.
 SHARED_SHARE: Final = 0.05  # But the calls of all keys must wait for so long.
 
+BEHIND_S: Final = 0.1  # Refusals slow the starts down at most so often.
+
 
 class Admission:
-    """The admission of calls for one kind."""
+    """The admission of calls for one kind. It calls ``behind`` now and then while it refuses calls."""
 
     def __init__(
-        self, context: ServiceContext, waits: StoreWaits, health: Health, send: Callable[[Atom, Any], None]
+        self,
+        context: ServiceContext,
+        waits: StoreWaits,
+        health: Health,
+        send: Callable[[Atom, Any], None],
+        behind: Callable[[], None],
     ) -> None:
         self._now = context.now
         self._waits = waits
@@ -37,7 +44,8 @@ class Admission:
         self._send = send
         self.lags = CallerLags(context, send)
         self._warned: dict[Atom, float] = {}  # the longest timeout of which each node was warned
-        self._warned_at = -inf
+        self._behind = behind
+        self._warned_at = self._behind_at = -inf
 
     def refuses(self, caller: Atom, timeout: float, waited: float) -> bool:
         """Whether to refuse a call that has been in its mailbox for ``waited`` seconds."""
@@ -51,7 +59,11 @@ class Admission:
         if shared > timeout * SHARED_SHARE and shared + waited > timeout * share:
             self._warn(caller, timeout, now)
         is_too_late = lag + in_store + waited > timeout
-        return is_too_late or self.lags.refuses(caller, lag, timeout, now) or self._waits.refuses(timeout, now)
+        is_refused = is_too_late or self.lags.refuses(caller, lag, timeout, now) or self._waits.refuses(timeout, now)
+        if is_refused and now - self._behind_at >= BEHIND_S:
+            self._behind_at = now
+            self._behind()
+        return is_refused
 
     def _warn(self, caller: Atom, timeout: float, now: float) -> None:
         """Timeouts that are far apart get a warning each."""

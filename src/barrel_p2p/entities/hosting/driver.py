@@ -117,7 +117,7 @@ class HostDriver(Driver):
         self._starting: dict[Hashable, _Starting] = {}
         self._fetches: dict[Hashable, asyncio.Task[None]] = {}
         self._waits = StoreWaits(context, states, self._stalled, self._store_failed)
-        self.admission = Admission(context, self._waits, self.health, send)
+        self.admission = Admission(context, self._waits, self.health, send, partial(self.tell, events.Behind()))
         self.timers = LeftTimers(context, kind, machine.views, self._timers_of, self._want, self._pass_on)
         self._active = machine.views.active
         self.left: asyncio.Future[None] = self._runtime.loop.create_future()

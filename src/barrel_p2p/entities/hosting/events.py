@@ -96,6 +96,10 @@ class Outdated(Struct, frozen=True):
     key: Key
 
 
+class Behind(Struct, frozen=True):
+    """The host refuses calls of running entities."""
+
+
 class Stalled(Struct, frozen=True):
     """Keys wait for their store. ``reasons`` says why, for each partition. ``keys`` is read only if necessary.
 
@@ -207,6 +211,7 @@ Event = (
     | Running
     | NotRunning
     | Outdated
+    | Behind
     | Stalled
     | StoreFailed
     | Idle

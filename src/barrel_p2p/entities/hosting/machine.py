@@ -136,6 +136,8 @@ class Host:
                 self._not_fetched(key)
             case events.Outdated(key):
                 self._outdated(key)
+            case events.Behind():
+                self._starts.yield_to_calls()
             case events.Stalled():
                 self._stalled(event)
             case events.StoreFailed(key, text):

@@ -92,6 +92,10 @@ class StartQueue:
         """
         self._window = min(self._window, FIRST_WINDOW)
 
+    def yield_to_calls(self) -> None:
+        """Calls are refused, so starts are in vain. If even the quickest fetch has queued, nothing else shows that."""
+        self._window = max(MIN_WINDOW, self._window / 2)
+
     def init_begun(self, key: Key, now: float) -> None:
         self._in_init[key.id] = now
 
