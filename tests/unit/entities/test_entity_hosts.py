@@ -5,10 +5,14 @@ from __future__ import annotations
 from collections import deque
 from typing import Any
 
+import pytest
+
 from barrel_p2p.entities.hosting import events
-from barrel_p2p.entities.hosting.machine import Host
+from barrel_p2p.entities.hosting.machine import END, END_SLICE, Host
+from barrel_p2p.entities.hosts.cordon import Cordon
 from barrel_p2p.entities.keys import Key, preference_list
 from barrel_p2p.entities.wire import PeerLost, SendTo
+from barrel_p2p.support.machine import TimerFired
 from barrel_p2p.term.types import Atom, Pid
 
 KEY = Key("user-42")
@@ -17,11 +21,12 @@ FIRST, SECOND, THIRD = preference_list(HOSTS, KEY.part)
 
 
 class Cluster:
-    """``running`` lists the nodes that run ``KEY``. A process ends when the test calls ``end``."""
+    """``running`` lists the nodes that run ``KEY``. Its process ends when the test calls ``end``."""
 
     def __init__(self) -> None:
         self.hosts = {name: Host(name, 1, lease_s=10.0) for name in HOSTS}
         self.running: list[Atom] = []
+        self.ended = 0
         self._events: deque[tuple[Atom, Any]] = deque()
         for name in HOSTS:
             self.see(name, *HOSTS)
@@ -29,6 +34,20 @@ class Cluster:
     def see(self, name: Atom, *hosts: Atom) -> None:
         """Let a host know who is alive."""
         self.tell(name, events.Hosts(dict.fromkeys(hosts, 1)))
+
+    def cordon(self, *cordoned: Atom) -> None:
+        for name in HOSTS:
+            self.tell(name, events.Hosts(dict.fromkeys(HOSTS, 1), cordon=Cordon(frozenset(cordoned))))
+
+    def next_slice(self, name: Atom) -> int:
+        """How many processes a host ends in its next turn."""
+        before = self.ended
+        self.tell(name, TimerFired(END))
+        return self.ended - before
+
+    def fill(self, name: Atom) -> None:
+        for number in range(600):
+            self.tell(name, events.Find(Key(number), name))
 
     def lose(self, name: Atom, peer: Atom) -> None:
         """Let a host see the death of another one."""
@@ -55,6 +74,9 @@ class Cluster:
                 self._events.append((name, events.Running(key, _pid(name))))
             case events.Fetch(key):
                 self._events.append((name, events.Fetched(key)))
+            case events.End(key) if key.id != KEY.id:
+                self.ended += 1
+                self._events.append((name, events.Ended(key, _pid(name))))
 
 
 def _pid(node: Atom) -> Pid:
@@ -96,3 +118,48 @@ def test_hosts_without_a_lease_keep_their_keys_while_they_answer() -> None:
         cluster.tell(SECOND, PeerLost(peer))
     cluster.tell(SECOND, events.Find(KEY, SECOND))
     assert cluster.running == [FIRST, SECOND], "it is alone"
+
+
+def after_a_cordon() -> Cluster:
+    """The first host has run all keys, and the others have just returned."""
+    cluster = Cluster()
+    cluster.cordon(SECOND, THIRD)
+    cluster.fill(FIRST)
+    cluster.cordon()
+    return cluster
+
+
+def test_keys_return_after_a_cordon_one_in_each_turn() -> None:
+    cluster = after_a_cordon()
+    moving = len(cluster.hosts[FIRST].views.moving())
+    assert moving > 300
+    assert [cluster.next_slice(FIRST) for _ in range(moving)] == [1] * moving
+    assert not cluster.hosts[FIRST].views.moving()
+
+
+@pytest.mark.parametrize("reason", [events.Behind(), events.Leave()], ids=["overload", "stop"])
+def test_keys_return_quickly_if_their_host_has_to_get_rid_of_them(reason) -> None:
+    cluster = after_a_cordon()
+    cluster.tell(FIRST, reason)
+    assert cluster.next_slice(FIRST) == END_SLICE
+
+
+def test_a_cordoned_host_gives_its_keys_away_quickly() -> None:
+    cluster = Cluster()
+    cluster.fill(FIRST)
+    cluster.cordon(FIRST, SECOND)
+    assert cluster.next_slice(FIRST) == END_SLICE
+    cluster.cordon(FIRST)
+    assert cluster.next_slice(FIRST) == END_SLICE
+
+
+def test_keys_that_may_run_twice_after_a_partition_move_quickly_even_if_a_cordon_ends() -> None:
+    cluster = Cluster()
+    cluster.lose(FIRST, SECOND)
+    cluster.see(FIRST, FIRST)
+    cluster.tell(FIRST, PeerLost(THIRD))
+    cluster.fill(FIRST)
+    cluster.cordon(THIRD)
+    assert cluster.next_slice(FIRST) == END_SLICE
+    cluster.cordon()
+    assert cluster.next_slice(FIRST) == END_SLICE

@@ -116,6 +116,7 @@ class Host:
         self._chores: deque[Iterator[None]] = deque()  # Each step deals with one key.
         self._is_resting = False  # A slice is used up, and the timer ``GO_ON`` runs.
         self._to_end: list[Hashable] = []  # These keys move, but their processes were not asked to end yet.
+        self._end_slice = END_SLICE  # So many of them are asked in one turn.
         self._ending = 0  # So many processes were asked to end or killed.
         self._callers: dict[Atom, bool] = {node: True}  # These nodes have asked. True: with ``find_all``.
         self._late_at: dict[Atom, float] = {}  # A question of each of these nodes was refused for its lag then.
@@ -138,6 +139,7 @@ class Host:
                 self._outdated(key)
             case events.Behind():
                 self._starts.yield_to_calls()
+                self._end_slice = END_SLICE  # Each key that leaves helps.
             case events.Stalled():
                 self._stalled(event)
             case events.StoreFailed(key, text):
@@ -446,7 +448,7 @@ class Host:
         process.is_ending = True
 
     def _end_moving(self) -> None:
-        for _ in range(min(END_SLICE, len(self._to_end))):
+        for _ in range(min(self._end_slice, len(self._to_end))):
             process = self._processes.get(self._to_end.pop())
             if process is not None and process.pid is not None and self.views.is_moving(process.key):
                 process.lives_on = True
@@ -521,10 +523,21 @@ class Host:
     def _enter(self, view: NewView | None) -> None:
         if view is None:
             return
+        self._choose_pace(view)
         self._hand_over()
         self._for_each(view.orphans, self._term_freed)
         self.views.announce()
         self._check_barrier()
+
+    def _choose_pace(self, view: NewView) -> None:
+        """Nobody waits for keys to return after a cordon, so they move one in each turn of the event loop.
+
+        The turns of a busy host are long. So this move takes the time that calls leave, and doesn't make them late.
+        """
+        if not view.ends_cordon or self._node not in self.views.active:
+            self._end_slice = END_SLICE
+        elif not self._to_end:
+            self._end_slice = 1
 
     def _hand_over(self) -> None:
         """Give up the keys that others own now."""

@@ -107,6 +107,7 @@ class NewView(Struct, frozen=True):
     """
 
     orphans: list[Any]  # The keys with these terms are ours, and their last hosts have left the view or are silent.
+    ends_cordon: bool = False  # Cordoned hosts have returned, and nothing else has changed. So no key runs twice.
 
 
 def tick_period(quorum: int | None, lease_s: float) -> float:
@@ -215,6 +216,8 @@ class Views:
         return peer is not None and peer.leaves and peer.creation == creation
 
     def _enter(self, members: tuple[tuple[Atom, int, bool], ...]) -> NewView:
+        changes = set(members) - set(self.members)
+        ends_cordon = set(self.members) - set(members) == {(node, creation, True) for node, creation, _ in changes}
         self.members = members
         self.number += 1
         self.digest = key_hash(term_key(members))
@@ -235,7 +238,7 @@ class Views:
             peer = self.peers.setdefault(node, _Peer(creation))
             if peer.digest == self.digest:
                 peer.held = peer.told.copy()
-        return NewView(orphans)
+        return NewView(orphans, ends_cordon)
 
     def leave(self) -> NewView | None:
         self.leaves = True
