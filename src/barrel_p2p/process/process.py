@@ -518,7 +518,7 @@ class Gate:
         self.send_probe: Callable[[list[Pid]], None] | None = None
         self.blocks_calls = True
         self._held: dict[Process, None] = {}
-        self._futures: list[asyncio.Future[None]] = []
+        self._futures: dict[asyncio.Future[None], None] = {}
 
     def hold(self, process: Process) -> None:
         """Close the gate and hold ``process``. Only ``Process.suspend`` calls this."""
@@ -535,7 +535,7 @@ class Gate:
         held, self._held = self._held, {}
         for process in held:
             process.released(self)
-        futures, self._futures = self._futures, []
+        futures, self._futures = self._futures, {}
         for future in futures:
             if not future.done():
                 future.set_result(None)
@@ -544,7 +544,8 @@ class Gate:
         """A future that is done once the gate opens. Each waiter needs its own."""
         future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         if self.closed:
-            self._futures.append(future)
+            self._futures[future] = None
+            future.add_done_callback(lambda done: self._futures.pop(done, None))  # Its waiter may time out.
         else:
             future.set_result(None)
         return future

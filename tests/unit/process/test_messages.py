@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import weakref
 from typing import Any
 
 import pytest
@@ -435,3 +436,16 @@ async def test_gates_hold_a_process_at_any_await_point(as_process: None) -> None
     await asyncio.sleep(0.01)
     exit(pid, "kill")
     assert (await receive(timeout=1))[4] == "killed"
+
+
+async def test_a_closed_gate_forgets_the_waiters_that_have_left():
+    gate = Gate()
+    gate.closed = True
+    staying, leaving = gate.future(), gate.future()
+    left = weakref.ref(leaving)
+    leaving.cancel()
+    del leaving
+    await asyncio.sleep(0)
+    assert left() is None
+    gate.open()
+    await staying
