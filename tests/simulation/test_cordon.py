@@ -250,3 +250,35 @@ async def test_a_save_does_not_wait_behind_the_messages_of_users(world):
     began = world.now
     await owner.run(call, entity(KIND, KEYS[0]), "save", 60)
     assert world.now - began < 1, "the messages before it take ten simulated seconds"
+
+
+@story
+async def test_repeating_reminders_go_on_while_their_entities_wait_to_return(world):
+    class Ticker(Counter):
+        async def init(self, key, state=None):
+            self.key, self.count = key, 0
+
+        async def handle_call(self, request, from_):
+            if request == "save":
+                await self.remind_after("tick", 1)
+
+        async def handle_reminder(self, name):
+            ticked_at[self.key] = world.now
+            await self.remind_after("tick", 1)
+
+    ticked_at = {}
+    one, other, third = hosts = await world.cluster(3, lambda node: node.entities.register(KIND, Ticker))
+    await world.until(lambda: is_settled(hosts, KIND))
+    world.cut(one, other)
+    await counts(hosts)
+    await world.until(lambda: set(owners(third)) == {third.name}, RECOVERY)
+    await asyncio.gather(*(count(third, number, "keep") for number in range(300)))
+    for key in KEYS:  # Keys return in the order of their partitions, so some of these wait for long.
+        await count(third, key, "save")
+    world.heal()
+    await world.until(lambda: set(owners(third)) != {third.name}, 30)
+    for _ in range(100):
+        third.block(0.1)
+        await asyncio.sleep(0.101)
+        assert world.now - min(ticked_at.values()) < 4
+    assert len(third.node.entities.running(KIND)) > 130, "the return is still under way"

@@ -117,7 +117,7 @@ class Alarms:
             self._add(row, due_ms)
 
     def _add(self, row: bytes, due_ms: int) -> None:
-        if not self._is_on or due_ms > self._horizon_ms() or not self._views.may_start[row[0]]:
+        if not self._is_on or due_ms > self._horizon_ms() or not self._is_ours(row):
             return
         if due_ms < self._times.get(row, due_ms + 1):
             self._times[row] = due_ms
@@ -128,6 +128,10 @@ class Alarms:
                 heappush(self._heap, (due_ms, row))
             if self._heap[0][0] == due_ms:
                 self._set_timer()
+
+    def _is_ours(self, row: bytes) -> bool:
+        """While keys of a partition wait here for their move, only this host learns of the reminders that they set."""
+        return self._views.may_start[row[0]] or bool(self._views.started[row[0]])
 
     def _horizon_ms(self) -> int:
         calendar = self._context.calendar
@@ -142,7 +146,7 @@ class Alarms:
         if self._is_on:
             if self._searching is not None:
                 self._searching.cancel()
-            self._failures = {row: names for row, names in self._failures.items() if self._views.may_start[row[0]]}
+            self._failures = {row: names for row, names in self._failures.items() if self._is_ours(row)}
             self._is_first_search = True
             self._searching = start_task(self._search_regularly(), self._context.runtime.loop, context=Context())
 
@@ -200,7 +204,7 @@ class Alarms:
             del self._times[row]
             if row in self._ringing:
                 self._deferred[row] = due_ms
-            elif self._views.may_start[row[0]]:
+            elif self._is_ours(row):
                 self._ringing[row] = start_task(self._ring(row), self._context.runtime.loop, context=Context())
                 self._new.add(row)
                 self._timers.start(row, SLOW_S, self._make_way, row)
