@@ -5,6 +5,7 @@ import asyncio
 import pytest
 
 from barrel_p2p import CallTimeout, Entity, method
+from barrel_p2p.net.inbox import Inbox
 from barrel_p2p.storage.contract import Claim, Store
 from harness.stories import story
 
@@ -190,7 +191,7 @@ async def test_hot_keys_that_share_nothing_cost_other_keys_nothing(world):
 async def test_a_hot_key_stays_at_its_capacity_if_its_callers_cancel(world):
     _, _, _, caller = await shop(world, 1)
     outcomes = await caller.run(offer, lambda _: asyncio.wait_for(Till.ref(0).work(0.1), 0.4), 450, 30)
-    assert outcomes[150:].count(None) >= 90
+    assert outcomes[150:].count(None) >= 85, "it loses a few calls to find out whether they still cancel"
 
 
 @story
@@ -200,3 +201,51 @@ async def test_starts_do_not_crowd_out_their_calls_if_the_store_had_a_queue_befo
     outcomes = await caller.run(offer, lambda key: Till.ref(key).add(), 2400, 120)
     assert outcomes[1200:].count(None) >= 0.9 * 250
     assert all(map(is_refusal, filter(None, outcomes[1200:])))
+
+
+@pytest.mark.parametrize("rate", [2, 10])
+@pytest.mark.parametrize("seconds", [1.5, 2.0, 2.4, 3.0, 4.0])
+@story
+async def test_a_hot_key_stays_at_its_capacity_if_each_call_takes_much_of_its_timeout(world, seconds, rate):
+    _, _, _, caller = await shop(world, 1)
+    outcomes = await caller.run(offer, lambda _: Till.ref(0).work(seconds), 80 * rate, rate)
+    assert outcomes[20 * rate :].count(None) >= 0.8 * 60 / seconds
+
+
+@story
+async def test_refusals_end_after_the_callers_that_cancel_have_left(world):
+    _, _, _, caller = await shop(world, 1)
+    end, failed_at = world.now + 40, []
+
+    async def work():
+        while world.now < end:
+            try:
+                await Till.ref(0).work(0.1)
+            except CallTimeout:
+                failed_at.append(world.now)
+                await asyncio.sleep(1)
+
+    workers = [caller.run(work) for _ in range(10)]
+    await caller.run(offer, lambda _: asyncio.wait_for(Till.ref(0).work(0.1), 0.4), 180, 30)
+    over = world.now
+    await asyncio.gather(*workers)
+    assert failed_at and max(failed_at) < over + 5
+
+
+@story
+async def test_the_slow_link_of_one_caller_costs_the_starts_of_another_nothing(world):
+    database, _, host, near, far = await shop(world, 5, callers=2)
+    database.latency_s = 0.5
+    world.link(far, host).bandwidth = 4_000
+    of_far = far.run(offer, lambda number: Till.ref(number % 5).work(0), 3000, 100)
+    assert not any(await near.run(offer, lambda number: Till.ref(100 + number).add(), 3000, 100))
+    assert any(map(is_refusal, await of_far))
+
+
+@story
+async def test_a_node_that_reads_its_answers_late_names_itself_as_the_cause(world, monkeypatch):
+    database, _, host, caller = await shop(world, 1)
+    database.latency_s = 60
+    monkeypatch.setattr(Inbox, "lag_s", lambda _: 3.0)  # The simulator has no CPU that could fall behind.
+    with pytest.raises(CallTimeout, match=f"not sent: this node is overloaded, and reads the answers of {host.name}"):
+        await caller.run(Till.ref(1).add)

@@ -28,7 +28,7 @@ BEHIND_S: Final = 0.1  # Refusals slow the starts down at most so often.
 
 
 class Admission:
-    """The admission of calls for one kind. It calls ``behind`` now and then while it refuses calls."""
+    """The admission of calls for one kind. While it refuses calls, it tells ``behind`` whether the store queues."""
 
     def __init__(
         self,
@@ -36,7 +36,7 @@ class Admission:
         waits: StoreWaits,
         health: Health,
         send: Callable[[Atom, Any], None],
-        behind: Callable[[], None],
+        behind: Callable[[bool], None],
     ) -> None:
         self._now = context.now
         self._waits = waits
@@ -62,7 +62,7 @@ class Admission:
         is_refused = is_too_late or self.lags.refuses(caller, lag, timeout, now) or self._waits.refuses(timeout, now)
         if is_refused and now - self._behind_at >= BEHIND_S:
             self._behind_at = now
-            self._behind()
+            self._behind(in_store > timeout * SHARED_SHARE)
         return is_refused
 
     def _warn(self, caller: Atom, timeout: float, now: float) -> None:

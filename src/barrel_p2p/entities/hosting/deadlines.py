@@ -8,11 +8,13 @@ The call of a stream has no timeout, so only its monitor shows that.
 Dropping alone would let each call begin just before its deadline, and end after it. So an overloaded entity refuses the
 calls that have waited for more than half their timeouts, much as CoDel does (Nichols and Jacobson, 2012). A shorter
 limit would refuse for ever a pool of workers that keeps the entity busy, although each of its calls ends in time.
+If its methods are slow, it also refuses the calls that might end too late. It can't see when they arrived.
 An entity counts as overloaded from one of these signs on, until it has refused nothing for half a timeout:
 
 - A call has expired in the mailbox.
 - A call has waited for half its timeout, and the mailbox keeps growing. After a burst or a pause, it shrinks.
-- Callers keep cancelling the calls in the mailbox. They have less patience than their timeouts say.
+- Callers keep cancelling the calls in the mailbox. They have less patience than their timeouts say. That patience
+  expires unless they cancel again, because refusals can't show whether such callers have left.
 
 Calls with at least twice the timeout of those that gave the sign only wait.
 """
@@ -34,6 +36,7 @@ from barrel_p2p.term.types import Atom, Pid
 SCAN_INTERVAL_S: Final = 0.05  # A mailbox that drains more quickly than this is never scanned.
 SAMPLE_S: Final = 0.5  # The length of a mailbox is noted at most so often.
 STEADY: Final = 3  # So many samples in a row make a trend.
+PATIENCE_SHARE: Final = 0.8  # The patience of callers that cancel counts for this share of their timeout.
 
 SHED: Final = Refused(OVERLOADED)
 
@@ -76,12 +79,13 @@ class _Overload(Struct, gc=False):
     timeout: float  # The longest one of the calls that gave a sign.
     seen_at: float  # The last sign or refusal came then.
     patience_s: float = inf  # Callers have cancelled after so long.
+    cancelled_at: float = -inf
 
 
 class Backlog:
     """How long the calls in one mailbox have waited. It exists only while there are messages, or an overload."""
 
-    __slots__ = ("_arrivals", "_overload", "_scanned_at", "_seen_at", "_trend")
+    __slots__ = ("_arrivals", "_began_at", "_last_s", "_overload", "_pace_s", "_scanned_at", "_seen_at", "_trend")
 
     def __init__(self, now: float) -> None:
         self._seen_at: dict[bytes, float] = {}  # by the reference of the call
@@ -89,9 +93,13 @@ class Backlog:
         self._arrivals = 0  # The process had got so many messages at the last scan.
         self._trend = _Trend(now)
         self._overload: _Overload | None = None
+        self._began_at: float | None = None  # of the call that runs
+        self._last_s = 0.0  # The last call has taken so long.
+        self._pace_s = 0.0  # The last two have each taken at least so long, and the next one has waited for them.
 
     def scan(self, process: Process, now: float) -> None:
         """Note the calls that have arrived since the last scan."""
+        self._call_ended(now)
         if now - self._scanned_at < SCAN_INTERVAL_S:
             return
         self._trend.sample(len(process.mailbox), now)
@@ -107,10 +115,16 @@ class Backlog:
 
     def outlasts_pause(self, now: float) -> bool:
         """The mailbox is empty. Return whether the entity is still overloaded."""
+        self._call_ended(now)
         if self._current(now) is None:
             return False
-        self._seen_at, self._trend = {}, _Trend(now)
+        self._seen_at, self._trend, self._pace_s = {}, _Trend(now), 0.0
         return True
+
+    def _call_ended(self, now: float) -> None:
+        if self._began_at is not None:
+            took, self._began_at = now - self._began_at, None
+            self._pace_s, self._last_s = min(took, self._last_s), took
 
     def take(self, ref: bytes, now: float) -> float:
         """A call leaves the mailbox. Return for how long it has waited."""
@@ -125,17 +139,26 @@ class Backlog:
                 self._mark(min(waited, timeout), now)
             elif trend.leavings >= STEADY:
                 self._mark(timeout, now).patience_s = waited
+            if self._overload is not None and waited >= self._overload.patience_s / 2:
+                self._overload.cancelled_at = now
             return NOREPLY
         if trend.growths >= STEADY and waited > timeout / 2:
             self._mark(timeout, now)
         overload = self._current(now)
-        if overload is None or overload.timeout <= timeout / 2 or waited <= min(timeout, overload.patience_s) / 2:
+        if overload is None or overload.timeout <= timeout / 2 or waited <= self._longest_wait(overload, timeout, now):
+            self._began_at = now
             return None
         overload.seen_at = now
         return SHED
 
+    def _longest_wait(self, overload: _Overload, timeout: float, now: float) -> float:
+        """A call may have waited unseen for one call before it, and takes as long itself."""
+        is_hasty = now - overload.cancelled_at <= timeout * PATIENCE_SHARE
+        patience = min(timeout, overload.patience_s) if is_hasty else timeout
+        return min(patience / 2, timeout - 2 * self._pace_s)
+
     def _current(self, now: float) -> _Overload | None:
-        if self._overload is not None and now - self._overload.seen_at > self._overload.timeout / 2:
+        if self._overload is not None and now - self._overload.seen_at > self._overload.timeout / 2 + self._last_s:
             self._overload = None
         return self._overload
 

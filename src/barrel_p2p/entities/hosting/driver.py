@@ -117,7 +117,7 @@ class HostDriver(Driver):
         self._starting: dict[Hashable, _Starting] = {}
         self._fetches: dict[Hashable, asyncio.Task[None]] = {}
         self._waits = StoreWaits(context, states, self._stalled, self._store_failed)
-        self.admission = Admission(context, self._waits, self.health, send, partial(self.tell, events.Behind()))
+        self.admission = Admission(context, self._waits, self.health, send, self._behind)
         self.timers = LeftTimers(context, kind, machine.views, self._timers_of, self._want, self._pass_on)
         self._active = machine.views.active
         self.left: asyncio.Future[None] = self._runtime.loop.create_future()
@@ -348,6 +348,9 @@ class HostDriver(Driver):
     def _stalled(self, reasons: dict[int, str]) -> None:
         self.tell(events.Stalled(reasons, self._waits.stalled_keys(), self._waits.is_slow()))
         self.store_probe.stalled(next(iter(reasons)))
+
+    def _behind(self, store_queues: bool) -> None:
+        self.tell(events.Behind(store_queues))
 
     def _store_failed(self, key: Key, text: str) -> None:
         self.tell(events.StoreFailed(key, text))

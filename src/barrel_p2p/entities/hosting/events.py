@@ -97,7 +97,9 @@ class Outdated(Struct, frozen=True):
 
 
 class Behind(Struct, frozen=True):
-    """The host refuses calls of running entities."""
+    """The host refuses calls of running entities. Unless they queue for the store, one slow link may be the cause."""
+
+    store_queues: bool
 
 
 class Stalled(Struct, frozen=True):

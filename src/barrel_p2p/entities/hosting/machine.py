@@ -137,8 +137,9 @@ class Host:
                 self._not_fetched(key)
             case events.Outdated(key):
                 self._outdated(key)
-            case events.Behind():
-                self._starts.yield_to_calls()
+            case events.Behind(store_queues):
+                if store_queues:
+                    self._starts.yield_to_calls()
                 self._end_slice = END_SLICE  # Each key that leaves helps.
             case events.Stalled():
                 self._stalled(event)
@@ -530,7 +531,7 @@ class Host:
         self._check_barrier()
 
     def _choose_pace(self, view: NewView) -> None:
-        """Nobody waits for keys to return after a cordon, so they move one in each turn of the event loop.
+        """After a cordon, keys serve as well here as at their owners. So one returns in each turn of the event loop.
 
         The turns of a busy host are long. So this move takes the time that calls leave, and doesn't make them late.
         """

@@ -57,6 +57,7 @@ FINISH_S: Final = 2.0  # A stopping node waits so long while no entity of its me
 POLL_INTERVAL_S: Final = 0.02  # A stopping node checks so often whether these messages have left.
 ALIVE_S: Final = 1.0  # A host doesn't hang if it was heard within this time.
 REFUSAL_S: Final = 0.002  # A refusal by this node takes so long, or a caller that retries at once would block the loop.
+OWN_FAULT_SHARE: Final = 0.25  # A timeout is this node's fault if it reads answers late by this share of it.
 MAX_LOGGED: Final = 10  # So many lost messages are logged one by one.
 
 Send = Callable[[str, Atom, Any], None]
@@ -159,9 +160,8 @@ class Router(Driver, Resolver):
         except CallTimeout:  # The host has refused.
             raise
         except TimeoutError:
-            why = self._routes.unavailable_reason(kind, known, self._context.now())
-            error, text = StateUnavailable if why else CallTimeout, f"entity({kind!r}, {known!r}) didn't run"
-            raise error._unsent(TIMEOUT, f"{text} within {timeout} s", why or self._why_not(kind, known)) from None
+            assert timeout is not None
+            raise self._not_found(kind, known, timeout) from None
         finally:
             if not found.done() or found.cancelled():
                 self.tell(routes.Dropped(kind, known, found))
@@ -183,8 +183,20 @@ class Router(Driver, Resolver):
         channel = self._context.channel(node)
         return node == self._runtime.name if channel is None else Feature.DEADLINES not in channel.lacks
 
-    def _why_not(self, kind: str, key: Key) -> str:
-        owner = self._owner(kind, key.part, None)
+    def _lag_s(self, node: Atom) -> float:
+        channel = self._context.channel(node)
+        return 0.0 if channel is None else channel.connection.lag_s()
+
+    def _not_found(self, kind: str, key: Key, timeout: float) -> CallTimeout:
+        what, owner = f"entity({kind!r}, {key!r}) didn't run within {timeout} s", self._owner(kind, key.part, None)
+        if owner is not None and (lag := self._lag_s(owner)) > timeout * OWN_FAULT_SHARE:
+            why = f"this node is overloaded, and reads the answers of {owner} {lag:.1f} s late. Call less at once"
+            return CallTimeout._unsent(TIMEOUT, what, why)
+        if reason := self._routes.unavailable_reason(kind, key, self._context.now()):
+            return StateUnavailable._unsent(TIMEOUT, what, reason)
+        return CallTimeout._unsent(TIMEOUT, what, self._why_not(kind, owner))
+
+    def _why_not(self, kind: str, owner: Atom | None) -> str:
         if owner is not None:
             return f"{owner} has not started it yet; its init may be slow, or it waits for a dead node or a quorum"
         text = f"no living node hosts {kind!r}: call node.entities.register on one, or on as many as its quorum"
@@ -283,8 +295,7 @@ class Router(Driver, Resolver):
         elif checked is not None and checked[0] == BUSY:
             self._throttle.warned(kind, peer, *checked[1:])
         elif checked is not None:
-            channel = self._context.channel(peer)
-            self.tell(routes.Told(peer, kind, checked, 0.0 if channel is None else channel.connection.lag_s()))
+            self.tell(routes.Told(peer, kind, checked, self._lag_s(peer)))
 
     def peer_lost(self, peer: Atom) -> None:
         self._heard_at.pop(peer, None)

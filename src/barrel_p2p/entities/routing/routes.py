@@ -294,6 +294,9 @@ class Routes(TableMachine[Event, Action]):
 
     def _told(self, event: Told) -> None:
         what, subject, detail = event.message
+        window = self._windows.get((event.kind, event.peer)) if event.lag else None
+        if window is not None and event.lag > window.timeout * LATE_SHARE and window.is_bounded(self._now):
+            window.bound(window.size, window.timeout, self._now)  # even if the callers of this answer have left
         if what == STALLED:
             self._stalls[event.kind, event.peer] = _Stall(self._now + REASON_TTL_S, subject, detail)
             self._keep_ticking()
