@@ -8,13 +8,14 @@ The call of a stream has no timeout, so only its monitor shows that.
 Dropping alone would let each call begin just before its deadline, and end after it. So an overloaded entity refuses the
 calls that have waited for more than half their timeouts, much as CoDel does (Nichols and Jacobson, 2012). A shorter
 limit would refuse for ever a pool of workers that keeps the entity busy, although each of its calls ends in time.
-If its methods are slow, it also refuses the calls that might end too late. It can't see when they arrived.
-An entity counts as overloaded from one of these signs on, until it has refused nothing for half a timeout:
+A call that arrives during a slow method waits unseen. So the entity also refuses the calls that might end too late.
+
+An entity counts as overloaded from one of these signs on, until it has refused nothing for half a timeout and one call:
 
 - A call has expired in the mailbox.
 - A call has waited for half its timeout, and the mailbox keeps growing. After a burst or a pause, it shrinks.
-- Callers keep cancelling the calls in the mailbox. They have less patience than their timeouts say. That patience
-  expires unless they cancel again, because refusals can't show whether such callers have left.
+- Callers keep cancelling the calls in the mailbox. They have less patience than their timeouts say. The entity
+  forgets this unless they cancel again. While it refuses them, it can't see whether they have left.
 
 Calls with at least twice the timeout of those that gave the sign only wait.
 """

@@ -533,7 +533,7 @@ class Host:
     def _choose_pace(self, view: NewView) -> None:
         """After a cordon, keys serve as well here as at their owners. So one returns in each turn of the event loop.
 
-        The turns of a busy host are long. So this move takes the time that calls leave, and doesn't make them late.
+        The turns of a busy host are long. So the more calls it has, the more slowly its keys return.
         """
         if not view.ends_cordon or self._node not in self.views.active:
             self._end_slice = END_SLICE
