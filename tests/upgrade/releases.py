@@ -18,7 +18,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 #: Every release, the oldest first. ``docs/how-to/upgrade.md`` has their version numbers.
-COMMITS = ("66c94ce", "88e6931", "3a78c804")
+COMMITS = ("66c94ce", "88e6931", "3a78c804", "40af53f0")
 
 ROOT = Path(__file__).resolve().parents[2]
 CACHE = Path(os.environ.get("TEST_RELEASES") or ROOT / ".cache" / "releases").resolve()

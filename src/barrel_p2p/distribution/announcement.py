@@ -84,7 +84,7 @@ class Announcement(Struct, frozen=True, omit_defaults=True):
 
 
 #: Each release raises ``newest``, so that a later release can refuse its predecessors without refusing it.
-OURS: Final = Announcement(__version__, oldest=1, newest=3, features=frozenset(feature.value for feature in Feature))
+OURS: Final = Announcement(__version__, oldest=1, newest=4, features=frozenset(feature.value for feature in Feature))
 
 #: A Python node that announces nothing. It is let in with a warning, but shares no entities and no topics.
 SILENT: Final = Announcement(
