@@ -20,6 +20,7 @@ from barrel_p2p.node.node_options import NodeOptions
 from barrel_p2p.process.call import call, cast
 from barrel_p2p.process.current import current
 from barrel_p2p.support.threads import make_way
+from barrel_p2p.support.waiting import wait_until
 
 __all__ = ["Client", "client"]
 
@@ -228,11 +229,7 @@ class _NodeThread(threading.Thread):
 
 async def _await_cluster(node: Node) -> None:
     """A node joins in the background. Its first use may be its only one, and must find the other nodes."""
-    try:
-        async with asyncio.timeout(JOIN_S):
-            while not node.ready:  # noqa: ASYNC110 - readiness has no event
-                await asyncio.sleep(POLL_INTERVAL_S)
-    except TimeoutError:
+    if not await wait_until(lambda: node.ready, POLL_INTERVAL_S, JOIN_S):
         log.warning("%s has not joined its cluster yet, so other nodes may miss its messages", node.name)
     await await_services_and_groups(node)
 

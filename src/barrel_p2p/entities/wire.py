@@ -36,6 +36,7 @@ from typing import Any, Final
 from msgspec import Struct
 
 from barrel_p2p.entities.keys import Key
+from barrel_p2p.support.slices import batched
 from barrel_p2p.term.keys import term_key
 from barrel_p2p.term.types import Atom, Pid
 
@@ -87,9 +88,9 @@ def is_long_view(message: Any) -> bool:
 def read_long_view(message: tuple[Any, ...], then: Callable[[Any], None]) -> Iterator[None]:
     """Read the keys of a view in steps. ``then`` gets the message, unless it is malformed."""
     terms = _Terms()
-    for first in range(0, len(message[-1]), TERMS_AT_ONCE):
+    for batch in batched(message[-1], TERMS_AT_ONCE):
         try:
-            terms.update(_terms(message[-1][first : first + TERMS_AT_ONCE]))
+            terms.update(_terms(batch))
         except (ValueError, TypeError, RecursionError):
             return
         yield

@@ -16,8 +16,9 @@ from barrel_p2p.groups.pg import GroupList
 from barrel_p2p.groups.scope import Scope
 from barrel_p2p.membership.service import Membership
 from barrel_p2p.process.signals import Monitor
-from barrel_p2p.replication.service import Replication, in_steps
+from barrel_p2p.replication.service import Replication
 from barrel_p2p.replication.wire import delta_slices
+from barrel_p2p.support.slices import in_slices
 from barrel_p2p.term.keys import term_key
 from barrel_p2p.term.types import Atom, Pid
 
@@ -141,7 +142,7 @@ class GroupsService(NodeService):
     async def withdraw(self) -> bool:
         """Let all processes of this node leave, because it stops. Return whether there were any."""
         ours = list(self._ours)
-        async for pids in in_steps(ours, LEAVING_AT_ONCE):
+        async for pids in in_slices(ours, LEAVING_AT_ONCE):
             living = [pid for pid in pids if pid in self._ours]
             for pid in living:
                 self._runtime.end_monitor(self._ours[pid].monitor)

@@ -30,6 +30,7 @@ from barrel_p2p.replication.entry import Entry
 from barrel_p2p.replication.map_state import MapState
 from barrel_p2p.replication.wire import delta_term
 from barrel_p2p.support.clock import Timer
+from barrel_p2p.support.slices import batched
 from barrel_p2p.term.keys import key_bytes, term_key
 
 log = logging.getLogger("barrel_p2p.maps")
@@ -125,9 +126,10 @@ class MapFile:
         # No write would ever replace a damaged row with an old id. The new vector doesn't cover what it held.
         yield Step(delete=self._store.damaged, notes=[(VECTOR_NOTE, self._vector())])
         find = self._state.map.find
-        for rows in _in_parts(misplaced):  # all deletions come first, so that none hits a row that has just moved
+        # All deletions come first, so that none hits a row that has just moved.
+        for rows in batched(misplaced, ROWS_AT_ONCE):
             yield Step(delete=[row for row in rows if find(misplaced[row]) is not None])
-        for indices in _in_parts(misplaced.values()):
+        for indices in batched(misplaced.values(), ROWS_AT_ONCE):
             yield Step([self._row(entry) for entry in map(find, indices) if entry is not None])
 
     def _begin_anew(self, error: StoreError) -> None:
@@ -244,9 +246,3 @@ class MapFile:
                 return
             self._begin_anew(error)
             self._store.close()
-
-
-def _in_parts(items: Iterable[Any]) -> Iterator[list[Any]]:
-    rest = iter(items)
-    while part := list(islice(rest, ROWS_AT_ONCE)):
-        yield part

@@ -21,9 +21,10 @@ from barrel_p2p.process.threads import loop_only
 from barrel_p2p.replication.entry import Entry
 from barrel_p2p.replication.map_state import Announce, Commit, MapState, Put, Remove
 from barrel_p2p.replication.ormap import Change
-from barrel_p2p.replication.service import Replication, in_steps
+from barrel_p2p.replication.service import Replication
 from barrel_p2p.replication.syncing import catch_up
 from barrel_p2p.replication.wire import PART_ENTRIES, delta_slices
+from barrel_p2p.support.slices import in_slices
 from barrel_p2p.term.keys import term_key
 from barrel_p2p.term.types import Atom, Pid, Port, Reference
 
@@ -194,12 +195,12 @@ class ReplicatedMap(MutableMapping[Any, Any]):
 
         Other tasks can read and write the map between two steps. Errors are those of ``update``.
         """
-        async for step in in_steps(dict(*others, **more).items(), STEP):
+        async for step in in_slices(dict(*others, **more).items(), STEP):
             self.update(step)
 
     async def aclear(self) -> None:
         """Do the same as ``clear`` in steps. Keys that others put meanwhile stay."""
-        async for step in in_steps(list(self._view.values()), STEP):
+        async for step in in_slices(list(self._view.values()), STEP):
             self._remove(step)
 
     def _remove(self, entries: Iterable[Entry]) -> None:

@@ -26,7 +26,7 @@ from barrel_p2p.membership.service import Membership
 from barrel_p2p.net.quic_connection import QuicConnection
 from barrel_p2p.net.quic_stream import ByteStream
 from barrel_p2p.support.clock import Timers
-from barrel_p2p.support.tasks import start_task
+from barrel_p2p.support.tasks import cancel_and_wait, start_task
 from barrel_p2p.term.types import Atom, Pid
 
 log = logging.getLogger("barrel_p2p.connect")
@@ -52,10 +52,7 @@ class ErlangChannels(PeerListener, NodeService):
 
     async def stop(self) -> None:
         self._dials.close()
-        holds = list(self._holds.values())
-        for hold in holds:
-            hold.cancel()
-        await asyncio.gather(*holds, return_exceptions=True)
+        await cancel_and_wait(*self._holds.values())
 
     # --- dialling -----------------------------------------------------------------------------------------------------
 

@@ -13,6 +13,7 @@ from barrel_p2p.net.connection import Batch, CloseReason, Connection, Handler
 from barrel_p2p.net.inbox import Inbox
 from barrel_p2p.net.quic_stream import ByteStream
 from barrel_p2p.net.transport import Transport
+from barrel_p2p.support.waiting import wait_until
 
 
 class QuicConnection(Connection):
@@ -172,14 +173,8 @@ class QuicConnection(Connection):
 
     async def probe(self, timeout: float) -> bool:
         before = self._native.ping()
-        deadline = self._transport.loop.time() + timeout
-        while not self.closed:
-            if self._native.frames_received != before:
-                return True
-            if self._transport.loop.time() >= deadline:
-                return False
-            await asyncio.sleep(min(0.01, timeout))
-        return False
+        answered = await wait_until(lambda: self.closed or self._native.frames_received != before, 0.01, timeout)
+        return answered and not self.closed
 
     def close(self, code: int, reason: str) -> None:
         """Close the connection and tell the peer. The close can overtake data that we sent before."""

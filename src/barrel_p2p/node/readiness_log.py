@@ -7,12 +7,12 @@ from collections.abc import Callable
 from typing import Final
 
 from barrel_p2p.distribution.context import NodeService, ServiceContext
+from barrel_p2p.support.backoff import Backoff
 from barrel_p2p.support.clock import Timers
 
 log = logging.getLogger("barrel_p2p.start")
 
-FIRST_S: Final = 30.0  # An ordinary start takes less, even if it waits for a lease.
-LONGEST_S: Final = 600.0  # The interval of the warning doubles up to this.
+INTERVAL: Final = Backoff(30.0, 600.0)  # An ordinary start ends before the first warning, even if it waits for a lease.
 
 
 class ReadinessLog(NodeService):
@@ -29,12 +29,12 @@ class ReadinessLog(NodeService):
     def check(self) -> None:
         """The node may have stopped being ready."""
         if "log" not in self._timers:
-            self._timers.start("log", FIRST_S, self._log, FIRST_S)
+            self._timers.start("log", INTERVAL.first, self._log, INTERVAL.first)
 
     def _log(self, interval_s: float) -> None:
         if reasons := self._reasons():
             log.warning("%s is not ready: %s", self._context.name, "; ".join(reasons))
-            interval_s = min(2 * interval_s, LONGEST_S)
+            interval_s = INTERVAL.after(interval_s)
             self._timers.start("log", interval_s, self._log, interval_s)
 
     async def drain(self) -> None:

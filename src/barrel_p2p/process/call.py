@@ -38,6 +38,7 @@ from barrel_p2p.process.runtime import Runtime
 from barrel_p2p.process.signals import Down, Genuine, Monitor, NameOnNode, name_on_node
 from barrel_p2p.support import fast
 from barrel_p2p.support.reason_text import reason_text
+from barrel_p2p.support.waiting import wait_until
 from barrel_p2p.term.refusals import copy_as
 from barrel_p2p.term.types import Atom, ImproperList, Pid, Reference
 
@@ -457,9 +458,7 @@ async def finish_calls(runtime: Runtime) -> None:
                 case (Atom() as kind, (Pid(), _) as from_, _) if kind == GEN_CALL:
                     note_call(runtime, from_, reply_address(*from_))
     calls = [monitor for monitor in watched if monitor.is_call or monitor.ref.node != monitor.watcher.node]
-    while calls:
-        await asyncio.sleep(FINISH_STEP)
-        calls = [monitor for monitor in calls if monitor.target and monitor in (monitor.target.monitored_by or ())]
+    await wait_until(lambda: not any(m.target and m in (m.target.monitored_by or ()) for m in calls), FINISH_STEP)
 
 
 def _location(function: str, to: Any, *arguments: Any) -> tuple[Any, ...]:

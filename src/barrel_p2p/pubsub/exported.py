@@ -20,6 +20,7 @@ from barrel_p2p.process.process import Process
 from barrel_p2p.process.signals import Monitor
 from barrel_p2p.pubsub.subscribers import Subscribers
 from barrel_p2p.support.shown import shown
+from barrel_p2p.support.waiting import wait_until
 from barrel_p2p.term.types import Atom, Pid
 
 log = logging.getLogger("barrel_p2p.pubsub")
@@ -61,9 +62,8 @@ class ExportedTopics:
 
     async def finish(self) -> None:
         """Wait until the relays have passed on what they hold."""
-        end = self._context.now() + FINISH_S
-        while self._context.now() < end and any(relay.process.mailbox for relay in self._relays.values()):
-            await self._context.sleep(POLL_INTERVAL_S)
+        relays = self._relays.values()
+        await wait_until(lambda: not any(relay.process.mailbox for relay in relays), POLL_INTERVAL_S, FINISH_S)
 
     # --- what other nodes call ----------------------------------------------------------------------------------------
 

@@ -17,12 +17,12 @@ from msgspec import Struct, field
 from barrel_p2p.pubsub.interests import Changed, Forgotten, Repeated
 from barrel_p2p.pubsub.messages import KEY_BYTES, MAX_TOPICS, Ask, Change, Interest, Piece, Run
 from barrel_p2p.pubsub.topic_set import TopicSet, keys_in
+from barrel_p2p.support.backoff import Backoff
 from barrel_p2p.support.machine import StartTimer, StopTimer, TableMachine, TimerFired
 from barrel_p2p.term.types import Atom
 
 MAX_KEYS: Final = 1 << 24  # of all nodes, 64 MiB. A node whose topics don't fit gets all messages
-WAIT_S: Final = 0.5  # for an answer. It doubles each time. Publishers keep all messages for four times as long
-MAX_WAIT_S: Final = 60.0
+WAIT: Final = Backoff(0.5, 60.0)  # for an answer. Publishers keep all messages for four times the first wait
 
 
 class Topics(Struct, frozen=True):
@@ -165,7 +165,7 @@ class KnownTopics(TableMachine[Event, Action]):
         run = node.topics.run
         if self._is_needed and node.present and node.is_behind:
             if node.asked is None:
-                node.wait_s = WAIT_S
+                node.wait_s = WAIT.first
                 self._ask(node, self._helper(run[0]))
         elif node.asked is not None:
             node.asked = None
@@ -183,7 +183,7 @@ class KnownTopics(TableMachine[Event, Action]):
         if node is None or node.asked is None:
             return
         if not node.has_progress:
-            node.wait_s = min(2 * node.wait_s, MAX_WAIT_S)
+            node.wait_s = WAIT.after(node.wait_s)
             node.pieces.clear()
             if node.topics.keys is not None:
                 self._replace(node, node.latest.version, node.latest.taken_at, None)

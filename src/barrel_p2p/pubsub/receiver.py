@@ -27,6 +27,7 @@ from barrel_p2p.pubsub.inbox import Answer, Deliver, Inbox
 from barrel_p2p.pubsub.messages import Ack, Run
 from barrel_p2p.pubsub.subscribers import Subscribers
 from barrel_p2p.support.machine import Driver
+from barrel_p2p.support.slices import batched
 from barrel_p2p.term.types import Atom
 
 log = logging.getLogger("barrel_p2p.pubsub")
@@ -73,8 +74,8 @@ class Receiver(Driver):
                 by_peer.setdefault(peer, []).append(ack)
         self._collected.clear()
         for peer, acks in by_peer.items():
-            for at in range(0, len(acks), ACKS_AT_ONCE):
-                self._context.send(peer, wire.NAME, wire.of_acks(acks[at : at + ACKS_AT_ONCE]), dial=True)
+            for batch in batched(acks, ACKS_AT_ONCE):
+                self._context.send(peer, wire.NAME, wire.of_acks(batch), dial=True)
 
     def _way_to(self, publisher: Atom) -> Atom | None:
         if self._context.is_connected(publisher):

@@ -37,6 +37,7 @@ from barrel_p2p.pubsub.sender import Sender, epoch_ms
 from barrel_p2p.pubsub.subscribers import Subscribers
 from barrel_p2p.pubsub.topics_driver import TopicsDriver
 from barrel_p2p.support.shown import Shown
+from barrel_p2p.support.waiting import wait_until
 from barrel_p2p.term.node_name import is_visitor
 from barrel_p2p.term.types import Atom
 
@@ -93,10 +94,13 @@ class PubSubService(PeerDriver, PeerListener, NodeService):
     async def _finish(self, sender: Sender) -> None:
         """A script may join, publish and stop before it has heard of any subscriber."""
         sender.flush()
-        if self._kernel.now() < sender.flushed_at + LINGER_S and self._overlay.active:
+
+        def has_lingered() -> bool:
+            return self._kernel.now() >= sender.flushed_at + LINGER_S or not self._overlay.active
+
+        if not has_lingered():
             await asyncio.gather(*(self._kernel.ping(peer, PING_S) for peer in self._overlay.active))
-            while self._kernel.now() < sender.flushed_at + LINGER_S and self._overlay.active:
-                await self._kernel.sleep(LINGER_S / 10)
+            await wait_until(has_lingered, LINGER_S / 10)
         await sender.finish()
 
     # --- publishing ---------------------------------------------------------------------------------------------------

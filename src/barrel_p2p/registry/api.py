@@ -15,11 +15,11 @@ from barrel_p2p.process.reasons import NOPROC
 from barrel_p2p.process.threads import loop_only
 from barrel_p2p.registry.service import RegistryService, Services, name_key
 from barrel_p2p.registry.state import Service
+from barrel_p2p.support.backoff import Backoff
 from barrel_p2p.support.deprecated import aliases
 from barrel_p2p.term.types import Atom, Pid
 
-FIRST_WAIT_S: Final = 0.1  # before a look-up is repeated, then twice as long each time; as in the Erlang library
-MAX_WAIT_S: Final = 2.0  # likewise
+RETRY: Final = Backoff(0.1, 2.0)  # before a lookup is retried; as in the Erlang library
 RETRIES: Final = 3  # likewise
 
 
@@ -132,11 +132,9 @@ class Registry:
 
     async def _locate(self, name: Any, retries: int) -> Service | None:
         """Do the same as ``whereis``, but without the metadata of a service that only other nodes know."""
-        wait = FIRST_WAIT_S
         for attempt in range(retries + 1):
             if attempt:
-                await self._context.sleep(wait * self._context.rng.uniform(1.0, 1.5))
-                wait = min(wait * 2, MAX_WAIT_S)
+                await self._context.sleep(RETRY.nth(attempt - 1) * self._context.rng.uniform(1.0, 1.5))
             known = next(iter(self.lookup(name)), None)
             if known is not None:
                 return known

@@ -35,8 +35,9 @@ from barrel_p2p.registry.state import (
     Unregister,
     service_slices,
 )
-from barrel_p2p.replication.service import Replication, in_steps
+from barrel_p2p.replication.service import Replication
 from barrel_p2p.support.clock import Timers
+from barrel_p2p.support.slices import in_slices
 from barrel_p2p.term.codec import encode
 from barrel_p2p.term.keys import term_key
 from barrel_p2p.term.types import Atom, Pid
@@ -129,7 +130,7 @@ class RegistryService(PeerListener, NodeService):
         Our own processes still find them, because they may need them to answer the last calls.
         """
         self._withdrawn = self.local.copy()
-        async for services in in_steps(self._withdrawn.values(), ENDED_AT_ONCE):
+        async for services in in_slices(self._withdrawn.values(), ENDED_AT_ONCE):
             self._replica.write(Unregister([service.name for service in services]))
         return bool(self._withdrawn)
 

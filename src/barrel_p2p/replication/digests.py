@@ -10,6 +10,8 @@ from collections.abc import Mapping
 from struct import pack, unpack
 from typing import Any, Final
 
+from barrel_p2p.support.slices import batched
+
 MAX_COUNT: Final = 1024  # buckets
 VERSIONS_PER_MESSAGE: Final = 2048  # about: 16 KiB, and some 5 ms of work on either side
 
@@ -57,8 +59,7 @@ def _is_count(count: Any) -> bool:
 
 def bucket_slices(buckets: list[int], width: int) -> list[list[int]]:
     """Group buckets of about ``width`` versions each, one group for each message."""
-    step = max(VERSIONS_PER_MESSAGE // max(width, 1), 1)
-    return [buckets[start : start + step] for start in range(0, len(buckets), step)]
+    return list(batched(buckets, max(VERSIONS_PER_MESSAGE // max(width, 1), 1)))
 
 
 def write_held(holding: Mapping[int, list[int]]) -> list[tuple[int, bytes]]:

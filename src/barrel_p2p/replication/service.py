@@ -11,10 +11,9 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
-from itertools import islice
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from barrel_p2p.distribution.announcement import Feature
 from barrel_p2p.distribution.channel import Channel
@@ -31,6 +30,7 @@ from barrel_p2p.replication.crdt import Replicated
 from barrel_p2p.replication.hlc import Clock
 from barrel_p2p.replication.replica import ANTI_ENTROPY_S, Replica
 from barrel_p2p.replication.wire import delta_slices
+from barrel_p2p.support.slices import in_slices
 from barrel_p2p.term.types import Atom
 
 log = logging.getLogger("barrel_p2p.replica")
@@ -41,8 +41,6 @@ WINDOW: Final = 4  # marks, which are 400 entries. Merging them takes some ten m
 _WITH_DELTA: Final = ("delta", "full_sync")
 
 Slices = Callable[[Any], Iterator[Any] | None]
-
-Item = TypeVar("Item")
 
 
 class Replication(PeerListener, NodeService):
@@ -245,7 +243,7 @@ class ReplicaDriver(PeerDriver):
 
     async def send_in_steps(self, peers: Sequence[Atom], deltas: Iterable[Any]) -> None:
         """Do the same as ``send``, and let the event loop turn after each delta."""
-        async for step in in_steps(deltas, 1):
+        async for step in in_slices(deltas, 1):
             self.send(peers, step)
 
     def check_idle(self) -> None:
@@ -352,14 +350,6 @@ class ReplicaDriver(PeerDriver):
     def channel_lost(self, peer: Atom) -> None:
         self._marks.pop(peer, None)
         self.tell(events.PeerDown(peer))
-
-
-async def in_steps(items: Iterable[Item], size: int) -> AsyncIterator[list[Item]]:
-    """Yield up to ``size`` items at a time, and let the event loop turn after each step."""
-    rest = iter(items)
-    while step := list(islice(rest, size)):
-        yield step
-        await asyncio.sleep(0)
 
 
 def check_name(what: str, name: Any, prefix: str) -> Atom:

@@ -20,6 +20,7 @@ from msgspec import Struct, field
 from barrel_p2p.overlay.plumtree.wire import AROUND_PAYLOAD
 from barrel_p2p.replication.entry import MAX_NODES, Entry, keep_greatest
 from barrel_p2p.replication.hlc import from_term, to_term
+from barrel_p2p.support.slices import batched
 from barrel_p2p.term.keys import term_key, term_map
 from barrel_p2p.term.size import fits, weigh
 from barrel_p2p.term.types import Atom
@@ -182,5 +183,4 @@ def delta_slices(delta: Any, size: int = SLICE_ENTRIES) -> Iterator[Any] | None:
     """
     if not isinstance(delta, Mapping) or len(delta) <= size:
         return None
-    pairs = islice(delta.items(), MAX_ENTRIES)
-    return map(term_map, iter(lambda: list(islice(pairs, size)), []))
+    return map(term_map, batched(islice(delta.items(), MAX_ENTRIES), size))

@@ -23,6 +23,7 @@ from barrel_p2p.storage.embedded.driver import file_name
 from barrel_p2p.storage.embedded.file import StateFile
 from barrel_p2p.storage.embedded.service import EmbeddedStore
 from barrel_p2p.storage.embedded.wire import List
+from barrel_p2p.support.slices import batched
 from barrel_p2p.term.node_name import is_visitor
 
 log = logging.getLogger("barrel_p2p.storage")
@@ -135,8 +136,8 @@ async def keys_on_disk(context: ServiceContext, kind: str, at_once: int) -> Asyn
                 break
             keys, after = [row.key for row in reply.rows if row.size or row.is_damaged], reply.rows[-1].key
             has_states |= bool(keys)
-            for start in range(0, len(keys), at_once):
-                yield keys[start : start + at_once]
+            for batch in batched(keys, at_once):
+                yield batch
         if not has_states and (damaged := file.files_set_aside()):
             raise StoreError(f"they may be in the damaged file {damaged[-1]}. Move it away to go on without them")
     finally:

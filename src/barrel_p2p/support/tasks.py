@@ -1,4 +1,4 @@
-"""Starts the library's own tasks."""
+"""Starts and ends the library's own tasks."""
 
 from __future__ import annotations
 
@@ -23,3 +23,12 @@ def start_task(
     its end, while the caller is in the middle of a change and has not stored the task.
     """
     return asyncio.Task(coro, loop=loop or asyncio.get_running_loop(), name=name, context=context)
+
+
+async def cancel_and_wait(*tasks: asyncio.Future[Any] | None) -> None:
+    """Cancel tasks, and wait until they have ended. ``None`` stands for a task that was never started.
+
+    An error of a task isn't raised here. The event loop logs it, unless somebody else retrieves it.
+    """
+    if cancelled := [task for task in tasks if task is not None and task.cancel()]:
+        await asyncio.wait(cancelled)

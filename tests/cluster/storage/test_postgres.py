@@ -18,6 +18,7 @@ from barrel_p2p.errors import ConfigError, StaleEpoch, StateUnavailable
 from barrel_p2p.storage import Claim, PostgresStore
 from barrel_p2p.storage.postgres import batches, session
 from barrel_p2p.storage.postgres import store as store_module
+from barrel_p2p.support.backoff import Backoff
 from harness.async_tests import async_fixture
 from harness.net.wire import Wire, skip_without_namespaces
 from harness.storage.postgres import PASSWORD, USER, Postgres
@@ -39,7 +40,7 @@ def server() -> Iterator[Postgres]:
 @pytest.fixture
 def url(server: Postgres, monkeypatch: pytest.MonkeyPatch) -> str:
     monkeypatch.setattr(store_module, "PATIENCE_S", 60.0)  # for a busy machine
-    monkeypatch.setattr(batches, "LONGEST_PAUSE_S", 0.2)
+    monkeypatch.setattr(batches, "RETRY", Backoff(0.05, 0.2))
     server.start()
     return server.new_schema()
 

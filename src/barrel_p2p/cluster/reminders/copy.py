@@ -28,11 +28,14 @@ from barrel_p2p.replication.entry import Entry, tombstone
 from barrel_p2p.replication.hlc import Clock, pack, successor, to_term
 from barrel_p2p.replication.map_state import Announce, Commit, MapFull, MapState, Put, Remove
 from barrel_p2p.replication.ormap import Change
-from barrel_p2p.replication.service import ReplicaDriver, Replication, in_steps
+from barrel_p2p.replication.service import ReplicaDriver, Replication
 from barrel_p2p.replication.version_vector import Span
 from barrel_p2p.replication.wire import Rules, delta_slices
+from barrel_p2p.support.backoff import Backoff
 from barrel_p2p.support.clock import Timers
+from barrel_p2p.support.slices import in_slices
 from barrel_p2p.support.tasks import start_task
+from barrel_p2p.support.waiting import wait_until
 from barrel_p2p.term.keys import term_key
 from barrel_p2p.term.node_name import is_visitor
 from barrel_p2p.term.types import Atom
@@ -44,8 +47,8 @@ MAX_REMINDERS: Final = 200_000  # with those that have fired in the last hour; n
 MAX_BYTES: Final = 256 << 20  # of memory for them
 MAX_PAYLOAD: Final = 1 << 16  # each travels through every node, and stays on its disk
 NEXT_MS_S: Final = 0.002  # a sleep that ends in a later millisecond, although uvloop rounds its clock
-COMPARE_S: Final = 1.0  # from a write to the comparison, which many writes share; it doubles while copies differ
-MAX_COMPARE_S: Final = 30.0  # as often as replicas compare anyway
+# From a write to the comparison, which many writes share. While copies differ, it grows to the replicas' own interval.
+COMPARE: Final = Backoff(1.0, 30.0)
 PARTNER_S: Final = 10.0  # for each partner of a node that has not caught up; as long as a silent round
 HAND_OVER_S: Final = (0.25, 0.75, 2.0)  # for each comparison of a node that stops
 POLL_S: Final = 0.005  # between two looks whether that has ended
@@ -105,7 +108,7 @@ class Copy(NodeService):
                 for _ in steps:
                     await self._context.sleep(0)
             self._file = file
-            async for entries in in_steps(self.entries(), INDEXED_AT_ONCE):
+            async for entries in in_slices(self.entries(), INDEXED_AT_ONCE):
                 for entry in entries:
                     self._index(entry.key, is_live=True)
         self.former_members = self._members = self._read_members()
@@ -245,9 +248,7 @@ class Copy(NodeService):
         for seconds in HAND_OVER_S:
             if not self._unconfirmed or not self.compare():
                 break
-            end = self._context.now() + seconds
-            while self._unconfirmed and self._neighbours() and self._context.now() < end:
-                await self._context.sleep(POLL_S)
+            await wait_until(lambda: not (self._unconfirmed and self._neighbours()), POLL_S, seconds)
         return not self._unconfirmed
 
     def count_own(self) -> int:
@@ -278,7 +279,7 @@ class Copy(NodeService):
             return
         if not is_visitor(self._context.name):
             if is_visitor(peer) and "partner" not in self._timers:
-                self._timers.start("partner", COMPARE_S, self._find_partner)
+                self._timers.start("partner", COMPARE.first, self._find_partner)
         elif not is_visitor(peer):
             channel = self._context.channel(peer)
             if channel is not None and not channel.understands(Feature.REMINDER_WRITES):
@@ -291,11 +292,11 @@ class Copy(NodeService):
         self._partner = None
         if any(map(is_visitor, neighbours)):
             is_urgent = not self.caught_up and bool(self._members)  # this node has just started
-            self._timers.start("partner", PARTNER_S if is_urgent else MAX_COMPARE_S, self._find_partner)
+            self._timers.start("partner", PARTNER_S if is_urgent else COMPARE.longest, self._find_partner)
             if others:
                 self._partner = self._context.rng.choice(others)
                 self._context.dial(self._partner, "reminders")
-                self._timers.start("dialled", COMPARE_S, self._compare_with, self._partner)
+                self._timers.start("dialled", COMPARE.first, self._compare_with, self._partner)
 
     def _compare_with(self, partner: Atom) -> None:
         if self._context.channel(partner) is not None:
@@ -304,11 +305,11 @@ class Copy(NodeService):
     def _confirm_soon(self) -> None:
         self._unconfirmed = self._written_meanwhile = True
         if "confirm" not in self._timers:
-            self._timers.start("confirm", COMPARE_S, self._confirm, COMPARE_S)
+            self._timers.start("confirm", COMPARE.first, self._confirm, COMPARE.first)
 
     def _confirm(self, waited: float) -> None:
         if self._unconfirmed and self.compare():
-            pause = min(2 * waited, MAX_COMPARE_S)
+            pause = COMPARE.after(waited)
             self._timers.start("confirm", pause, self._confirm, pause)
 
     def _agreed(self) -> None:

@@ -5,6 +5,7 @@ The nodes that have a function for a kind share its partitions by rendezvous has
 
 from __future__ import annotations
 
+import asyncio
 import logging
 from collections import deque
 from collections.abc import Hashable, Iterable, Sequence
@@ -38,6 +39,7 @@ from barrel_p2p.replication.entry import Entry
 from barrel_p2p.replication.ormap import Change
 from barrel_p2p.support.machine import Driver
 from barrel_p2p.support.reason_text import ReasonText
+from barrel_p2p.support.waiting import wait_until
 from barrel_p2p.term.keys import key_hash, term_key
 from barrel_p2p.term.types import Atom
 
@@ -49,7 +51,6 @@ DAY_MS: Final = 86_400_000
 MARK_MS: Final = 7 * DAY_MS  # for which a kind belongs to functions after the last one has gone; longer than an outage
 REVIEW_S: Final = 3600.0
 FINISH_S: Final = 20.0  # for running functions when the node stops; Kubernetes kills after 30 s
-POLL_S: Final = 0.02  # between two looks whether they have finished
 CHANGES_AT_ONCE: Final = 200  # that the machine hears of in one turn of the event loop; not measured
 
 
@@ -110,6 +111,7 @@ class Runner(Driver):
         self._work: dict[str, Work] = {}
         self.failures = Failures(context)
         self._attempts: dict[Hashable, _Attempt] = {}
+        self._attempt_ended = asyncio.Event()
         self._draining = False
         self._variables = copy_context()
         self._variables.run(current.set, None)
@@ -147,14 +149,14 @@ class Runner(Driver):
         for kind, work in self._work.items():
             if work.waits_at_stop:
                 self._registry.unregister(_offer(kind))
-        end = self._context.now() + FINISH_S
-        while busy := [each for each in self._attempts.values() if self._work[each.run.job.kind].waits_at_stop]:
-            if self._context.now() >= end:
-                text = "%s is interrupted, because this node stops and has waited %g s for it. It will run again"
-                for attempt in busy:
-                    log.warning(text, attempt.call.title, FINISH_S)
-                return
-            await self._context.sleep(POLL_S)
+
+        def busy() -> list[_Attempt]:
+            return [each for each in self._attempts.values() if self._work[each.run.job.kind].waits_at_stop]
+
+        await wait_until(lambda: not busy(), self._attempt_ended, FINISH_S)
+        for attempt in busy():
+            text = "%s is interrupted, because this node stops and has waited %g s for it. It will run again"
+            log.warning(text, attempt.call.title, FINISH_S)
 
     # --- what the cluster knows ---------------------------------------------------------------------------------------
 
@@ -319,6 +321,7 @@ class Runner(Driver):
     def _ended(self, attempt: _Attempt, reason: Any) -> None:
         job, error = attempt.run.job, attempt.error
         del self._attempts[job.index]
+        self._attempt_ended.set()
         self._timers.cancel(("slow", job.index))
         if error is not None:
             text = "%s has failed, and is tried again in %g s: %r"

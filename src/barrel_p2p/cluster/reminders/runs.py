@@ -22,6 +22,7 @@ from typing import Any, ClassVar, Final
 
 from msgspec import Struct, field
 
+from barrel_p2p.support.backoff import Backoff
 from barrel_p2p.support.machine import StartTimer, TableMachine, TimerFired
 
 HANDOVER_S: Final = 5.0  # news of a node travels up to a second per hop; not measured
@@ -32,8 +33,7 @@ TURN_S: Final = 0.002  # until the next ones
 STALE: Final = 1000  # alarms of replaced reminders that are kept beside those of the present ones
 MAX_RUNNING: Final = 100  # functions of one kind on one node; not measured
 CLAIM_S: Final = 1.0  # a run is claimed after one or two such periods, well within ``HANDOVER_S``
-FIRST_BACKOFF_S: Final = 1.0  # it doubles
-MAX_BACKOFF_S: Final = 300.0  # not measured
+BACKOFF: Final = Backoff(1.0, 300.0)  # after a job has failed; not measured
 
 
 class Job(Struct, frozen=True):
@@ -213,7 +213,7 @@ class Runs(TableMachine[Event, Action]):
                 kind.running += 1
                 self._running[job.index] = self._now
                 self._wake("claims", CLAIM_S)
-                self._out.append(Run(job, self._backoff.get(job.index, FIRST_BACKOFF_S)))
+                self._out.append(Run(job, self._backoff.get(job.index, BACKOFF.first)))
         return len(alarms)
 
     def _ended(self, event: Ended) -> None:
@@ -221,7 +221,7 @@ class Runs(TableMachine[Event, Action]):
         kind.running -= 1
         del self._running[job.index]
         if self._is_present(job) and event.retry_s is not None:
-            self._backoff[job.index] = min(2 * event.retry_s, MAX_BACKOFF_S)
+            self._backoff[job.index] = BACKOFF.after(event.retry_s)
             self._arm(job, self._wall_ms + round(event.retry_s * 1000))
         elif self._is_present(job):
             self._forget(job.index)

@@ -17,7 +17,7 @@ from typing import Any, Final
 from barrel_p2p.cluster.placement.rendezvous import owners, partition
 from barrel_p2p.cluster.reminders.copy import Copy
 from barrel_p2p.cluster.reminders.kinds import OURS, is_parked, token
-from barrel_p2p.cluster.reminders.runs import MAX_BACKOFF_S, PER_TURN, Job
+from barrel_p2p.cluster.reminders.runs import BACKOFF, PER_TURN, Job
 from barrel_p2p.cluster.reminders.work import Work
 from barrel_p2p.distribution.channel import Channel
 from barrel_p2p.distribution.context import ServiceContext
@@ -113,7 +113,7 @@ class Delivery(Work):
         entry, listeners = self._copy.find(index), self.listeners()
         assert entry is not None
         if self._is_for_function(entry.key):  # a node with the function will park it
-            return MAX_BACKOFF_S
+            return BACKOFF.longest
         if self._listens():
             self._fire(entry)
             return None

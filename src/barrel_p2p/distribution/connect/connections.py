@@ -28,7 +28,8 @@ from barrel_p2p.net.quic_connection import QuicConnection
 from barrel_p2p.options import Options
 from barrel_p2p.support.clock import LoopClock
 from barrel_p2p.support.machine import Driver
-from barrel_p2p.support.tasks import start_task
+from barrel_p2p.support.tasks import cancel_and_wait, start_task
+from barrel_p2p.support.waiting import wait_until
 from barrel_p2p.term.codec import Codec
 from barrel_p2p.term.node_name import is_visitor
 from barrel_p2p.term.types import Atom
@@ -187,9 +188,7 @@ class Connections(Driver):
     async def finish_arrivals(self) -> None:
         """Wait until the connections that peers are opening now are up or have failed."""
         arriving = [connection for connection in self._connections.values() if isinstance(connection, Accepting)]
-        while arriving:
-            await asyncio.sleep(ARRIVAL_STEP)
-            arriving = [accepting for accepting in arriving if not accepting.over]
+        await wait_until(lambda: all(accepting.over for accepting in arriving), ARRIVAL_STEP)
 
     def refuse_newcomers(self) -> None:
         """Let in only nodes that are connected, or that this node dials.
@@ -202,9 +201,7 @@ class Connections(Driver):
         """Close every channel and end every attempt."""
         self._closing = True
         self.tell(events.Stopped())
-        for task in list(self._tasks):
-            task.cancel()
-        await asyncio.gather(*self._tasks, return_exceptions=True)
+        await cancel_and_wait(*self._tasks)
         for connection in list(self._connections.values()):  # the arbiter doesn't know peers without a name yet
             if isinstance(connection, Accepting):
                 connection.abort("the node stops")

@@ -35,6 +35,7 @@ from barrel_p2p.errors import BarrelError, HandshakeError, InternalError, NotCon
 from barrel_p2p.net.byte_machine import ByteMachine, Failed, NeedData
 from barrel_p2p.net.connection import GAVE_WAY, CloseReason, Connection
 from barrel_p2p.net.transport import NO_DESCRIPTOR
+from barrel_p2p.support.backoff import Backoff
 from barrel_p2p.support.machine import EARLY
 from barrel_p2p.support.tasks import start_task
 from barrel_p2p.term.types import Atom
@@ -45,8 +46,7 @@ CONTROL_STREAM: Final = 0
 LAST_WORDS_SECONDS: Final = 0.05  # not measured; chosen to last for a retransmission on a LAN
 
 #: A busy node is dialled again after a random pause, at most twice as long each time.
-FIRST_PAUSE: Final = 0.2
-LONGEST_PAUSE: Final = 2.0
+BUSY_PAUSE: Final = Backoff(0.2, 2.0)
 MOST_PATIENCE: Final = 30.0  # seconds; enough for 500 nodes that join one contact at once on a slow machine
 
 #: CONNECTION_REFUSED, and APPLICATION_ERROR: that is how a close with a reason looks before the TLS handshake is over.
@@ -148,7 +148,7 @@ class Attempt:
         loop = asyncio.get_running_loop()
         if isinstance(error, NotConnected) and _is_busy(error.reason, error.code) and loop.time() < self._until:
             self._dialing = None
-            self._pause = min(max(2 * self._pause, FIRST_PAUSE), LONGEST_PAUSE)
+            self._pause = BUSY_PAUSE.after(self._pause)
             self.task = start_task(self._run(), loop)
         else:
             self.over = True

@@ -11,8 +11,9 @@ from __future__ import annotations
 
 from msgspec import Struct
 
-FIRST_DELAY = 1.0  # seconds. None of these three was measured
-LONGEST_DELAY = 60.0
+from barrel_p2p.support.backoff import Backoff
+
+DELAY = Backoff(1.0, 60.0)  # None of these times was measured.
 CLEAN_AFTER = 600.0
 MAX_PEERS = 1024  # a few hundred bytes each
 
@@ -33,7 +34,7 @@ class Penalties:
         """Note an offence. Return for how many seconds the peer has to stay away."""
         record = self._records.pop(name, None)
         offences = 1 if record is None or now - record.last > CLEAN_AFTER else record.offences + 1
-        delay: float = min(LONGEST_DELAY, FIRST_DELAY * 2.0 ** min(offences - 1, 16))
+        delay = DELAY.nth(offences - 1)
         if len(self._records) >= MAX_PEERS:
             del self._records[next(iter(self._records))]
         self._records[name] = _Record(offences, now, now + delay)

@@ -16,6 +16,7 @@ from barrel_p2p.entities.admin.service import AT_ONCE, StateAdmin
 from barrel_p2p.entities.keys import LAYOUT_ROW
 from barrel_p2p.entities.record.record import decode
 from barrel_p2p.errors import ConfigError
+from barrel_p2p.support.slices import batched
 
 Result = TypeVar("Result")
 
@@ -27,8 +28,7 @@ async def batches(
     host = await admin.choose_host(kind, through)
     async with aclosing(admin.pages(kind, host, whole=True)) as pages:
         async for page in pages:
-            for start in range(0, len(page.rows), AT_ONCE):
-                rows = page.rows[start : start + AT_ONCE]
+            for rows in batched(page.rows, AT_ONCE):
                 results = await _all(admin.ask(kind, host, wire.Read(row, whole)) for row in rows)
                 yield [(row, result.state) for row, result in zip(rows, results, strict=True) if result.state]
 
@@ -84,9 +84,8 @@ async def restore(
         while some := await run(list, islice(states, AT_ONCE)):
             total += _count_states(some)
             skipped += (await _all(restore_key(row, state) for row, state in some)).count(True)
-        stateless = list(reader.reminders)
-        for start in range(0, len(stateless), AT_ONCE):
-            await _all(restore_key(row, b"") for row in stateless[start : start + AT_ONCE])
+        for stateless in batched(list(reader.reminders), AT_ONCE):
+            await _all(restore_key(row, b"") for row in stateless)
     return Restored(total - skipped, skipped)
 
 

@@ -20,7 +20,7 @@ from barrel_p2p.entities.admin import wire
 from barrel_p2p.errors import BarrelError, NodeDown, Refused, StateUnavailable, StoreError
 from barrel_p2p.storage.contract import unavailable
 from barrel_p2p.support.clock import Timers
-from barrel_p2p.support.tasks import start_task
+from barrel_p2p.support.tasks import cancel_and_wait, start_task
 from barrel_p2p.term.types import Atom
 
 log = logging.getLogger("barrel_p2p.entities")
@@ -66,9 +66,7 @@ class Exchange(PeerListener):
         self._context.serve(wire.SERVICE, None)
         for id in list(self._asked):
             self._lose(id, f"{self._context.name} has stopped")
-        for task in self._served:
-            task.cancel()
-        await asyncio.gather(*self._served, return_exceptions=True)
+        await cancel_and_wait(*self._served)
         self._timers.close()
 
     # --- asking -------------------------------------------------------------------------------------------------------

@@ -29,6 +29,7 @@ from barrel_p2p.entities.service import EntitiesService
 from barrel_p2p.errors import DecodeError, Refused
 from barrel_p2p.membership.service import Membership
 from barrel_p2p.storage.contract import unavailable
+from barrel_p2p.support.waiting import wait_until
 from barrel_p2p.term.node_name import is_visitor, validate_node_name
 from barrel_p2p.term.types import Atom
 
@@ -67,12 +68,10 @@ class StateAdmin(NodeService):
             return validate_node_name(through)
         if kind in self._entities.hosts:
             return self.context.name
-        deadline = self.context.now() + FIND_S
-        while not (hosts := self._entities.table.living(kind)):
-            if self.context.now() >= deadline:
-                raise unavailable(f"{self.context.name} knows no living host of {kind!r}: check the name, or start one")
-            await self.context.sleep(POLL_INTERVAL_S)
-        return min(hosts, key=lambda host: (not self.context.is_connected(host), host))
+        table = self._entities.table
+        if not await wait_until(lambda: table.living(kind), POLL_INTERVAL_S, FIND_S):
+            raise unavailable(f"{self.context.name} knows no living host of {kind!r}: check the name, or start one")
+        return min(table.living(kind), key=lambda host: (not self.context.is_connected(host), host))
 
     async def ask(self, kind: str, through: str | None, request: wire.Request) -> wire.Result:
         host = await self.choose_host(kind, through)

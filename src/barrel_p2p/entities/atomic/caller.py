@@ -35,13 +35,13 @@ from barrel_p2p.process.handles import handle_class
 from barrel_p2p.process.methods import Method, methods_of
 from barrel_p2p.process.names import ServerName
 from barrel_p2p.process.reasons import KILLED, SHUTDOWN, STATE_UNAVAILABLE, TIMEOUT, is_signal, is_word
+from barrel_p2p.support.backoff import Backoff
 from barrel_p2p.term.keys import canonical, term_key
 from barrel_p2p.term.types import Atom
 
 WITHOUT_TIMEOUT_S: Final = 3600.0  # A call without a timeout is repeated for so long.
 MARGIN_S: Final = 10.0  # A reply stays so long after the timeout of its caller.
-FIRST_PAUSE_S: Final = 0.02  # It lies before the first repetition, and doubles.
-LONGEST_PAUSE_S: Final = 1.0
+RETRY: Final = Backoff(0.02, 1.0)
 MAX_KEYS: Final = 10_000  # So many keys wait for an acknowledgement. The replies of others expire.
 MAX_DONE: Final = 2048  # So many ids wait for one key.
 
@@ -70,7 +70,7 @@ class AtomicCalls:
         is_first = parent is None or parent.terms.is_first
         left = timeout = inf if timeout is None else timeout  # The router sees only calls that have a timeout.
         pinned_s = WITHOUT_TIMEOUT_S if timeout == inf else timeout
-        deadline, pause = context.now() + pinned_s, FIRST_PAUSE_S
+        deadline, pause = context.now() + pinned_s, RETRY.first
         pinned_s += MARGIN_S
         terms = Terms(id_, arguments, is_outside, is_first, 1, [], unique if is_outside else b"")
         if parent is not None:
@@ -94,7 +94,7 @@ class AtomicCalls:
                             raise
                         text = f"{error._unsent_because}. An earlier attempt of the call may have taken effect"
                         raise CallError(error.reason, text) from None
-                    pause = min(2 * pause, LONGEST_PAUSE_S)
+                    pause = RETRY.after(pause)
                     wait = pause * (1 + context.rng.random()) / 4
                     if context.now() + wait >= deadline:
                         if left == timeout and isinstance(error, CallTimeout):  # It was the only attempt.

@@ -42,13 +42,12 @@ from barrel_p2p.storage.contract import unavailable
 from barrel_p2p.support.clock import Timers
 from barrel_p2p.support.machine import EARLY, Driver
 from barrel_p2p.support.shown import Shown
-from barrel_p2p.support.tasks import start_task
+from barrel_p2p.support.tasks import cancel_and_wait, start_task
+from barrel_p2p.support.waiting import wait_until
 from barrel_p2p.term.types import Atom
 
 log = logging.getLogger("barrel_p2p.entities")
 
-EVICT_POLL_S: Final = 0.005
-RESTART_POLL_S: Final = 0.05
 RESTART_DRAIN_S: Final = 2.0  # A process that an operator restarts may finish its calls for so long.
 IDLE_SLICE: Final = 1024  # So many entities are checked for idleness in one turn of the event loop.
 LEAVE_S: Final = 5.0  # A node stops after so long without progress. Its store or other hosts may be away.
@@ -103,6 +102,7 @@ class HostDriver(Driver):
         self._idle_timeout = idle_timeout
         self.drain_timeout = drain_timeout
         self._entities: dict[Hashable, EntityLoop] = {}
+        self._entity_ended = asyncio.Event()
         self.states = states
         self.table_reminders = TableReminders(context, reminders, states, machine.views.owner, self.edit)
         self.reminders = OwnReminders(context, states.layout, self.table_reminders, self.health)
@@ -132,10 +132,7 @@ class HostDriver(Driver):
         self._waits.stop()
         self.timers.stop()
         self.states.stop()
-        fetches = list(self._fetches.values())
-        for fetch in fetches:
-            fetch.cancel()
-        await asyncio.gather(*fetches, return_exceptions=True)
+        await cancel_and_wait(*self._fetches.values())
         await self.alarms.close()
         await self.table_reminders.close()
 
@@ -241,6 +238,7 @@ class HostDriver(Driver):
         if failure.error is not None:
             self.health.not_started(entity.key, "did not start", failure.error)
         del self._entities[entity.key.id]
+        self._entity_ended.set()
         entity.lease.close()
         self.tell(events.NotRunning(entity.key, failure.reason))
 
@@ -256,6 +254,7 @@ class HostDriver(Driver):
         elif entity.has_run:
             self.health.ended(entity.activity, reason, is_expected=entity.is_over)
             del self._entities[entity.key.id]
+            self._entity_ended.set()
             self.timers.leave(entity.key, entity.left_timers)  # first, so that the next process finds them
             self.tell(events.Ended(entity.key, entity.process.pid))
             for message in entity.unread:
@@ -288,8 +287,7 @@ class HostDriver(Driver):
         if entity is None:
             return False
         self.tell(events.Outdated(key)) if entity.is_starting else self.kill(entity)
-        while self.is_running(entity):
-            await self.context.sleep(EVICT_POLL_S)
+        await wait_until(lambda: not self.is_running(entity), self._entity_ended)
         return entity.lease.has_claim
 
     async def restart(self, key: Key) -> bool:
@@ -300,8 +298,7 @@ class HostDriver(Driver):
         log.info("%s is restarted by an operator", entity.activity, extra=entity.activity.fields())
         self.tell(events.Restart(key))
         entity.cut_after(min(RESTART_DRAIN_S, self.drain_timeout))
-        while self.is_running(entity):
-            await self.context.sleep(RESTART_POLL_S)
+        await wait_until(lambda: not self.is_running(entity), self._entity_ended)
         return True
 
     def has_process(self, key: Key) -> bool:

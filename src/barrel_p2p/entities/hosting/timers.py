@@ -26,6 +26,7 @@ from barrel_p2p.entities.wire import ENTITIES, TIMER
 from barrel_p2p.errors import BarrelError, EncodeError
 from barrel_p2p.process.process import Process
 from barrel_p2p.process.timers import Timer
+from barrel_p2p.support.backoff import Backoff
 from barrel_p2p.support.clock import Timers
 from barrel_p2p.support.machine import EARLY
 from barrel_p2p.support.shown import Shown
@@ -36,8 +37,7 @@ log = logging.getLogger("barrel_p2p.entities")
 MAX_BYTES: Final = 256 << 20  # The budget of the timers of one kind that wait for a process.
 TIMER_BYTES: Final = 1000  # The estimated size of such a timer, without its key and its message.
 MAX_MS: Final = 1 << 48  # The longest delay of a timer that moves is thousands of years.
-RETRY_S: Final = 1.0  # The first retry interval for starting the process of a timer that is due.
-MAX_RETRY_S: Final = 8.0
+RETRY: Final = Backoff(1.0, 8.0)  # between attempts to start the process of a timer that is due
 SLICE: Final = 128  # The timers of so many keys move in one turn of the event loop.
 
 #: It is set in ``init``, in the handlers of background timers, and in the tasks that these start.
@@ -248,9 +248,9 @@ class LeftTimers:
         now = self._context.calendar.now()
         return [structs.replace(timer, seconds=max(0.0, due - now)) for due, timer in kept.timers]
 
-    def _due(self, key: Key, retry_s: float = RETRY_S) -> None:
+    def _due(self, key: Key, retry_s: float = RETRY.first) -> None:
         if self._views.owner(key.part) in (self._context.name, None):
-            self._alarms.start(key.id, retry_s, self._due, key, min(2 * retry_s, MAX_RETRY_S))
+            self._alarms.start(key.id, retry_s, self._due, key, RETRY.after(retry_s))
             self._start(key)
             return
         for timer in self._take(key):  # the owner is not connected, or has just changed

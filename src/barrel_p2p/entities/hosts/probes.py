@@ -21,7 +21,7 @@ from barrel_p2p.entities.wire import STORE_WORKS, TRY_STORE
 from barrel_p2p.membership.service import Membership
 from barrel_p2p.registry.service import RegistryService
 from barrel_p2p.storage.contract import PARTS
-from barrel_p2p.support.tasks import start_task
+from barrel_p2p.support.tasks import cancel_and_wait, start_task
 from barrel_p2p.term.types import Atom
 
 log = logging.getLogger("barrel_p2p.entities")
@@ -54,10 +54,7 @@ class _Probe:
     async def stop(self) -> None:
         """The reports end with the node."""
         self._is_stopped = True
-        tasks = list(self._tasks.values())
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await cancel_and_wait(*self._tasks.values())
 
 
 class LinkProbe(_Probe):

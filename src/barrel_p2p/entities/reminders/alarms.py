@@ -32,8 +32,9 @@ from barrel_p2p.process.call import GEN_CALL, gen_call
 from barrel_p2p.process.names import entity
 from barrel_p2p.storage import due
 from barrel_p2p.storage.contract import PARTS
+from barrel_p2p.support.backoff import Backoff
 from barrel_p2p.support.clock import Timers
-from barrel_p2p.support.tasks import start_task
+from barrel_p2p.support.tasks import cancel_and_wait, start_task
 
 log = logging.getLogger("barrel_p2p.reminders")
 
@@ -44,8 +45,7 @@ MAX_TIMES: Final = 50_000  # A search of an index waits while the host holds so 
 MAX_NEW: Final = 100  # So many keys are being woken at once. Those that take longer than ``SLOW_S`` don't count.
 SLOW_S: Final = 1.0
 MAX_RINGING: Final = 10_000
-FIRST_BACKOFF_S: Final = 1.0  # It doubles.
-MAX_BACKOFF_S: Final = 300.0
+RETRY: Final = Backoff(1.0, 300.0)  # after a reminder has failed
 MAX_FAILING: Final = 100_000  # So many keys have a backoff. Others are tried again at each search.
 
 
@@ -91,10 +91,7 @@ class Alarms:
     async def close(self) -> None:
         self._is_on = False
         self._timers.close()
-        tasks = [*self._ringing.values(), *filter(None, [self._searching])]
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await cancel_and_wait(*self._ringing.values(), self._searching)
 
     # --- what is due --------------------------------------------------------------------------------------------------
 
@@ -263,7 +260,7 @@ class Alarms:
                 await gen_call(GEN_CALL, to, (REMIND, name), None, context.runtime)
                 failures.pop(name, None)
                 continue
-            backoff_s = FIRST_BACKOFF_S if failure is None else min(2 * failure.backoff_s, MAX_BACKOFF_S)
+            backoff_s = RETRY.after(0 if failure is None else failure.backoff_s)
             failures[name] = _Failure(reminder, backoff_s, context.calendar.wall_ms() + round(backoff_s * 1000))
             later.append(failures[name].until_ms)
         if failures and len(self._failures) < MAX_FAILING:

@@ -12,21 +12,23 @@ import contextlib
 import logging
 import os
 import shutil
+from itertools import count
 
 from barrel_p2p.errors import ConfigError, NotConnected
 from barrel_p2p.net.discovery.dns import resolve_host
 from barrel_p2p.net.discovery.lookup import Resolver, addresses_of
 from barrel_p2p.options import Address
+from barrel_p2p.support.backoff import Backoff
 from barrel_p2p.support.forks import keep_from_children
 from barrel_p2p.support.shown import printable
-from barrel_p2p.support.tasks import start_task
+from barrel_p2p.support.tasks import cancel_and_wait, start_task
 from barrel_p2p.term.types import Atom
 
 log = logging.getLogger("barrel_p2p.epmd")
 
 DEFAULT_PORT = 4369
 OWN_HOST = "127.0.0.1"  # a node registers with the epmd of its own host, as in OTP
-RETRY_SECONDS = (0.25, 5.0)  # first and longest pause before another registration; not measured; chosen as brief
+RETRY = Backoff(0.25, 5.0)  # before another registration; not measured; chosen as brief
 CLOSE_SECONDS = 2.0  # for epmd to free a name; it is on this host
 START_SECONDS = 5.0  # until an epmd that we started must answer; not measured; chosen for slow machines
 MAX_ANSWER = 64 << 10  # bytes; the list of names is the longest answer
@@ -167,9 +169,7 @@ class Registration:
     async def close(self) -> None:
         """End the registration. Idempotent."""
         keeper, self._keeper = self._keeper, None
-        if keeper is not None:
-            keeper.cancel()
-            await asyncio.gather(keeper, return_exceptions=True)
+        await cancel_and_wait(keeper)
         try:
             if self._writer is not None:
                 # epmd closes its side when it has freed the name. A node that restarts sooner would be refused.
@@ -239,11 +239,9 @@ class Registration:
             log.warning(
                 "epmd has stopped: new nodes can't find %s until it is back; connections stay open", self._alive
             )
-            pause, longest = RETRY_SECONDS
             told = False
-            while True:
-                await asyncio.sleep(pause)
-                pause = min(2 * pause, longest)
+            for attempt in count():
+                await asyncio.sleep(RETRY.nth(attempt))
                 try:
                     reader, _ = await self._register()
                     break

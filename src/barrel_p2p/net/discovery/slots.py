@@ -27,6 +27,7 @@ from barrel_p2p.disk.files import PRIVATE_FILE, alone_in, make_directory, read_f
 from barrel_p2p.errors import ConfigError
 from barrel_p2p.options import MAX_SLOTS, Options
 from barrel_p2p.support.forks import keep_from_children
+from barrel_p2p.support.waiting import wait_until
 from barrel_p2p.term.node_name import host_of, validate_node_name
 from barrel_p2p.term.types import Atom
 
@@ -96,8 +97,7 @@ class Slot:
         end = loop.time() + TAKE_S
         if not self._try_to_take(is_patient=True):
             log.info("%s waits for the slot of a worker that stops", self._pattern)
-            while not self._try_to_take(is_patient=loop.time() < end):  # noqa: ASYNC110 - a lock has no event
-                await asyncio.sleep(POLL_INTERVAL_S)
+            await wait_until(lambda: self._try_to_take(is_patient=loop.time() < end), POLL_INTERVAL_S)
         name, options = self._name(self._number), self._options
         # The first worker has nobody to wait for. Each later one finds it.
         contacts = (*options.contact_nodes, SLOTS + self._pattern) if self._earlier or options.contact_nodes else ()
@@ -138,20 +138,16 @@ class Slot:
     async def await_successors(self) -> None:
         """Keep this slot for the next worker, and wait until the workers that have started meanwhile are ready."""
         self._stop_timer()
-        loop = asyncio.get_running_loop()
-        end = loop.time() + SUCCESSORS_S
+
+        def starting() -> list[int]:
+            with self._alone():
+                self._say(STOPPING)
+                return [n for n, state in self._held_by_others().items() if state in (STARTING, JOINING)]
+
         try:
-            while True:
-                with self._alone():
-                    self._say(STOPPING)
-                    starting = [n for n, state in self._held_by_others().items() if state in (STARTING, JOINING)]
-                if not starting:
-                    return
-                if loop.time() >= end:
-                    text = "%s stops, although the new worker %s isn't ready"
-                    log.warning(text, self._name(self._number), self._name(starting[0]))
-                    return
-                await asyncio.sleep(POLL_INTERVAL_S)
+            if not await wait_until(lambda: not starting(), POLL_INTERVAL_S, SUCCESSORS_S) and (late := starting()):
+                text = "%s stops, although the new worker %s isn't ready"
+                log.warning(text, self._name(self._number), self._name(late[0]))
         except ConfigError as error:  # the node must stop in order all the same
             log.warning("%s", error)
 

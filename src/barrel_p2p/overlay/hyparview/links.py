@@ -30,6 +30,7 @@ from barrel_p2p.overlay.hyparview.events import (
 )
 from barrel_p2p.overlay.hyparview.pace import Pace
 from barrel_p2p.overlay.hyparview.passive import MAX_BACKOFF, LostNeighbours, PassiveView, one_of, some_of
+from barrel_p2p.support.backoff import Backoff
 from barrel_p2p.support.machine import StartTimer, TableMachine
 
 Purpose = Literal["join", "promote", "accept", "rejoin", "renew"]
@@ -334,7 +335,7 @@ class Links(TableMachine[Event, Action]):
     def _contact_tick(self) -> None:
         contacts = [p for p in self._contacts if p != self.name and p not in self._pending]
         retry = self.config.contact_retry_ms / 1000
-        wait = max(retry, min(2 * self._contact_wait, MAX_CONTACT_WAIT * retry))
+        wait = Backoff(retry, MAX_CONTACT_WAIT * retry).after(self._contact_wait)
         if not self._active or self._contacted is None:
             self._round = some_of(contacts, MAX_ROUND, "", self._rng)
             self._round.sort(key=lambda peer: self._ranks.get(peer, 0), reverse=True)

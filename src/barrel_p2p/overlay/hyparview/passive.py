@@ -7,6 +7,7 @@ from random import Random
 from typing import Final
 
 from barrel_p2p.options import MembershipOptions
+from barrel_p2p.support.backoff import Backoff
 from barrel_p2p.term.node_name import is_visitor
 
 CLEANUPS: Final = 5  # per ``passive_max_age_ms``; by default one a minute, as in the Erlang library
@@ -33,7 +34,7 @@ class PassiveView:
 
     def __init__(self, config: MembershipOptions, rng: Random) -> None:
         self._size = config.passive_size
-        self._backoff = config.base_backoff_ms / 1000
+        self._backoff = Backoff(config.base_backoff_ms / 1000, MAX_BACKOFF)
         self._max_fails = config.max_fail_count
         self._age = config.passive_max_age_ms / 1000
         self._rng = rng
@@ -82,8 +83,7 @@ class PassiveView:
         if fails >= self._max_fails:
             self.discard(peer)
         else:
-            wait = min(self._backoff * 2**fails, MAX_BACKOFF)
-            self._faults[peer] = (fails, now + wait * (0.75 + self._rng.random() / 2))
+            self._faults[peer] = (fails, now + self._backoff.nth(fails) * (0.75 + self._rng.random() / 2))
 
     def refused(self, peer: str, now: float, wait: float) -> None:
         """``peer`` is alive but has no room for us."""
@@ -156,7 +156,7 @@ class LostNeighbours:
 
     def failed(self, peer: str, now: float) -> None:
         if peer in self._peers:
-            self._set(peer, min(self._peers[peer][0] * 2, MAX_BACKOFF), now)
+            self._set(peer, Backoff(0, MAX_BACKOFF).after(self._peers[peer][0]), now)
 
     def due(self, now: float) -> str | None:
         """Return a peer whose wait is over."""

@@ -65,6 +65,7 @@ from barrel_p2p.overlay.plumtree.events import (
     Send,
 )
 from barrel_p2p.overlay.plumtree.lateness import Lateness
+from barrel_p2p.support.backoff import Backoff
 from barrel_p2p.support.machine import StartTimer, TableMachine, TimerFired
 
 CLEANUP_PERIOD: Final = 10.0  # seconds; in a minute, a busy cluster makes enough ids to block the event loop
@@ -356,7 +357,7 @@ class Plumtree(TableMachine[Event, Action]):
         entry.asked = peer
         self._out.append(Send(peer, Graft(id)))
         self._make_eager(peer)
-        self._graft_after(id, self.config.graft_retry_ms / 1000 * 2**rounds)
+        self._graft_after(id, Backoff(self.config.graft_retry_ms / 1000, inf).nth(rounds))
 
     def _announcer(self, entry: _Missing) -> str:
         """Return the announcer that was asked longest ago, preferably one that is still a neighbour."""

@@ -17,7 +17,7 @@ from barrel_p2p.storage.embedded.register import Registers
 from barrel_p2p.storage.embedded.repair import Repair
 from barrel_p2p.storage.embedded.roster import events, plan
 from barrel_p2p.storage.embedded.roster.roster import Roster, Voters, are_majorities
-from barrel_p2p.support.tasks import start_task
+from barrel_p2p.support.tasks import cancel_and_wait, start_task
 from barrel_p2p.term.node_name import is_visitor
 from barrel_p2p.term.types import Atom
 
@@ -116,9 +116,7 @@ class KindStore:
         self.driver.tell(events.Stop())
         self.driver.stop()
         await self.repair.close()
-        if self._catching_up is not None:
-            self._catching_up.cancel()
-            await asyncio.wait([self._catching_up])
+        await cancel_and_wait(self._catching_up)
         await self.driver.file.close()
 
     # --- leaving ------------------------------------------------------------------------------------------------------

@@ -25,6 +25,7 @@ from barrel_p2p.storage.embedded.roster.roster import Roster, are_majorities
 from barrel_p2p.storage.embedded.rounds import Round
 from barrel_p2p.storage.embedded.versions import NO_VERSION
 from barrel_p2p.storage.embedded.wire import DAMAGED_COPY, PAGE, Check, Get, List, Promise, Request, Row, Write
+from barrel_p2p.support.backoff import Backoff
 
 LAST_VERSION: Final = b"\xff" * versions.SIZE
 
@@ -101,8 +102,7 @@ class Registers(Store):
             epoch = max([epoch, *(row.promise for reply in round.refusals.values() for row in reply.rows)])
             attempts += 1
             if attempts > 1:  # another host takes the key too
-                await self._context.sleep(self._context.rng.random() * min(0.01 * 2**attempts, TICK_S))
-                attempts = min(attempts, 10)
+                await self._context.sleep(self._context.rng.random() * Backoff(0.01, TICK_S).nth(attempts))
 
     async def write(self, claim: Claim, state: bytes) -> None:
         assert isinstance(claim, _Claim)

@@ -13,12 +13,13 @@ from barrel_p2p.storage.contract import PARTS
 from barrel_p2p.storage.embedded.collection import keep_collecting
 from barrel_p2p.storage.embedded.compare import Interrupted, pull, restore, scrub
 from barrel_p2p.storage.embedded.driver import RosterDriver
-from barrel_p2p.support.tasks import start_task
+from barrel_p2p.support.backoff import Backoff
+from barrel_p2p.support.tasks import cancel_and_wait, start_task
 
 INTERVAL_S: Final = 900.0  # The mean time between two comparisons in the background.
 SCRUB_EVERY: Final = 24  # Every row is read after so many of them, and after the first.
 PAUSE_S: Final = 0.2  # between two slices in the background
-RETRY_S: Final = 1.0  # before a failed comparison is repeated. It doubles, up to ``INTERVAL_S``.
+RETRY: Final = Backoff(1.0, INTERVAL_S)  # before a failed comparison is retried
 AT_ONCE: Final = 32  # So many damaged rows are restored together.
 
 
@@ -34,7 +35,7 @@ class Repair:
         self._changed = changed
         self._compared: set[int] = set()  # since they connected
         self._failed: set[int] = set()  # These sources wait for their next attempt.
-        self._retry_s = RETRY_S
+        self._retry_s = RETRY.first
         self._tasks: dict[str, asyncio.Task[None]] = {}
         self._is_closed = False
         self._has_caught_up = False
@@ -77,10 +78,7 @@ class Repair:
 
     async def close(self) -> None:
         self._is_closed = True
-        for task in self._tasks.values():
-            task.cancel()
-        if self._tasks:
-            await asyncio.wait(self._tasks.values())
+        await cancel_and_wait(*self._tasks.values())
 
     def _sources(self) -> set[int]:
         machine = self._driver.machine
@@ -100,7 +98,7 @@ class Repair:
             if driver.machine.roster == step:
                 (self._compared if is_done else self._failed).add(sources[0])
         if not self._failed:
-            self._retry_s = RETRY_S
+            self._retry_s = RETRY.first
         self._has_caught_up |= not driver.awaited_hosts() and not driver.file.unavailable_reason
         driver.file.to_restore |= driver.file.damaged
         self.follow()
@@ -108,7 +106,7 @@ class Repair:
 
     async def _retry(self) -> None:
         await self._driver.context.sleep(self._retry_s)
-        self._retry_s = min(2 * self._retry_s, INTERVAL_S)
+        self._retry_s = RETRY.after(self._retry_s)
         self._failed.clear()
         self.follow()
 

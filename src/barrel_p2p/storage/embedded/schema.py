@@ -13,7 +13,6 @@ SQLite has no checksums, so version 3 protects each part of a row:
 from __future__ import annotations
 
 from collections.abc import Iterator
-from itertools import islice
 from typing import Final
 from zlib import crc32
 
@@ -22,6 +21,7 @@ from barrel_p2p.disk.formats import Format
 from barrel_p2p.storage.due import TIMED
 from barrel_p2p.storage.embedded import versions
 from barrel_p2p.storage.embedded.versions import NO_VERSION, epoch_of
+from barrel_p2p.support.slices import batched
 
 FORMAT: Final = Format("entity states", version=3)
 WITH_ROSTER: Final = Format(FORMAT.content, version=2)  # Earlier files are of 0.1.0.
@@ -107,7 +107,7 @@ def prepare(database: Database, version: int) -> None:
     if version == FORMAT.version:
         return
     rows = _second_rows(database) if is_second else _first_rows(database)
-    while some := list(islice(rows, 64)):
+    for some in batched(rows, 64):
         database.run([Statement(INSERT, some)])
     if is_second:
         database.execute("DROP TABLE earlier")

@@ -13,15 +13,15 @@ from barrel_p2p.errors import StateUnavailable
 from barrel_p2p.storage.contract import unavailable
 from barrel_p2p.storage.postgres.address import Address
 from barrel_p2p.storage.postgres.session import Outage, Refusal, Session
-from barrel_p2p.support.tasks import start_task
+from barrel_p2p.support.backoff import Backoff
+from barrel_p2p.support.tasks import cancel_and_wait, start_task
 
 log = logging.getLogger("barrel_p2p.storage")
 
 # These bounds are not measured. They keep a statement far below the time that it may take.
 BATCH_REQUESTS: Final = 256
 BATCH_BYTES: Final = 4 << 20
-FIRST_PAUSE_S: Final = 0.05  # between attempts to connect; it doubles
-LONGEST_PAUSE_S: Final = 1.0
+RETRY: Final = Backoff(0.05, 1.0)  # between attempts to connect
 
 UNKNOWN_FATE: Final = "It is unknown whether the new state was stored."
 
@@ -77,9 +77,7 @@ class Batches:
             self._fail(request, f"The store for {self._address} is closed")
         self._queues.clear()
         self._session.close()
-        if self._worker is not None:
-            self._worker.cancel()
-            await asyncio.wait([self._worker])
+        await cancel_and_wait(self._worker)
 
     def _enqueue(self, request: Request) -> None:
         if request.answer.done():
@@ -90,18 +88,18 @@ class Batches:
             self._worker = start_task(self._work(), name="barrel_p2p.storage", context=contextvars.Context())
 
     async def _work(self) -> None:
-        pause = FIRST_PAUSE_S
+        pause = RETRY.first
         while self._queues:
             outage = await self._session.open() or await self._run(self._next_batch())
             if outage is None:
-                pause = FIRST_PAUSE_S
+                pause = RETRY.first
                 await asyncio.sleep(0)  # the callers that got an answer may add their next requests
                 continue
             if self._outage is None:
                 log.warning("%s can't be used: %s. Entities wait for it.", self._address, outage.text)
             self._outage = outage.text
             await asyncio.sleep(pause)
-            pause = min(2 * pause, LONGEST_PAUSE_S)
+            pause = RETRY.after(pause)
             self._drop_abandoned()
 
     def _next_batch(self) -> list[Request]:
@@ -148,7 +146,7 @@ class Batches:
                 parts += part[len(part) // 2 :], part[: len(part) // 2]
             elif result.passing:
                 part[0].locked = True
-                asyncio.get_running_loop().call_later(LONGEST_PAUSE_S, self._enqueue, part[0])
+                asyncio.get_running_loop().call_later(RETRY.longest, self._enqueue, part[0])
             else:
                 self._fail(part[0], f"{self._address} refused the request: {result.text}")
         return None

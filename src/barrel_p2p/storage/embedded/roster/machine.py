@@ -30,6 +30,7 @@ from barrel_p2p.storage.embedded.roster.messages import (
 from barrel_p2p.storage.embedded.roster.met import MetNodes
 from barrel_p2p.storage.embedded.roster.peers import SILENT_S, Peers
 from barrel_p2p.storage.embedded.roster.roster import ID_BITS, Roster, Voter, Voters, is_majority
+from barrel_p2p.support.backoff import Backoff
 from barrel_p2p.support.machine import StartTimer, TableMachine, TimerFired
 from barrel_p2p.term.node_name import is_visitor
 
@@ -37,7 +38,7 @@ TICK_S: Final = 0.25  # The poll interval while something is unsettled.
 IDLE_TICK_S: Final = 5.0  # The interval grows to this while a voter stays dead.
 REPEAT_S: Final = 1.0  # The retry interval of unanswered hellos and of failed writes.
 TURN_S: Final = 0.5  # The delay between the voters' proposals, so that they rarely collide.
-MAX_DOUBLINGS: Final = 4  # A ballot gets up to 32 seconds: two flushes of a disk that almost counts as hung.
+BALLOT_TIME: Final = Backoff(2 * TURN_S, 16.0)  # With jitter, up to two flushes of a disk that almost counts as hung.
 MAX_HELD: Final = 1024  # So many votes wait for the disk.
 
 
@@ -506,8 +507,7 @@ class RosterMachine(TableMachine[events.Event, events.Action]):
 
     def _back_off(self, ballot: int) -> None:
         """Leave a ballot its time, since a new one would end it. Each gets twice as long, until slow disks keep up."""
-        seconds = 2 * TURN_S * 2 ** min(max(ballot - 1, 0), MAX_DOUBLINGS)
-        self._next_proposal = self._now + seconds * (1 + self._rng.random())
+        self._next_proposal = self._now + BALLOT_TIME.nth(ballot - 1) * (1 + self._rng.random())
 
     def _ask_voters(self, request: Prepare | Accept) -> None:
         assert self.roster is not None
