@@ -3,6 +3,7 @@
 The store refuses the saves of a process that was replaced. Such a process must not answer from its old state either.
 So a process relies on its claim for half a lease after the store has last confirmed it, and then asks again. Other
 hosts take over only after a whole lease. If clocks or pauses defeat that, an answer may be old, but no save is lost.
+A change of the roster ends that trust at once, because a merge may have discarded the history of the process.
 
 A process may start without a claim, if its kind has never saved or it takes no state. It takes the key when it needs
 to, and goes on only if nobody has saved meanwhile. The replies of atomic methods count as a state here.
@@ -104,7 +105,7 @@ class StateLease:
             return False
         if self._claim is None or not self.needs_state:
             return not (self.needs_state and self._states.has_saved())
-        return self._context.now() < self._valid_until
+        return self._context.now() < self._valid_until and self._states.stepped_at + self._trust_s <= self._valid_until
 
     async def renew(self) -> bool:
         """Wait until the store says whether the process still has the newest state."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from math import inf
 import asyncio
 import logging
 from collections.abc import Callable, Collection, Mapping
@@ -40,6 +41,7 @@ class StateStore:
     Attributes:
         embedded: None if the program has named a store.
         index: None if the store is one of the program's own.
+        stepped_at: When the roster last changed. That may have merged another history into the store.
         due_changed: Called with a row that this host has written, and the time when its record is due.
 
     Raises:
@@ -66,6 +68,7 @@ class StateStore:
         self._disagreement: str | None = None
         self._has_warned = False
         self._check: StoreCheck | None = None
+        self.stepped_at = -inf
         self.completed = 0  # So many requests of entities have succeeded.
         self._reaching: asyncio.Task[None] | None = None  # It runs until a named store is in use.
         self._agreed = asyncio.Event()  # It is set while all hosts are known, and have the same store.
@@ -141,6 +144,7 @@ class StateStore:
 
     def _roster_changed(self) -> None:
         assert self.embedded is not None
+        self.stepped_at = self.embedded.machine.stepped_at
         if self._has_saved is not None and self.embedded.holds_saved_states:
             has_saved, self._has_saved = self._has_saved, None
             has_saved()

@@ -6,6 +6,9 @@ there is no such epoch. Each write then needs a majority that has promised no la
 
 A replica without a row refuses the epochs below the floor (see ``collection``), also if nobody has taken the key. The
 claim then gets a new epoch, provided that the key is still as the claim has left it.
+
+Two rosters give the same epochs, so after their merge no promise tells a claim that its history has lost. A merge takes
+a step of the roster. So a claim compares its version with the stored one once after each step.
 """
 
 from __future__ import annotations
@@ -38,6 +41,7 @@ class _History(Struct, gc=False):
         version: The last one, with its ``ancestry``.
         found: The version that the take or the renewal has found.
         is_empty: The key has no state, as far as the claim knows for certain.
+        step: At this step of the roster, no other history had replaced that of the claim.
         renewal: It ends when the present attempt to renew the claim does.
     """
 
@@ -46,6 +50,7 @@ class _History(Struct, gc=False):
     ancestry: bytes
     found: bytes
     is_empty: bool
+    step: tuple[int, int]
     writes: int = 0
     renewal: asyncio.Event | None = None
 
@@ -54,7 +59,10 @@ class _History(Struct, gc=False):
         newest = max((row.version for row in rows), default=LAST_VERSION)
         if newest == NO_VERSION:
             return self.is_empty
-        return newest == self.found or versions.epoch_of(newest) == self.epoch
+        return newest == self.found or (versions.epoch_of(newest) == self.epoch and not self.loses_to(newest))
+
+    def loses_to(self, version: bytes) -> bool:
+        return version > self.version and not versions.descends(self.version, self.ancestry, version)
 
 
 @dataclass(frozen=True)
@@ -85,13 +93,13 @@ class Registers(Store):
     async def take(self, kind: str, key: bytes) -> tuple[Claim, bytes | None]:
         epoch, attempts = 0, 0
         while True:
-            await self._roster(key[0], lambda: self._driver.awaited_hosts() or self._driver.awaited_voters())
+            roster = await self._roster(key[0], lambda: self._driver.awaited_hosts() or self._driver.awaited_voters())
             known = await self._local(key)
             epoch = max(epoch, known.promise) + 1
             round = await self._ask(Promise(key, epoch, known.version), key[0])
             if round.result == "granted":
                 newest = self._newest(round, known)
-                history = _History(epoch, newest.version, newest.ancestry, newest.version, not newest.size)
+                history = _History(epoch, newest.version, newest.ancestry, newest.version, not newest.size, roster.step)
                 claim = _Claim(kind, key, epoch, history)
                 holders = [voter_id for voter_id, row in _rows(round) if row.version == newest.version]
                 is_last = versions.epoch_of(newest.version) == epoch - 1
@@ -123,6 +131,10 @@ class Registers(Store):
         history.writes = number = history.writes + 1
         while True:
             roster = self._machine.roster or await self._roster(claim.key[0])
+            if history.step[0] != roster.id:  # Replicas would take this write for one of their own roster's history.
+                if await self._is_discarded(claim):
+                    return False
+                continue
             if versions.lineage(history.version) != roster.id:
                 history.ancestry = versions.extended(history.ancestry, history.version)
             epoch = history.epoch
@@ -140,7 +152,17 @@ class Registers(Store):
         assert isinstance(claim, _Claim)
         epoch = claim.history.epoch
         round = await self._until_answered(Check(claim.key, epoch), claim.key[0])
-        return round.result == "granted" or await self._renew(claim, epoch)
+        return (round.result == "granted" or await self._renew(claim, epoch)) and not await self._is_discarded(claim)
+
+    async def _is_discarded(self, claim: _Claim) -> bool:
+        """Whether the store has kept another history of the key."""
+        while (step := (await self._roster(claim.key[0])).step) != claim.history.step:
+            round = await self._ask(Get(claim.key, LAST_VERSION), claim.key[0])
+            if any(claim.history.loses_to(row.version) for _, row in _rows(round)):
+                return True
+            if round.result == "granted":
+                claim.history.step = step
+        return False
 
     async def _renew(self, claim: _Claim, refused: int) -> bool:
         """Return whether the claim has a later epoch than the refused one. Concurrent writes share one attempt."""

@@ -55,6 +55,7 @@ class RosterMachine(TableMachine[events.Event, events.Action]):
     Attributes:
         record: What is on the disk, or on its way there.
         is_sure: ``record.has_saved`` has been compared with a majority since the start.
+        stepped_at: When this host learned of the present step.
         owes_hand_over: If this host keeps its vote when it stops, the others have yet to copy from it.
     """
 
@@ -100,7 +101,7 @@ class RosterMachine(TableMachine[events.Event, events.Action]):
         self._proposal: Proposal | None = None
         self._next_proposal = inf
         self._able: list[int] = []  # These voters could vote when ``_next_proposal`` was set.
-        self._stepped_at = self._copying_at = self._greeted_at = -inf
+        self.stepped_at = self._copying_at = self._greeted_at = -inf
         self._dead_since: dict[int, float] = {}
         self._next_tick = inf
 
@@ -158,7 +159,7 @@ class RosterMachine(TableMachine[events.Event, events.Action]):
     def _write(self, record: Record) -> None:
         drops_rows = self._has_rows and _has_missed_sweep(self.record, record)
         if record.roster != self.record.roster:
-            self._stepped_at = self._copying_at = self._now
+            self.stepped_at = self._copying_at = self._now
             self._catch_up, self._proposal, self._next_proposal = "busy", None, inf
         self.record = record
         if self.is_loaded:
@@ -476,7 +477,7 @@ class RosterMachine(TableMachine[events.Event, events.Action]):
             if hands_over:
                 return plan.hand_over(roster, own)
             return wish or plan.change_floor(roster, self.peers, self.wanted_floor)
-        if plan.is_copying(roster, self.peers, age=self._now - self._stepped_at, now=self._now):
+        if plan.is_copying(roster, self.peers, age=self._now - self.stepped_at, now=self._now):
             self._copying_at = self._now
             return plan.end_change(roster, self.peers, idle_for=None)
         return plan.end_change(roster, self.peers, idle_for=self._now - self._copying_at)
