@@ -63,12 +63,12 @@ def test_the_bytes_of_an_announcement() -> None:
     assert wire.announcement(READ) == b"A\x00\x63" + body
 
 
-def test_this_release_can_read_its_own_announcement_and_works_with_a_silent_node() -> None:
+def test_this_release_can_read_its_own_announcement_and_works_with_one_predecessor() -> None:
     sent = wire.announcement(OURS)
     assert wire.parse_announcement(sent) == (OURS, len(sent))
-    assert OURS.features == set(Feature) >= SILENT.features
+    assert OURS.features == set(Feature)
     assert all(name.startswith("barrel_p2p_") for name in OURS.features)
-    assert OURS.oldest <= SILENT.newest < OURS.newest
+    assert OURS.oldest == OURS.newest - 1
 
 
 @st.composite
@@ -98,7 +98,7 @@ def test_nodes_connect_exactly_if_they_share_a_version(
 
 
 @everywhere
-@pytest.mark.parametrize("flags", [DEFAULT, OTP_27, OTP_27 | Flags.ANNOUNCES], ids=["silent", "erlang", "later erlang"])
+@pytest.mark.parametrize("flags", [OTP_27, OTP_27 | Flags.ANNOUNCES], ids=["erlang", "later erlang"])
 def test_other_nodes_get_no_announcement(role: str, framing: Framing, flags: Flags) -> None:
     machine, proof = before_the_proof(role, framing, flags)
     machine.receive_data(proof + message(GOOD), now=0)

@@ -60,7 +60,7 @@ def test_a_host_survives_whatever_a_member_says() -> None:
     for _ in range(30):
         quorum = rng.choice((None, 2))
         host = Host(ALICE, 1, quorum=quorum, lease_s=10.0, always=(1,))
-        routes = Routes(ALICE, lambda _, part, avoid, host=host: host.views.owner(part, avoid), bool)  # type: ignore[misc]
+        routes = Routes(ALICE, lambda _, part, avoid, host=host: host.views.owner(part, avoid))  # type: ignore[misc]
         now, malformed = 0.0, 0
         host.handle(events.Hosts({ALICE: 1, MALLORY: 2}), now=now)
         for _ in range(150):

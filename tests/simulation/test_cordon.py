@@ -174,13 +174,13 @@ async def test_nobody_is_cordoned_for_a_partition_or_a_host_that_stands_still(wo
 
 
 @story
-async def test_no_key_starts_beside_a_host_with_the_settings_of_0_1_0(world):
+async def test_no_key_starts_beside_a_host_with_the_settings_of_0_2_0(world):
     one, *_ = await with_disks(world, 2)
     old = await world.start("old", contact_nodes=[one.name])
     name, pid = Atom(f"barrel_p2p_entities:{KIND}"), old.node._runtime.names["net_kernel"].pid
-    await old.run(old.node._service(RegistryService).register, name, pid, {"quorum": None})
+    await old.run(old.node._service(RegistryService).register, name, pid, {"quorum": None, "embedded": True})
     await asyncio.sleep(15)
-    with pytest.raises(StateUnavailable, match=rf"{old.name} hosts 'counter' with 0\.1\.0"):
+    with pytest.raises(StateUnavailable, match=rf"{old.name} hosts 'counter' with a release before 0\.3\.0"):
         await one.run(call, entity(KIND, "a key that it may have"), "save")
 
 

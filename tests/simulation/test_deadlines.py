@@ -7,7 +7,6 @@ import pytest
 
 from barrel_p2p import (
     Atom,
-    CallError,
     CallTimeout,
     EncodeError,
     Entity,
@@ -20,7 +19,6 @@ from barrel_p2p import (
     self_pid,
     send,
 )
-from barrel_p2p.distribution.announcement import Feature
 from barrel_p2p.entities.hosting import deadlines
 from barrel_p2p.entities.hosting.health import Health
 from harness.stories import story
@@ -299,15 +297,6 @@ async def test_casts_and_calls_of_plain_servers_have_no_deadline(world, place):
     await caller.run(rush, await host.run(Plain.start))
     await asyncio.sleep(15)
     assert sorted(begun) == sorted([*range(100)] * 2)
-
-
-@story
-async def test_a_host_that_knows_no_deadlines_gets_plain_requests(world):
-    host, caller, begun = await shop(world, "other node")
-    caller.node._kernel.connections.up(Atom(host.name)).lacks |= {Feature.DEADLINES}
-    outcomes = await caller.run(offer, 30, 10_000, 1.0)
-    await asyncio.sleep(5)
-    assert isinstance(outcomes[-1], CallError) and begun == list(range(30))
 
 
 @both

@@ -9,9 +9,9 @@ import pytest
 
 from barrel_p2p import CallError, Entity, GenServer, NotInProcess, Refused, Stop, call, entity, method
 from barrel_p2p.cluster.reminders.copy import Copy
+from barrel_p2p.cluster.reminders.kinds import ENTITY
 from barrel_p2p.entities.admin import listings
-from barrel_p2p.entities.keys import Key
-from barrel_p2p.entities.record.layout import Layout
+from barrel_p2p.entities.keys import Key, ledger_kind
 from barrel_p2p.entities.reminders import alarms
 from barrel_p2p.storage.contract import unavailable
 from barrel_p2p.storage.due import due_of
@@ -354,68 +354,49 @@ async def test_a_host_holds_only_its_own_reminders_that_are_due_soon(world, sent
     assert sorted(key for key, _, _ in sent) == list(range(600))
 
 
+async def set_in_table(node, store, key, name, seconds):
+    """Set a reminder as 0.2.0 does. ``tests/upgrade`` has the real releases."""
+    at_ms = node._kernel.wall_ms() + 1000 * seconds
+    if store is not None:
+        claim, _ = await store.take(ledger_kind("outbox"), Key(key).row())
+        await store.write(claim, node._kernel.codec.encode_stored((key, {name: at_ms})))
+    await node.reminders._service.put((ENTITY + "outbox", key, name), at_ms, at_ms)
+
+
 @either_store
 @pytest.mark.parametrize("is_killed", [False, True])
 @story
-async def test_reminders_move_from_the_table_into_the_records(world, sent, monkeypatch, make_store, is_killed):
-    """The first host registers as one of 0.2.0 does. ``tests/upgrade`` has the real release."""
-    store, settings, earlier = make_store(), Layout.settings, {"host-0"}
-    monkeypatch.setattr(Layout, "settings", lambda self: {} if name_of(self._context) in earlier else settings(self))
-    hosts = [world.host(f"host-{number}") for number in range(4)]
-    for host in hosts:
-        await host.start(lambda node: node.entities.register(Outbox, store=store), contact_nodes=[hosts[1].name])
-    await world.until(lambda: all(host.node.ready for host in hosts))
-    caller, table = hosts[1], hosts[1].node.reminders._service.copy
-    key = next(key for key in range(99) if caller.node.entities.owner(Outbox, key) == caller.name)
-    with pytest.raises(Refused, match="upgrade host-0"):
-        await caller.run(Outbox.ref(key).plan, "mail", 1, "payload")
+async def test_reminders_move_from_the_table_into_the_records(world, sent, make_store, is_killed):
+    store = make_store()
+    caller, _, third = await world.cluster(3, lambda node: node.entities.register(Outbox, store=store))
+    table = caller.node.reminders._service.copy
+    await asyncio.sleep(20)
     for key in range(40):
-        await caller.run(Outbox.ref(key, timeout=30).plan, "plain", 30 + 5 * key)
+        await caller.run(set_in_table, caller.node, store, key, "plain", key and 30 + key)
     await caller.run(Outbox.ref(39).cancel, "plain")
-    await asyncio.sleep(2)
-    assert len(table.entries()) == 39
-
-    await hosts[0].stop()
-    await world.until(
-        lambda: len(table.entries()) < 25 and caller.node.entities._service.hosts["outbox"].states.layout.has_records
-    )
+    await world.until(lambda: sent and len(table.entries()) < 35)
     if is_killed:
-        hosts[2].kill()
+        third.kill()
     await caller.run(Outbox.ref(38, timeout=30).cancel, "plain")
     await world.until(lambda: not table.entries(), 20)
-    await hosts[0].start()
-    await asyncio.sleep(5)
-    assert hosts[0].name not in {caller.node.entities.owner(Outbox, key) for key in range(99)}
-    assert any("is refused as a host of 'outbox'" in line.text for line in world.log)
-    await hosts[0].stop()
-    await asyncio.sleep(200)
+    await asyncio.sleep(80)
     assert sorted(key for key, _, _ in sent) == list(range(38))
 
 
 @story
 async def test_the_reminders_of_one_key_are_found_without_a_walk_through_the_table(world, sent, monkeypatch):
-    settings = Layout.settings
-    monkeypatch.setattr(Layout, "settings", lambda self: {} if name_of(self._context) == "old" else settings(self))
-    old, new = hosts = [world.host("old"), world.host("new")]
-    for host in hosts:
-        await host.start(lambda node: node.entities.register(Outbox), contact_nodes=[new.name])
-    await world.until(lambda: old.node.ready and new.node.ready)
-    keys = [key for key in range(20) if new.node.entities.owner(Outbox, key) == new.name][:2]
-    for key, name in [(keys[0], "mail"), (keys[0], "cancelled"), (keys[1], "other")]:
-        await new.run(Outbox.ref(key).plan, name, 1000)
-    await new.run(Outbox.ref(keys[0]).cancel, "cancelled")
+    (host,) = await world.cluster(1, lambda node: node.entities.register(Outbox))
+    for key, name in [("ann", "mail"), ("ann", "cancelled"), ("ben", "other")]:
+        await host.run(set_in_table, host.node, None, key, name, 1000)
+    await host.run(Outbox.ref("ann").cancel, "cancelled")
     for _ in range(2):  # The second time, the table comes from the disk.
         with monkeypatch.context() as patch:
             patch.delattr(Copy, "entries")
-            table = new.node.entities._service.hosts["outbox"].table_reminders
-            assert list(await new.run(table.times, Key(keys[0]))) == ["mail"]
+            table = host.node.entities._service.hosts["outbox"].table_reminders
+            assert list(await host.run(table.times, Key("ann"))) == ["mail"]
         await asyncio.sleep(1)
-        new.kill()
-        await new.start()
-
-
-def name_of(context):
-    return context.name.partition("@")[0]
+        host.kill()
+        await host.start()
 
 
 @story

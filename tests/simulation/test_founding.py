@@ -5,7 +5,6 @@ import asyncio
 import pytest
 
 from barrel_p2p import Refused, StateUnavailable, StoreError, call, entity
-from barrel_p2p.distribution.announcement import Feature
 from barrel_p2p.distribution.connect.connections import Connections
 from barrel_p2p.membership.joining.redials import MAX_DIALLERS
 from barrel_p2p.storage.embedded.service import EmbeddedStore
@@ -95,18 +94,6 @@ async def test_nodes_without_contacts_found_a_roster_without_that_wait(world):
     await joined.run(joined.node.join, (await world.start("other")).name)
     await joined.run(app, joined.node)
     await world.until(lambda: is_settled([joined]), within=1.6)
-
-
-@story
-async def test_a_new_contact_holds_its_answer_back_from_a_host_that_does_not_wait(world):
-    seed = await world.start("seed")
-    old = await world.start("old")
-    await old.run(old.node.join, seed.name)  # without contacts it doesn't wait, like a host of 0.2.0
-    seed.node._kernel.channel(old.name).lacks |= {Feature.FOUNDING}
-    await old.run(app, old.node)
-    await asyncio.sleep(2)
-    assert roster_of(old) is None
-    await world.until(lambda: roster_of(old), within=2)
 
 
 # --- a partition while the hosts are founding -------------------------------------------------------------------------
@@ -296,7 +283,7 @@ async def test_init_says_when_the_disk_has_refused_it(world):
 
 
 @story
-async def test_another_node_runs_init_only_as_an_admin_of_a_node_that_understands_it(world):
+async def test_another_node_runs_init_only_as_an_admin(world):
     host = await world.start("host", app, auto_init=False, admin_nodes=[(ops := world.host("ops")).name])
     client = await world.client(contact_nodes=[host.name])
     with pytest.raises(Refused, match="admin_nodes"):
@@ -305,9 +292,6 @@ async def test_another_node_runs_init_only_as_an_admin_of_a_node_that_understand
     await ops.start()
     assert await ops.run(ops.node.entities.init, through=host.name)
     assert await ask(host, "first") == [["first"]] * len(KEYS)
-    ops.node._kernel.channel(host.name).lacks |= {Feature.FOUNDING}
-    with pytest.raises(Refused, match="upgrade"):
-        await ops.run(ops.node.entities.init, through=host.name)
 
 
 # --- clients ----------------------------------------------------------------------------------------------------------

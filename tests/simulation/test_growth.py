@@ -7,7 +7,6 @@ from collections import Counter
 import pytest
 
 from barrel_p2p import Atom, MapClosed, receive, spawn
-from barrel_p2p.distribution import channel
 from barrel_p2p.distribution.announcement import Feature
 from barrel_p2p.membership.service import Membership
 from barrel_p2p.pubsub.service import PubSubService
@@ -225,21 +224,6 @@ async def test_synced_ends_when_the_map_is_closed(world):
     await alice.run(alice.node.maps.close, "stock")
     with pytest.raises(MapClosed):
         await waiting
-
-
-@story
-async def test_nodes_without_the_new_features_share_maps_and_topics(world, monkeypatch):
-    lacking = (Feature.COPIES, Feature.TOPIC_CHANGES)
-    monkeypatch.setattr(channel.Channel, "understands", lambda self, what: what not in (*lacking, *self.lacks))
-    alice, bob = await world.cluster(2)
-    await opened(alice, dict.fromkeys(range(500)))
-    got = await subscribed(alice, users(500))
-    await asyncio.sleep(1)
-    copy = await opened(bob)
-    await bob.run(copy.synced)
-    assert len(copy) == 500
-    await bob.run(bob.node.pubsub.publish, "user:499", "hello")
-    await world.until(lambda: got == ["hello"])
 
 
 @story

@@ -7,7 +7,6 @@ from itertools import count
 import pytest
 
 from barrel_p2p import Atom, CallError, CallTimeout, Entity, StateUnavailable, cast, entity, method
-from barrel_p2p.distribution.announcement import Feature
 from barrel_p2p.entities import wire
 from barrel_p2p.entities.hosting import driver
 from barrel_p2p.entities.hosting.health import Health
@@ -122,18 +121,6 @@ async def test_waiting_keys_send_no_messages_of_their_own(world, are_running):
     await asyncio.sleep(25)
     assert next(messages) < 250
     assert all(type(each) is StateUnavailable and "the database is away" in str(each) for each in await calls)
-
-
-@story
-async def test_a_node_that_knows_no_deadlines_gets_reasons_and_answers(world):
-    host, caller, database, _ = await shop(world)
-    for one, other in (host, caller), (caller, host):
-        one.node._kernel.connections.up(Atom(other.name)).lacks |= {Feature.DEADLINES}
-    host.node.entities._service.peer_unreachable(Atom(caller.name))
-    database.down = range(256)
-    assert all("the database is away" in str(each) for each in await caller.run(offer, range(100)))
-    database.down = ()
-    assert await caller.run(offer, range(100)) == [None] * 100
 
 
 @both

@@ -8,7 +8,6 @@ import pytest
 from barrel_p2p import ConfigError, GenServer, StateUnavailable, call, entity
 from barrel_p2p.disk.formats import Format
 from barrel_p2p.entities.keys import Key
-from barrel_p2p.entities.record.store import StateStore
 from harness.storage.database import Database, IdentifiedDatabase
 from harness.stories import story
 
@@ -210,19 +209,3 @@ async def test_a_mark_without_an_identity_accepts_only_a_used_database_and_then_
             assert await add(host, "tea") == ["tea"]
         else:
             await refuses(host, "in another database")
-
-
-@story
-async def test_a_host_that_tells_no_identity_is_recognized_by_its_rows(world, monkeypatch):
-    good, settings = Database(), StateStore.settings
-    monkeypatch.setattr(  # as 0.2.0 registers
-        StateStore, "settings", lambda self: settings(self) if self._check.identity else {"embedded": False}
-    )
-    old = await world.start("old", shop(good))
-    await all_ready(world, old)
-    new = await world.start("new", shop(IdentifiedDatabase()), contact_nodes=(old.name,))
-    await asyncio.sleep(20)
-    assert not new.node.ready
-    await new.stop()
-    await new.start(shop(IdentifiedDatabase(good.rows)))
-    await all_ready(world, new)

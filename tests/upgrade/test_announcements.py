@@ -12,8 +12,8 @@ from typing import Any
 
 import pytest
 
-from barrel_p2p import Atom, Node, call
-from barrel_p2p.distribution.announcement import OURS, SILENT
+from barrel_p2p import Atom, HandshakeError, call
+from barrel_p2p.distribution.announcement import OURS
 from harness.cluster import Cluster, run
 from harness.logs import apart_from_pauses
 from harness.waiting import until
@@ -36,7 +36,7 @@ async def main():
         await Names.start(name="names")
         print("up", flush=True)
         while name := (await asyncio.to_thread(sys.stdin.readline)).strip():
-            await node.join(name)
+            await asyncio.gather(node.join(name), return_exceptions=True)
 
 asyncio.run(main())
 """
@@ -49,18 +49,13 @@ def options(request: pytest.FixtureRequest) -> dict[str, Any]:
 
 
 @asynccontextmanager
-async def neighbour(release: Release, options: dict[str, Any], of: Node, *, it_dials: bool) -> AsyncIterator[None]:
+async def started(release: Release, options: dict[str, Any]) -> AsyncIterator[asyncio.subprocess.Process]:
     pipe = asyncio.subprocess.PIPE
     words = ("-c", PROGRAM, BILLING, json.dumps(options))
     program = await asyncio.create_subprocess_exec(release.python, *words, stdin=pipe, stdout=pipe)
     try:
         assert await program.stdout.readline() == b"up\n"
-        if it_dials:
-            program.stdin.write(f"{of.name}\n".encode())
-        else:
-            await of.join(BILLING)
-        await until(lambda: BILLING in of.active_view())
-        yield
+        yield program
     finally:
         program.kill()
         await program.communicate()
@@ -76,7 +71,12 @@ def test_a_node_of_the_last_release_serves_what_it_announces(
 ) -> None:
     async def story(cluster: Cluster) -> None:
         orders = await cluster.node("orders", **options)
-        async with neighbour(last_release, cluster.options("billing", **options), orders, it_dials=it_dials):
+        async with started(last_release, cluster.options("billing", **options)) as program:
+            if it_dials:
+                program.stdin.write(f"{orders.name}\n".encode())
+            else:
+                await orders.join(BILLING)
+            await until(lambda: BILLING in orders.active_view())
             theirs = orders._kernel.connections.open[BILLING].announcement
             assert theirs.newest == OURS.newest - 1 and theirs.features <= OURS.features
             await until(lambda: BILLING in orders.members())
@@ -86,21 +86,21 @@ def test_a_node_of_the_last_release_serves_what_it_announces(
     run(story, tmp_path)
 
 
-@pytest.mark.parametrize("it_dials", [True, False])
-@pytest.mark.parametrize("commit", ["66c94ce", "88e6931"])
-def test_a_node_of_0_1_0_is_named_once_as_too_old(
-    tmp_path: Path, caplog: pytest.LogCaptureFixture, options: dict[str, Any], commit: str, it_dials: bool
+@pytest.mark.parametrize(("commit", "version"), [("88e6931", "0.1.0"), ("3a78c804", "0.2.0")])
+def test_an_earlier_release_is_refused_and_named_once(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture, options: dict[str, Any], commit: str, version: str
 ) -> None:
     release = built(commit)
 
     async def story(cluster: Cluster) -> None:
         orders = await cluster.node("orders", **options)
-        async with neighbour(release, cluster.options("billing", **options), orders, it_dials=it_dials):
-            channel = orders._kernel.connections.open[BILLING]
-            assert channel.announcement is SILENT
-            so_far = channel.received_messages
-            await until(lambda: channel.received_messages > so_far + 3)  # further heartbeats
-            (line,) = [line for line in warnings(caplog) if "too old" in line]
-            assert line.startswith(f"{BILLING} runs barrel_p2p 0.1.0") and "Upgrade it" in line
+        async with started(release, cluster.options("billing", **options)) as program:
+            program.stdin.write(f"{orders.name}\n".encode())
+            await until(lambda: warnings(caplog))
+            with pytest.raises(HandshakeError, match="too old"):
+                await orders.connect(BILLING)
+            (line,) = warnings(caplog)
+            assert f"it runs barrel_p2p {version}" in line and f"Upgrade {BILLING}" in line
+            assert not orders.nodes()
 
     run(story, tmp_path)

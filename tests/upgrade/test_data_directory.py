@@ -33,7 +33,7 @@ def histories(commits):
     return pytest.mark.parametrize("history", chains, ids="-".join)
 
 
-def handovers(commits, *, and_back=True):
+def handovers(commits):
     """The versions that write, how their nodes end, and the version that takes over.
 
     The last case is the way back, which the upgrade page offers. It fails if today's code has changed a layout, even if
@@ -41,7 +41,7 @@ def handovers(commits, *, and_back=True):
     """
     cases = [((commit,), Program.stop, TODAY.commit) for commit in commits]
     cases += [(commits, Program.kill, TODAY.commit)]
-    cases += [((TODAY.commit,), Program.stop, commits[-1])] if and_back else []
+    cases += [((TODAY.commit,), Program.stop, commits[-1])]
     ids = ["-".join([*history, end.__name__, heir]) for history, end, heir in cases]
     return pytest.mark.parametrize(("history", "end", "heir"), cases, ids=ids)
 
@@ -213,7 +213,7 @@ def test_reminders_fire_once_and_at_their_time(history, end, heir, start):
     fire(start(heir), list(ledger.stored))
 
 
-@handovers(WITH_SERVICES, and_back=False)  # states go back through the cluster, see test_entities.py
+@handovers(WITH_SERVICES)
 def test_entities_begin_with_their_saved_states(history, end, heir, start):
     heir = version(heir)
     kind, ledger = "support-chat.v2", Ledger(without=[None])  # None is no state
@@ -276,8 +276,7 @@ def test_a_node_remembers_the_kinds_that_have_saved_elsewhere(commit, start, tmp
     assert warehouse.ask("read_states", KIND) == saved
 
 
-@since_0_2_0
-@pytest.mark.parametrize("layout", [1, 2])
+@pytest.mark.parametrize(("commit", "layout"), [(COMMITS[2], 1), *((commit, 2) for commit in COMMITS[2:])])
 def test_a_backup_is_restored_whole(commit, layout, start, tmp_path):
     shop, file = start(built(commit)), tmp_path / "states.backup"
     saved = saved_by(shop)
@@ -312,7 +311,7 @@ def test_states_in_postgres_open_and_the_host_insists_on_its_database(commit, st
 
 
 @since_0_2_0
-def test_a_host_that_has_moved_to_postgres_shares_it_with_an_upgraded_host(commit, start):
+def test_a_host_that_has_moved_to_postgres_ignores_the_states_on_its_disk(commit, start):
     shop = start(built(commit))
     saved = saved_by(shop)
     shop.ask("back_up", KIND, "states.backup")
@@ -322,14 +321,8 @@ def test_a_host_that_has_moved_to_postgres_shares_it_with_an_upgraded_host(commi
         shop = start(built(commit), entity_store=url)
         shop.ask("host", KIND)
         shop.ask("restore", KIND, "states.backup")
-        warehouse = start(TODAY, WAREHOUSE, entity_store=url)
-        warehouse.ask("join", SHOP)
-        warehouse.ask("host", KIND)
-        assert warehouse.ask("read_states", KIND) == saved
         shop.stop()
         shop = start(TODAY, entity_store=url)  # with a mark of that release, and outdated states on its disk
-        shop.ask("join", WAREHOUSE)
         shop.ask("host", KIND)
-        warehouse.stop()
         assert shop.ask("read_states", KIND) == saved
         shop.stop()

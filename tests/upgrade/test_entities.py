@@ -18,7 +18,6 @@ pytestmark = pytest.mark.timeout(600)
 
 NAMES = [BERLIN, LISBON, OSAKA] = ["shop-berlin@127.0.0.1", "shop-lisbon@127.0.0.1", "shop-osaka@127.0.0.1"]
 QUITO = "shop-quito@127.0.0.1"
-MORE = ["shop-accra@127.0.0.1", "shop-lima@127.0.0.1", "shop-perth@127.0.0.1"]
 
 
 class Hosts:
@@ -26,7 +25,7 @@ class Hosts:
 
     def __init__(self, directory, stack):
         self._directory, self._stack = directory, stack
-        self._peers = addresses([*NAMES, *MORE, QUITO])
+        self._peers = addresses([*NAMES, QUITO])
         self._programs = []
         self._lives = {}  # of the running nodes
         self._rounds = {}  # by life
@@ -126,17 +125,6 @@ def test_a_host_of_the_last_release_joins_and_stops_or_dies(hosts, last_release)
     hosts.check()
 
 
-def test_a_host_of_the_last_release_joins_a_roster_with_zones_and_is_upgraded(hosts, last_release):
-    for zone, *names in zip("abc", NAMES, MORE, strict=True):
-        hosts.options |= {"zone": zone, "contact_nodes": [BERLIN]}
-        hosts.add(TODAY, *names)
-    del hosts.options["zone"]
-    hosts.add(last_release, QUITO)
-    hosts.replace(QUITO, TODAY, keeps_disk=True)
-    hosts.rest_all()
-    hosts.check()
-
-
 def test_a_host_of_the_last_release_joins_after_a_collection_and_is_upgraded(hosts, last_release):
     hosts.options["contact_nodes"] = [BERLIN]
     hosts.add(TODAY, BERLIN, LISBON)
@@ -151,19 +139,17 @@ def is_refused(program, reason):
     return reason in (program.ask("refusal", 1) or pytest.fail(f"{program} has answered without the newest states"))
 
 
-@pytest.mark.parametrize("contact", ["a host", "a new seed"])
-def test_a_new_host_beside_hosts_of_0_1_0_starts_no_key_until_they_are_upgraded(hosts, contact):
-    hosts.options["contact_nodes"] = [BERLIN if contact == "a host" else OSAKA]
-    if contact == "a new seed":
-        hosts.start(TODAY, OSAKA)
+@pytest.mark.parametrize("contact", [BERLIN, OSAKA], ids=["directly", "through the last release"])
+def test_a_new_host_beside_a_host_of_0_2_0_starts_no_key_until_that_is_upgraded(hosts, last_release, contact):
+    hosts.options["contact_nodes"] = [contact]
+    if contact == OSAKA:
+        hosts.start(last_release, OSAKA)
         hosts.running.clear()  # it hosts nothing
-    hosts.add(built("88e6931"), BERLIN)
+    hosts.add(built("3a78c804"), BERLIN)
     hosts.rest_all()
     new = hosts.start(TODAY, QUITO)
     new.ask("host", {})
-    block_until(lambda: is_refused(new, "0.1.0"), 60)
-    for _ in range(5):
-        assert is_refused(new, "0.1.0")
+    block_until(lambda: is_refused(new, "start them upgraded"), 60)
     hosts.running.pop(BERLIN).kill()
     for _ in range(15):  # longer than its lease
         assert is_refused(new, "")

@@ -1,62 +1,99 @@
-"""The reminders of entities move from the last release into records, and go back through its backup."""
+"""Records keep their reminders and replies through an upgrade, and the reminders of 0.2.0 move into them."""
 
 from __future__ import annotations
 
-from collections import Counter
 from contextlib import ExitStack
 
 import pytest
 
 from harness.storage.postgres import Postgres
 from harness.waiting import block_until
-from upgrade.releases import TODAY
+from upgrade.releases import COMMITS, TODAY, built
 from upgrade.running import Program, addresses
 
 pytestmark = pytest.mark.timeout(600)
 
 NAMES = [BERLIN, LISBON] = ["shop-berlin@127.0.0.1", "shop-lisbon@127.0.0.1"]
-LATE, AGAIN = "shop-late@127.0.0.1", "shop-again@127.0.0.1"
-KEYS = 22
+DAY = 86_400
+either_store = pytest.mark.parametrize("store", ["embedded", "postgres"], indirect=True)
 
 
-@pytest.mark.parametrize("has_database", [False, True], ids=["embedded", "postgres"])
-def test_reminders_are_neither_lost_nor_doubled_on_the_way_there_and_back(tmp_path, last_release, has_database):
+@pytest.fixture
+def store(request):
+    if getattr(request, "param", None) != "postgres":
+        yield None
+        return
+    with Postgres() as server:
+        yield server.new_schema()
+
+
+@pytest.fixture
+def start(tmp_path, store):
+    peers = addresses(NAMES)
+
+    def start(release, file, name, **options):
+        if name in peers:
+            options |= {"listen_port": peers[name][1], "peers": peers, "contact_nodes": NAMES}
+        program = stack.enter_context(Program(release, file, tmp_path, name, **options))
+        program.ask("host", store)
+        return program
+
     with ExitStack() as stack:
-        server = stack.enter_context(Postgres()) if has_database else None
-        store, peers = server and server.new_schema(), addresses([*NAMES, LATE, AGAIN])
+        yield start
 
-        def start(release, name, store=store, contacts=NAMES):
-            options = {"listen_port": peers[name][1], "peers": peers, "contact_nodes": contacts, "admin_nodes": [LATE]}
-            program = stack.enter_context(Program(release, "alarms.py", tmp_path, name, **options))
-            program.ask("host", store)
-            return program
 
-        hosts = {name: start(last_release, name) for name in NAMES}
-        hosts[BERLIN].ask("see_hosts", NAMES)
-        for name, other in NAMES, NAMES[::-1]:
-            hosts[other].ask("plan", f"before {name}", 86_400)
-            hosts[other].ask("plan", f"soon before {name}", 0)
-            hosts[other].ask("rung", f"soon before {name}")
-            hosts[name].terminate()
-            hosts[name] = start(TODAY, name)
-            for host in hosts.values():
-                host.ask("see_hosts", NAMES)
-            assert hosts[name].ask("read_atomically", other) == []
-        for host in hosts.values():
-            host.ask("has_moved")
-        hosts[BERLIN].ask("plan", "last", 0)
-        rung = [[*(f"soon before {name}" for name in NAMES), "last"]] * KEYS
-        assert hosts[BERLIN].ask("rung", "last") == rung
+@either_store
+def test_atomic_calls_and_their_reminders_take_effect_once_in_a_rolling_upgrade(start, last_release):
+    hosts, done = {name: start(last_release, "bank.py", name) for name in NAMES}, []
+    replies = hosts[BERLIN].ask("deposit", "first", DAY)
+    for name, host in hosts.items():
+        host.ask("ready")
+        host.ask("begin", f"old {name}")
+    for name in NAMES:
+        done += hosts[name].ask("rest")
+        hosts[name].terminate()
+        hosts[name] = start(TODAY, "bank.py", name)
+        hosts[name].ask("ready")
+        hosts[name].ask("begin", f"new {name}")
+        assert [host.ask("deposit", "first", DAY) for host in hosts.values()] == [replies, replies]
+    for host in hosts.values():
+        done += host.ask("rest")
+    block_until(lambda: all(waiting == ["first"] for _, _, waiting in hosts[BERLIN].ask("accounts")), 60)
+    assert hosts[BERLIN].ask("accounts") == [[sorted(["first", *done]), sorted(done), ["first"]]] * len(replies)
 
-        late = start(last_release, LATE)
-        block_until(lambda: f"{LATE} is refused as a host" in hosts[BERLIN].log.read_text(), 60)
-        hosts[BERLIN].ask("see_hosts", NAMES)
-        assert late.ask("backup", str(tmp_path / "backup"), BERLIN) == KEYS
-        for program in late, *hosts.values():
-            program.kill()
 
-        again = start(last_release, AGAIN, server and server.new_schema(), [])
-        again.ask("see_hosts", [AGAIN])
-        again.ask("restore", str(tmp_path / "backup"))
-        assert again.ask("rung", "last") == rung
-        assert Counter(again.ask("waiting")) == {f"before {name}": KEYS for name in NAMES}
+@pytest.mark.parametrize("commit", COMMITS[3:])
+def test_the_slot_of_a_worker_and_its_backup_have_whole_records(start, commit):
+    old = start(built(commit), "bank.py", "web-{slot}@127.0.0.1", slots=4)
+    name, replies = old.ask("name"), old.ask("deposit", "first", DAY)
+    old.ask("deposit", "second", DAY)
+    accounts = old.ask("accounts")
+    old.ask("backup", "accounts.backup")
+    old.kill()
+    worker = start(TODAY, "bank.py", "web-{slot}@127.0.0.1", slots=4)
+    other = start(TODAY, "bank.py", "other@127.0.0.1")
+    other.ask("restore", "accounts.backup")
+    assert worker.ask("name") == name
+    for program in worker, other:
+        assert program.ask("deposit", "first", DAY) == replies
+        assert program.ask("accounts") == accounts
+
+
+@either_store
+def test_the_reminders_of_0_2_0_are_neither_lost_nor_doubled(start):
+    """One host returns with 0.3.0, which sets further reminders in the table until the kind has records."""
+    hosts = [start(built("3a78c804"), "alarms.py", name) for name in NAMES]
+    hosts[0].ask("see_hosts", NAMES)
+    hosts[0].ask("plan", "tomorrow", DAY)
+    for host in hosts:
+        host.kill()
+    old, new = hosts = [start(built("40af53f0"), "alarms.py", BERLIN), start(TODAY, "alarms.py", LISBON)]
+    old.ask("see_hosts", NAMES)
+    old.ask("plan", "now", 0)
+    old.ask("plan", "next week", 7 * DAY)
+    old.ask("rung", "now")
+    block_until(lambda: all(names == ["next week", "tomorrow"] for names in new.ask("waiting")), 60)
+    old.terminate()
+    block_until(lambda: new.ask("count_in_table") == 0, 60)
+    assert new.ask("rung", "now") == [["now"]] * 22
+    assert new.ask("waiting") == [["next week", "tomorrow"]] * 22

@@ -39,7 +39,7 @@ async def _ask(arguments: argparse.Namespace, name: Atom) -> bool:
         await visitor.connect()
         channel = visitor.node._kernel.channel(visitor.target)
         if channel is not None and not channel.understands(Feature.KEY_ADMIN):
-            raise Refused("it can't remove a pin while it runs: upgrade it, or stop it and use --data-dir")
+            raise Refused("it is an Erlang node, which can't remove a pin while it runs: stop it, and use --data-dir")
         send((SERVICE, visitor.target), (self_pid(), name))
         try:
             _, answer = await receive(lambda message: is_signal(message, SERVICE, 2), timeout=ANSWER_S)

@@ -23,6 +23,8 @@ class Feature(StrEnum):
 
     If the value is a registered name, ``send_to_name`` drops the messages to that name for peers without the feature.
     So each value has our prefix, which keeps it apart from the names of users.
+
+    A feature stays in this list for as long as the previous release asks for it.
     """
 
     COPIES = "barrel_p2p_copies"
@@ -83,22 +85,11 @@ class Announcement(Struct, frozen=True, omit_defaults=True):
         return f"barrel_p2p {self.release} (protocol {versions})"
 
 
-#: Each release raises ``newest``, so that a later release can refuse its predecessors without refusing it.
-OURS: Final = Announcement(__version__, oldest=1, newest=4, features=frozenset(feature.value for feature in Feature))
+#: Each release raises both versions, so that it shares a cluster with the release before it, and with no earlier one.
+OURS: Final = Announcement(__version__, oldest=3, newest=4, features=frozenset(feature.value for feature in Feature))
 
-#: A Python node that announces nothing. It is let in with a warning, but shares no entities and no topics.
-SILENT: Final = Announcement(
-    "0.1.0",
-    oldest=1,
-    newest=1,
-    features=frozenset(
-        f"barrel_p2p_{name}" for name in ("channels", "groups", "keys", "leases", "news", "paths", "reminders", "votes")
-    ),
-)
-TOO_OLD: Final = (
-    "%s runs barrel_p2p 0.1.0, which is too old for this node. They share no entities and no published messages, and "
-    "nothing else is tested. Upgrade it to 0.2.0 first, or stop the whole cluster and upgrade all nodes"
-)
+#: A Python node that announces nothing.
+SILENT: Final = Announcement("0.1.0", oldest=1, newest=1, features=frozenset())
 
 
 def spoken_by(flags: Flags, announced: Announcement | None) -> Announcement | None:
@@ -116,5 +107,5 @@ def mismatch(peer: str, theirs: Announcement, ours: Announcement) -> str | None:
         return None
     return (
         f"{peer} is too {verdict} for this node: it runs {theirs}, and this node runs {ours}. They can't work in one "
-        f"cluster. Upgrade {older}."
+        f"cluster. Upgrade {older}. To skip a release, stop the whole cluster first."
     )

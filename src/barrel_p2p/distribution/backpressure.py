@@ -6,7 +6,7 @@ These notices go to the name ``barrel_p2p_mailboxes``, in the urgent lane::
     {room, Pid}           let them go on
     {probe, Pid, Path}    the processes of Path wait for this one, see ``Process.probe``
 
-Some senders ignore that: earlier releases, Erlang nodes, and code outside of any process. The mailbox takes their
+Some senders ignore that: Erlang nodes, and code outside of any process. The mailbox takes their
 messages until it overflows (see ``BoundedProcess``), and then the channel isn't read.
 """
 

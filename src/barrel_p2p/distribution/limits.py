@@ -16,7 +16,7 @@ from barrel_p2p.options import MIN_ACCEPTED, MIN_MESSAGE
 
 HEADER: Final = 19  # bytes of a frame before its terms, as in rust/src/py/limits.rs
 ENVELOPE: Final = 4096  # bytes of a message beside its content: names of nodes and services, stamps, cached atoms
-UNCOUNTED: Final = 512 << 10  # bytes of a header with its atoms and of a control term, which older releases don't count
+UNCOUNTED: Final = 512 << 10  # bytes of a header with its atoms and of a control term, which a peer may not count
 
 
 class Limit(NamedTuple):
@@ -44,10 +44,8 @@ def own_limits(max_message: int) -> Limits:
 def limits_with(peer: str, announcement: Announcement | None, max_message: int) -> Limits:
     """The limits of what this node sends to a peer. ``announcement`` is None for an Erlang node, which has no limit."""
     ours = own_limits(max_message)
-    if announcement is None:
+    if announcement is None or announcement.max_message is None:
         return ours
-    if announcement.max_message is None:  # an older release, which probably has our options
-        return Limits(ours.user, ours.user)
     theirs = max(announcement.max_message, MIN_MESSAGE)
     return ours if theirs >= max_message else _with_services(Limit(theirs, f"max_message={theirs} of {peer}"))
 

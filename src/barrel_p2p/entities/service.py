@@ -9,7 +9,6 @@ from functools import partial
 from typing import Any, Final
 
 from barrel_p2p.cluster.reminders.service import RemindersService
-from barrel_p2p.distribution.announcement import Feature
 from barrel_p2p.distribution.channel import Channel
 from barrel_p2p.distribution.connect.arbiter_events import DownReason
 from barrel_p2p.distribution.connect.connections import PeerListener
@@ -20,7 +19,7 @@ from barrel_p2p.entities.hosting.driver import HostDriver, leave
 from barrel_p2p.entities.hosting.machine import Host
 from barrel_p2p.entities.hosting.reminding import may_remind
 from barrel_p2p.entities.hosts.probes import StoreProbe
-from barrel_p2p.entities.hosts.table import HostTable, Opinion, host_service, is_host_service
+from barrel_p2p.entities.hosts.table import HostTable, Opinion, host_service
 from barrel_p2p.entities.keys import next_owner, owners_of
 from barrel_p2p.entities.record.schema import has_atomic_methods, may_need_state
 from barrel_p2p.entities.record.store import StateStore
@@ -268,8 +267,6 @@ class EntitiesService(PeerListener, NodeService):
             if isinstance(name, Atom) and name.startswith(STATES):
                 holders = [service.node for service in self._registry.lookup(name)]
                 self._stores.note_holders(name.removeprefix(STATES), holders)
-            elif is_host_service(name) and (old := self.table.too_old(name)):
-                self._stores.add_holders(name.removeprefix(f"{ENTITIES}:"), old)  # 0.1.0 doesn't announce its states.
 
     # --- messages -----------------------------------------------------------------------------------------------------
 
@@ -278,18 +275,13 @@ class EntitiesService(PeerListener, NodeService):
         if peer == self.name:
             self._dispatch(peer, kind, message)
             return
-        channel = self._context.channel(peer)
-        if channel is None and message[0] in REPEATED:
+        if message[0] in REPEATED and self._context.channel(peer) is None:
             return
         if not self._context.is_connected(peer):
             unsent = self._unsent.setdefault(peer, [])
             if len(unsent) < MAX_UNSENT:
                 unsent.append((kind, message))
             self._context.dial(peer, ENTITIES)
-            return
-        if message[0] == wire.FIND_ALL and (channel is None or Feature.DEADLINES in channel.lacks):
-            for key in message[1]:
-                self._context.send(peer, ENTITIES, (kind, (wire.FIND, key, self.name)))
             return
         try:
             self._context.send(peer, ENTITIES, (kind, message))

@@ -3,7 +3,7 @@
     {view, Creation, Digest, Number, Seen, Leaves, Question, Answer, Keys}   see ``hosts.views``
     {bye}                                   this host has stopped
     {find, Key, Node}                       tell Node which process has the key
-    {find_all, Keys, Timeouts}              the same for the sender, whose callers wait for so many ms, or -1 (*)
+    {find_all, Keys, Timeouts}              the same for the sender, whose callers wait for so many ms, or -1
     {released, Key}                         the process that ran here has ended
     {timer, Key, Ms, Message}               send the entity this message then
     {try_store, Partition}                  can you read from the store? See ``hosts.probes``
@@ -14,17 +14,16 @@ and to any node that has asked for a process::
     {found, Key, Pid}
     {failed, Key, Reason}                   it didn't start
     {waits, Key, Text}                      it waits for its store
-    {stalled, [{Text, Partitions}], Text}   keys of these partitions wait, and why queued starts wait, or "" (*)
-    {overloaded, Keys, Timeouts}            these keys don't start for callers who wait for at most so many ms (*)
+    {stalled, [{Text, Partitions}], Text}   keys of these partitions wait, and why queued starts wait, or ""
+    {overloaded, Keys, Timeouts}            these keys don't start for callers who wait for at most so many ms
                                             Without keys, it says that a stalled store is only slow.
-    {busy, Count, Timeout}                  calls with this timeout wait too long, and Count entities are at work (*)
-    {ping, Number}                          see ``hosting.lag``; the answer is ``{pong, Number}`` (*)
+    {busy, Count, Timeout}                  calls with this timeout wait too long, and Count entities are at work
+    {ping, Number}                          see ``hosting.lag``; the answer is ``{pong, Number}``
     {gone, Key, Pid}                        it has ended, so forget the pid
     {forgotten, Key, Pid}                   the answer: no further message to the pid will come
 
 Each is sent as ``{Kind, Message}`` to the registered name ``barrel_p2p_entities``.
 
-(*) needs ``Feature.DEADLINES``. A host sends ``stalled`` and ``overloaded`` only after a ``find_all``.
 """
 
 from __future__ import annotations

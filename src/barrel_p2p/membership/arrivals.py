@@ -1,6 +1,6 @@
 """Tells a neighbour whose heartbeats are stuck behind other messages from one that is silent.
 
-Heartbeats pass other messages where they can. But Erlang nodes and older releases send them in line, and over TCP a
+Heartbeats pass other messages where they can. But Erlang nodes send them in line, and over TCP a
 node that waits for a full mailbox reads nothing at all.
 """
 

@@ -54,7 +54,7 @@ def spawn(
     Raises:
         NameTaken: the name is in use. Nothing was started.
         NotInProcess: called outside of any process and without a ``Node``.
-        NotSupported: the other node can't apply ``max_mailbox``. It is an Erlang node, or runs an earlier release.
+        NotSupported: the other node can't apply ``max_mailbox``. It is an Erlang node.
     """
     if node is None and name is None and max_mailbox is None and (pid := fast.spawn(func, args)) is not None:
         return pid

@@ -10,7 +10,7 @@ A node with more than ``FEW_TOPICS`` tells only what has changed, so a login cos
 A node that is *absent* has no lease and no channel. Its interest is not passed on, and is forgotten after a while.
 If the node comes back before, its interest is flooded again, because others may lack it by now.
 
-Erlang nodes don't flood. Nodes of 0.2.0 know no changes. The neighbours of both set ``border``. In such a *mixed*
+Erlang nodes don't flood, so their neighbours set ``border``. In such a *mixed*
 cluster each node also broadcasts its own interest, when that changes and when a node arrives. The interest then names
 up to ``MAX_TOPICS``, or else asks for all messages.
 """
@@ -48,7 +48,6 @@ class TopicChanged(Struct, frozen=True):
 class NeighbourUp(Struct, frozen=True):
     peer: Atom
     floods: bool
-    knows_changes: bool = True
 
 
 class NeighbourDown(Struct, frozen=True):
@@ -145,7 +144,7 @@ class Interests(TableMachine[Event, Action]):
 
     @property
     def _is_border(self) -> bool:
-        return not all(up.floods and up.knows_changes for up in self._neighbours.values())
+        return not all(up.floods for up in self._neighbours.values())
 
     def all(self) -> list[Changed]:
         return [Changed(one, one.run not in self._absent) for runs in self._known.values() for one in runs.values()]

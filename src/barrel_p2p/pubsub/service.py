@@ -179,8 +179,7 @@ class PubSubService(PeerDriver, PeerListener, NodeService):
                 self._standing = "member"
                 channel = self._kernel.channels.get(Atom(peer))
                 floods = channel is None or channel.understands(Feature.TOPICS)
-                knows_changes = channel is None or channel.understands(Feature.TOPIC_CHANGES)
-                self.tell(interests.NeighbourUp(Atom(peer), floods, knows_changes))
+                self.tell(interests.NeighbourUp(Atom(peer), floods))
             case PeerDown(peer):
                 self.tell(interests.NeighbourDown(Atom(peer)))
             case Left():
@@ -252,6 +251,4 @@ class PubSubService(PeerDriver, PeerListener, NodeService):
         elif action.peer is None:
             self._overlay.broadcasts.publish(wire.NAME, wire.of_interests(action.interests))
         else:
-            channel = self._kernel.channels.get(action.peer)
-            changes = channel is not None and channel.understands(Feature.TOPIC_CHANGES)
-            self._send(action.peer, wire.of_interests(action.interests, changes=changes))
+            self._send(action.peer, wire.of_interests(action.interests, changes=True))

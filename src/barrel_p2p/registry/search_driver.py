@@ -7,7 +7,6 @@ from collections import Counter
 from collections.abc import Callable
 from typing import Any, Final
 
-from barrel_p2p.distribution.announcement import Feature
 from barrel_p2p.distribution.channel import Channel
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.distribution.peer_driver import PeerDriver
@@ -16,7 +15,7 @@ from barrel_p2p.process.api import receive
 from barrel_p2p.registry import search
 from barrel_p2p.registry.search import PROCESS
 from barrel_p2p.registry.state import Service
-from barrel_p2p.term.types import Atom, Reference
+from barrel_p2p.term.types import Reference
 
 MAX_ANSWERS: Final = 1000  # that wait in the mailbox; only nodes that were not asked can send more
 
@@ -79,20 +78,11 @@ class SearchDriver(PeerDriver):
                 case _:
                     self.refused[f"{PROCESS}: late"] += 1
 
-    def _answers(self, peer: Atom, name: Any) -> bool:
-        """Released Python nodes ignore a search for a name that is no atom or binary."""
-        channel = self._context.channel(peer)
-        if channel is None or not channel.is_python or isinstance(name, (str, bytes)):
-            return True
-        return channel.understands(Feature.TERM_NAMES)
-
     def _perform(self, action: search.Action) -> None:
         match action:
             case search.Ask(ref, peer, request):
                 if not self._context.is_connected(peer):
                     self.tell(search.PeerLost(peer))
-                elif not self._answers(peer, request.name):
-                    self.tell(search.Answered(ref, None))
                 else:
                     self._send(peer, search.encode_request(request, (self._pid, ref)))
             case search.Reply((pid, ref), answer):

@@ -40,7 +40,7 @@ class DirectReceived(Struct, frozen=True):
 
 
 class PeerUp(Struct, frozen=True):
-    """``peer`` is a neighbour now. Only a Python node knows digests, and 0.2.0 answers no pulls."""
+    """``peer`` is a neighbour now. Only a Python node knows digests, and answers pulls."""
 
     peer: Atom
     python: bool

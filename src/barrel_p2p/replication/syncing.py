@@ -2,7 +2,7 @@
 
 The replica pulls from its neighbours, and then from all other members, until one of them has a complete copy. If none
 has, the replica has now merged all copies. A node that has lost all peers in the middle of a copy waits for a peer.
-Erlang nodes and 0.2.0 don't say where a copy ends, so theirs counts as whole when nothing more arrives.
+Erlang nodes don't say where a copy ends, so theirs counts as whole when nothing more arrives.
 """
 
 from __future__ import annotations

@@ -3,7 +3,7 @@
 A *mark* is a file that says that the states of a kind are in a database. It keeps a host from going back to its disk by
 mistake, or to another database. An operator can delete the file.
 
-Version 2 of the mark adds the identity of the store. 0.2.0 only checks that the file exists.
+Version 2 of the mark adds the identity of the store.
 """
 
 from __future__ import annotations
@@ -56,10 +56,6 @@ class Stores(NodeService):
         """Remember that these hosts hold saved states of a kind."""
         if not is_visitor(self._context.name):
             self.embedded.known.note(kind, [host for host in hosts if not is_visitor(host)])
-
-    def add_holders(self, kind: str, hosts: Collection[str]) -> None:
-        """Remember these hosts beside the known holders."""
-        self.note_holders(kind, {*(self.embedded.known.hosts(kind) or ()), *hosts})
 
     async def stop(self) -> None:
         for database in self._databases.values():

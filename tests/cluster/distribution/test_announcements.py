@@ -12,7 +12,7 @@ import pytest
 from msgspec.structs import replace
 
 from barrel_p2p import Atom, HandshakeError, Node
-from barrel_p2p.distribution.announcement import OURS, SILENT, Announcement, Feature
+from barrel_p2p.distribution.announcement import OURS, Announcement, Feature
 from barrel_p2p.distribution.connect import carrier as carriers
 from barrel_p2p.distribution.connect import establish
 from barrel_p2p.distribution.connect import handshake_wire as wire
@@ -24,11 +24,12 @@ from harness.waiting import until
 pytestmark = pytest.mark.usefixtures("carrier")
 
 NEXT = Announcement("7.1.0", OURS.newest, OURS.newest + 1, OURS.features | {"barrel_p2p_teleport"})
+LAST = Announcement("0.3.0", 1, OURS.oldest, OURS.features)
 TOO_NEW = Announcement("8.0.0", OURS.newest + 1, OURS.newest + 2, OURS.features)
 TOO_OLD = Announcement("0.0.9", 0, OURS.oldest - 1, frozenset())
 
 
-async def announcing(cluster: Cluster, name: str, announcement: Announcement | None) -> Node:
+async def announcing(cluster: Cluster, name: str, announcement: Announcement) -> Node:
     with patch.object(carriers, "OURS", announcement):
         return await cluster.node(name)
 
@@ -39,15 +40,13 @@ def warnings(caplog: pytest.LogCaptureFixture, about: Node) -> list[str]:
 
 
 @pytest.mark.parametrize("we_dial", [True, False])
-@pytest.mark.parametrize("theirs", [OURS, NEXT, None], ids=["same", "next", "silent"])
-async def test_nodes_with_a_common_version_work_together(
-    cluster: Cluster, theirs: Announcement | None, we_dial: bool
-) -> None:
+@pytest.mark.parametrize("theirs", [OURS, NEXT, LAST], ids=["same", "next", "last"])
+async def test_nodes_with_a_common_version_work_together(cluster: Cluster, theirs: Announcement, we_dial: bool) -> None:
     billing, orders = await announcing(cluster, "billing", theirs), await cluster.node("orders")
     await (orders.join(billing.name) if we_dial else billing.join(orders.name))
     channel = orders._kernel.connections.open[billing.name]
-    assert channel.announcement == (replace(theirs, max_message=Options().max_message) if theirs else SILENT)
-    assert all(channel.understands(Feature(name)) for name in SILENT.features)
+    assert channel.announcement == replace(theirs, max_message=Options().max_message)
+    assert all(channel.understands(feature) for feature in Feature)
     assert await orders.ping(billing.name) and await billing.ping(orders.name)
 
 

@@ -31,8 +31,6 @@ from barrel_p2p import (
     spawn,
 )
 from barrel_p2p.distribution import limits
-from barrel_p2p.distribution.connect import carrier as carriers
-from barrel_p2p.distribution.connect import establish
 from barrel_p2p.distribution.remote import signals_in
 from barrel_p2p.options import MIN_ACCEPTED
 from barrel_p2p.term.types import Atom
@@ -215,13 +213,6 @@ def no_trouble(caplog):
     assert [line for line in lines if "internal error" in line or "protocol" in line] == []
 
 
-@pytest.fixture
-def released(monkeypatch):
-    """Nodes announce no limit, and count each byte of a frame, as 0.1.0 does."""
-    monkeypatch.setattr(carriers, "OURS", None)
-    monkeypatch.setattr(establish, "largest_frame", lambda max_message: max_message)
-
-
 def channel_of(ways):
     return ways.here._kernel.connections.open[ways.there.name]
 
@@ -247,16 +238,6 @@ async def test_shared_values_have_their_own_limits_whatever_max_message_is(clust
         limit = most.get(name, 1 << 16)
         size, refusal = await boundary(getattr(ways, name), "bytes", limit + 100)
         assert limit - 300 < size and str(limit) in refusal, name
-    assert channel_of(ways) is channel
-
-
-async def test_a_released_node_gets_no_byte_too_many(cluster, released):
-    ways = await ways_between(cluster, {"max_message": LOW}, {"max_message": LOW})
-    channel = channel_of(ways)
-    common = [name for name in (*MESSAGES, *SHARED) if name not in ("pubsub", "state")]
-    for name, shape in [*itertools.product(common, ["bytes"]), ("send", "atoms"), ("gossip", "atoms")]:
-        size, refusal = await boundary(getattr(ways, name), shape, 2 * LOW)
-        assert size > 3000 and (f"max_message={LOW}" in refusal or name in ("map_key", "group")), name
     assert channel_of(ways) is channel
 
 

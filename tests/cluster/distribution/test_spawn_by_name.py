@@ -68,5 +68,5 @@ async def test_the_bound_of_a_mailbox_holds_on_another_node(monkeypatch: pytest.
             await spawn(floods_itself, node=bob.name, max_mailbox=2, when_full="explode")
 
         alice._kernel.channels[bob.name].lacks = frozenset({Feature.SPAWN_BOUND})
-        with pytest.raises(NotSupported, match="earlier release"):
+        with pytest.raises(NotSupported, match="Erlang node"):
             await spawn(floods_itself, node=bob.name, max_mailbox=2)

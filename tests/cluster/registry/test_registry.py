@@ -31,7 +31,6 @@ from barrel_p2p import (
     stop,
     via,
 )
-from barrel_p2p.distribution.announcement import Feature
 from barrel_p2p.membership.service import Membership
 from barrel_p2p.node.environment import wall_ms
 from barrel_p2p.process import system
@@ -161,7 +160,7 @@ async def test_any_term_names_a_service(cluster: Cluster) -> None:
     await until(lambda: not is_alive(proxy))
 
 
-async def test_a_released_node_is_not_asked_for_a_name_that_it_would_ignore(
+async def test_a_neighbour_is_asked_for_a_name_that_is_no_text(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     alice, bob = await cluster.neighbours("alice", "bob")
@@ -169,8 +168,6 @@ async def test_a_released_node_is_not_asked_for_a_name_that_it_would_ignore(
     alice._service(Replication).close(REPLICA)
     bob.registry.register((1, 2), spawn(idle, node=bob))
     assert await alice.registry.whereis((1, 2), retries=0) is not None
-    alice._kernel.channels[bob.name].lacks |= {Feature.TERM_NAMES}
-    assert await alice.registry.whereis((1, 2), retries=0) is None
 
 
 async def test_events_are_filtered_by_name_or_pattern(cluster: Cluster) -> None:

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any, Self
 
 from barrel_p2p import Atom, Node
-from barrel_p2p.distribution.announcement import OURS, SILENT, Announcement
+from barrel_p2p.distribution.announcement import OURS, Announcement
 from barrel_p2p.distribution.connect.handshake import Connected, Framing, HandshakeConfig, HandshakeDialer
 from barrel_p2p.distribution.flags import DEFAULT, Flags
 from barrel_p2p.net.byte_machine import Failed
@@ -34,8 +34,13 @@ def tcp_node(epmd: Epmd, directory: Path, name: str = "py@127.0.0.1", **options:
     return Node(name, **options)
 
 
+FEATURES = frozenset(
+    f"barrel_p2p_{name}" for name in ("channels", "groups", "keys", "leases", "news", "paths", "reminders", "votes")
+)
+
+
 def config(cookie: str, name: Atom = NAME, flags: Flags = DEFAULT | Flags.DIST_HDR_ATOM_CACHE) -> HandshakeConfig:
-    told = Announcement("a peer of the tests", 1, OURS.newest, SILENT.features) if Flags.PYTHON in flags else None
+    told = Announcement("a peer of the tests", 1, OURS.newest, FEATURES) if Flags.PYTHON in flags else None
     return HandshakeConfig(name, cookie, creation=5, flags=flags, framing=Framing.LENGTH16, announcement=told)
 
 

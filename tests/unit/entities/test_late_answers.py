@@ -9,7 +9,7 @@ HOST = Atom("host@sim")
 
 
 def test_the_bound_lasts_while_late_answers_come_for_callers_that_have_left():
-    routes = Routes(Atom("web@sim"), lambda *_: HOST, lambda _: True)
+    routes = Routes(Atom("web@sim"), lambda *_: HOST)
 
     def answer(number, now, lag):
         routes.handle(Told(HOST, "cart", (FOUND, Key(number), Pid(HOST, number, 0, 1)), lag), now=now)

@@ -24,9 +24,6 @@ class Alarm(Entity):
     async def read(self):
         return self.rung
 
-    async def handle_call(self, request, from_):
-        return "a request that names no method"
-
     async def handle_reminder(self, name):
         self.rung.append(name)
         await self.save(self.rung)
@@ -37,11 +34,6 @@ class Program:
         self.node = node
 
     async def host(self, store):
-        if hasattr(Entity, "cancel_reminder"):
-            from barrel_p2p.entities.record import layout
-            from barrel_p2p.entities.reminders import table
-
-            layout.RETURN_S = table.POLL_INTERVAL_S = 0.5
         self.node.entities.register(Alarm, store=store)
 
     async def see_hosts(self, names):
@@ -61,28 +53,11 @@ class Program:
                 return found
             await asyncio.sleep(0.2)
 
-    async def read_atomically(self, host):
-        class Later(Entity):
-            kind = "alarm"
-
-            @method(atomic=True)
-            async def read(self): ...
-
-        key = next(key for key in range(200) if self.node.entities.owner("alarm", key) == host)
-        return await Later.ref(key, timeout=None).read()
-
-    async def has_moved(self):
-        await until(lambda: not self.node.reminders._service.copy.entries(), "the table is empty")
+    async def count_in_table(self):
+        return len(self.node.reminders._service.copy.entries())
 
     async def waiting(self):
-        admin = self.node.entities._admin
-        return [each.name async for page in admin.pages("alarm", None, of_reminders=True) for each in page.reminders]
-
-    async def backup(self, path, through):
-        return await self.node.entities.backup("alarm", path, through=through)
-
-    async def restore(self, path):
-        await self.node.entities.restore("alarm", path)
+        return [sorted(await self.node.entities.reminders(Alarm, key)) for key in KEYS]
 
 
 if __name__ == "__main__":

@@ -59,7 +59,7 @@ class Talker:
         return [state["lines"] for _, state in await self._call_all("read")]
 
     async def collect(self):
-        """Delete some keys, collect their rows at once, and return the floor. Only today's code can."""
+        """Delete some keys, collect their rows at once, and return the floor."""
         from barrel_p2p.storage.embedded.collection import collect
 
         for key in range(12):

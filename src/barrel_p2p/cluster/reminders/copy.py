@@ -283,7 +283,7 @@ class Copy(NodeService):
         elif not is_visitor(peer):
             channel = self._context.channel(peer)
             if channel is not None and not channel.understands(Feature.REMINDER_WRITES):
-                self.replicate()  # Erlang nodes and 0.2.0 have no partner, and may have no other neighbour
+                self.replicate()  # Erlang nodes have no partner, and may have no other neighbour
 
     def _find_partner(self) -> None:
         neighbours, others = self._replication.neighbours, self._others()

@@ -1,6 +1,6 @@
 """How reminders look in the replicated map: ``Key => {AtMs, Payload, Version}``.
 
-A node of 88e6931 or of the Erlang library gives each due reminder to its subscribers, and removes it. So a reminder of
+A node of the Erlang library gives each due reminder to its subscribers, and removes it. So a reminder of
 a function is *parked*: its time in the map is 200 years after its real time. These nodes store it, pass it on, replace
 it and cancel it, but they never find it due.
 
@@ -10,7 +10,7 @@ key                            real time                                    payl
 ``{Kind, ...}``                when it is due                               the user's
 ``{MARK, Kind}``               until when the kind belongs to functions     none
 ``{SCHEDULE + Name, SinceMs}`` the next run                                 see ``progress``
-``{ENTITY + Kind, Key, Name}`` when it is due                               see ``entities.reminders``
+``{ENTITY + Kind, Key, Name}`` when it is due                               see ``entities.reminders.migrate``
 =============================  ===========================================  ==========================================
 """
 

@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from msgspec import Struct
 
-from barrel_p2p.distribution.announcement import INCOMPATIBLE, SILENT, TOO_OLD
+from barrel_p2p.distribution.announcement import INCOMPATIBLE
 from barrel_p2p.distribution.channel import Channel
 from barrel_p2p.distribution.connect import arbiter_events as events
 from barrel_p2p.distribution.connect.arbiter import Arbiter
@@ -350,10 +350,7 @@ class Connections(Driver):
     def _use(self, name: Atom, channel: Channel) -> bool:
         """Send on ``channel`` from now on, waiting messages first. Return whether all of them could be sent."""
         self._channels[name] = channel
-        if channel.announcement is SILENT:
-            self.log_incompatible(name, TOO_OLD % name)
-        else:
-            self.incompatible.pop(name, None)
+        self.incompatible.pop(name, None)
         away = self._away.pop(name, None)
         if away is not None:
             lost = f"; queued messages lost meanwhile: {away.lost}" if away.lost else ""

@@ -171,9 +171,9 @@ class Migration:
     async def _ask(self, channel: Channel, timeout: float) -> None:
         peer = channel.name
         if not channel.understands(Feature.MIGRATION):
-            why = "its release lacks that feature" if channel.is_python else "it is not a node of this library"
             raise NotDialer(
-                f"only {peer} can move this connection, because it made it. It can't be asked to, since {why}"
+                f"only {peer} can move this connection, because it made it. It can't be asked to, since it is not "
+                "a node of this library"
             )
         request = (MIGRATE, round(timeout * 1000))
         try:

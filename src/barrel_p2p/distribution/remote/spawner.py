@@ -116,8 +116,8 @@ class Spawner:
                 return task
             if not channel.understands(Feature.SPAWN_BOUND):
                 raise NotSupported(
-                    f"{node} can't bound the mailbox of a spawned process, because it is an Erlang node or runs an "
-                    "earlier release: spawn without max_mailbox, or upgrade the node"
+                    f"{node} can't bound the mailbox of a spawned process, because it is an Erlang node: "
+                    "spawn without max_mailbox"
                 )
             options.append((BOUND, bound[0], Atom(bound[1])))
         if monitor is not None:

@@ -8,7 +8,7 @@ for each reminder:  the same, with a ``wire.Reminder`` as the state        not i
 six zeros                                                                  not in version 1
 SHA-256 of all the above
 
-In version 3 a state may be a whole record. A kind without records gets version 2, which 0.2.0 reads too.
+In version 3 a state may be a whole record. A kind without records gets version 2.
 """
 
 from __future__ import annotations

@@ -114,7 +114,7 @@ class Exchange(PeerListener):
     def peer_up(self, channel: Channel) -> None:
         if not channel.understands(Feature.STATE_ADMIN):
             for id in [id for id in self._asked if id[0] == channel.name]:
-                self._end(id, Refused(f"the release of {channel.name} can't manage saved states: upgrade it"))
+                self._end(id, Refused(f"{channel.name} is an Erlang node, and has no saved states: ask a host"))
 
     def peer_down(self, channel: Channel, reason: DownReason, *, lost: bool) -> None:
         if lost:

@@ -34,7 +34,7 @@ async def rows_with_states(host: HostDriver) -> AsyncIterator[bytes]:
 
 
 async def reminders(host: HostDriver, *, also_of_records: bool) -> AsyncIterator[wire.Reminder]:
-    """Yield reminders as 0.2.0 has them in a backup, without their payloads."""
+    """Yield reminders as a backup without records has them, without their payloads."""
     encode = host.context.codec.encode_stored
     async for key, name, at_ms in host.table_reminders.all():
         yield wire.Reminder(Key(key).row(), encode(key), name, at_ms)

@@ -9,10 +9,8 @@ from typing import Final
 
 from msgspec import structs
 
-from barrel_p2p.distribution.announcement import Feature
 from barrel_p2p.distribution.channel import Channel
 from barrel_p2p.distribution.context import NodeService, ServiceContext
-from barrel_p2p.distribution.kernel import Kernel
 from barrel_p2p.entities.admin import processes, records, wire
 from barrel_p2p.entities.admin.exchange import Exchange
 from barrel_p2p.entities.admin.forgetting import RosterAdmin
@@ -24,7 +22,7 @@ from barrel_p2p.entities.hosting.driver import HostDriver
 from barrel_p2p.entities.keys import Key, describe, term_of
 from barrel_p2p.entities.record.record import EMPTY, Change, Reminder, decode
 from barrel_p2p.entities.record.store import StateStore
-from barrel_p2p.entities.reminders.table import stored_key
+from barrel_p2p.entities.reminders.migrate import stored_key
 from barrel_p2p.entities.service import EntitiesService
 from barrel_p2p.errors import DecodeError, Refused
 from barrel_p2p.membership.service import Membership
@@ -42,16 +40,15 @@ class StateAdmin(NodeService):
     """Every node can ask. A host answers its own program, and the nodes in its ``admin_nodes``."""
 
     def __init__(
-        self, kernel: Kernel, membership: Membership, entities: EntitiesService, initialization: Initialization
+        self, context: ServiceContext, membership: Membership, entities: EntitiesService, initialization: Initialization
     ) -> None:
         self._initialization = initialization
-        self.context: ServiceContext = kernel
-        self._connections = kernel.connections
+        self.context = context
         self._members = membership.table
         self._entities = entities
-        self._exchange = Exchange(kernel, self._check, self._perform)
-        self._keys = Listings[bytes](kernel.rng, len)
-        self._reminders = Listings[wire.Reminder](kernel.rng, lambda reminder: len(wire.encode(reminder)))
+        self._exchange = Exchange(context, self._check, self._perform)
+        self._keys = Listings[bytes](context.rng, len)
+        self._reminders = Listings[wire.Reminder](context.rng, lambda reminder: len(wire.encode(reminder)))
         self._turns = asyncio.Semaphore(AT_ONCE)
 
     async def stop(self) -> None:
@@ -85,10 +82,6 @@ class StateAdmin(NodeService):
             node = next((member for member in self._members.python_nodes() if not is_visitor(member)), node)
         if is_visitor(node):
             raise Refused(f"the client {node} can't initialize a cluster: name a node with a data_dir in through=")
-        if node != self.context.name:
-            channel = await self._connections.connect(node, wire.SERVICE)
-            if not channel.understands(Feature.FOUNDING):
-                raise Refused(f"the release of {node} has no init: upgrade it, or ask another node")
         return not (await self._ask("", node, wire.Init())).found
 
     async def pages(
@@ -105,14 +98,6 @@ class StateAdmin(NodeService):
     async def _ask(self, kind: str, host: Atom, request: wire.Request) -> wire.Result:
         if host == self.context.name:
             return await self._perform(host, kind, request)
-        if isinstance(request, (wire.Locate, wire.RemindersOf)):
-            channel = await self._connections.connect(host, wire.SERVICE)
-            if not channel.understands(Feature.RESTARTS):
-                raise Refused(f"the release of {host} can neither find nor restart the process of a key: upgrade it")
-        if isinstance(request, wire.Replace) and (request.removes_reminders or not _is_bare(request.state)):
-            channel = await self._connections.connect(host, wire.SERVICE)
-            if not channel.understands(Feature.RECORDS):
-                raise Refused(f"the release of {host} can't change reminders together with a state: upgrade it")
         return await self._exchange.ask(host, kind, request)
 
     # --- as a host ----------------------------------------------------------------------------------------------------
@@ -189,7 +174,7 @@ class StateAdmin(NodeService):
         key, overwrites = _key_of(request.row), request.overwrites
         if request.state:
             if not _is_bare(request.state):
-                await host.states.layout.require_records("this backup")
+                await host.states.layout.require_records()
             change = records.restoring(decode(request.state), overwrites=overwrites)
         else:
             change = records.deleting(removes_reminders=request.removes_reminders)
@@ -199,9 +184,9 @@ class StateAdmin(NodeService):
 
     async def _remind(self, host: HostDriver, reminder: wire.Reminder, *, overwrites: bool) -> None:
         key = Key(self.context.codec.decode_stored(reminder.key))
-        if not await host.table_reminders.restore(key, reminder.name, reminder.at_ms, overwrites=overwrites):
-            saved = EMPTY.with_reminder(stored_key(self.context, key), reminder.name, Reminder(reminder.at_ms))
-            await self._change(host, key.row(), records.adding(saved, overwrites=overwrites), overwrites=False)
+        await host.states.layout.require_records()
+        saved = EMPTY.with_reminder(stored_key(self.context, key), reminder.name, Reminder(reminder.at_ms))
+        await self._change(host, key.row(), records.adding(saved, overwrites=overwrites), overwrites=False)
 
     async def _change(self, host: HostDriver, row: bytes, change: Change, *, overwrites: bool) -> bool:
         hosts, ask = partial(self._entities.table.living, host.kind), partial(self._ask, host.kind)

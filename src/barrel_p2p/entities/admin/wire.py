@@ -49,7 +49,7 @@ class Read(Struct, frozen=True, tag="read"):
 class Replace(Struct, frozen=True, tag="replace"):
     """Store or delete a state, and end the key's process. The result says whether there was a state before.
 
-    With ``Feature.RECORDS``, ``state`` may be a whole record, and a deletion may remove the reminders too.
+    ``state`` may be a whole record, and a deletion may remove the reminders too.
     """
 
     row: Row
@@ -72,7 +72,7 @@ class Evict(Struct, frozen=True, tag="evict"):
 
 
 class Locate(Struct, frozen=True, tag="locate"):
-    """Needs ``Feature.RESTARTS``. The result names the host that runs the key, if there is one.
+    """The result names the host that runs the key, if there is one.
 
     Attributes:
         restarts: That host also replaces the process.
@@ -85,7 +85,7 @@ class Locate(Struct, frozen=True, tag="locate"):
 
 
 class RemindersOf(Struct, frozen=True, tag="reminders"):
-    """Needs ``Feature.RESTARTS``. The result has the times of a key's reminders, in the order in which they are due."""
+    """The result has the times of a key's reminders, in the order in which they are due."""
 
     row: Row
 
@@ -104,7 +104,7 @@ class Forget(Struct, frozen=True, tag="forget"):
 
 
 class Init(Struct, frozen=True, tag="init"):
-    """To any node with ``Feature.FOUNDING``, and for no kind. The result says whether it knew of an earlier one."""
+    """To any node, and for no kind. The result says whether it knew of an earlier one."""
 
 
 Request = List | Read | Replace | Remind | Evict | Locate | RemindersOf | Hosts | Forget | Init

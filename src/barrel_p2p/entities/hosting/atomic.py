@@ -76,7 +76,7 @@ class AtomicMethods:
             return Refused("this is no atomic call")
         try:
             if not self._layout.has_records:
-                await self._layout.require_records(f"the atomic method {method.title}")
+                await self._layout.require_records()
             record = await entity.record()
             if terms is not None and terms.ticket:
                 await self._pin(entity, record, terms)

@@ -30,7 +30,7 @@ from barrel_p2p.entities.record.schema import declared_key, has_atomic_methods, 
 from barrel_p2p.entities.record.store import StateStore
 from barrel_p2p.entities.record.waits import StoreWaits
 from barrel_p2p.entities.reminders.alarms import Alarms
-from barrel_p2p.entities.reminders.table import TableReminders
+from barrel_p2p.entities.reminders.migrate import TableReminders
 from barrel_p2p.entities.routing.router import Router
 from barrel_p2p.entities.routing.routes import Moved
 from barrel_p2p.entities.wire import OVERLOADED, SendTo

@@ -14,7 +14,6 @@ from typing import Any, Final
 
 from msgspec import Struct, field
 
-from barrel_p2p.distribution.announcement import Feature
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.entities.wire import PING
 from barrel_p2p.term.types import Atom
@@ -48,8 +47,7 @@ class CallerLags:
         """Note calls or questions of a node. Return for how many seconds they have been under way, at least."""
         caller = self._callers.get(node)
         if caller is None:
-            channel = None if node == self._context.name else self._context.channel(node)
-            if channel is None or Feature.DEADLINES in channel.lacks:
+            if node == self._context.name or self._context.channel(node) is None:
                 return 0.0
             caller = self._callers[node] = _Caller(now)
         caller.calls += calls

@@ -13,7 +13,7 @@ and a question is refused if the starts before it (``starts``) would take too mu
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Container, Hashable, Iterator, Sequence
+from collections.abc import Callable, Hashable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
 from itertools import islice
@@ -118,7 +118,7 @@ class Host:
         self._to_end: list[Hashable] = []  # These keys move, but their processes were not asked to end yet.
         self._end_slice = END_SLICE  # So many of them are asked in one turn.
         self._ending = 0  # So many processes were asked to end or killed.
-        self._callers: dict[Atom, bool] = {node: True}  # These nodes have asked. True: with ``find_all``.
+        self._callers = {node: True}  # These nodes have asked, in this order.
         self._late_at: dict[Atom, float] = {}  # A question of each of these nodes was refused for its lag then.
         self._gone: dict[Pid, dict[Atom, None]] = {}  # These nodes may still send to an ended process.
         self._always = {key.id: key for key in map(Key, always)}
@@ -144,7 +144,7 @@ class Host:
             case events.Stalled():
                 self._stalled(event)
             case events.StoreFailed(key, text):
-                self._tell_reason(key, text, self._callers)
+                self._tell_reason(key, text)
             case events.Find(key, asker):
                 self._find(key, asker)
             case events.Running():
@@ -244,7 +244,7 @@ class Host:
 
     def _find(self, key: Key, asker: Atom, deadline: float = inf) -> None:
         process = self._processes.get(key.id)
-        self._callers.setdefault(asker, False)
+        self._callers[asker] = True
         if self.views.owner(key.part) != self._node and not self.views.is_moving(key):
             self._out.append(events.Pass(key, asker, deadline))
         elif process is not None and process.pid is not None and (process.lingers or not process.is_ending):
@@ -258,7 +258,7 @@ class Host:
 
     def _answer(self, process: _Process, asker: Atom) -> None:
         process.readers[asker] = None
-        self._callers.setdefault(asker, False)
+        self._callers[asker] = True
         self._out.send(asker, FOUND, process.key.term, process.pid)
 
     def _want_process(self, key: Key, asker: Atom | None = None, deadline: float = inf) -> None:
@@ -277,7 +277,7 @@ class Host:
         """Start no process. The askers must know, because they may have later callers by now."""
         del self._wanted[wanted.key.id]
         for asker in wanted.askers:
-            if self._callers.get(asker) and wanted.deadline < inf:
+            if asker in self._callers and wanted.deadline < inf:
                 left = min(wanted.deadline - self._out.now, self._starts.margin_s(self._out.now))
                 self._out.send(asker, OVERLOADED, [wanted.key.term], [to_ms(left)])
 
@@ -343,31 +343,25 @@ class Host:
         self._out.append(events.Abandon(key))
 
     def _stalled(self, event: events.Stalled) -> None:
-        """Send one report to each node. Only a node of 0.2.0 needs one for each key."""
+        """Send one report to each node."""
         partitions: dict[str, bytearray] = {}
         for part, text in event.reasons.items():
             fits = text in partitions or sum(map(len, partitions)) + 2 * len(text) < MAX_BYTES
             partitions.setdefault(text if fits else "its store has not answered yet", bytearray()).append(part)
         report = [(text, bytes(parts)) for text, parts in partitions.items()]
         of_starts = report[0][0] if self._starts else ""
-        old = {node for node, is_new in self._callers.items() if not is_new}
         for node in self._callers:
-            if node not in old:
-                self._out.send(node, STALLED, report, of_starts)
-                if event.is_slow:  # A refusal of no key says that the wait will end.
-                    self._out.send(node, OVERLOADED, [], [])
-        gives_way = self.views.cordon.lacks_store
-        for key in event.keys if old or gives_way else ():
-            self._tell_reason(key, event.reasons.get(key.part, report[0][0]), old)
-            if gives_way and self.views.is_moving(key):  # its successor must not wait for it
+            self._out.send(node, STALLED, report, of_starts)
+            if event.is_slow:  # A refusal of no key says that the wait will end.
+                self._out.send(node, OVERLOADED, [], [])
+        for key in event.keys if self.views.cordon.lacks_store else ():
+            if self.views.is_moving(key):  # its successor must not wait for it
                 self._outdated(key)
-        for key in self._starts.awaited() if old else ():
-            self._tell_reason(key, of_starts, old)
 
-    def _tell_reason(self, key: Key, text: str, nodes: Container[Atom]) -> None:
+    def _tell_reason(self, key: Key, text: str) -> None:
         process, wanted = self._processes.get(key.id), self._wanted.get(key.id)
         for node in (process.readers if process is not None else {}) | (wanted.askers if wanted is not None else {}):
-            if node in nodes:
+            if node in self._callers:
                 self._out.send(node, WAITS, key.term, text)
 
     def _running(self, event: events.Running) -> None:

@@ -35,7 +35,7 @@ from barrel_p2p.entities.keys import Key
 from barrel_p2p.entities.record.lease import StateLease
 from barrel_p2p.entities.record.record import Change, Record
 from barrel_p2p.entities.record.schema import has_atomic_methods
-from barrel_p2p.entities.reminders.table import REMIND
+from barrel_p2p.entities.reminders.migrate import REMIND
 from barrel_p2p.errors import BarrelError, Refused, StaleEpoch
 from barrel_p2p.process.api import receive
 from barrel_p2p.process.call import GEN_CALL, SYSTEM, call_reference, reply_address

@@ -18,7 +18,7 @@ from barrel_p2p.entities.hosting.health import Health
 from barrel_p2p.entities.hosting.interface import EntityProcess
 from barrel_p2p.entities.record.layout import Layout
 from barrel_p2p.entities.record.record import Record, Reminder
-from barrel_p2p.entities.reminders.table import DONE, REMIND, TableReminders, stored_key
+from barrel_p2p.entities.reminders.migrate import DONE, REMIND, TableReminders, stored_key
 from barrel_p2p.errors import BarrelError, Refused
 from barrel_p2p.process.gen_server import GenServer
 from barrel_p2p.process.results import Stop
@@ -67,32 +67,25 @@ class OwnReminders:
 
     async def _set(self, entity: EntityProcess, name: str, seconds: float, payload: bytes) -> None:
         """``init`` replaces no due reminder. That one may have woken the entity, and would never run."""
-        if payload:
-            await self._layout.require_records("the payload of a reminder")
+        await self._layout.require_records()
         if entity.is_starting and await self._is_due(entity, name):
             entity.postponed[name] = seconds, payload
             return
         entity.postponed.pop(name, None)
         reminder = Reminder(self._context.calendar.wall_ms() + round(seconds * 1000), payload)
-        if self._layout.has_records or not await self._table.set(entity.key, name, reminder.at_ms):
-            key = stored_key(self._context, entity.key)
-            await entity.change(lambda record: record.with_reminder(key, name, reminder))
+        key = stored_key(self._context, entity.key)
+        await entity.change(lambda record: record.with_reminder(key, name, reminder))
 
     async def _is_due(self, entity: EntityProcess, name: str) -> bool:
-        if await self._layout.prefer_records():
-            await self._table.move(entity.key, name, entity.write)
-            reminder = (await entity.record()).reminders.get(name)
-            at_ms = None if reminder is None else reminder.at_ms
-        else:
-            at_ms = await self._table.time_of(entity.key, name)
-        return at_ms is not None and at_ms <= self._context.calendar.wall_ms() + SKEW_MS
+        await self._table.move(entity.key, name, entity.write)
+        reminder = (await entity.record()).reminders.get(name)
+        return reminder is not None and reminder.at_ms <= self._context.calendar.wall_ms() + SKEW_MS
 
     async def cancel(self, entity: EntityProcess, name: Any) -> None:
         name = _checked(name)
         entity.postponed.pop(name, None)
-        if self._layout.has_records or not await self._table.cancel(entity.key, name):
-            await self._table.move(entity.key, name, entity.write)
-            await entity.change(lambda record: record.without_reminder(name))
+        await self._table.move(entity.key, name, entity.write)
+        await entity.change(lambda record: record.without_reminder(name))
         self._health.reminder_done(entity.key, name)
 
     # --- running ------------------------------------------------------------------------------------------------------
@@ -103,12 +96,10 @@ class OwnReminders:
         if not isinstance(name, str) or not all(type(number) is int for number in request[2:]):
             return Refused("this is no reminder")
         try:
-            if len(request) == 2:
-                result = await self._run_if_due(entity, name)
-            else:
-                result = await self._table.handle(
-                    entity.key, request, entity.write, lambda at_ms: self._run(entity, name, Reminder(at_ms))
-                )
+            if len(request) == 4:
+                await self._table.move_due(entity.key, request, entity.write)
+                return DONE
+            result = await self._run_if_due(entity, name)
         except BarrelError as error:  # of the store or the payload; the entity can go on
             result = Refused(str(error))
         if isinstance(result, Refused):

@@ -8,7 +8,7 @@ But while those calls queue, as for a pool of the program, further starts are re
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Hashable, Iterable
+from collections.abc import Hashable
 from math import inf
 from typing import Final
 
@@ -48,9 +48,6 @@ class StartQueue:
             self._awaited[key.id] = key
         elif key.id not in self._awaited:
             self._others[key.id] = key
-
-    def awaited(self) -> Iterable[Key]:
-        return self._awaited.values()
 
     def take(self, now: float) -> Key | None:
         """Remove the next key, if there is room for it.

@@ -18,7 +18,7 @@ from barrel_p2p.entities.hosts.cordon import Cordon, is_report, read_reports
 from barrel_p2p.entities.hosts.discovery import HostDiscovery
 from barrel_p2p.entities.hosts.mesh import HostMesh
 from barrel_p2p.entities.hosts.probes import LinkProbe
-from barrel_p2p.entities.record.layout import refused_hosts
+from barrel_p2p.entities.record.layout import SETTING
 from barrel_p2p.entities.wire import ENTITIES
 from barrel_p2p.membership.lease_table import NodeAlive, NodeDead
 from barrel_p2p.membership.service import Membership
@@ -78,20 +78,16 @@ class HostTable:
         registry.watch(self._services_changed)
 
     def living(self, kind: str) -> dict[Atom, int]:
-        """The living hosts of a kind and their creations. Those that can't read its states don't count."""
+        """The living hosts of a kind and their creations. Those of a release before 0.3.0 don't count."""
         services = self._registry.lookup(host_service(kind))
         known = self.discovery.reported(kind)
-        known |= {service.node: service.pid.creation for service in services if "embedded" in service.meta}
-        unusable = self._unreached | refused_hosts({service.node: service.meta for service in services})
+        known |= {service.node: service.pid.creation for service in services}
+        unusable = self._unreached | {service.node for service in services if SETTING not in service.meta}
         return {
             node: creation
             for node, creation in known.items()
             if node not in unusable and not self._members.has_closed_port(node, creation)
         }
-
-    def too_old(self, name: Atom) -> list[Atom]:
-        """The hosts of 0.1.0 that offer a service."""
-        return [service.node for service in self._registry.lookup(name) if "embedded" not in service.meta]
 
     def opinion(self, kind: str) -> Opinion:
         living, lookup = self.living(kind), self._registry.lookup

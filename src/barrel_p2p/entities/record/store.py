@@ -2,17 +2,17 @@
 
 from __future__ import annotations
 
-from math import inf
 import asyncio
 import logging
 from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 from functools import partial
+from math import inf
 from typing import Any, Final
 
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.entities.keys import describe, ledger_kind, probe_row
-from barrel_p2p.entities.record.layout import Layout
+from barrel_p2p.entities.record.layout import SETTING, Layout
 from barrel_p2p.entities.record.store_check import RETRY_S as RETRY_S
 from barrel_p2p.entities.record.store_check import StoreCheck
 from barrel_p2p.errors import ConfigError, StaleEpoch, StateUnavailable
@@ -186,23 +186,24 @@ class StateStore:
         self, hosts: Collection[Atom], settings: Mapping[Atom, Mapping[Any, Any]], *, is_complete: bool
     ) -> None:
         """``settings`` are those that the hosts have registered."""
+        self.layout.set_hosts(settings)
         self._compare_settings(settings)
-        self.layout.set_hosts(hosts, settings, is_complete=is_complete)
         self._agreed.set() if is_complete and self._disagreement is None else self._agreed.clear()
         if self.embedded is not None:
             self.embedded.set_hosts(hosts, is_complete=is_complete)
         if self._check is not None:
-            # A process of 0.2.0 would take the loss of its row for the end of its claim. Its hosts register no stage.
-            self._collects = all(host >= self._context.name and "stage" in settings.get(host, ()) for host in hosts)
+            self._collects = all(host >= self._context.name for host in hosts)
             self._check.set_hosts(hosts, settings, agree=self._agreed.is_set())
 
     def _compare_settings(self, settings: Mapping[Atom, Mapping[Any, Any]]) -> None:
         others = [node for node, theirs in settings.items() if theirs.get("embedded") == (self.embedded is None)]
         self._disagreement = None
-        if refused := [node for node, theirs in settings.items() if "embedded" not in theirs]:
+        # A node of 0.3.0 tells of hosts that this node can't connect to. It leaves them out once there are records.
+        refused = [node for node, theirs in settings.items() if SETTING not in theirs]
+        if refused and not self.layout.has_records:
             self._disagreement = (
-                f"{', '.join(refused)} hosts {self.kind!r} with 0.1.0, whose states this release can't reach, so no "
-                "key may start. Stop all hosts of 0.1.0, and start them upgraded with their data directories"
+                f"{', '.join(refused)} hosts {self.kind!r} with a release before 0.3.0, which can't work with this "
+                "one, so no key may start. Stop these hosts, and start them upgraded with their data directories"
             )
         elif others:
             self._disagreement = (

@@ -32,7 +32,7 @@ PEERS_S: Final = 3.0  # A new host waits so long for hosts that have not reached
 LOG_AFTER_S: Final = 2.0  # A reason that passes sooner is only late news.
 AT_ONCE: Final = 32  # So many states are read together, as many as a restore writes.
 
-# The stages that hosts register. Hosts of 0.2.0 register none.
+# The stages that hosts register.
 UNMOVED: Final = "unmoved"  # The store may lack states that are on the disk of the host.
 CHECKING: Final = "checking"
 SETTLED: Final = "settled"
@@ -64,7 +64,6 @@ class StoreCheck:
         self._changed = changed
         self._was_marked = is_marked(context.disk, kind)
         self._stage = UNMOVED if not self._was_marked and context.disk.exists(file_name(kind)) else CHECKING
-        self._found: Identity | None = None
         self._is_identified = False
         self._is_open = False
         self._refusal: str | None = None  # from this host's own evidence
@@ -99,7 +98,7 @@ class StoreCheck:
         remembered = await marked_identity(self._context.disk, self._kind) if self._was_marked else None
         if remembered is not None:
             self._announce(remembered, SETTLED)
-        found = self._found = await self._retry(self._identify)
+        found = await self._retry(self._identify)
         identity = None if found is None else found.id
         self.is_remembered = self._was_marked and identity == remembered
         # A host of 0.2.0 has left the row of its probe in the store before it wrote its mark.
@@ -179,9 +178,6 @@ class StoreCheck:
             with suppress(TimeoutError):
                 async with self._context.timeout(RETRY_S):
                     await self._change.wait()
-            if self._earlier_hosts_elsewhere():  # they may only be starting too
-                self._found = await self._retry(self._identify)
-                self._compare()
 
     def _has_heard(self) -> bool:
         return all(
@@ -194,17 +190,9 @@ class StoreCheck:
             theirs.get("stage") == SETTLED and theirs.get("store") == self.identity for theirs in self._peers.values()
         )
 
-    def _earlier_hosts_elsewhere(self) -> list[Atom]:
-        """Hosts of 0.2.0 tell no identity. But their store has the rows of their probes."""
-        if self._found is None or not self._found.is_unused or self._is_confirmed():
-            return []
-        return [
-            host for host, theirs in self._peers.items() if theirs.get("embedded") is False and "stage" not in theirs
-        ]
-
     def _compare(self) -> None:
         is_confirmed, kind, name = self._is_confirmed(), self._kind, self._context.name
-        others = self._earlier_hosts_elsewhere() + [
+        others = [
             host
             for host, theirs in self._peers.items()
             if self.identity is not None

@@ -13,11 +13,9 @@ from typing import Any, Final
 from msgspec import Struct
 
 from barrel_p2p._native import Waiter
-from barrel_p2p.distribution.announcement import Feature
 from barrel_p2p.distribution.channel import Channel
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.entities.atomic.caller import AtomicCalls
-from barrel_p2p.entities.atomic.running import NOT_ATOMIC, is_atomic
 from barrel_p2p.entities.keys import Key, log_fields
 from barrel_p2p.entities.routing import routes
 from barrel_p2p.entities.routing.routes import Routes
@@ -30,7 +28,6 @@ from barrel_p2p.errors import (
     ChannelOverflow,
     ConfigError,
     EncodeError,
-    Refused,
     StateUnavailable,
 )
 from barrel_p2p.metrics.instruments import CALLS
@@ -89,7 +86,7 @@ class Router(Driver, Resolver):
     def __init__(
         self, context: ServiceContext, owner: Callable[[str, int, Atom | None], Atom | None], send: Send
     ) -> None:
-        self._routes = Routes(context.name, owner, self._knows_deadlines)
+        self._routes = Routes(context.name, owner)
         super().__init__(self._routes, context)
         self._runtime = context.runtime
         self._context = context
@@ -114,11 +111,7 @@ class Router(Driver, Resolver):
         return self._routes.pids.get((kind, key.encode() if key.__class__ is str else term_key(key)))
 
     def with_timeout(self, pid: Pid, request: Any, timeout: float) -> Any:
-        if self._knows_deadlines(pid.node):
-            return (WITHIN, float(timeout), request) if timeout < inf else request
-        if is_atomic(request) and self._context.channel(pid.node) is not None:
-            raise Refused(NOT_ATOMIC)  # The host runs 0.2.0, whose ``handle_call`` would get the request.
-        return request
+        return (WITHIN, float(timeout), request) if timeout < inf else request
 
     def shed(self, pid: Pid, timeout: float, sent_at: float) -> None:
         self._throttle.refused(pid, timeout, sent_at)
@@ -178,10 +171,6 @@ class Router(Driver, Resolver):
         kind, key = _split(name)
         unavailable_reason = self._routes.unavailable_reason(kind, Key(key), self._context.now())
         return None if unavailable_reason is None else StateUnavailable(TIMEOUT, f"{text}: {unavailable_reason}")
-
-    def _knows_deadlines(self, node: Atom) -> bool:
-        channel = self._context.channel(node)
-        return node == self._runtime.name if channel is None else Feature.DEADLINES not in channel.lacks
 
     def _lag_s(self, node: Atom) -> float:
         channel = self._context.channel(node)

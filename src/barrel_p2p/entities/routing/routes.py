@@ -179,22 +179,15 @@ class Routes(TableMachine[Event, Action]):
     Args:
         owner: Returns the owner of a partition of a kind, or None if nobody hosts it. If the owner is the node of the
             third argument, it returns the next host in the preference list, which knows more soon.
-        keeps_questions: Whether a host keeps a question for ``HOLD_S``. A host of 0.2.0 must be asked each second.
 
     Attributes:
         pids: The known pids.
     """
 
-    def __init__(
-        self,
-        node: Atom,
-        owner: Callable[[str, int, Atom | None], Atom | None],
-        keeps_questions: Callable[[Atom], bool],
-    ) -> None:
+    def __init__(self, node: Atom, owner: Callable[[str, int, Atom | None], Atom | None]) -> None:
         super().__init__()
         self._node = node
         self._owner = owner
-        self._keeps_questions = keeps_questions
         self._searches: dict[Id, _Search] = {}
         self._asked: list[OrderedDict[Id, _Search]] = [OrderedDict() for _ in BACKOFF_S]  # the oldest first
         self._outdated: list[tuple[Id, Atom | None]] = []  # To be asked again, but not of that host. The next is last.
@@ -257,7 +250,7 @@ class Routes(TableMachine[Event, Action]):
         host = search.host = search.through or self._owner(search.kind, search.key.part, avoid)
         self._windows[search.kind, host].open += 1
         search.asked = self._now
-        search.repeats = repeats if repeats and (host is None or self._keeps_questions(host)) else 0
+        search.repeats = repeats
         self._asked[search.repeats][id] = search
         self._tell_host(search)
         self._keep_ticking()

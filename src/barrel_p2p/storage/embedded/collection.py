@@ -17,7 +17,7 @@ from typing import Final
 from barrel_p2p.storage.embedded.compare import Interrupted, perform
 from barrel_p2p.storage.embedded.driver import TICK_S, RosterDriver
 from barrel_p2p.storage.embedded.orders import FindEmpty
-from barrel_p2p.storage.embedded.roster import events, plan
+from barrel_p2p.storage.embedded.roster import events
 from barrel_p2p.storage.embedded.roster.roster import Group
 from barrel_p2p.storage.embedded.wire import Collect, Row
 
@@ -55,7 +55,7 @@ async def collect(driver: RosterDriver) -> None:
 def _own_groups(driver: RosterDriver) -> dict[int, Group]:
     """A partition has to wait while one of its replicas is away."""
     machine, roster = driver.machine, driver.machine.roster
-    if roster is None or not machine.record.has_saved or not plan.may_sweep(machine.peers):
+    if roster is None or not machine.record.has_saved:
         return {}
     own, in_step = machine.record.voter_id, machine.peers.in_step(roster)
     groups = enumerate(roster.present.groups())

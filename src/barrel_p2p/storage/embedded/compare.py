@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Sequence
 
-from barrel_p2p.distribution.announcement import Feature
 from barrel_p2p.storage.embedded.driver import RosterDriver
 from barrel_p2p.storage.embedded.orders import Compare, Differ, Doubt, Merge, Order, Restore
 from barrel_p2p.storage.embedded.roster.plan import GONE_S
@@ -31,8 +30,6 @@ async def pull(
     progress: Callable[[], None] = lambda: None,
 ) -> list[Row]:
     """Take over the promises and the newer states of a source. Return those of its rows that were damaged."""
-    if not driver.understands(source, Feature.DIGESTS):
-        return await _pull_range(driver, source, parts, b"", None, progress)
     after, damaged = b"", []
     while pages := await _ask(driver, source, Digest(after, parts)):
         differing = {page.key for page in await perform(driver, Differ(after, parts, pages))}
@@ -102,10 +99,10 @@ async def perform(driver: RosterDriver, order: Order) -> Sequence[Row]:
 
 
 async def _pull_range(
-    driver: RosterDriver, source: int, parts: bytes, after: bytes, last: bytes | None, progress: Callable[[], None]
+    driver: RosterDriver, source: int, parts: bytes, after: bytes, last: bytes, progress: Callable[[], None]
 ) -> list[Row]:
     damaged: list[Row] = []
-    while (last is None or after < last) and (heads := await _ask(driver, source, List(after, parts))):
+    while after < last and (heads := await _ask(driver, source, List(after, parts))):
         damaged += [row for row in heads if row.is_damaged]
         wanted = [row.key for row in await perform(driver, Compare([row for row in heads if not row.is_damaged]))]
         progress()
@@ -120,10 +117,7 @@ async def _pull_range(
         if heads[-1].key <= after:
             raise Interrupted
         after = heads[-1].key
-    if driver.understands(source, Feature.DIGESTS):
-        return damaged
-    # 0.2.0 has one checksum for the version and the state, so the version of its damaged row means nothing.
-    return [Row(row.key, is_damaged=True) for row in damaged]
+    return damaged
 
 
 def _is_whole(row: Row) -> bool:

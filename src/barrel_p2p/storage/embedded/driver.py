@@ -9,7 +9,6 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
-from barrel_p2p.distribution.announcement import Feature
 from barrel_p2p.distribution.channel import Urgency
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.membership.table import MembershipTable
@@ -17,10 +16,8 @@ from barrel_p2p.storage.embedded import wire
 from barrel_p2p.storage.embedded.file import StateFile
 from barrel_p2p.storage.embedded.roster import events, plan
 from barrel_p2p.storage.embedded.roster.machine import RosterMachine
-from barrel_p2p.storage.embedded.roster.messages import needs_zones
 from barrel_p2p.storage.embedded.roster.peers import SILENT_S
 from barrel_p2p.storage.embedded.rounds import BATCH_BYTES, Round, Rounds
-from barrel_p2p.storage.embedded.rows import is_unknown
 from barrel_p2p.storage.embedded.wire import Replies, Reply, Requests
 from barrel_p2p.support.machine import Driver
 from barrel_p2p.term.node_name import host_of
@@ -118,11 +115,6 @@ class RosterDriver(Driver):
             and not (status.leaves or status.is_failing or peers.is_silent(name, now))
         ]
 
-    def understands(self, voter_id: int, feature: Feature) -> bool:
-        name = self.machine.peers.names.get(voter_id)
-        channel = None if name is None else self.context.channel(Atom(name))
-        return name == self.context.name or (channel is not None and channel.understands(feature))
-
     # --- the roster ---------------------------------------------------------------------------------------------------
 
     def _take(self, event: Any) -> None:
@@ -141,11 +133,7 @@ class RosterDriver(Driver):
     def _perform(self, action: events.Action) -> None:
         match action:
             case events.Send(peer, message):
-                channel = self.context.channel(Atom(peer))
-                if not needs_zones(message) or (channel is not None and channel.understands(Feature.ZONES)):
-                    self.send(peer, message, dial=True)
-                elif channel is None:
-                    self.context.dial(Atom(peer), wire.SERVICE)
+                self.send(peer, message, dial=True)
             case events.Persist():
                 self.file.persist(action)
             case events.Open():
@@ -197,8 +185,6 @@ class RosterDriver(Driver):
         items: list[tuple[int, Reply]] = []
         size = 0
         for item in zip(numbers, replies, strict=True):
-            if any(map(is_unknown, item[1].rows)) and self._is_earlier_release(peer):
-                item = item[0], wire.DAMAGED_COPY  # it would take the row for an old one
             items.append(item)
             for row in item[1].rows:
                 size += len(row.key) + len(row.data or b"")
@@ -207,10 +193,6 @@ class RosterDriver(Driver):
                 items, size = [], 0
         if items:
             self.send(peer, Replies(voter_id, self.machine.record.has_saved, items))
-
-    def _is_earlier_release(self, peer: str) -> bool:
-        channel = self.context.channel(Atom(peer))
-        return channel is not None and not channel.understands(Feature.DIGESTS)
 
     # --- asking replicas ----------------------------------------------------------------------------------------------
 

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 
-from barrel_p2p.distribution.announcement import Feature
 from barrel_p2p.storage.contract import unavailable
 from barrel_p2p.storage.due import Found
 from barrel_p2p.storage.embedded.driver import RosterDriver
@@ -45,7 +44,7 @@ class ReplicaIndexes:
     async def _ask(self, voter_id: int, parts: bytes, until_ms: int, found: Found) -> bool:
         """Return whether the voter has listed all."""
         request = Due(parts, until_ms, 0, b"")
-        while self._driver.understands(voter_id, Feature.RECORDS):
+        while True:
             round = await self._driver.ask(request, only=voter_id)
             if round.result != "granted":
                 break

@@ -63,7 +63,7 @@ class Founding:
         self.knows_hosts = False
 
     def unreachable(self, peer: Atom) -> None:
-        """A member that is away holds no majority up. The others know of its states, unless it runs 0.1.0."""
+        """A member that is away holds no majority up. The others know of its states, unless it was refused."""
         if peer in self._asked and peer not in self._refused and peer not in self._answered:
             self._unreached.setdefault(peer, self._members.relayed_heartbeat(peer))
             self.check()
@@ -186,8 +186,8 @@ class Founding:
         advice = f"If they are gone for good, run: {forget_command(driver)}"
         if refused := sorted({*self._refused, *refused_nodes(self._context)}):
             return (
-                f"{', '.join(refused)} may have states, but can't work with this release: see the log. Stop all nodes "
-                f"of 0.1.0, and start them upgraded with their data directories. {advice}"
+                f"{', '.join(refused)} may have states, but can't work with this release: see the log. Stop them, "
+                f"and start them upgraded with their data directories. {advice}"
             )
         if contacts := self._joining.absent_contacts:
             return (
@@ -216,7 +216,7 @@ class Founding:
         if holders is None or self._unanswered():
             return (
                 f"{', '.join(self._unanswered()) or name} has not said yet whether it knows of states. A node that "
-                "has refused a node of 0.1.0 can't say, until that node is upgraded: see its log"
+                "has refused a node for its release can't say, until that node is upgraded: see its log"
             )
         return self._missing_majority()
 

@@ -20,7 +20,7 @@ log = logging.getLogger("barrel_p2p.storage")
 
 NAME: Final = "kinds.db"
 FORMAT: Final = Format("kinds with saved states", version=1)  # a row is a kind, and names of hosts in lines
-#: The row that says that the cluster is initialized. No kind has this name, so 0.2.0 keeps the row and ignores it.
+#: The row that says that the cluster is initialized. No kind has this name.
 INITIALIZED: Final = "/initialized"
 MAX_KINDS: Final = 1000  # programs have a few
 MAX_HOSTS: Final = 16  # of a kind; they only appear in errors

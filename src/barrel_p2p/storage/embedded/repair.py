@@ -8,7 +8,6 @@ from contextlib import suppress
 from functools import partial
 from typing import Final
 
-from barrel_p2p.distribution.announcement import Feature
 from barrel_p2p.storage.contract import PARTS
 from barrel_p2p.storage.embedded.collection import keep_collecting
 from barrel_p2p.storage.embedded.compare import Interrupted, pull, restore, scrub
@@ -135,8 +134,7 @@ class Repair:
         while True:
             await context.sleep(INTERVAL_S * (0.8 + 0.4 * context.rng.random()))
             for source in sorted(self._sources()):
-                if driver.understands(source, Feature.DIGESTS):
-                    await self._pull(source, PAUSE_S)
+                await self._pull(source, PAUSE_S)
             if passes % SCRUB_EVERY == 0:
                 with suppress(Interrupted):
                     await scrub(driver, bytes(range(PARTS)), pause_s=PAUSE_S)

@@ -16,7 +16,6 @@ from barrel_p2p.storage.embedded.wire import (
     DAMAGED_COPY,
     MAX_BATCH,
     Check,
-    Get,
     Promise,
     Reply,
     Request,
@@ -185,8 +184,6 @@ class Rounds:
             round = self._rounds.get(number)
             if round is None:
                 continue
-            if reply.rows and reply.rows[0].is_damaged and isinstance(round.request, (Get, Promise)):
-                reply = DAMAGED_COPY  # 0.2.0 answers with the damaged row
             if reply.failure is not None:
                 round.failures[voter_id] = reply.failure
                 self._failing[number] = round

@@ -8,7 +8,6 @@ from typing import Any
 
 import msgspec
 
-from barrel_p2p.distribution.announcement import Feature
 from barrel_p2p.distribution.channel import Channel
 from barrel_p2p.distribution.connect.arbiter_events import DownReason
 from barrel_p2p.distribution.connect.connections import PeerListener
@@ -42,7 +41,6 @@ class EmbeddedStore(PeerListener, NodeService):
         self._context = context
         self._members = membership.table
         self._joining = joining
-        self._began = context.now()
         self.kinds: dict[str, KindStore] = {}
         self.known = KnownKinds(context)
         context.serve(wire.SERVICE, self._received)
@@ -104,17 +102,12 @@ class EmbeddedStore(PeerListener, NodeService):
                 return
         kind = self.kinds.get(name)
         if isinstance(message, wire.Inquiry):
-            if (known := self._answer(name)) is not None and (known.hosts or self._may_vouch(channel)):
+            if (known := self._answer(name)) is not None:
                 self._context.send(channel.name, wire.SERVICE, (name, wire.encode(known)))
         elif kind is not None and isinstance(message, wire.Known):
             kind.founding.answered(channel.name, message.hosts)
         elif kind is not None:
             kind.driver.heard(str(channel.name), channel.creation, message)
-
-    def _may_vouch(self, asker: Channel) -> bool:
-        """A host of 0.2.0 doesn't give members the time to find this node, so this node holds its answer back."""
-        is_new = self._context.now() - self._began < self._joining.redials.find_s
-        return asker.understands(Feature.FOUNDING) or not is_new
 
     def _answer(self, name: str) -> wire.Known | None:
         """What this node knows of the states of a kind. None: it can't tell yet."""

@@ -90,10 +90,7 @@ class Copy(Struct, frozen=True, array_like=True, tag=6):
 
 
 class Digest(Struct, frozen=True, array_like=True, tag=7):
-    """As ``List``, but reply with one row for each of the next pages: its last key, and its digest as the data.
-
-    It needs ``Feature.DIGESTS``.
-    """
+    """As ``List``, but reply with one row for each of the next pages: its last key, and its digest as the data."""
 
     after: Annotated[bytes, Meta(max_length=MAX_KEY)]
     parts: Annotated[bytes, Meta(max_length=PARTS)]
@@ -102,7 +99,7 @@ class Digest(Struct, frozen=True, array_like=True, tag=7):
 class Collect(Struct, frozen=True, array_like=True, tag=8):
     """Store these rows without states, or delete them. Reply with those that have to stay. See ``collection``.
 
-    It holds only during the sweep ``step``, which no host of 0.2.0 knows.
+    It holds only during the sweep ``step``.
     """
 
     step: tuple[Number, Number]
@@ -113,7 +110,7 @@ class Collect(Struct, frozen=True, array_like=True, tag=8):
 class Due(Struct, frozen=True, array_like=True, tag=9):
     """Reply with a page of the keys that are due by ``until_ms``, in the order of time and key, after such a pair.
 
-    Each row has the time in place of its promise. It needs ``Feature.RECORDS``.
+    Each row has the time in place of its promise.
     """
 
     parts: Annotated[bytes, Meta(max_length=PARTS)]
@@ -161,7 +158,7 @@ class Inquiry(Struct, frozen=True, array_like=True, tag="inquiry"):
 
 
 class Known(Struct, frozen=True, array_like=True, tag="known"):
-    """The answer: the hosts that were last known to hold saved states. 0.2.0 appends a field, which is ignored."""
+    """The answer: the hosts that were last known to hold saved states."""
 
     hosts: Annotated[tuple[Annotated[str, Meta(max_length=255)], ...], Meta(max_length=MAX_VOTERS)]
 

@@ -112,7 +112,7 @@ RETURNING holder, epoch, octet_length(state) AS size
 """
 
 # The identity is the state of a row whose kind no entity can have. So it needs no new table and no further right, and
-# 0.2.0 ignores it. All requests name this one row, so a batch has one request.
+# All requests name this one row, so a batch has one request.
 IDENTITY_ROW: Final = primary_key("", b"identity")
 IDENTIFY: Final = f"""
 INSERT INTO barrel_entities AS stored (holder, kind, head, hash, key, epoch, serial, state)

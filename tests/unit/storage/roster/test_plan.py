@@ -1,9 +1,7 @@
 """Which step a voter proposes."""
 
-from msgspec.structs import replace
-
 from barrel_p2p.storage.embedded.roster import plan
-from barrel_p2p.storage.embedded.roster.messages import Hello, needs_zones
+from barrel_p2p.storage.embedded.roster.messages import Hello
 from barrel_p2p.storage.embedded.roster.peers import SILENT_S, Peers
 from harness.storage.rosters import name, roster, status
 
@@ -77,14 +75,10 @@ def test_a_change_is_called_off_at_once_if_its_voters_have_died():
     assert plan.end_change(CHANGING, peers(*healthy(CHANGING, 1, 2, 3)), idle_for=None) == roster(1, 2, 3, number=6)
 
 
-def test_zones_are_used_only_while_each_host_has_announced_one():
+def test_a_roster_gets_zones_when_those_of_all_voters_are_known():
     six = roster(*range(1, 7))
-    zoned = plan.begin_change(six, peers(*healthy(six, *range(1, 7), zone="a")), {})
-    assert zoned.has_zones() and needs_zones(Hello(status(1, zoned), False, True))
-    assert plan.begin_change(six, peers(*healthy(six, *range(1, 6), zone="a"), status(6, six)), {}) is None
-    zoned = replace(zoned, present=zoned.next, next=None)
-    with_old_host = peers(*healthy(zoned, *range(1, 7), zone="a"), status(7, None))
-    assert plan.begin_change(zoned, with_old_host, {}).next == six.present
+    assert plan.begin_change(six, peers(*healthy(six, *range(1, 7), zone="a")), {}).next.zones == ("a",) * 6
+    assert plan.begin_change(six, peers(*healthy(six, *range(1, 6), zone="a")), {6: 0.0}) is None
 
 
 def test_a_silent_host_is_not_copying():

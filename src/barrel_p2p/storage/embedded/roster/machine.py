@@ -476,7 +476,7 @@ class RosterMachine(TableMachine[events.Event, events.Action]):
             hands_over = wish is None and self.owes_hand_over and plan.keeps_vote(roster, self.peers, own)
             if hands_over:
                 return plan.hand_over(roster, own)
-            return wish or plan.change_floor(roster, self.peers, self.wanted_floor)
+            return wish or plan.sweep(roster, self.wanted_floor)
         if plan.is_copying(roster, self.peers, age=self._now - self.stepped_at, now=self._now):
             self._copying_at = self._now
             return plan.end_change(roster, self.peers, idle_for=None)

@@ -1,6 +1,6 @@
 """What hosts tell each other about their roster, and what each keeps on its disk.
 
-Both are MessagePack arrays. 0.2.0 skips the fields that were appended since, and doesn't send them.
+Both are MessagePack arrays. So each field keeps its position, and a field that older files lack has a default.
 """
 
 from __future__ import annotations
@@ -47,11 +47,11 @@ class Status(Struct, frozen=True, array_like=True):
         is_stored: Its identity and this step of the roster are on its disk.
         is_failing: Its disk has refused the last write.
         is_sure: ``has_saved`` has been compared with a majority since the host started.
-        unused: It only keeps the later fields in their places. 0.2.0 sets it beside a host of 0.1.0.
+        unused: It only keeps the later fields in their places.
         leaves: It is about to stop.
         replicas: How many replicas its program asks for.
         catch_up: How far it is with copying states, if it is one of the next voters.
-        zone: Its option ``zone``. Empty: it runs 0.2.0.
+        zone: Its option ``zone``.
         ancestors: Those of its ``Record``.
         has_stopped: This is its last status. It takes no further step until it has restarted.
     """
@@ -108,11 +108,3 @@ class Vote(Struct, frozen=True, array_like=True, tag="vote"):
 
 
 Message = Hello | Prepare | Accept | Vote
-
-
-def needs_zones(message: Message) -> bool:
-    """Whether a message carries a roster that 0.2.0 would misread."""
-    match message:
-        case Hello(Status(roster=Roster() as roster)) | Accept(roster=roster) | Vote(accepted=Roster() as roster):
-            return roster.has_zones() or roster.floor > 0
-    return False

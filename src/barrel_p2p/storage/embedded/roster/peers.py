@@ -86,10 +86,6 @@ class Peers:
         """The living hosts whose status is unknown, and since when they are known to live."""
         return {name: since for name, since in self._hosts.items() if name not in self._connected}
 
-    def has_earlier_release(self) -> bool:
-        """Whether a host runs 0.2.0, which tells no zone."""
-        return not all(status.zone for status in self.statuses.values())
-
     def is_silent(self, name: str, now: float) -> bool:
         return now - self._asked.get(name, now) > SILENT_S
 

@@ -95,19 +95,10 @@ def hand_over(roster: Roster, voter_id: int) -> Roster:
     return replace(roster, number=roster.number + 1, next=roster.present, donors=(voter_id,))
 
 
-def may_sweep(peers: Peers) -> bool:
-    """Whether all hosts are known to understand a floor."""
-    return not peers.unheard() and not peers.has_earlier_release()
-
-
-def change_floor(roster: Roster, peers: Peers, wanted: int) -> Roster | None:
-    """Raise the floor for a collection, or give it up for a host of 0.2.0."""
+def sweep(roster: Roster, floor: int) -> Roster | None:
+    """Raise the floor for a collection."""
     number = roster.number + 1
-    if roster.floor and peers.has_earlier_release():
-        return replace(roster, number=number, floor=0, swept_in=0)
-    if wanted > roster.floor and may_sweep(peers):
-        return replace(roster, number=number, floor=wanted, swept_in=number)
-    return None
+    return replace(roster, number=number, floor=floor, swept_in=number) if floor > roster.floor else None
 
 
 def _failing(roster: Roster, peers: Peers) -> set[int]:
@@ -132,7 +123,7 @@ def _staying_and_leaving(roster: Roster, peers: Peers) -> tuple[list[Voter], lis
 
 
 def _stranded(present: Voters, able: set[int]) -> tuple[Stranded, ...]:
-    """The partitions that can't be copied. Zones show that the dead replicas will understand this when they return."""
+    """The partitions that can't be copied. Only voters with zones can have such partitions."""
     if not present.zones or able.issuperset(present.holders()):
         return ()
     lost = {group for group in set(present.groups()) if not meets_every_majority(able, group)}
@@ -142,11 +133,11 @@ def _stranded(present: Voters, able: set[int]) -> tuple[Stranded, ...]:
 def _place(
     members: tuple[Voter, ...], replicas: int, stranded: tuple[Stranded, ...], present: Voters, peers: Peers
 ) -> Voters:
-    """Give the voters their zones, if that can matter and each host is known to understand them."""
+    """Give the voters their zones, if that can matter and all zones are known."""
     statuses = peers.statuses.values()
-    if not stranded and (len(members) <= replicas or peers.has_earlier_release()):
+    if not stranded and len(members) <= replicas:
         return Voters(members, replicas)
-    zones = present.zones_by_id() | {status.voter_id: status.zone for status in statuses if status.zone}
+    zones = present.zones_by_id() | {status.voter_id: status.zone for status in statuses}
     if not present.zones and (peers.unheard() or not present.voter_ids().issubset(zones)):
         return Voters(members, replicas)
     held = {voter_id for _, group in stranded for voter_id in group} - {voter.voter_id for voter in members}

@@ -42,11 +42,9 @@ class Voter(Struct, frozen=True, array_like=True, order=True):
 class Voters(Struct, frozen=True, array_like=True):
     """Some voters, and which of them hold each partition.
 
-    0.2.0 would skip the last three fields, and compute other groups. So it must never see voters that have zones.
-
     Attributes:
         replicas: So many voters hold a partition.
-        zones: The zone of each member. Empty if all members hold all partitions, or if a host runs 0.2.0.
+        zones: The zone of each member. Empty if all members hold all partitions, or until all zones are known.
         stranded: The partitions that keep an earlier group, each with that group. Only voters with zones have any.
         former: The replicas of stranded partitions that are not members. They hold states, but have no vote.
     """
@@ -87,7 +85,7 @@ class Roster(Struct, frozen=True, array_like=True):
         number: Counts the steps.
         donors: All next voters copy from these. A donor brings states from outside this roster, or is a present voter
             that is about to stop.
-        floor: The promise of each key that has no row, see ``collection``. 0.2.0 must never see one.
+        floor: The promise of each key that has no row, see ``collection``.
         swept_in: The step that has last raised the floor.
     """
 
@@ -115,9 +113,6 @@ class Roster(Struct, frozen=True, array_like=True):
 
     def is_sweep(self) -> bool:
         return 0 < self.swept_in == self.number
-
-    def has_zones(self) -> bool:
-        return any(side.zones for side in self.sides())
 
     def voters(self) -> list[Voter]:
         """The present and the next voters, and the former ones that still hold a partition."""
