@@ -204,9 +204,8 @@ def test_a_client_is_not_asked_and_its_vote_does_not_count() -> None:
     assert candidate.fence("billing", 0.0) is None
 
 
-def test_a_client_may_lead_but_votes_for_nobody() -> None:
+def test_a_client_may_lead_but_has_no_vote() -> None:
     client = node(CLIENT, [CLIENT, A, B, C])
-    assert sent(client, Heard(A, question("reports", A)))[0][0] == "busy"
     asked, *_ = sent(client, CandidacyStarted("billing", pid(CLIENT), 2))
     sent(client, Heard(A, vote_for(asked)))
     assert client.fence("billing", 0.0) is None

@@ -2,7 +2,7 @@
 
 import asyncio
 
-from commands import PATIENCE, obey, settings, until
+from commands import PATIENCE, obey, reminders_of, settings, until
 
 import barrel_p2p
 from barrel_p2p import Entity, method
@@ -57,7 +57,7 @@ class Program:
         return len(self.node.reminders._service.copy.entries())
 
     async def waiting(self):
-        return [sorted(await self.node.entities.reminders(Alarm, key)) for key in KEYS]
+        return [await reminders_of(self.node, "alarm", key) for key in KEYS]
 
 
 if __name__ == "__main__":

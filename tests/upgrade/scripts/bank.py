@@ -9,7 +9,7 @@ from decimal import Decimal
 from itertools import count
 from typing import NamedTuple
 
-from commands import PATIENCE, obey, settings, until
+from commands import PATIENCE, obey, reminders_of, settings, until
 
 import barrel_p2p
 from barrel_p2p import Entity, method
@@ -91,7 +91,7 @@ class Bank:
     async def accounts(self):
         """The deposits, the receipts and the reminders of each key."""
         entities = self.node.entities
-        found = [(*await entities.state(Account, key), await entities.reminders(Account, key)) for key in KEYS]
+        found = [(*await entities.state(Account, key), await reminders_of(self.node, "account", key)) for key in KEYS]
         return [list(map(sorted, one)) for one in found]
 
     async def backup(self, path):

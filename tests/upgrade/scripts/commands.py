@@ -39,3 +39,11 @@ async def until(condition, what: str, seconds: float = PATIENCE) -> None:
     while not condition():
         assert asyncio.get_running_loop().time() < deadline, f"waited {seconds:g} s in vain until {what}"
         await asyncio.sleep(0.05)
+
+
+async def reminders_of(node, kind: str, key) -> list[str]:
+    """The names that ``barrel entities show`` prints. No public method has them."""
+    from barrel_p2p.entities.admin.wire import RemindersOf
+    from barrel_p2p.entities.keys import Key
+
+    return sorted(name for name, _ in (await node.entities._admin.ask(kind, None, RemindersOf(Key(key).row()))).due)

@@ -383,8 +383,6 @@ class Votes(TableMachine[Event, Action]):
     def _answer(self, key: Hashable, question: Any) -> Any:
         """Vote, or say for how long our vote belongs to another candidate. None: the disk needs the token first."""
         _, name, pid, number, lease_ms, fence = question
-        if is_visitor(self._node):  # candidates of 88e6931 ask clients too
-            return (BUSY, name, pid, number, 1)
         ballot = self._ballots.get(key)
         left = self._silent_until - self._now
         if ballot is not None and ballot.holder != pid:

@@ -111,7 +111,7 @@ WHERE excluded.serial = 0 OR (stored.holder, stored.epoch) = (excluded.holder, e
 RETURNING holder, epoch, octet_length(state) AS size
 """
 
-# The identity is the state of a row whose kind no entity can have. So it needs no new table and no further right, and
+# The identity is the state of a row whose kind no entity can have. So it needs no new table and no further right.
 # All requests name this one row, so a batch has one request.
 IDENTITY_ROW: Final = primary_key("", b"identity")
 IDENTIFY: Final = f"""

@@ -1,0 +1,61 @@
+"""Runs the last release's own tests against today's code: ``make test-released``. Arguments go to pytest.
+
+These tests are programs that were written against that release. If one fails, restore the behaviour. Exclude a test
+only if it depends on internals, or asserts a result that was wrong.
+"""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+
+from releases import COMMITS, built
+
+#: The files, each with its excluded tests and their reasons.
+FILES: dict[str, dict[str, str]] = {
+    "unit/process/test_methods.py": {
+        "test_concurrent_calls_have_a_bound": "patches an internal limit",
+    },
+    "cluster/process/test_methods.py": {},
+    "simulation/test_methods.py": {},
+    "simulation/test_cancellation.py": {},
+    "simulation/test_call_meaning.py": {
+        "test_a_node_that_knows_no_classes_of_refusals_gets_a_plain_one": "edits a channel to imitate 0.2.0",
+    },
+    "simulation/test_class_versions.py": {},
+    "cluster/entities/test_entities.py": {
+        "test_an_idle_process_ends_and_its_state_is_there_for_the_next_one": "reads the tables of host and router",
+    },
+    "cluster/entities/test_reminders.py": {},
+    "simulation/test_atomic_calls.py": {},
+    "simulation/test_drain.py": {},
+    "simulation/test_entity_examples.py": {},
+    "simulation/test_entity_reminders.py": {
+        "test_a_host_holds_only_its_own_reminders_that_are_due_soon": "reads the table of alarms",
+        "test_reminders_move_from_the_table_into_the_records": "patches a host to imitate 0.2.0",
+        "test_the_reminders_of_one_key_are_found_without_a_walk_through_the_table": "patches a host to imitate 0.2.0",
+    },
+    "simulation/test_moving_entities.py": {},
+    "simulation/test_saved_states.py": {
+        "test_malformed_requests_and_answers_change_nothing": "sends internal messages",
+    },
+    "simulation/test_stop_reply.py": {},
+    "cluster/maps/test_maps.py": {
+        "test_a_lost_broadcast_is_made_good_by_anti_entropy": "replaces an internal handler",
+    },
+    "cluster/maps/test_maps_kept.py": {
+        "test_merges_that_the_disk_refuses_are_written_later": "patches the writer of the file",
+        "test_a_large_map_is_opened_in_steps_which_all_callers_share": "reads the state of a replica",
+    },
+    "cluster/streams/test_streams.py": {},
+    "cluster/global_names/test_global.py": {
+        "test_an_error_in_one_message_does_not_end_the_service": "patches the state machine",
+    },
+}
+
+if __name__ == "__main__":
+    files = [f"tests/{file}" for file in FILES]
+    excluded = [f"--deselect=tests/{file}::{test}" for file, tests in FILES.items() for test in tests]
+    # The release's sources are in its folder src, which is not on the path. So this Python imports today's code.
+    command = [sys.executable, "-m", "pytest", "-p", "no:cacheprovider", *files, *excluded, *sys.argv[1:]]
+    sys.exit(subprocess.call(command, cwd=built(COMMITS[-1]).tree))
