@@ -205,7 +205,7 @@ async def test_who_is_asked_whether_the_channel_is_dead_and_stalls_leaves_it(epm
 
 async def test_bytes_cut_at_every_boundary_make_the_same_channel(py: Node) -> None:
     py.monitor_nodes()
-    named = wire.name(config(COOKIE).flags, 5, NAME)
+    named = wire.name(config(COOKIE).flags & ~Flags.PYTHON, 5, NAME)
     for cut in range(2 + len(named) + 21):
         peer = await Peer.connect(py)
         peer.writer.write(framed(named)[:cut])

@@ -22,7 +22,7 @@ from harness.erlang.nodes import COOKIE, Epmd
 
 PY, BOB = Atom("py@127.0.0.1"), Atom("bob@127.0.0.1")
 STEP_MS = 400
-FLAGS = DEFAULT | Flags.DIST_HDR_ATOM_CACHE
+FLAGS = DEFAULT & ~Flags.PYTHON | Flags.DIST_HDR_ATOM_CACHE  # The peer announces nothing, as an Erlang node.
 CHALLENGE = wire.challenge(FLAGS, 9, 5, BOB)
 Script = Callable[[Peer], Awaitable[None]]
 

@@ -29,7 +29,7 @@ from harness.erlang.nodes import COOKIE, Epmd
 from harness.net.authority import Authority
 from harness.waiting import until
 
-FLAGS = DEFAULT | Flags.DIST_HDR_ATOM_CACHE
+FLAGS = DEFAULT & ~Flags.PYTHON | Flags.DIST_HDR_ATOM_CACHE  # The peer announces nothing, as an Erlang node.
 MESSAGES = [b"tea", b"x" * 40_000, b"milk"]  # the second one takes three records
 STEPS = 7  # a peer writes at most twice for TLS, twice for the distribution, and once for each message
 PATIENCE = 60
