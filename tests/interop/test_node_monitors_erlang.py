@@ -10,6 +10,7 @@ import pytest
 from barrel_p2p import receive
 from harness.erlang.beside_erlang import PY, beside_erlang
 from harness.erlang.nodes import Epmd, Erlang
+from harness.waiting import until
 
 pytestmark = pytest.mark.newest_erlang
 
@@ -46,3 +47,13 @@ async def test_it_tells_what_otp_tells(epmd: Epmd, tmp_path: Path, kind: str) ->
             await both_connect()
             other.signal(signal.SIGKILL)
             await both_tell("nodedown", "connection_closed")
+
+
+async def test_monitor_node_connects_and_reports_the_loss(epmd: Epmd, tmp_path: Path) -> None:
+    async with beside_erlang(epmd, tmp_path, *NO_MESH) as (node, _):
+        with Erlang(epmd, "other", *NO_MESH) as other:
+            assert await other.ask("ok.") == "ok"
+            node.monitor_node(other.name)
+            await until(lambda: other.name in node.nodes())
+            other.signal(signal.SIGKILL)
+            assert await receive(timeout=10) == ("nodedown", other.name)

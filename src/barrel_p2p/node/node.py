@@ -465,10 +465,26 @@ class Node:
         peer = validate_node_name(name)
         return peer == self.name or await self._kernel.ping(peer, timeout)
 
+    def monitor_node(self, name: str) -> None:
+        """Send ``("nodedown", name)`` to the current process once, when that node is lost (``erlang:monitor_node``).
+
+        ::
+
+            node.monitor_node("bob@127.0.0.1")
+            await receive()   # ("nodedown", "bob@127.0.0.1")
+
+        It connects to the node, and keeps the connection open until the process ends. The message also comes if the
+        node can't be reached. Each call brings a message of its own.
+
+        Raises:
+            ConfigError: ``name`` is no node name.
+        """
+        self._kernel.node_monitors.watch(current_process(), validate_node_name(name))
+
     def monitor_nodes(
         self, on: bool = True, *, node_type: NodeType | None = None, nodedown_reason: bool = False
     ) -> None:
-        """Send ``("nodeup", node)`` and ``("nodedown", node)`` to the current process when nodes come and go.
+        """Send ``("nodeup", node)`` and ``("nodedown", node)`` to the current process for each connection.
 
         ::
 
