@@ -32,6 +32,7 @@ class Feature(StrEnum):
     DIGESTS = "barrel_p2p_digests"
     ENTITIES = "barrel_p2p_entities"
     FOUNDING = "barrel_p2p_founding"
+    GLOBAL_NAMES = "barrel_p2p_global"
     GROUPS = "barrel_p2p_groups"
     HEARTBEATS = "barrel_p2p_news"
     IDLE_CLOSE = "barrel_p2p_channels"

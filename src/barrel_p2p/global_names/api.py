@@ -1,17 +1,19 @@
-"""``node.global_``: names that all connected nodes share, Erlang nodes among them."""
+"""``node.global_``: names that all members and connected nodes share, Erlang nodes among them."""
 
 from __future__ import annotations
 
 from _thread import get_ident
-from collections.abc import Callable
-from functools import partial
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from typing import Any
 
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.errors import CallTimeout
 from barrel_p2p.global_names.core import AROUND_NAME, MAX_BYTES, is_storable
 from barrel_p2p.global_names.driver import GlobalDriver
-from barrel_p2p.global_names.events import ChangeAsked, Event, SyncAsked
+from barrel_p2p.global_names.events import SyncAsked
+from barrel_p2p.global_names.members.names import MemberNames
+from barrel_p2p.global_names.members.table import Holder
 from barrel_p2p.global_names.wire import METHODS, ResolveName
 from barrel_p2p.process.process import RUNNING
 from barrel_p2p.process.reasons import TIMEOUT
@@ -22,7 +24,7 @@ from barrel_p2p.term.types import Atom, Pid
 
 @loop_only("_context.runtime", but="whereis_name registered_names nodes")
 class Global:
-    """Names of processes that mean the same on all connected nodes, like Erlang's ``global``.
+    """Names of processes that mean the same in the whole cluster, like Erlang's ``global``.
 
     >>> await node.global_.register_name("counter", pid)     # on one node
     >>> send(global_("counter"), "hello")                    # on any other node
@@ -31,9 +33,10 @@ class Global:
     what Erlang nodes see.
     """
 
-    def __init__(self, context: ServiceContext, driver: GlobalDriver) -> None:
+    def __init__(self, context: ServiceContext, driver: GlobalDriver, names: MemberNames) -> None:
         self._context = context
         self._driver = driver
+        self._names = names
 
     async def register_name(
         self, name: Any, pid: Pid, resolve: ResolveName = "random_exit_name", timeout: float | None = 30.0
@@ -54,7 +57,7 @@ class Global:
             False if another process has the name, or the process has another name.
 
         Raises:
-            CallTimeout: The lock of all nodes was not free in time. The text names the nodes that this node waits
+            CallTimeout: Not all nodes have agreed in time. The text names the nodes that this node waits
                 for. The name may still be registered later.
             EncodeError: The name is no Erlang term.
             TypeError: ``pid`` is no pid.
@@ -84,8 +87,8 @@ class Global:
         if not is_storable(name, method):
             raise ValueError(f"a global name with its resolve function takes at most {MAX_BYTES} bytes")
         self._context.check_size(size)
-        change = partial(ChangeAsked, name=name, pid=pid, method=method, replace=replace)
-        return await self._operate(change, f"{name!r}: the lock of all nodes", timeout)
+        async with deadline(self._context, self._names, f"{name!r}: the lock of all nodes", timeout):
+            return await self._names.register(Holder(name, pid, method), replace=replace)
 
     async def unregister_name(self, name: Any, timeout: float | None = 30.0) -> None:
         """Remove a name on all nodes. An unknown name is ignored (``global:unregister_name``).
@@ -95,22 +98,21 @@ class Global:
         Raises:
             CallTimeout: As for ``register_name``.
         """
-        if self._driver.machine.whereis(name) is not None:
-            change = partial(ChangeAsked, name=name, pid=None)
-            await self._operate(change, f"{name!r}: the lock of all nodes", timeout)
+        async with deadline(self._context, self._names, f"{name!r}: the lock of all nodes", timeout):
+            await self._names.unregister(name)
 
     def whereis_name(self, name: Any) -> Pid | None:
         """The process with that name, or None. It is looked up on this node, without waiting (``global:whereis_name``).
 
         >>> node.global_.whereis_name("leader")
 
-        Before the first use of global names on a node, it only knows its own names. ``await sync()`` gets the others.
+        A node that has just joined or connected may not know all names yet. ``await sync()`` gets them.
         """
         if get_ident() == self._context.runtime.thread:
             self._driver.wake_up()
         else:
             self._context.runtime.call_from_thread(self._driver.wake_up)
-        pid = self._driver.machine.whereis(name)
+        pid = self._names.whereis(name)
         if pid is not None and pid.node == self._context.name:
             process = self._context.runtime.find(pid)
             if process is None or process.status != RUNNING:
@@ -119,14 +121,14 @@ class Global:
 
     def registered_names(self) -> list[Any]:
         """All names that this node knows (``global:registered_names``). Erlang's names are ``bytes`` or atoms."""
-        return self._driver.machine.registered
+        return self._names.names()
 
     def nodes(self) -> list[Atom]:
         """The other nodes that share names with this one."""
-        return self._driver.machine.known
+        return self._names.nodes()
 
     async def sync(self, timeout: float | None = 30.0) -> None:
-        """Wait until this node has the names of all connected nodes that share names with it (``global:sync``).
+        """Wait until this node has the names of all nodes that share names with it (``global:sync``).
 
         >>> await node.connect("erl@127.0.0.1")
         >>> await node.global_.sync()
@@ -135,11 +137,19 @@ class Global:
         Raises:
             CallTimeout: The names of a node did not come in time.
         """
-        await self._operate(SyncAsked, "the names of all nodes", timeout)
+        async with deadline(self._context, self._names, "the names of all nodes", timeout):
+            await self._driver.operate(SyncAsked)
+            await self._names.sync()
 
-    async def _operate(self, event: Callable[[Any], Event], what: str, timeout: float | None) -> bool:
-        try:
-            return await self._driver.operate(event, timeout)
-        except TimeoutError:
-            why = self._driver.machine.obstacles(self._context.now())
-            raise CallTimeout(TIMEOUT, "; ".join([f"{what} could not be had within {timeout} s", *why])) from None
+
+@asynccontextmanager
+async def deadline(
+    context: ServiceContext, names: MemberNames, what: str, timeout: float | None
+) -> AsyncIterator[None]:
+    """Raise a ``CallTimeout`` that names the obstacles if the block takes longer than ``timeout`` seconds."""
+    try:
+        async with context.timeout(timeout):
+            yield
+    except TimeoutError:
+        text = "; ".join([f"{what} could not be had within {timeout} s", *names.obstacles()])
+        raise CallTimeout(TIMEOUT, text) from None

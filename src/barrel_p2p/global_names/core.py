@@ -15,7 +15,7 @@ from typing import Any, Final
 from msgspec import Struct
 
 from barrel_p2p.global_names.coroutines import TIMEOUT, Answers, Scheduler
-from barrel_p2p.global_names.events import Call, Cast, Forget, Log, Send
+from barrel_p2p.global_names.events import Call, Cast, Forget, Log, NameChanged, Send
 from barrel_p2p.global_names.wire import GLOBAL, MAX_KNOWN, MAX_NAMES, WITHDRAW, LockId, is_name, key_of, lock_id
 from barrel_p2p.term.size import fits, weigh
 from barrel_p2p.term.types import Atom, Pid
@@ -77,17 +77,23 @@ class Names:
         is_full = len(self.entries) >= MAX_NAMES and old is None
         if is_full or self._bytes + more > MAX_TOTAL:
             return False
-        self._delete(key)
+        self._remove(key)
         self._bytes += size
         monitor = self._scheduler.monitor(pid, partial(self._delete, key))
         self.entries[key] = Entry(name, pid, method, registrar, monitor, size)
         self._of.setdefault(pid, {})[key] = None
+        self._scheduler.emit(NameChanged(name, pid, method))
         return True
 
     def delete(self, name: Any) -> None:
         self._delete(key_of(name))
 
     def _delete(self, key: Hashable) -> None:
+        if key in self.entries:
+            self._scheduler.emit(NameChanged(self.entries[key].name, None))
+            self._remove(key)
+
+    def _remove(self, key: Hashable) -> None:
         entry = self.entries.pop(key, None)
         if entry is not None:
             self._bytes -= entry.size

@@ -6,6 +6,11 @@ users go to the machine directly.
 Without a mesh, among nodes of this library, the service sleeps until a user of the node asks it for something. A
 cluster that doesn't use global names thus pays nothing for them. A sleeping service only takes part with nodes that
 speak to it.
+
+Two members of a cluster share their names by ``members``, because the monitors of this protocol would hold their
+connection open. So the machine loses a peer when the peer's lease arrives. A lease that ends is mostly that of a dead
+node, for which nobody should wait. The peer only takes part again if it reacts to the cast ``lease_ended``, as a node
+does that has left the cluster.
 """
 
 from __future__ import annotations
@@ -15,6 +20,7 @@ import logging
 from collections.abc import Callable
 from typing import Any, Final
 
+from barrel_p2p.distribution.announcement import Feature
 from barrel_p2p.distribution.channel import Channel
 from barrel_p2p.distribution.connect.arbiter_events import DownReason
 from barrel_p2p.distribution.connect.connections import PeerListener
@@ -25,6 +31,9 @@ from barrel_p2p.errors import BarrelError, CallError
 from barrel_p2p.global_names import events
 from barrel_p2p.global_names.machine import GlobalNames
 from barrel_p2p.global_names.resolve import Resolver
+from barrel_p2p.global_names.wire import WITHDRAW
+from barrel_p2p.membership.lease_table import NodeAlive, NodeDead
+from barrel_p2p.membership.service import Membership
 from barrel_p2p.process.api import process_flag
 from barrel_p2p.process.call import GEN_CALL, GEN_CAST, alias_tag, reply_address
 from barrel_p2p.process.current import current_process
@@ -60,7 +69,7 @@ class GlobalNameServer(GenServer):
         started(self._driver)
 
     async def handle_call(self, request: Any, from_: Any) -> Any:
-        self._driver.receive(events.Called(from_, request))
+        self._driver.called(from_, request)
         return NOREPLY
 
     async def handle_cast(self, request: Any) -> None:
@@ -75,6 +84,8 @@ class GlobalNameServer(GenServer):
                 self._driver.outcome(ref, value)
             case events.CastIn():
                 self._driver.cast_in(message)
+            case events.NodeDown() if not self._driver.mesh:
+                self._driver.node_down(message)
             case _ if isinstance(message, events.Event):
                 self._driver.receive(message)
             case _:
@@ -109,10 +120,10 @@ class GlobalDriver(Driver, PeerListener):
         self._process = process
         self._published = bool(options.published)
         self._tcp = options.over_tcp
-        mesh = self._tcp and self._published
+        self.mesh = mesh = self._tcp and self._published
         self.machine = GlobalNames(kernel.name, process.pid, runtime.creation, mesh=mesh, rng=kernel.rng)
         super().__init__(self.machine, kernel)
-        self._resolver = Resolver(kernel, lambda: self.machine.known)
+        self.resolver = Resolver(kernel, lambda: self.machine.known)
         self._operations: dict[asyncio.Future[bool], None] = {}  # of users who wait
         self._monitors: dict[int, Monitor] = {}  # of ``Call`` and ``Monitor``, by their number
         self._numbers: dict[bytes, int] = {}  # by the reference of the monitor
@@ -122,20 +133,34 @@ class GlobalDriver(Driver, PeerListener):
         self._taking_part: dict[Atom, None] = {}  # nodes with a channel
         self._awake = mesh
         self._asleep: dict[Atom, None] = {}  # nodes of this library that would take part and have not been spoken to
+        self._members: dict[Atom, None] = {}  # peers that have had a lease, and take no part
+        self._has_lease: Callable[[Atom, int], bool] = lambda node, creation: False
+        self._whereis: Callable[[Any], Pid | None] = self.machine.whereis
+        self._changed: Callable[[events.NameChanged], None] = lambda change: None
 
-    async def operate(self, event: Callable[[Any], events.Event], timeout: float | None) -> bool:
-        """Give an operation of a user to the machine, and wait until it is done.
+    def share_with(
+        self,
+        membership: Membership,
+        whereis: Callable[[Any], Pid | None],
+        changed: Callable[[events.NameChanged], None],
+    ) -> None:
+        """Leave the members to another protocol, which finds their names and hears of ours."""
+        self._has_lease, self._whereis, self._changed = membership.table.has_lease, whereis, changed
+        membership.watch(self._lease_changed)
+        membership.watch_heartbeats(self._release_members)  # a node that restarts quickly never loses its lease
 
-        Raises:
-            TimeoutError: It wasn't done in time.
-            CallError: The node stops.
-        """
-        async with self._kernel.timeout(timeout):
-            if self.wake_up():  # the names of other nodes come first
-                await self._operate(events.SyncAsked)
-            return await self._operate(event)
+    async def awake(self) -> None:
+        """Wake up, and wait for the names of the nodes that were asleep."""
+        if self.wake_up():
+            await self.operate(events.SyncAsked)
 
-    async def _operate(self, event: Callable[[Any], events.Event]) -> bool:
+    def withdraw(self, name: Any, pid: Pid) -> None:
+        """Take a name from a process at once. The nodes that take part hear of it soon."""
+        self.tell(events.CastIn(self._kernel.name, (WITHDRAW, name, pid)))
+
+    async def operate(self, event: Callable[[Any], events.Event]) -> bool:
+        """Give an operation of a user to the machine, and wait until it is done. Raises CallError if the node stops."""
+        await self.awake()
         if self._stopped:
             raise self._stops()
         done: asyncio.Future[bool] = self._runtime.loop.create_future()
@@ -173,13 +198,35 @@ class GlobalDriver(Driver, PeerListener):
         """
         python, visible = channel.is_python, channel.is_published
         takes_part = visible == self._published and (python or visible) if self._tcp else python
-        if takes_part and self._awake:
+        if takes_part and self._is_member(channel.name):
+            self._members[channel.name] = None
+        elif takes_part and self._awake:
             self._begin_with(channel.name, python)
         elif takes_part:
             self._asleep[channel.name] = None
 
     def peer_down(self, channel: Channel, reason: DownReason, *, lost: bool) -> None:
-        peer = channel.name
+        self._end_with(channel.name)
+
+    def _is_member(self, peer: Atom) -> bool:
+        channel = self._kernel.channel(peer)
+        if channel is None:  # it is about to close for idleness
+            return peer in self._members
+        return channel.understands(Feature.GLOBAL_NAMES) and self._has_lease(peer, channel.creation)
+
+    def _release_members(self) -> None:
+        for peer in filter(self._is_member, [*self._taking_part, *self._asleep]):
+            self._end_with(peer)
+            self._members[peer] = None
+
+    def _lease_changed(self, change: NodeAlive | NodeDead) -> None:
+        if isinstance(change, NodeAlive):
+            self._release_members()
+        elif change.node in self._members:
+            self._kernel.send(change.node, SERVER, (GEN_CAST, Atom("lease_ended")))
+
+    def _end_with(self, peer: Atom) -> None:
+        self._members.pop(peer, None)
         self._asleep.pop(peer, None)
         if peer in self._taking_part:
             del self._taking_part[peer]
@@ -206,13 +253,37 @@ class GlobalDriver(Driver, PeerListener):
         except Exception:
             self._failed(event)
 
+    def called(self, sender: Any, request: Any) -> None:
+        match sender, request:
+            case (Pid(node=node), _), ("whereis_name", name) if node in self._taking_part:
+                self._perform(events.Reply(sender, self._whereis(name)))  # the peer must not take a member's name
+            case _:
+                self.receive(events.Called(sender, request))
+
     def cast_in(self, event: events.CastIn) -> None:
         node = event.source
+        is_idle = node in self._asleep or node in self._members
         match event.message:
-            case ("init_connect", _, _, _) if node in self._asleep:
-                del self._asleep[node]
-                self._taking_part[node] = None
-                self.receive(events.NodeUp(node, python=True))
+            case "lease_ended" if (is_idle or node in self._taking_part) and not (self.mesh or self._is_member(node)):
+                self._begin_now(node)
+            case ("init_connect", _, _, _) if is_idle and not self._is_member(node):
+                self._begin_now(node)
+        self.receive(event)
+
+    def _begin_now(self, peer: Atom) -> None:
+        """Begin before the peer's next message. The peer has ignored any session that this node began earlier."""
+        if peer in self._taking_part:
+            del self._taking_part[peer]
+            self.node_down(events.NodeDown(peer))
+        self._end_with(peer)
+        self._taking_part[peer] = None
+        self.receive(events.NodeUp(peer, python=True))
+
+    def node_down(self, event: events.NodeDown) -> None:
+        """End the monitors first, as a lost connection does. The connection to a new member stays."""
+        while refs := [monitor.ref for monitor in self._monitors.values() if monitor.node == event.node]:
+            for ref in refs:
+                self.outcome(ref)
         self.receive(event)
 
     def outcome(self, ref: Reference, *answer: Any) -> None:
@@ -264,6 +335,8 @@ class GlobalDriver(Driver, PeerListener):
             case events.Done(operation, value):
                 if not operation.done():
                     operation.set_result(value)
+            case events.NameChanged():
+                self._changed(action)
             case events.Log(level, text):
                 log.log(level, "%s", text)
 
@@ -305,7 +378,7 @@ class GlobalDriver(Driver, PeerListener):
         number = action.number
         event: events.Event
         try:
-            verdict = await self._resolver.ask(action.node, action.method, action.name, action.theirs, action.ours)
+            verdict = await self.resolver.ask(action.node, action.method, action.name, action.theirs, action.ours)
             event = events.Answered(number, verdict)
         except BarrelError as error:
             log.info("global: the resolve function of %r did not run: %s", action.name, error)

@@ -184,6 +184,14 @@ class Done(Struct, frozen=True):
     value: bool
 
 
+class NameChanged(Struct, frozen=True):
+    """A name of this node's table has another process, or none."""
+
+    name: Any
+    pid: Pid | None
+    method: Any = None
+
+
 class Log(Struct, frozen=True):
     """Write a line to the log. ``level`` is a number of ``logging``."""
 
@@ -192,5 +200,18 @@ class Log(Struct, frozen=True):
 
 
 Action = (
-    Reply | Cast | Send | Call | Resolve | Monitor | Forget | Connect | Disconnect | Done | Log | StartTimer | StopTimer
+    Reply
+    | Cast
+    | Send
+    | Call
+    | Resolve
+    | Monitor
+    | Forget
+    | Connect
+    | Disconnect
+    | Done
+    | NameChanged
+    | Log
+    | StartTimer
+    | StopTimer
 )

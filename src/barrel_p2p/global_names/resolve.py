@@ -13,7 +13,8 @@ from typing import Any, Final
 from barrel_p2p.distribution.kernel import Kernel
 from barrel_p2p.distribution.remote.rpc import rpc
 from barrel_p2p.errors import BarrelError
-from barrel_p2p.global_names.wire import METHODS, NONE, ResolveName
+from barrel_p2p.global_names.core import pid_order
+from barrel_p2p.global_names.wire import METHODS, NONE
 from barrel_p2p.process.reasons import KILL
 from barrel_p2p.term.types import Atom, Export, Fun, Pid
 
@@ -49,9 +50,8 @@ class Resolver:
         """``global:resolve_it/4``. Returns the pid that keeps the name, or ``none``."""
         if not (isinstance(pid1, Pid) and isinstance(pid2, Pid)):
             return NONE
-        for function, known in METHODS.items():
-            if known == method:
-                return self._run(function, name, pid1, pid2)
+        if method in METHODS.values():
+            return self._run(method, name, pid1, pid2)
         if isinstance(method, (Export, Fun)):
             for node in [pid1.node, *self._known()][:MAX_ASKED]:
                 if self._is_erlang(node):
@@ -60,26 +60,29 @@ class Resolver:
                     except BarrelError as error:
                         log.info("global: %s did not run the resolve function of %r: %s", node, name, error)
         log.warning("global: %r has a resolve function that can't run here: random_notify_name is used", name)
-        return self._run("random_notify_name", name, pid1, pid2)
+        return self._run(method, name, pid1, pid2)
 
     def _is_erlang(self, node: Atom) -> bool:
         channel = self._kernel.connections.up(node)
         return channel is not None and not channel.is_python
 
-    def _run(self, function: ResolveName, name: Any, pid1: Pid, pid2: Pid) -> Any:
-        if function == "none":
-            return NONE
-        if function == "notify_all_name":
-            self._tell(pid1, (_CONFLICT, name, pid2))
-            self._tell(pid2, (_CONFLICT, name, pid1))
-            return NONE
-        winner, loser = (pid1, pid2) if pid1.node < pid2.node else (pid2, pid1)
-        log.info("global: two processes are called %r, %s keeps the name and %s loses it", name, winner, loser)
-        if function == "random_notify_name":
-            self._tell(loser, (_CONFLICT, name))
-        else:
-            self._kill(loser)
-        return winner
+    def _run(self, method: Any, name: Any, pid1: Pid, pid2: Pid) -> Any:
+        winners = [pid for pid, other in ((pid1, pid2), (pid2, pid1)) if self.keeps(method, name, pid, other)]
+        return winners[0] if winners else NONE
+
+    def keeps(self, method: Any, name: Any, pid: Pid, other: Pid) -> bool:
+        """Return whether ``pid`` keeps a name that ``other`` has too. If not, tell or kill it as ``method`` says."""
+        if method == METHODS["notify_all_name"]:
+            self._tell(pid, (_CONFLICT, name, other))
+        elif method != NONE:
+            if (pid.node, pid_order(pid)) <= (other.node, pid_order(other)):
+                return True
+            log.info("global: two processes are called %r, %s keeps the name and %s loses it", name, other, pid)
+            if method == METHODS["random_exit_name"]:
+                self._kill(pid)
+            else:
+                self._tell(pid, (_CONFLICT, name))
+        return False
 
     def _reaches(self, node: Atom) -> bool:
         return self._mesh or node == self._kernel.name or self._kernel.connections.up(node) is not None

@@ -7,26 +7,42 @@ from typing import Any
 
 from barrel_p2p.distribution.context import NodeService
 from barrel_p2p.distribution.kernel import Kernel
-from barrel_p2p.global_names.api import Global
+from barrel_p2p.global_names.api import Global, deadline
 from barrel_p2p.global_names.driver import SERVER, GlobalDriver, GlobalNameServer
+from barrel_p2p.global_names.members.names import MemberNames
+from barrel_p2p.membership.joining.service import JoiningService
+from barrel_p2p.membership.service import Membership
 from barrel_p2p.process.names import Resolver
+from barrel_p2p.replication.service import Replication
 from barrel_p2p.term.types import Pid
+
+
+async def start_name_server(kernel: Kernel) -> GlobalDriver:
+    """Start ``global_name_server``. Erlang nodes expect it as soon as they are let in."""
+    drivers: list[GlobalDriver] = []
+    await GlobalNameServer.start(kernel, drivers.append, name=SERVER, node=kernel.runtime)
+    kernel.listen(drivers[0])
+    return drivers[0]
 
 
 class GlobalService(NodeService, Resolver):
     forgets_the_dead = True
 
-    def __init__(self, kernel: Kernel, driver: GlobalDriver) -> None:
-        self.api = Global(kernel, driver)
-        self._driver = driver
+    def __init__(
+        self,
+        kernel: Kernel,
+        driver: GlobalDriver,
+        replication: Replication,
+        membership: Membership,
+        joining: JoiningService,
+    ) -> None:
+        self._kernel = kernel
+        self._names = MemberNames(kernel, driver, replication, membership, joining)
+        self.api = Global(kernel, driver, self._names)
         kernel.runtime.name_resolvers["global"] = self
-        kernel.listen(driver)
 
-    @classmethod
-    async def open(cls, kernel: Kernel) -> GlobalService:
-        drivers: list[GlobalDriver] = []
-        await GlobalNameServer.start(kernel, drivers.append, name=SERVER, node=kernel.runtime)
-        return cls(kernel, *drivers)
+    async def stop(self) -> None:
+        await self._names.stop()
 
     def register_name(self, name: Any, pid: Pid) -> Awaitable[bool]:
         return self.api.register_name(name, pid)
@@ -38,6 +54,7 @@ class GlobalService(NodeService, Resolver):
         return self.api.whereis_name(name)
 
     async def find_name(self, name: Any, missed: Sequence[Pid], timeout: float | None) -> Pid | None:
-        if self._driver.wake_up():  # the first use waits for the names of other nodes
-            await self.api.sync()
+        if not missed and self._names.whereis(name) is None:
+            async with deadline(self._kernel, self._names, "the names of all nodes", timeout):
+                await self._names.find(name)
         return await super().find_name(name, missed, timeout)

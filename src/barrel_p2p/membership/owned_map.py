@@ -1,6 +1,6 @@
 """A replicated map ``{Name, Node} => Value`` in which each node owns its entries. Those of dead nodes are hidden.
 
-The registry, the groups and the election each keep their state in one. The format is that of the Erlang library.
+The registry, groups, global names and elections each keep their state in one. The format is that of the Erlang library.
 
 **Writers.** A node writes entries in its own name only. Key, value and all dots must name the same node, else the
 entry is refused. A tombstone names nobody, so anybody may send one, to answer an old copy
@@ -96,6 +96,7 @@ class OwnedMap:
         share: int = MAX_SHARE_BYTES,
         shares: int = SHARES,
         max_entries: int | None = None,
+        max_value_bytes: int = 1 << 16,
     ) -> None:
         self._node = node
         self._is_name = is_name
@@ -105,7 +106,7 @@ class OwnedMap:
             node,
             wall_ms,
             clock=clock,
-            rules=Rules(check=self._check, max_value_bytes=1 << 16),
+            rules=Rules(check=self._check, max_value_bytes=max_value_bytes),
             max_entries=max_entries or shares * share,
             max_bytes=shares * share,
             share=share,

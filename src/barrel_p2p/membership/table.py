@@ -4,10 +4,11 @@
 |---|---|---|
 | a lease, until it ends or the node says goodbye | ``alive``, ``nodes``, ``members`` | all services |
 | bytes from a neighbour whose heartbeat ``is_late``; they renew its lease | the same | the same |
+| the same, for one run of a node | ``has_lease``, ``has_expired`` | global names |
 | the time at which a lease ended | ``lease_ended_at`` | the reaper |
 | a lost connection or a failed dial | ``lost_at`` | the registry |
-| a channel that has ended at a closed port | ``has_ended`` | the roster, publish/subscribe |
-| the same, or a dial that has met a closed port | ``has_closed_port`` | entities |
+| a channel that has ended at a closed port | ``has_ended`` | the roster, publish/subscribe, global names |
+| the same, or a dial that has met a closed port | ``has_closed_port`` | entities, global names |
 | a heartbeat that came through another node | ``relayed_heartbeat`` | entities |
 | the creation of a channel | ``has_restarted`` | the registry |
 | the creation of a channel, or else of a heartbeat | ``creation`` | groups |
@@ -97,6 +98,14 @@ class MembershipTable:
     def mixed(self) -> bool:
         """Whether a living node runs the Erlang library."""
         return any(self.runs_erlang(node) for node in self._erlang_leases.members())
+
+    def has_lease(self, node: Atom, creation: int) -> bool:
+        """Whether this run of a node of this library has a lease."""
+        return self._node_leases.creation(node) == creation and self._node_leases.alive(node)
+
+    def has_expired(self, node: Atom, creation: int) -> bool:
+        """Whether the lease of this run has ended a short time ago. That of a new run may be yet to come."""
+        return self._node_leases.creation(node) == creation and not self._node_leases.alive(node)
 
     def lease_ended_at(self, node: Atom) -> float | None:
         """When a dead node lost its lease. A node with a wrong clock never has a lease, and may be alive."""

@@ -19,7 +19,7 @@ from barrel_p2p.entities.admin.initialization import Initialization
 from barrel_p2p.entities.admin.service import StateAdmin
 from barrel_p2p.entities.api import Entities
 from barrel_p2p.entities.service import EntitiesService
-from barrel_p2p.global_names.service import GlobalService
+from barrel_p2p.global_names.service import GlobalService, start_name_server
 from barrel_p2p.groups.api import Groups
 from barrel_p2p.groups.service import GroupsService
 from barrel_p2p.maps.api import Maps
@@ -109,7 +109,7 @@ async def assemble(
 ) -> None:
     """Make the services of a node, and let peers in. A service may use those before it."""
     add = services.add
-    global_ = add(await GlobalService.open(kernel))
+    name_server = await start_name_server(kernel)
     has_run = was_used(kernel.disk)
     clock = Clock()
     reminder_copy = add(Copy(kernel, clock))
@@ -122,6 +122,7 @@ async def assemble(
     membership = add(Membership(kernel, overlay, replication))
     add(ErlangChannels(kernel, membership))
     joining = add(JoiningService(kernel, overlay, membership, has_run=has_run))
+    global_ = add(GlobalService(kernel, name_server, replication, membership, joining))
     add(Maps(kernel.runtime, add(MapsService(kernel, replication, membership, joining))))
     registry = add(RegistryService(kernel, overlay, replication, membership))
     add(Registry(kernel, registry, add(global_.api)))
@@ -131,7 +132,7 @@ async def assemble(
     add(PubSub(kernel, pubsub, add(Groups(kernel, groups))))
     placement = add(PlacementService(kernel.runtime, membership))
     add(placement.api)
-    add(Election(kernel.runtime, add(ElectionService(kernel, replication, membership))))
+    add(Election(kernel.runtime, add(ElectionService(kernel, overlay, replication, membership))))
     reminders = add(
         RemindersService(kernel, reminder_copy, overlay, replication, membership, joining, placement, registry)
     )

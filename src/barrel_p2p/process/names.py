@@ -46,7 +46,7 @@ class Resolver(ABC):
     async def find_name(self, name: Any, missed: Sequence[Pid], timeout: float | None) -> Pid | None:
         """The process for a call, but none of ``missed``, which certainly don't exist any more.
 
-        Only a registry that starts processes observes ``timeout``.
+        Only a registry that may wait observes ``timeout``.
         """
         found = self.whereis_name(name)
         if found is not None and not isinstance(found, Pid):
@@ -164,7 +164,7 @@ class ServerName:
 
 
 def global_(name: Any) -> ServerName:
-    """A name that is known to all connected nodes (Erlang's ``global``).
+    """A name that is known in the whole cluster (Erlang's ``global``).
 
     >>> await call(global_("bank"), "balance")
 

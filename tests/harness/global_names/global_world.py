@@ -228,6 +228,8 @@ class Member:
             del self.timers[action.timer]
             self.feed(TimerFired(action.timer))
 
+    def _namechanged(self, action: events.NameChanged) -> None: ...
+
     def _log(self, action: events.Log) -> None: ...
 
 

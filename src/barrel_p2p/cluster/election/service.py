@@ -17,6 +17,7 @@ from barrel_p2p.distribution.peer_driver import PeerDriver
 from barrel_p2p.errors import NameTaken
 from barrel_p2p.membership.reaper import Reaper
 from barrel_p2p.membership.service import Membership
+from barrel_p2p.overlay.service import Overlay
 from barrel_p2p.process.process import Process
 from barrel_p2p.process.signals import Monitor
 from barrel_p2p.replication.service import Replication
@@ -51,7 +52,9 @@ class _Candidate(Struct):
 
 
 class ElectionService(NodeService):
-    def __init__(self, context: ServiceContext, replication: Replication, membership: Membership) -> None:
+    def __init__(
+        self, context: ServiceContext, overlay: Overlay, replication: Replication, membership: Membership
+    ) -> None:
         self._name = context.name
         self.tokens = TokenFile(context, self._reserved, self._disk_failed)
         self._settling = Timers(context)
@@ -63,7 +66,7 @@ class ElectionService(NodeService):
         self._replica = replication.open(
             CANDIDATES, self.state, notify=self._changed, slices=candidates.candidate_slices, tells_erlang=True
         )
-        self._votes = VotesDriver(context, replication, membership, self)
+        self._votes = VotesDriver(context, overlay, replication, membership, self)
         membership.watch(self._replica.write)
         self._reaper = Reaper(context, self.state.entries, self._replica.write, membership, erlang=True)
 
@@ -181,10 +184,18 @@ class VotesDriver(PeerDriver):
     """Drives ``votes.Votes``."""
 
     def __init__(
-        self, context: ServiceContext, replication: Replication, membership: Membership, election: ElectionService
+        self,
+        context: ServiceContext,
+        overlay: Overlay,
+        replication: Replication,
+        membership: Membership,
+        election: ElectionService,
     ) -> None:
         self._membership = membership
         self._election = election
+        self._idle = overlay.idle
+        self._dialled: dict[Atom, None] = {}  # living voters
+        membership.watch(lambda change: self._dialled.pop(change.node, None))
         self.machine = votes.Votes(
             context.name,
             lease_s=context.options.lease_ms / 1000,
@@ -192,6 +203,7 @@ class VotesDriver(PeerDriver):
             voters=self._voters,
             rng=context.rng,
             now=context.now(),
+            has_leader=election.state.entries.has,
         )
         super().__init__(self.machine, context, VOTES)
 
@@ -211,7 +223,12 @@ class VotesDriver(PeerDriver):
     def _perform(self, action: Any) -> None:
         match action:
             case votes.SendTo(peer, message):
+                if not self._context.is_connected(peer):
+                    self._dialled[peer] = None
                 self._send(peer, message, dial=True, urgency=Urgency.ALWAYS)
+            case votes.Waiting():
+                while self._dialled:
+                    self._idle.release(self._dialled.popitem()[0])
             case votes.Won(name, pid, fence):
                 self._election.won(name, pid, fence)
             case votes.Reserve(token):

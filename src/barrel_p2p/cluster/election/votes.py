@@ -22,7 +22,7 @@ These rules make it safe:
 - ``free`` takes back only votes that were asked for before it. So a late message does no harm.
 
 A candidate first asks for a short lease, and for a full one as soon as it leads. A failed attempt therefore doesn't
-block the next one for long.
+block the next one for long. A candidate that knows a leader asks nobody until ``LeaderLost``.
 """
 
 from __future__ import annotations
@@ -119,13 +119,17 @@ class Lost(Struct, frozen=True):
     name: object
 
 
+class Waiting(Struct, frozen=True):
+    """Our candidate waits for the end of a leader, and needs no voters meanwhile."""
+
+
 class Reserve(Struct, frozen=True):
     """Flush a token to the disk, and then tell ``Reserved``."""
 
     token: int
 
 
-Action = SendTo | Won | Lost | Reserve | StartTimer | StopTimer
+Action = SendTo | Won | Lost | Waiting | Reserve | StartTimer | StopTimer
 
 # --- the machine ------------------------------------------------------------------------------------------------------
 
@@ -165,6 +169,7 @@ class Votes(TableMachine[Event, Action]):
         clock: Makes the fence tokens.
         voters: Returns the living nodes of this library, with this one. The first are asked first.
         now: The time of the start of this node.
+        has_leader: Whether a leader of a name is known. ``LeaderLost`` must follow when that ends.
 
     Attributes:
         refused: Messages that were refused, by reason.
@@ -179,12 +184,14 @@ class Votes(TableMachine[Event, Action]):
         voters: Callable[[Any], Sequence[Atom]],
         rng: Random,
         now: float,
+        has_leader: Callable[[Any], bool] = lambda name: False,
     ) -> None:
         super().__init__()
         self._node = node
         self._lease = lease_s
         self._clock = clock
         self._voters = voters
+        self._has_leader = has_leader
         self._rng = rng
         self._silent_until = now + lease_s
         self._wall_ms = 0
@@ -231,6 +238,9 @@ class Votes(TableMachine[Event, Action]):
                 self._try_again(key, bid)
 
     def _attempt(self, key: Hashable, bid: _Bid) -> None:
+        if self._has_leader(bid.name):
+            self._out.append(Waiting())
+            return
         bid.raises = 0
         bid.fence = self._token_above(bid.fence)
         self._out.append(StartTimer(("end", key), self._now + ATTEMPT_S))

@@ -13,7 +13,7 @@ from barrel_p2p.distribution.context import NodeService
 from barrel_p2p.distribution.kernel import Kernel
 from barrel_p2p.membership.joining import events
 from barrel_p2p.membership.joining.file import FILE, MembersFile
-from barrel_p2p.membership.joining.machine import Joining, is_seed
+from barrel_p2p.membership.joining.machine import GRACE, Joining, is_seed
 from barrel_p2p.membership.joining.redials import Redials
 from barrel_p2p.membership.lease_table import NodeAlive, NodeDead
 from barrel_p2p.membership.service import Membership
@@ -21,6 +21,7 @@ from barrel_p2p.overlay.hyparview.events import Left, Notification, PeerUp
 from barrel_p2p.overlay.service import Overlay
 from barrel_p2p.support.machine import Driver
 from barrel_p2p.support.tasks import start_task
+from barrel_p2p.support.waiting import wait_until
 from barrel_p2p.term.node_name import is_visitor
 from barrel_p2p.term.types import Atom
 
@@ -37,6 +38,7 @@ _FAILURES: Final[dict[str, events.Failure]] = {
 #: contacts again after at most 15 of them.
 RETRIES_AWAITED: Final = 16
 MAX_WAIT: Final = 80.0  # seconds; the same with the default of that option
+SETTLE_S: Final = 2 * GRACE  # a node whose contacts answer is ready by then
 
 
 class JoiningService(Driver, PeerListener, NodeService):
@@ -64,6 +66,8 @@ class JoiningService(Driver, PeerListener, NodeService):
         self._pinned = self._pins() if is_upgraded else ()
         self._to_save: tuple[events.FormerMember, ...] | None = None
         self._saving: asyncio.Task[None] | None = None
+        self._became_ready = asyncio.Event()
+        self._settles_at = kernel.now() + SETTLE_S
 
     def start(self) -> None:
         wait = min(RETRIES_AWAITED * self._kernel.options.contact_retry_ms / 1000, MAX_WAIT)
@@ -92,6 +96,11 @@ class JoiningService(Driver, PeerListener, NodeService):
     def ready(self) -> bool:
         """Whether every contact that answers has been in the cluster of this node."""
         return self._machine.ready
+
+    async def settled(self) -> None:
+        """Wait while this node starts and looks for its cluster. If it isn't ``ready`` afterwards, it is cut off."""
+        if not self.ready:
+            await wait_until(lambda: self.ready, self._became_ready, self._settles_at - self._kernel.now())
 
     def unready_reasons(self) -> list[str]:
         if self.ready:
@@ -162,8 +171,10 @@ class JoiningService(Driver, PeerListener, NodeService):
                 self._overlay.idle.release(Atom(peer))
             case events.Save(former):
                 self._save(former)
-            case events.Ready(dead) if dead:
-                log.warning("%s is ready alone, because nobody listens at %s", self._kernel.name, ", ".join(dead))
+            case events.Ready(dead):
+                self._became_ready.set()
+                if dead:
+                    log.warning("%s is ready alone, because nobody listens at %s", self._kernel.name, ", ".join(dead))
 
     def _pins(self) -> tuple[str, ...]:
         """The nodes with a pin that can be members. There are no pins over TCP."""

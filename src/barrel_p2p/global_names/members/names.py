@@ -1,0 +1,368 @@
+"""Makes the global names of a node's processes unique in its cluster, and known to every member.
+
+The machine of OTP's protocol holds the names of this node's processes, and shares them with connected nodes that aren't
+members. This module copies them into the ``NameTable``. A registration runs on the node of its process:
+
+1. The node *claims* the name, and then asks all members who has or claims it (``waves``). Of two nodes that do so at
+   once, at least one sees the claim of the other. The node with the greater name then drops its claim and waits. A node
+   goes on only when it has seen no other claim. This is the one-bit algorithm (Lamport, "The Mutual Exclusion Problem,
+   Part II", Journal of the ACM 33(2), 1986).
+2. The machine registers the process, unless the name is taken.
+3. A second wave carries the entry, so every member knows it when the registration returns.
+
+Each node speaks only for itself. So no lock outlives its owner, and nothing is handed over when members come and go.
+Two processes get one name only if their nodes count each other as dead or haven't met. The table shows such a *clash*
+later, and the two nodes settle it by the resolve function::
+
+    {status, Key}                           ->  {Claims, Pid | undefined, Delta}
+    {update, Key, Deltas, Losers}           ->  the same, after the losers have lost the name
+    checksum                                ->  of the node's own names
+    {register, Name, Pid, Method, Replace}  ->  true | false
+    {clash, Key, Yours, Mine, Method}       ->  whether Yours had the name
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Sequence
+from contextlib import AsyncExitStack, suppress
+from functools import partial
+from typing import Any, Final
+from weakref import WeakValueDictionary
+
+from barrel_p2p.distribution.announcement import Feature
+from barrel_p2p.distribution.channel import Channel
+from barrel_p2p.distribution.connect.connections import PeerListener
+from barrel_p2p.distribution.context import ServiceContext
+from barrel_p2p.errors import CallError
+from barrel_p2p.global_names.driver import GlobalDriver
+from barrel_p2p.global_names.events import ChangeAsked, NameChanged
+from barrel_p2p.global_names.members.requests import UNSUPPORTED, Requests
+from barrel_p2p.global_names.members.table import Holder, NameTable, digest
+from barrel_p2p.global_names.members.waves import RETRY, WAVE_S, Waves
+from barrel_p2p.global_names.wire import is_name, is_node
+from barrel_p2p.membership.joining.service import JoiningService
+from barrel_p2p.membership.lease_table import NodeAlive, NodeDead
+from barrel_p2p.membership.owned_map import EntryChanged
+from barrel_p2p.membership.service import Membership
+from barrel_p2p.replication.map_state import Put, Remove
+from barrel_p2p.replication.service import Replication
+from barrel_p2p.support.shown import Shown
+from barrel_p2p.support.waiting import wait_until
+from barrel_p2p.term.node_name import is_visitor
+from barrel_p2p.term.types import Atom, Pid
+
+log = logging.getLogger("barrel_p2p.global")
+
+MAX_CHANGES: Final = 64  # of one node at a time, as many as share one lock of OTP's protocol
+YIELD_S: Final = 1.0  # a node waits so long for the entry of a rival, and then asks whether the rival has given up
+CLASH_S: Final = 0.5  # until two entries of one name count as a clash. Most belong to a change that is under way
+
+STATUS, UPDATE, CHECKSUM = Atom("status"), Atom("update"), Atom("checksum")
+REGISTER, CLASH = Atom("register"), Atom("clash")
+
+
+class MemberNames(PeerListener):
+    """The global names of one node, with those of the other members. No method has a timeout of its own.
+
+    A node with a mesh shares its names by OTP's protocol alone. It only passes on the waves of hidden members.
+    """
+
+    def __init__(
+        self,
+        context: ServiceContext,
+        driver: GlobalDriver,
+        replication: Replication,
+        membership: Membership,
+        joining: JoiningService,
+    ) -> None:
+        self._context = context
+        self._driver = driver
+        self._replication = replication
+        self._nodes = membership.table
+        self._joining = joining
+        self._local: dict[bytes, Holder] = {}  # the names in the machine
+        self._claims: set[bytes] = set()
+        self._turns: WeakValueDictionary[bytes, asyncio.Lock] = WeakValueDictionary()
+        self._changes = asyncio.Semaphore(MAX_CHANGES)
+        self._clashes: dict[bytes, None] = {}
+        self._news = asyncio.Event()
+        self._syncing: asyncio.Task[None] | None = None  # for all lookups that have missed
+        self._arrivals = 0  # of members, each of which may have brought names
+        self._synced_at = -1  # that count before the last ``sync``
+        self._table = NameTable(context, replication, membership, self._table_changed)
+        self._requests = Requests(context, membership, self._serve)
+        self._waves = Waves(context, self._nodes, self._requests, lambda: replication.python_neighbours, self._answer)
+        if not driver.mesh:
+            driver.share_with(membership, self.whereis, self._machine_changed)
+            membership.watch(self._lease_changed)
+            context.listen(self)
+
+    async def stop(self) -> None:
+        self._waves.stop()
+        await self._requests.stop()
+
+    # --- lookups ------------------------------------------------------------------------------------------------------
+
+    def whereis(self, name: Any) -> Pid | None:
+        pid = self._driver.machine.whereis(name)
+        if pid is not None or self._driver.mesh or not is_name(name):
+            return pid
+        return next((holder.pid for holder in self._table.holders(digest(name))), None)
+
+    def names(self) -> list[Any]:
+        others = {} if self._driver.mesh else self._table.names()
+        return self._driver.machine.registered + [name for key, name in others.items() if key not in self._local]
+
+    def nodes(self) -> list[Atom]:
+        members = [] if self._driver.mesh else self._nodes.python_nodes()
+        return [node for node in dict.fromkeys(self._driver.machine.known + members) if node != self._context.name]
+
+    def obstacles(self) -> list[str]:
+        """What keeps users of this node waiting, for the text of an error."""
+        late = [node for node in self._nodes.python_nodes() if self._nodes.is_late(node, self._context.wall_ms())]
+        silent = sorted({*late, *self._waves.missed})
+        return [
+            *self._driver.machine.obstacles(self._context.now()),
+            *(f"{node} does not answer, it may be stopped or blocked" for node in silent),
+            *self._joining.unready_reasons(),
+        ]
+
+    async def find(self, name: Any) -> Pid | None:
+        """Wait until a name is known, or certainly free. Waves bring each change, so only a new member needs a sync."""
+        await self._driver.awake()
+        arrivals = self._arrivals
+        while (pid := self.whereis(name)) is None and self._synced_at < arrivals and not self._driver.mesh:
+            self._requests.check_running()
+            if self._syncing is None or self._syncing.done():
+                self._syncing = self._requests.start(self.sync())
+                self._syncing.add_done_callback(lambda _: self._news.set())
+            self._news.clear()
+            await self._news.wait()
+        return pid
+
+    async def sync(self) -> None:
+        """Get the names of each member that has others than the table shows."""
+        if self._driver.mesh:
+            return
+        await self._joining.settled()
+        arrivals = self._arrivals
+        for node, checksum in (await self._waves.ask_all(CHECKSUM)).items():
+            while type(checksum) is int and checksum != self._table.checksum(node) and not self._waves.is_gone(node):
+                if node == self._context.name or await self._pull(node):
+                    break
+                await self._context.sleep(RETRY.longest)
+        self._synced_at = arrivals
+
+    async def _pull(self, node: Atom) -> bool:
+        is_connected = await self._requests.ask(node, CHECKSUM) is not None
+        return is_connected and await self._table.replica.pull(node) != "failed"
+
+    def _lease_changed(self, change: NodeAlive | NodeDead) -> None:
+        self._arrivals += isinstance(change, NodeAlive) and not is_visitor(change.node)
+
+    def peer_up(self, channel: Channel) -> None:
+        """Neighbours without the table can't bring it, so a node that has such neighbours asks other members too."""
+        if channel.understands(Feature.GLOBAL_NAMES) and self._nodes.alive(channel.name):
+            neighbours = filter(None, map(self._context.channel, self._replication.neighbours))
+            if not all(neighbour.understands(Feature.GLOBAL_NAMES) for neighbour in neighbours):
+                self._requests.start(self._table.replica.pull(channel.name))
+
+    # --- changes ------------------------------------------------------------------------------------------------------
+
+    async def register(self, holder: Holder, *, replace: bool) -> bool:
+        """Give a process a name. Return False if that is taken, unless ``replace`` is set."""
+        change = partial(ChangeAsked, name=holder.name, pid=holder.pid, method=holder.method, replace=replace)
+        if self._driver.mesh:
+            return await self._driver.operate(change)
+        await self._joining.settled()  # a member that this node is about to meet may have the name
+        await self._driver.awake()
+        if (forwarded := await self._forward(holder, replace)) is not None:
+            return forwarded
+        key = digest(holder.name)
+        async with AsyncExitStack() as turn:
+            await self._take_turn(key, turn)
+            others = await self._claim(key, replace)
+            if others and not replace:
+                return False
+            return await self._commit(key, change, [pid for pid in others if pid != holder.pid], turn)
+
+    async def unregister(self, name: Any) -> None:
+        pid, change = await self.find(name), partial(ChangeAsked, name=name, pid=None)
+        if pid is not None and self._driver.mesh:
+            await self._driver.operate(change)
+        elif pid is not None:
+            async with AsyncExitStack() as turn:
+                await self._take_turn(digest(name), turn)
+                await self._commit(digest(name), change, [pid], turn)
+
+    async def _take_turn(self, key: bytes, turn: AsyncExitStack) -> None:
+        """Wait for this node's earlier changes of a name. The end of ``turn`` drops the claim, and lets the next in."""
+        await turn.enter_async_context(self._turns.setdefault(key, asyncio.Lock()))
+        await turn.enter_async_context(self._changes)
+        turn.callback(self._claims.discard, key)
+
+    async def _forward(self, holder: Holder, replace: bool) -> bool | None:
+        """Let the node of the process register it. None: that is no other member with this protocol."""
+        node, pause = holder.pid.node, 0.0
+        while node != self._context.name and self._nodes.has_lease(node, holder.pid.creation):
+            reply = await self._requests.ask(node, (REGISTER, *holder, replace))
+            if isinstance(reply, bool):  # a request whose reply was lost may have succeeded
+                return reply or (pause > 0 and self.whereis(holder.name) == holder.pid)
+            if reply == UNSUPPORTED:
+                break
+            await self._context.sleep(pause := RETRY.after(pause))
+        return None
+
+    async def _claim(self, key: bytes, replace: bool) -> list[Pid]:
+        """Return the processes that have a name. If there are none, or with ``replace``, only this node claims it."""
+        me, yields, pause = self._context.name, False, 0.0
+        while True:
+            listed = self._table.holders(key)
+            if not replace and (holders := await self._confirmed(key, listed)):
+                return holders
+            if not yields:
+                self._claims.add(key)
+            answers = await self._waves.ask_all((STATUS, key), [holder.pid.node for holder in listed])
+            rivals, holders = self._read(answers)
+            if (holders and not replace) or not (rivals or yields):
+                return holders
+            yields = any(rival < me for rival in rivals)
+            if yields:
+                self._claims.discard(key)
+                await wait_until(partial(self._differs, key, listed), self._news, YIELD_S)
+            elif rivals:
+                await self._context.sleep(pause := RETRY.after(pause))
+
+    def _differs(self, key: bytes, listed: list[Holder]) -> bool:
+        return [holder.pid for holder in self._table.holders(key)] != [holder.pid for holder in listed]
+
+    async def _confirmed(self, key: bytes, listed: list[Holder]) -> list[Pid]:
+        """Ask only the known holder's node. A standby that tries a taken name again and again then causes no wave."""
+        if key in self._local or not listed:
+            return [self._local[key].pid] if key in self._local else []
+        node = listed[0].pid.node
+        return self._read({node: await self._requests.ask(node, (STATUS, key))})[1]
+
+    def _read(self, answers: dict[Atom, Any]) -> tuple[list[Atom], list[Pid]]:
+        """Return the other nodes that claim a name, and the processes that have it."""
+        rivals, holders = [], []
+        for node, answer in answers.items():
+            match answer:
+                case (bool() as claims, pid, delta) if is_node(node):
+                    self._table.learn(delta)
+                    if claims and node != self._context.name:
+                        rivals.append(node)
+                    if isinstance(pid, Pid):
+                        holders.append(pid)
+        return rivals, holders
+
+    async def _commit(self, key: bytes, change: partial[ChangeAsked], losers: list[Pid], turn: AsyncExitStack) -> bool:
+        """Change a name in the machine, and then on all members. The second step goes on if the caller leaves."""
+        before, done = self._local.get(key), False
+        try:
+            done = await self._driver.operate(change)
+        finally:
+            is_begun = done or self._local.get(key) is not before
+            publishing = self._requests.start(self._publish(key, losers, turn.pop_all())) if is_begun else None
+        if publishing is not None:
+            await asyncio.wait([publishing])
+            self._requests.check_running()
+        return done
+
+    async def _publish(self, key: bytes, losers: list[Pid], turn: AsyncExitStack) -> None:
+        owners = [pid.node for pid in losers if pid.node != self._context.name and self._nodes.alive(pid.node)]
+        async with turn:
+            answers = await self._waves.ask_all((UPDATE, key, [self._table.delta(key)], losers), owners)
+            if tombstones := [answer[-1] for answer in map(answers.get, owners) if type(answer) is tuple and answer]:
+                await self._waves.ask_all((UPDATE, key, tombstones, []))
+
+    def _machine_changed(self, change: NameChanged) -> None:
+        key = digest(change.name)
+        if change.pid is None:
+            self._local.pop(key, None)
+        else:
+            self._local[key] = Holder(change.name, change.pid, change.method)
+        is_ours = change.pid is not None and change.pid.node == self._context.name
+        try:
+            self._table.replica.write(Put(key, self._local[key]) if is_ours else Remove(key))
+        except ValueError as error:
+            log.error("other members can't look up the global name %s: %s", Shown(change.name), error)
+        self._check(key)
+
+    # --- requests of other nodes --------------------------------------------------------------------------------------
+
+    def _serve(self, request: Any) -> Any:
+        match request:
+            case ("wave", origin, int() as creation, int() as number, question) if is_node(origin):
+                return self._waves.received((origin, creation, number), question)
+            case ("register", name, Pid() as pid, method, bool() as replace) if is_name(name):
+                is_ours = pid.node == self._context.name and not self._driver.mesh
+                return is_ours and self._register_for_peer(Holder(name, pid, method), replace)
+            case ("clash", bytes() as key, Pid() as ours, Pid() as theirs, method):
+                return self._resolve(key, ours, theirs, method)
+        return self._answer(request)
+
+    async def _register_for_peer(self, holder: Holder, replace: bool) -> bool | None:
+        with suppress(TimeoutError, CallError):  # the peer asks again if its caller still waits
+            async with self._context.timeout(WAVE_S):
+                return await self.register(holder, replace=replace)
+        return None
+
+    def _answer(self, question: Any) -> Any:
+        match question:
+            case "checksum":
+                return self._table.checksum(self._context.name)
+            case ("status", bytes() as key):
+                return self._status(key)
+            case ("update", bytes() as key, list() as deltas, list() as losers):
+                for delta in deltas:
+                    self._table.learn(delta)
+                if (holder := self._local.get(key)) is not None and holder.pid in losers:
+                    self._driver.withdraw(holder.name, holder.pid)
+                return self._status(key)
+        return None
+
+    def _status(self, key: bytes) -> tuple[bool, Pid | None, Any]:
+        return key in self._claims, self._local[key].pid if key in self._local else None, self._table.delta(key)
+
+    # --- clashes ------------------------------------------------------------------------------------------------------
+
+    def _table_changed(self, changes: Sequence[EntryChanged]) -> None:
+        self._news.set()
+        for change in changes:
+            self._check(change.name)
+
+    def _rival(self, key: bytes) -> Holder | None:
+        ours = self._local.get(key)
+        return ours and next((theirs for theirs in self._table.holders(key) if theirs.pid != ours.pid), None)
+
+    def _check(self, key: bytes) -> None:
+        if self._rival(key) is not None:
+            if not self._clashes:
+                self._requests.start(self._settle_clashes())
+            self._clashes[key] = None
+
+    async def _settle_clashes(self) -> None:
+        """The other node goes first, because its entry may be outdated. No process may lose to a dead one."""
+        while self._clashes:
+            due = list(self._clashes)
+            await self._context.sleep(CLASH_S)
+            for key in due:
+                if (theirs := self._rival(key)) is None:
+                    del self._clashes[key]
+                elif key not in self._claims:
+                    ours = self._local[key]
+                    method = (ours if ours.pid.node < theirs.pid.node else theirs).method
+                    if await self._requests.ask(theirs.pid.node, (CLASH, key, theirs.pid, ours.pid, method)) is True:
+                        self._resolve(key, ours.pid, theirs.pid, method)
+
+    def _resolve(self, key: bytes, ours: Pid, theirs: Pid, method: Any) -> bool:
+        """Apply the resolve function to our process. False: it hasn't the name, or the name is changing hands."""
+        holder = self._local.get(key)
+        if holder is None or holder.pid != ours or key in self._claims:
+            return False
+        if not self._driver.resolver.keeps(method, holder.name, ours, theirs):
+            self._driver.withdraw(holder.name, ours)
+        return True

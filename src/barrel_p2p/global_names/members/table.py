@@ -1,0 +1,125 @@
+"""The copy of all members' global names, from which a node answers lookups.
+
+It is an ``OwnedMap`` of ``{Key, Node} => {Name, Pid, Method}``, so the names of a node end with its lease. Each node
+writes the names of its own processes. ``Key`` is a digest, because a name may be longer than the key of a map.
+
+The copy can lag, so it never decides who gets or loses a name. Only the node of a process knows that for certain.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from hashlib import blake2b
+from typing import Any, Final, NamedTuple
+
+from barrel_p2p.distribution.context import ServiceContext
+from barrel_p2p.global_names.core import MAX_BYTES, MAX_TOTAL
+from barrel_p2p.global_names.wire import is_name
+from barrel_p2p.membership.owned_map import EntryChanged, OwnedMap
+from barrel_p2p.membership.service import Membership
+from barrel_p2p.replication.crdt import Applied
+from barrel_p2p.replication.map_state import MapState, Put, Remove
+from barrel_p2p.replication.replica_events import BroadcastReceived
+from barrel_p2p.replication.service import Replication
+from barrel_p2p.replication.wire import delta_slices, delta_term
+from barrel_p2p.term.keys import key_bytes, term_key
+from barrel_p2p.term.types import Atom, Pid
+
+REPLICA: Final = Atom("barrel_p2p_global_replica")
+
+
+class Holder(NamedTuple):
+    """A process with a name. ``method`` is the resolve function as it travels."""
+
+    name: Any
+    pid: Pid
+    method: Any
+
+
+def digest(name: Any) -> bytes:
+    """The key of a name. Raises ValueError if the name is no term."""
+    return blake2b(key_bytes(term_key(name)), digest_size=16).digest()
+
+
+class NameTable:
+    """``changed`` gets the entries that have come or gone."""
+
+    def __init__(
+        self,
+        context: ServiceContext,
+        replication: Replication,
+        membership: Membership,
+        changed: Callable[[Sequence[EntryChanged]], None],
+    ) -> None:
+        self._node = context.name
+        self._nodes = membership.table
+        self._entries = OwnedMap(
+            context.name,
+            context.wall_ms(),
+            is_valid=_is_holder,
+            alive=membership.table.alive,
+            clock=replication.clock,
+            share=2 * MAX_TOTAL,  # an entry is larger here than in the table that admits it
+            shares=2,
+            max_value_bytes=2 * MAX_BYTES,
+        )
+        self.replica: Final = replication.open(REPLICA, self, notify=changed, slices=delta_slices)
+        membership.watch(self.replica.write)
+
+    def holders(self, key: bytes) -> list[Holder]:
+        """The processes of other nodes with a name, the latest first. There are two while a name changes hands."""
+        entries = sorted(self._entries.shown(key), key=lambda entry: -entry.stamp)
+        return [Holder(*entry.value) for entry in entries if self._runs_elsewhere(entry.value[1])]
+
+    def _runs_elsewhere(self, pid: Pid) -> bool:
+        is_current = self._nodes.creation(pid.node) in (None, pid.creation)
+        return pid.node != self._node and is_current and not self._nodes.has_ended(pid.node, pid.creation)
+
+    def names(self) -> dict[bytes, Any]:
+        return {key: holders[0].name for key in self._entries.names() if (holders := self.holders(key))}
+
+    def checksum(self, node: Atom) -> int:
+        """It is the same in two copies that have the same names of a node."""
+        return sum(entry.stamp for entry in self._entries.of_node(node).values())
+
+    def delta(self, key: bytes) -> Any:
+        """The entry or tombstone of this node for a name, for ``learn`` on another node."""
+        entry = self._entries.state.map.entry((key, self._node))
+        return {} if entry is None else delta_term([entry])
+
+    def learn(self, delta: Any) -> None:
+        """Merge a result of ``delta`` before its broadcast arrives."""
+        if isinstance(delta, dict) and len(delta) == 1:
+            self.replica.tell(BroadcastReceived((Atom("delta"), self._node, delta)))
+
+    # --- the protocol ``Replicated`` ----------------------------------------------------------------------------------
+
+    def write(self, operation: Any, wall_ms: int) -> Applied:
+        match operation:
+            case Put(key, holder):
+                return self._entries.put(key, tuple(holder), wall_ms)
+            case Remove(key):
+                return self._entries.remove([key], wall_ms)
+        return self._entries.apply(operation, wall_ms)
+
+    def merge(self, delta: Any, wall_ms: int) -> Applied:
+        return self._entries.merge(delta, wall_ms)
+
+    def merge_custom(self, term: Any, wall_ms: int) -> Applied:
+        return self._entries.state.merge_custom(term, wall_ms)
+
+    def tidy(self, wall_ms: int) -> Applied:
+        return self._entries.tidy(wall_ms)
+
+    def snapshot(self, wall_ms: int, *, python: bool) -> Iterator[Any]:
+        return self._entries.snapshot(wall_ms, python=True) if python else iter(())
+
+    def comparable(self) -> MapState:
+        return self._entries.state
+
+
+def _is_holder(value: Any, key: Any, node: Atom) -> bool:
+    match value:
+        case (name, Pid() as pid, _):
+            return pid.node == node and is_name(name) and digest(name) == key
+    return False
