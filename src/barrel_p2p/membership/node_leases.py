@@ -160,6 +160,11 @@ class NodeLeases(LeaseTable):
     def nodes(self) -> list[Atom]:
         return sorted(node for node, lease in self._leases.items() if lease.left_ms > 0)
 
+    def recent_nodes(self) -> list[Atom]:
+        """The living nodes whose last heartbeat is younger than our own lease. Theirs may last for an hour."""
+        limit = 2 * self.max_tick_ms
+        return [node for node, lease in self._leases.items() if lease.left_ms > max(lease.longest_ms - limit, 0)]
+
     @property
     def awaits_heartbeats(self) -> bool:
         """Whether a lease has less than half of its time left. In an idle cluster all have more."""

@@ -86,6 +86,10 @@ class MembershipTable:
         """The living nodes of this library, sorted, with this one."""
         return self._node_leases.nodes()
 
+    def recent_nodes(self) -> list[Atom]:
+        """The ``python_nodes`` that would be alive by this node's ``lease_ms`` too, in any order."""
+        return self._node_leases.recent_nodes()
+
     def runs_erlang(self, node: Atom) -> bool:
         """Whether a living node runs the Erlang library."""
         return self._erlang_leases.alive(node) and not self._node_leases.knows(node)

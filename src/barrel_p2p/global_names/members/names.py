@@ -56,6 +56,7 @@ from barrel_p2p.term.types import Atom, Pid
 log = logging.getLogger("barrel_p2p.global")
 
 MAX_CHANGES: Final = 64  # of one node at a time, as many as share one lock of OTP's protocol
+MAX_NAMED: Final = 8  # silent nodes in the text of an error
 YIELD_S: Final = 1.0  # a node waits so long for the entry of a rival, and then asks whether the rival has given up
 CLASH_S: Final = 0.5  # until two entries of one name count as a clash. Most belong to a change that is under way
 
@@ -122,7 +123,7 @@ class MemberNames(PeerListener):
     def obstacles(self) -> list[str]:
         """What keeps users of this node waiting, for the text of an error."""
         late = [node for node in self._nodes.python_nodes() if self._nodes.is_late(node, self._context.wall_ms())]
-        silent = sorted({*late, *self._waves.missed})
+        silent = sorted({*late, *self._waves.missed})[:MAX_NAMED]
         return [
             *self._driver.machine.obstacles(self._context.now()),
             *(f"{node} does not answer, it may be stopped or blocked" for node in silent),

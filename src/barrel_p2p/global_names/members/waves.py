@@ -21,6 +21,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from itertools import count
 from typing import Any, Final
 
@@ -82,8 +83,10 @@ class Waves:
             # Most nodes that one wave has missed were only behind a link that has changed, and need no dial.
             direct = context.rng.sample(missing, min(len(missing), MAX_DIALS)) if pause > RETRY.first else []
             heard, origins = await self._spread(wave, question, direct)
+            # The first echo fixes the members to wait for, so that steady joins can't keep this from ending.
+            awaited = set(missing) if len(answers) > 1 else None
             answers |= heard
-            missing = self.missed = self._missing(answers, dict.fromkeys(also) | origins)
+            missing = self.missed = self._missing(answers, awaited, dict.fromkeys(also) | origins)
             if not missing:
                 return answers
             await context.sleep(pause := RETRY.after(pause))
@@ -104,12 +107,12 @@ class Waves:
     def stop(self) -> None:
         self._timers.close()
 
-    def _missing(self, answers: Answers, others: dict[Atom, Any]) -> list[Atom]:
+    def _missing(self, answers: Answers, awaited: set[Atom] | None, others: dict[Atom, Any]) -> list[Atom]:
         # A node that joins has a neighbour before it has any lease.
-        members = [node for node in self._table.python_nodes() + self._neighbours() if not is_visitor(node)]
+        members = [node for node in self._table.recent_nodes() + self._neighbours() if not is_visitor(node)]
         if any(answers.get(node) == UNSUPPORTED for node in members):
             members = [node for node in members if self._context.is_connected(node)]
-        required = dict.fromkeys(members) | others
+        required = {node: None for node in members if awaited is None or node in awaited} | others
         return [node for node, creation in required.items() if node not in answers and not self.is_gone(node, creation)]
 
     async def _spread(self, wave: tuple[Atom, int, int], question: Any, direct: list[Atom]) -> Echo:
@@ -136,7 +139,9 @@ class Waves:
         for _ in range(round(WAVE_S / PROBE_S)):
             if not replies:
                 break
-            await asyncio.wait(replies.values(), timeout=PROBE_S)
+            with suppress(TimeoutError):
+                async with self._context.timeout(PROBE_S):
+                    await asyncio.wait(replies.values())
             silent = [peer for peer, ping in pings.items() if ping.cancel()]
             replies = {peer: reply for peer, reply in replies.items() if not reply.done() and peer not in silent}
             pings = {peer: self._requests.ask(peer, Atom("ping")) for peer in replies if peer not in direct}
