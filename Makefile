@@ -4,11 +4,11 @@ unexport PYTHONDONTWRITEBYTECODE  # the tests start hundreds of nodes, each twic
 VENV   := .venv
 BIN    := $(VENV)/bin
 RUST   := $(shell find rust/src -name '*.rs') rust/build.rs rust/Cargo.toml rust/Cargo.lock
+LOCK   := .ci/constraints.txt
+PIP    := $(BIN)/python -m pip install --quiet --disable-pip-version-check
 
 # How each stage starts pytest. The markers are in pyproject.toml.
 PYTEST               := $(BIN)/python -m pytest
-PYTEST_REAL_TIME     := $(PYTEST) -m "not cpu_bound"
-PYTEST_CPU_BOUND     := $(PYTEST) -m cpu_bound
 PYTEST_SLOW_PATH     := TEST_FAST_PATH=off $(PYTEST) -m slow_path
 PYTEST_NEWEST_ERLANG := .ci/newest erlang -m newest_erlang
 PYTEST_NEWEST_PYTHON := .ci/newest python -m newest_python -k "not postgres"
@@ -32,7 +32,8 @@ demo: setup  ## Three nodes on this machine, step by step (under 30 s once built
 check: setup  ## Run this before each commit: linters, quick tests, and whether each stage of CI can start (some two minutes)
 	@.ci/run lint test-quick collect
 
-test: test-rust test-cpu-bound test-real-time  ## All tests: Python, Rust, real Erlang peers (many of them wait, so six at a time: WORKERS=6)
+test: test-rust programs  ## The tests of Python and Rust, without the long ones (many of them wait, so six at a time: WORKERS=6)
+	$(PYTEST) -m "not long" $(call workers,6)
 
 lint: lint-python lint-rust  ## ruff, mypy --strict, stubtest, rustfmt, clippy
 
@@ -47,10 +48,12 @@ clean:  ## Remove what the other targets made
 
 ##@ More tests
 
+test-all: test test-long  ## `make test`, and then the long simulations and chaos runs
+
 test-quick: setup  ## The tests of `make check`
 	@$(PYTEST) -m "quick and not slow" $(call workers,3)
 
-test-slow-path: setup erlang  ## The tests of processes and calls with the fast path off, so that its twins in Python do all the work
+test-slow-path: setup programs  ## The tests of processes and calls with the fast path off, so that its twins in Python do all the work
 	@$(PYTEST_SLOW_PATH) $(call workers,6)
 
 test-newest: test-newest-erlang test-newest-python  ## Tests with the newest Erlang, Elixir and Python of conda-forge (needs micromamba)
@@ -61,12 +64,11 @@ test-upgrade: releases erlang  ## Build the releases from the history; check the
 test-released: releases postgres  ## The last release's own tests of methods, entities, maps, streams and global names, on today's code
 	@$(BIN)/python tests/upgrade/released.py $(call workers,4)
 
-test-tools: setup erlang spin postgres  ## The slow tests of the benchmark's programs and of the models. Run them when you change these
+test-tools: setup programs  ## The slow tests of the benchmark's programs and of the models. Run them when you change these
 	@$(PYTEST) -m tools $(call workers,3)
 
 collect: setup  ## Load each stage of .ci/run in its own environment, and run nothing (needs micromamba)
-	@$(PYTEST_REAL_TIME) $(COLLECT)
-	@$(PYTEST_CPU_BOUND) $(COLLECT)
+	@$(PYTEST) $(COLLECT)
 	@$(PYTEST_SLOW_PATH) $(COLLECT)
 	@$(PYTEST_UPGRADE) $(COLLECT)
 	@$(BIN)/python -c "import runpy; runpy.run_path('examples/demo/demo.py')"
@@ -145,16 +147,21 @@ bench-handover: setup  ## One of three hosts stops with 40,000 live entities, un
 	$(BIN)/python benchmarks/handover.py
 
 bench-load: setup postgres  ## Three hosts at up to ten times their capacity (some 18 minutes; ONLY=embedded-new takes three)
-	@$(BIN)/python -m pip install --quiet --disable-pip-version-check matplotlib || echo "the benchmark goes on without a plot"
+	@$(PIP) matplotlib || echo "the benchmark goes on without a plot"
 	$(BIN)/python benchmarks/load.py $(if $(ONLY),--only $(ONLY))
 
 ##@ A release
+
+lock: setup  ## Lock the versions of the development tools, after a change of pyproject.toml (UPGRADE=1 takes the newest)
+	@$(PIP) uv
+	$(BIN)/uv pip compile --quiet --universal --python-version 3.11 --no-annotate --custom-compile-command "make lock" \
+	    $(addprefix --extra ,dev docs mutate wheel) $(if $(UPGRADE),--upgrade) --output-file $(LOCK) pyproject.toml
 
 audit: setup  ## Known vulnerabilities of the Rust and Python packages, from the databases of RustSec and PyPI
 	@command -v cargo-audit >/dev/null || cargo install --locked cargo-audit
 	cargo audit --file rust/Cargo.lock
 	cargo audit --file rust/fuzz/Cargo.lock
-	$(BIN)/python -m pip install --quiet --disable-pip-version-check pip-audit
+	$(PIP) pip-audit
 	$(BIN)/pip-audit --skip-editable
 
 wheel: $(VENV)/.wheel  ## Build wheels for PyPI into dist/, and try one (some ten minutes; MACHINES="x86_64 aarch64")
@@ -181,11 +188,13 @@ test-rust: setup
 build-rust-tests: setup
 	cargo test --profile quick --locked --quiet --manifest-path rust/Cargo.toml --no-run
 
-test-cpu-bound: setup spin
-	$(PYTEST_CPU_BOUND) $(call workers,auto)
+test-long: test-long-cpu-bound test-long-real-time
 
-test-real-time: setup erlang postgres chromium dnsmasq
-	$(PYTEST_REAL_TIME) $(call workers,6)
+test-long-cpu-bound: setup programs
+	$(PYTEST) -m "cpu_bound and long" $(call workers,auto)
+
+test-long-real-time: setup programs
+	$(PYTEST) -m "long and not cpu_bound" $(call workers,6)
 
 test-newest-erlang: setup newest
 	$(PYTEST_NEWEST_ERLANG) $(call workers,4)
@@ -195,7 +204,7 @@ test-newest-python: setup newest
 
 # What the targets above need.
 
-tools: erlang spin postgres chromium dnsmasq newest
+tools: programs newest
 
 newest:
 	@.ci/newest install
@@ -206,11 +215,11 @@ releases: setup
 c-libraries:  # the longest part of the build, which needs no Python package
 	@cargo build --profile quick --locked --quiet --manifest-path rust/Cargo.toml -p aws-lc-sys -p libsqlite3-sys
 
-$(VENV)/.packages: pyproject.toml
+$(VENV)/.packages: pyproject.toml $(LOCK)
 	@echo "making $(VENV) and installing the Python packages into it"
 	@$(PYTHON) -m venv $(VENV)
 	@$(BIN)/python .ci/requirements.py dependencies dev > $(VENV)/requirements.txt
-	@$(BIN)/python -m pip install --quiet --disable-pip-version-check -r $(VENV)/requirements.txt
+	@$(PIP) -c $(LOCK) -r $(VENV)/requirements.txt
 	@touch $@
 
 $(VENV)/.built: $(RUST) | $(VENV)/.packages
@@ -226,28 +235,19 @@ $(VENV)/.optimized: $(VENV)/.packages $(RUST) .ci/train.py
 	@$(BIN)/maturin develop --pgo --locked > $(VENV)/build.log 2>&1 || { cat $(VENV)/build.log; exit 1; }
 	@touch $(VENV)/.built $@
 
-erlang:  # Debian's Erlang and Elixir are the real peers of the tests; root can also cut wires, with ip and tc
-	@{ command -v erl && command -v elixir && { command -v tc || [ "$$(id -u)" -ne 0 ]; }; } >/dev/null || \
-	    ./.ci/install-debian "Erlang (erl, erlc, epmd), 25 or later, and Elixir, 1.14 or later" erlang-base erlang-crypto erlang-public-key \
-	        erlang-ssl erlang-asn1 erlang-runtime-tools erlang-tools elixir iproute2
+erlang:
+	@.ci/install-programs Erlang Elixir iproute2
 
-postgres:  # the tests start servers of their own from these programs
-	@{ command -v initdb || ls /usr/lib/postgresql/*/bin/initdb; } >/dev/null 2>&1 || ./.ci/install-debian "PostgreSQL (initdb, postgres), 13 or later" postgresql
-	@PATH="$$PATH:/usr/sbin" command -v pgbouncer >/dev/null || ./.ci/install-debian "PgBouncer" pgbouncer
+postgres:
+	@.ci/install-programs PostgreSQL PgBouncer
 
-spin:  # checks the models in tests/model
-	@command -v spin >/dev/null || ./.ci/install-debian "Spin, the model checker" spin
-
-chromium:  # opens the dashboard in a test
-	@command -v chromium >/dev/null || ./.ci/install-debian "Chromium" chromium
-
-dnsmasq:  # the name server of the tests in network namespaces, which only root can run
-	@[ "$$(id -u)" -ne 0 ] || PATH="$$PATH:/usr/sbin" command -v dnsmasq >/dev/null || ./.ci/install-debian "dnsmasq" dnsmasq-base
+programs:  # only root can install them; the tests that lack one are skipped, and counted at the end
+	@[ "$$(id -u)" -ne 0 ] || .ci/install-programs || true
 
 $(VENV)/.docs $(VENV)/.mutate $(VENV)/.wheel: $(VENV)/.%: pyproject.toml $(VENV)/.packages
 	@echo "installing the tools for \`make $*\` into $(VENV)"
 	@$(BIN)/python .ci/requirements.py $* > $(VENV)/$*.txt
-	@$(BIN)/python -m pip install --quiet --disable-pip-version-check -r $(VENV)/$*.txt
+	@$(PIP) -c $(LOCK) -r $(VENV)/$*.txt
 	@touch $@
 
 bench-rivals: erlang $(VENV)/.rivals
@@ -258,5 +258,5 @@ bench-rivals: erlang $(VENV)/.rivals
 $(VENV)/.rivals: pyproject.toml $(VENV)/.packages  # where they can't be had, the benchmark names them and goes on
 	@echo "installing the rivals of the benchmark into $(VENV)"
 	@$(BIN)/python .ci/requirements.py bench > $(VENV)/rivals.txt
-	@$(BIN)/python -m pip install --quiet --disable-pip-version-check -r $(VENV)/rivals.txt \
+	@$(PIP) -r $(VENV)/rivals.txt \
 	    && touch $@ || echo "not all rivals could be installed"

@@ -28,7 +28,7 @@ from hypothesis import HealthCheck, Phase, settings
 
 from barrel_p2p.support.log_limit import LIMIT
 from barrel_p2p.testing.memory import directory_in_memory
-from harness import async_tests, cpu_timeout, pauses, slow_path, stages
+from harness import async_tests, cpu_timeout, needs, pauses, slow_path, stages
 from harness.async_tests import async_fixture
 from harness.cluster import Cluster, new_cluster
 from harness.erlang.nodes import Epmd
@@ -59,6 +59,7 @@ os.environ["ERL_AFLAGS"] = "+sbwt none +sbwtdcpu none +sbwtdio none"
 def pytest_configure(config: pytest.Config) -> None:
     config.pluginmanager.register(async_tests)
     config.pluginmanager.register(cpu_timeout)
+    config.pluginmanager.register(needs)
     config.pluginmanager.register(stages)
 
 

@@ -6,7 +6,6 @@ import asyncio
 import json
 import os
 import re
-import shutil
 import signal
 import subprocess
 import sys
@@ -20,6 +19,7 @@ from typing import Any
 import pytest
 
 from barrel_p2p import client
+from harness import needs
 from harness.paths import ROOT
 from harness.waiting import block_until
 
@@ -134,9 +134,7 @@ def test_an_agent_streams_through_an_update_and_wakes_after_a_restart(programs: 
 
 
 def test_the_chat_goes_on_in_a_browser_while_the_node_of_its_room_is_killed(programs: Programs) -> None:
-    chromium = shutil.which("chromium")
-    if chromium is None:
-        pytest.skip("needs chromium: make chromium")
+    chromium = needs.program("chromium")
     from playwright.sync_api import expect, sync_playwright
 
     for name in NODES:
@@ -177,9 +175,7 @@ def test_the_chat_goes_on_in_a_browser_while_the_node_of_its_room_is_killed(prog
 
 
 def test_two_browsers_talk_through_channels_while_a_third_worker_is_killed(programs: Programs) -> None:
-    chromium = shutil.which("chromium")
-    if chromium is None:
-        pytest.skip("needs chromium: make chromium")
+    chromium = needs.program("chromium")
     from playwright.sync_api import expect, sync_playwright
 
     (programs.directory / "cookie").touch(0o600)

@@ -17,6 +17,7 @@ TESTS = Path(__file__).parents[1]
 FOLDERS = {
     "quick": ["unit"],
     "slow_path": ["unit/process"],
+    "long": [],
     "newest_erlang": [],
     "newest_python": [f"{kind}/{part}" for kind in ("unit", "cluster") for part in ("process", "entities", "node")],
     "upgrade": ["upgrade"],
@@ -40,12 +41,10 @@ def pytest_configure() -> None:
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
     """Don't import the files of other stages. That is slow, and the newest Python lacks their packages."""
-    selection = re.fullmatch(r"(\w+)( and not \w+)*", config.getoption("markexpr"))
+    selection = re.fullmatch(r"(\w+)( and (not )?\w+)*", config.getoption("markexpr"))
     stage = selection[1] if selection else None
     if collection_path == TESTS / "upgrade" and stage != "upgrade":  # these tests build old releases
         return True
-    if config.getoption("markexpr") == "not cpu_bound" and collection_path.is_file():
-        return "cpu_bound" in markers_by_folder(collection_path) or None
     if stage not in FOLDERS:
         return None
     files = collection_path.rglob("test_*.py") if collection_path.is_dir() else [collection_path]

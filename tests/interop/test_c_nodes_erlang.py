@@ -16,10 +16,11 @@ from barrel_p2p.distribution.connect import handshake_wire as wire
 from barrel_p2p.distribution.control import Op
 from barrel_p2p.distribution.flags import MANDATORY, Flags
 from barrel_p2p.term.codec import Codec
+from harness import needs
 from harness.async_tests import async_fixture
 from harness.distribution.tcp_peer import NAME, Listener, Peer, config
 from harness.erlang.beside_erlang import PY, python_node
-from harness.erlang.nodes import COOKIE, Epmd, Erlang, tool
+from harness.erlang.nodes import COOKIE, Epmd, Erlang
 from harness.waiting import until
 
 pytestmark = pytest.mark.newest_erlang
@@ -38,7 +39,7 @@ async def py(epmd: Epmd, tmp_path: Path) -> AsyncIterator[Node]:
 
 def beside_erl(program: str) -> str:
     """Packages put only some programs of OTP on the PATH. The others are beside the real ``erl``."""
-    return str(Path(tool("erl")).resolve().with_name(program))
+    return str(Path(needs.program("erl")).resolve().with_name(program))
 
 
 async def erl_call(epmd: Epmd, *arguments: str) -> str:

@@ -21,8 +21,9 @@ from barrel_p2p.distribution.connect.handshake import (
 from barrel_p2p.distribution.flags import DEFAULT, HIDDEN, MANDATORY, Flags
 from barrel_p2p.net.byte_machine import Failed
 from barrel_p2p.term.types import Atom
+from harness import needs
 from harness.distribution.pairs import events_of
-from harness.erlang.nodes import COOKIE, Epmd, tool
+from harness.erlang.nodes import COOKIE, Epmd
 
 pytestmark = pytest.mark.newest_erlang
 
@@ -36,7 +37,7 @@ def erlang_node(epmd: Epmd, alive: str, then: str = "ok") -> Iterator[subprocess
     options = ["-noinput", "-name", f"{alive}@127.0.0.1", "-setcookie", COOKIE]
     options += ["-kernel", "inet_dist_use_interface", "{127,0,0,1}"]
     node = subprocess.Popen(
-        [tool("erl"), *options, "-eval", f'io:format("ready~n"), {then}.'],
+        [needs.program("erl"), *options, "-eval", f'io:format("ready~n"), {then}.'],
         stdin=subprocess.DEVNULL,
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,

@@ -7,7 +7,6 @@ it, whether it took all the bytes, and sends the term back.
 
 from __future__ import annotations
 
-import shutil
 import subprocess
 from collections.abc import Iterator
 from typing import Any
@@ -19,6 +18,7 @@ from barrel_p2p.errors import EncodeError
 from barrel_p2p.term.codec import Codec
 from barrel_p2p.term.maps import exact_key
 from barrel_p2p.term.types import Atom
+from harness import needs
 from harness.term.structs import terms_with_structs
 from harness.term.terms import as_erlang_has_it, terms
 
@@ -53,9 +53,7 @@ class Erlang:
     """A node that answers each term."""
 
     def __init__(self) -> None:
-        erl = shutil.which("erl")
-        if erl is None:
-            pytest.fail("this test talks to a real Erlang: install it (Debian: apt-get install erlang-base)")
+        erl = needs.program("erl")
         self.process = subprocess.Popen(
             [erl, "-noshell", "-noinput", "-boot", "start_clean", "-eval", ECHO],
             stdin=subprocess.PIPE,

@@ -6,6 +6,8 @@ from pathlib import Path
 
 import pytest
 
+from harness import needs
+
 #: The sets of voters are bits, one for each disk.
 REPLACED = "OLD=3 NEW=6 EPOCHS=2 AT_ONCE=2"
 SHRUNK = "OLD=7 NEW=3 EPOCHS=2 AT_ONCE=2"
@@ -20,7 +22,7 @@ def search(directory: Path, model: str, macros: str) -> str:
     """Return the report of a search that stores whole states. Processes may end anywhere (``-E``)."""
     source = Path(__file__).with_name(f"{model}.pml")
     for command in (
-        ["spin", *(f"-D{macro}" for macro in macros.split()), "-a", str(source)],
+        [needs.program("spin"), *(f"-D{macro}" for macro in macros.split()), "-a", str(source)],
         ["cc", "-w", "-DSAFETY", "-DNOREDUCE", "-DNOFAIR", "-DMEMLIM=1000", "-o", "pan", "pan.c"],
         ["./pan", "-E", "-n", "-w20", "-m100000"],
     ):

@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from harness import needs
 from harness.paths import ROOT
 
 pytestmark = pytest.mark.slow
@@ -74,7 +75,7 @@ def test_only_a_clean_commit_on_a_quiet_machine_is_published(tmp_path: Path) -> 
         return said(sys.executable, "script.py", *arguments, busy=busy)
 
     published, local = copy / "results" / "latest.json", "results/local/latest.json\n"
-    said("git", "init", "..")
+    said(needs.program("git"), "init", "..")
     assert "doesn't know the commit" in answer()
     said("git", "add", "..")
     said("git", "-c", "user.name=a", "-c", "user.email=a@example.org", "-c", "commit.gpgsign=false", "commit", "-m.")

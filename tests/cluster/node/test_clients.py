@@ -3,13 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-import gc
-import logging
+import json
 import os
 import subprocess
 import sys
 import tempfile
-import weakref
 from pathlib import Path
 from typing import Any
 
@@ -21,6 +19,7 @@ from barrel_p2p.membership.service import Membership
 from barrel_p2p.node.client import PREFIX
 from barrel_p2p.node.config import load
 from harness.cluster import Cluster
+from harness.paths import ROOT
 from harness.process.processes import Echo
 from harness.waiting import until
 
@@ -179,28 +178,45 @@ async def test_a_client_leaves_the_directory_the_port_and_the_ready_file_to_the_
         barrel_p2p.client(**load() | {"data_dir": "other"})
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="it reads /proc")
-async def test_two_hundred_clients_leave_the_process_as_ten_do(cluster: Cluster) -> None:
-    async def visit() -> weakref.ref[Node]:
-        async with client(cluster) as node:
-            assert await node.ping(bob.name)
-            return weakref.ref(node)
+VISITS = """
+import asyncio, gc, json, os, sys, weakref
+from concurrent.futures import ThreadPoolExecutor
+import barrel_p2p
+from harness.waiting import until
 
-    def resources() -> tuple[int, int]:
-        return len(os.listdir("/proc/self/fd")), len(os.listdir("/proc/self/task"))
+async def visit():
+    async with barrel_p2p.client(**json.loads(sys.argv[2])) as node:
+        assert await node.ping(sys.argv[1])
+        return weakref.ref(node)
 
-    def blocks() -> int:
-        gc.collect()
-        return sys.getallocatedblocks()
+def resources():
+    return len(os.listdir("/proc/self/fd")), len(os.listdir("/proc/self/task"))
 
-    bob = await cluster.member("bob")
-    logging.disable()  # pytest keeps the records
-    try:
-        stopped = [await visit() for _ in range(10)]
-        before, blocks_before = resources(), blocks()
-        stopped += [await visit() for _ in range(190)]
-    finally:
-        logging.disable(logging.NOTSET)
+def blocks():
+    gc.collect()
+    return sys.getallocatedblocks()
+
+async def main():
+    # asyncio's own pool adds a thread whenever a job happens to find no idle one.
+    asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(1))
+    await asyncio.to_thread(int)
+    stopped = [await visit() for _ in range(10)]
+    before, blocks_before = resources(), blocks()
+    stopped += [await visit() for _ in range(190)]
     await until(lambda: all(now <= then for now, then in zip(resources(), before, strict=True)))
     await until(lambda: blocks() and not any(node() for node in stopped))
     assert blocks() - blocks_before < 190 * 20  # a node has many thousands
+
+asyncio.run(main())
+"""
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="it reads /proc")
+async def test_two_hundred_clients_leave_the_process_as_ten_do(cluster: Cluster) -> None:
+    """The clients get an OS process of their own, where no other test has left threads or descriptors."""
+    bob = await cluster.member("bob")
+    options = cluster.options("client")
+    del options["data_dir"]
+    command = [sys.executable, "-c", VISITS, bob.name, json.dumps(options)]
+    ended = await asyncio.to_thread(subprocess.run, command, cwd=ROOT / "tests", capture_output=True, text=True)
+    assert ended.returncode == 0, ended.stderr

@@ -11,6 +11,8 @@ from pathlib import Path
 
 import pytest
 
+from harness.net.wire import skip_without_namespaces
+
 PROGRAM = """
 import asyncio, sys, time
 import barrel_p2p
@@ -113,9 +115,9 @@ def test_a_thread_that_waits_for_input_does_not_hold_up_the_end(tmp_path: Path) 
     assert out == "cleaned up\n" and "a function of asyncio.to_thread still runs" in errors
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="only root can make a process 1")
 def test_sigterm_stops_the_first_process_of_a_container(tmp_path: Path) -> None:
     """The kernel gives it no signal that it doesn't catch."""
+    skip_without_namespaces()
     outside = started(tmp_path, "asyncio", "wait", "unshare", "--pid", "--fork")
     children = Path(f"/proc/{outside.pid}/task/{outside.pid}/children").read_text().split()
     os.kill(int(children[0]), signal.SIGTERM)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import re
-import shutil
 import signal
 import subprocess
 import sys
@@ -21,6 +20,7 @@ from barrel_p2p.process.current import current_process
 from barrel_p2p.testing.local import COOKIE, LocalCluster
 from barrel_p2p.web import app
 from barrel_p2p.web.extra import make_app
+from harness import needs
 from harness.cli.shell import BARREL, Shell
 from harness.cluster import Cluster, new_cluster
 from harness.process.processes import Echo
@@ -225,9 +225,7 @@ NAMES_ARE_INSIDE = """() => {
 
 
 def test_clicks_show_the_details_of_nodes(shell: Shell) -> None:
-    chromium = shutil.which("chromium")
-    if chromium is None:
-        pytest.skip("needs chromium: make chromium")
+    chromium = needs.program("chromium")
     from playwright.sync_api import expect, sync_playwright
 
     shell.start(BOB, "--observable", "--app", "shop:main")

@@ -3,7 +3,6 @@
 import asyncio
 import contextlib
 import re
-import shutil
 
 import pytest
 
@@ -11,6 +10,7 @@ from barrel_p2p import CallError, Entity, export_observer, method, web
 from barrel_p2p.entities.hosting import health
 from barrel_p2p.metrics import prometheus_text
 from barrel_p2p.testing.local import COOKIE, LocalCluster
+from harness import needs
 from harness.cli.shell import Shell
 from harness.waiting import until
 
@@ -84,8 +84,7 @@ async def first_screen(node, chromium):
 
 
 async def test_three_sick_entities_are_found_among_ten_thousand(tmp_path, caplog, monkeypatch):
-    if (chromium := shutil.which("chromium")) is None:
-        pytest.skip("needs chromium: make chromium")
+    chromium = needs.program("chromium")
 
     async def use(first):
         for key in range(first, 10_000, 50):

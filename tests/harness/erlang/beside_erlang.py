@@ -12,8 +12,9 @@ from pathlib import Path
 from typing import Any
 
 from barrel_p2p import Node, receive, register, self_pid
+from harness import needs
 from harness.distribution.tcp_peer import tcp_node
-from harness.erlang.nodes import Epmd, Erlang, tool
+from harness.erlang.nodes import Epmd, Erlang
 
 PY = "py@127.0.0.1"
 
@@ -45,7 +46,7 @@ def compiled(module: str) -> tempfile.TemporaryDirectory[str]:
     """The directory with the object file of a module of ``tests/interop/erlang``."""
     directory = tempfile.TemporaryDirectory()
     source = Path(__file__).parents[2] / "interop" / "erlang" / f"{module}.erl"
-    subprocess.run([tool("erlc"), "-o", directory.name, str(source)], check=True)
+    subprocess.run([needs.program("erlc"), "-o", directory.name, str(source)], check=True)
     return directory
 
 

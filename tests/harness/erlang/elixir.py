@@ -12,7 +12,8 @@ import asyncio
 import base64
 from pathlib import Path
 
-from harness.erlang.nodes import Epmd, Erlang, tool
+from harness import needs
+from harness.erlang.nodes import Epmd, Erlang
 
 SOURCES = Path(__file__).parents[2] / "interop" / "elixir"
 
@@ -21,7 +22,7 @@ class Elixir(Erlang):
     """An Elixir node. ``eval`` takes Erlang code, ``eval_elixir`` takes Elixir code."""
 
     def __init__(self, epmd: Epmd, alive: str, *flags: str) -> None:
-        library = Path(tool("elixir")).resolve().parents[1] / "lib"
+        library = Path(needs.program("elixir")).resolve().parents[1] / "lib"
         super().__init__(epmd, alive, "+fnu", "-pa", str(library / "elixir" / "ebin"), *flags)
         self.eval("{ok, _} = application:ensure_all_started(elixir).")
 

@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import asyncio
 import os
-import shutil
 import signal
 import socket
 import subprocess
@@ -18,6 +17,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Self
 
+from harness import needs
 from harness.waiting import block_until
 
 COOKIE = "interop-cookie"
@@ -42,12 +42,6 @@ Loop = fun Loop(Bindings) ->
 io:setopts([{encoding, unicode}]),
 io:format("ready~n"), Loop([]).
 """
-
-
-def tool(name: str) -> str:
-    path = shutil.which(name)
-    assert path is not None, f"{name} is missing: these tests need Erlang (apt-get install erlang-base)"
-    return path
 
 
 def free_port() -> int:
@@ -78,7 +72,7 @@ class Epmd:
         self.process: subprocess.Popen[bytes] | None = None
 
     def start(self) -> None:
-        epmd = [*self.inside, tool("epmd"), "-port", str(self.port)]
+        epmd = [*self.inside, needs.program("epmd"), "-port", str(self.port)]
         self.process = subprocess.Popen([*epmd, "-address", self.host])  # it listens on 127.0.0.1, too
         names = [*epmd, "-names"]  # fails until epmd listens
         block_until(lambda: subprocess.run(names, capture_output=True).returncode == 0, PATIENCE)
@@ -111,7 +105,7 @@ class Epmd:
 
     def end_daemon(self) -> None:
         """End an epmd that somebody else started on our port. It refuses while nodes are registered."""
-        subprocess.run([tool("epmd"), "-port", str(self.port), "-kill"], check=True, stdout=subprocess.DEVNULL)
+        subprocess.run([needs.program("epmd"), "-port", str(self.port), "-kill"], check=True, stdout=subprocess.DEVNULL)
 
     def __enter__(self) -> Self:
         self.start()
@@ -138,7 +132,7 @@ class Erlang:
         options = ["-noshell", "-sname" if short else "-name", self.name, "-setcookie", cookie, "-start_epmd", "false"]
         options += ["-kernel", "inet_dist_use_interface", interface, "-kernel", "logger_level", "error"]
         self.process = subprocess.Popen(
-            [*epmd.inside, tool("erl"), *options, *flags, "-eval", LOOP.replace("\n", " ")],
+            [*epmd.inside, needs.program("erl"), *options, *flags, "-eval", LOOP.replace("\n", " ")],
             cwd=cwd,
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,

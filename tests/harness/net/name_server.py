@@ -13,13 +13,13 @@ from __future__ import annotations
 
 import os
 import shlex
-import shutil
 import signal
 import subprocess
 from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import Self
 
+from harness import needs
 from harness.net.wire import Host
 from harness.waiting import block_until
 
@@ -54,8 +54,7 @@ class NameServer:
         assert self._readings() >= readings, self._log.read_text()
 
     def __enter__(self) -> Self:
-        program = shutil.which("dnsmasq", path=f"{os.environ['PATH']}:/usr/sbin")
-        assert program, "dnsmasq is missing: these tests need it (make dnsmasq)"
+        program = needs.program("dnsmasq")
         self._addresses.write_text("")
         options = ["--no-daemon", "--conf-file=/dev/null", "--no-resolv", "--no-hosts", "--local=/#/"]
         options += ["--bind-interfaces", f"--listen-address={self._host.address}", f"--addn-hosts={self._addresses}"]

@@ -19,7 +19,7 @@ import subprocess
 from dataclasses import dataclass
 from typing import Self
 
-import pytest
+from harness import needs
 
 PREFIX = "barrel_p2p"
 _numbers = itertools.count()
@@ -115,15 +115,15 @@ def do(*command: str) -> str:
 
 
 def skip_without_namespaces() -> None:
-    if reason := why_no_namespaces():
-        pytest.skip(reason)
+    if why_no_namespaces():
+        needs.lacking(needs.NAMESPACES)
 
 
 def why_no_namespaces() -> str | None:
     if os.geteuid() != 0:
         return "only root can create network namespaces"
-    for tool in ("ip", "tc"):
-        assert shutil.which(tool), f"{tool} is missing: these tests need it (apt-get install iproute2)"
+    if not (shutil.which("ip") and shutil.which("tc")):
+        return "network namespaces need ip and tc (apt-get install iproute2)"
     name = f"{PREFIX}-{os.getpid()}-try"
     try:
         do("ip", "netns", "add", name)

@@ -22,6 +22,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Self
 
+from harness import needs
 from harness.waiting import block_until
 
 USER = "shop"  # owns its databases, and is no superuser
@@ -30,11 +31,8 @@ LIMIT = 60.0  # seconds for a start or a stop on a busy machine
 
 
 def programs() -> Path:
-    """The directory of the server's programs. Debian keeps them out of the PATH."""
-    debian = sorted(Path("/usr/lib/postgresql").glob("*/bin/initdb"), key=lambda path: float(path.parts[-3]))
-    found = debian[-1] if debian else shutil.which("initdb")
-    assert found, "the tests need PostgreSQL: run `make postgres`"
-    return Path(found).resolve().parent
+    """The directory of the server's programs."""
+    return Path(needs.program("initdb")).resolve().parent
 
 
 class Postgres:
@@ -132,8 +130,7 @@ class Postgres:
     @contextlib.contextmanager
     def pooler(self, *, sessions: int) -> Iterator[int]:
         """Run PgBouncer in transaction mode, and yield its port. It uses the sessions of the server in turn."""
-        program = shutil.which("pgbouncer") or shutil.which("pgbouncer", path="/usr/sbin")
-        assert program, "the tests need PgBouncer: run `make postgres`"
+        program = needs.program("pgbouncer")
         port = _free_port(self.address)
         users, settings, log = (self._directory / f"pooler-{port}.{suffix}" for suffix in ("users", "ini", "log"))
         users.write_text(f'"{USER}" "{PASSWORD}"\n')

@@ -27,7 +27,7 @@ ALICE, MALLORY = 12_345, 23_456  # numbers of users without a name
 ADDRESS = ("127.0.0.1", 17_001)
 NAME = "alice@127.0.0.1"
 
-needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="only root can act as other users")
+needs_root = pytest.mark.usefixtures("as_root")
 
 
 @contextmanager
