@@ -263,7 +263,7 @@ class EntitiesService(PeerListener, NodeService):
                 log.warning(text, node, kind, theirs, ours, extra={"peer": node})
 
     def _services_changed(self, changes: Sequence[ServiceChange]) -> None:
-        for name in {change.name: None for change in changes}:
+        for name in {change.name: None for change in changes if isinstance(change.name, Atom)}:
             if isinstance(name, Atom) and name.startswith(STATES):
                 holders = [service.node for service in self._registry.lookup(name)]
                 self._stores.note_holders(name.removeprefix(STATES), holders)

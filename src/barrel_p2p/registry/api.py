@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final
 
 from barrel_p2p.distribution.context import ServiceContext
@@ -13,11 +14,11 @@ from barrel_p2p.process.current import current_process
 from barrel_p2p.process.names import Resolver
 from barrel_p2p.process.reasons import NOPROC
 from barrel_p2p.process.threads import loop_only
-from barrel_p2p.registry.service import RegistryService, Services, name_key
+from barrel_p2p.registry.service import RegistryService, Services, copied, name_key
 from barrel_p2p.registry.state import Service
 from barrel_p2p.support.backoff import Backoff
 from barrel_p2p.support.deprecated import aliases
-from barrel_p2p.term.types import Atom, Pid
+from barrel_p2p.term.types import Pid
 
 RETRY: Final = Backoff(0.1, 2.0)  # before a lookup is retried; as in the Erlang library
 RETRIES: Final = 3  # likewise
@@ -46,8 +47,7 @@ class Registry:
         self._service = service
         self.refused = service.search.refused
         self._global = global_
-        self._found, self._local = service.found, service.local  # for the speed of look-ups
-        context.runtime.name_resolvers["registry"] = _Names(self, context.name, service.runs)
+        context.runtime.name_resolvers["registry"] = _Names(self, context, service)
 
     if not TYPE_CHECKING:
         __getattr__ = aliases("node.registry", "use node.registry.subscribe()", watch=lambda self: self._service.watch)
@@ -99,14 +99,12 @@ class Registry:
             The instance of this node first, the others by the names of their nodes. Instances on nodes that this node
             has lost come last.
         """
-        kind = name.__class__
-        found = self._found.get(name if kind is Atom or kind is bytes else name_key(name))
-        return self._service.lookup(name) if found is None else found.copy()
+        return [_for_program(service) for service in self._service.lookup(name)]
 
     def lookup_local(self, name: Any) -> Service | None:
         """The instance of this node."""
-        kind = name.__class__
-        return self._local.get(name if kind is Atom or kind is bytes else name_key(name))
+        service = self._service.local.get(name_key(name))
+        return None if service is None else _for_program(service)
 
     async def whereis(self, name: Any, retries: int = RETRIES) -> Service | None:
         """Find one instance: the first of ``lookup``, or else one that another node of the overlay knows.
@@ -135,14 +133,14 @@ class Registry:
         for attempt in range(retries + 1):
             if attempt:
                 await self._context.sleep(RETRY.nth(attempt - 1) * self._context.rng.uniform(1.0, 1.5))
-            known = next(iter(self.lookup(name)), None)
-            if known is not None:
-                return known
-            asked = await self._service.search.find(name)
-            if asked is not None and not self._service.table.has_restarted(asked[1]):
+            asked = None if self._service.lookup(name) else await self._service.search.find(name)
+            # This node knows best what it offers itself.
+            if asked is not None and asked[0] != self._context.name and not self._service.table.has_restarted(asked[1]):
                 node, pid = asked
                 found = Service(name, pid, node, {})
                 return self._copy_of(found) or found
+            if known := self._service.lookup(name):  # gossip may have overtaken the search
+                return _for_program(known[0])
         return None
 
     def _copy_of(self, service: Service) -> Service | None:
@@ -151,7 +149,7 @@ class Registry:
 
     def list(self) -> list[Any]:
         """The names of all services that this node knows: the sorted atoms, the sorted binaries, then other terms."""
-        return self._service.names()
+        return [copied(name) for name in self._service.names()]
 
     # --- events -------------------------------------------------------------------------------------------------------
 
@@ -240,10 +238,10 @@ class _Names(Resolver):
 
     forgets_the_dead = True
 
-    def __init__(self, registry: Registry, node: Atom, runs: Callable[[Pid], bool]) -> None:
+    def __init__(self, registry: Registry, context: ServiceContext, service: RegistryService) -> None:
         self._registry = registry
-        self._node = node
-        self._runs = runs
+        self._context = context
+        self._service = service
 
     def register_name(self, name: Any, pid: Pid) -> bool:
         try:
@@ -256,15 +254,25 @@ class _Names(Resolver):
         self._registry.unregister(name)
 
     def whereis_name(self, name: Any) -> Pid | None:
-        for service in self._registry.lookup(name):
-            if service.pid.node != self._node or self._runs(service.pid):
+        for service in self._service.lookup(name):
+            if service.pid.node != self._context.name or self._service.runs(service.pid):
                 return service.pid
         return None
 
     async def find_name(self, name: Any, missed: Sequence[Pid], timeout: float | None) -> Pid | None:
-        if not missed:
-            return self.whereis_name(name)
-        return next((service.pid for service in self._registry.lookup(name) if service.pid not in missed), None)
+        if missed:
+            return next((service.pid for service in self._service.lookup(name) if service.pid not in missed), None)
+        if (pid := self.whereis_name(name)) is not None:
+            return pid
+        with suppress(TimeoutError):
+            async with self._context.timeout(timeout):
+                if (service := await self._registry._locate(name, retries=0)) is not None:
+                    return service.pid
+        return None
+
+
+def _for_program(service: Service) -> Service:
+    return Service(copied(service.name), service.pid, service.node, copied(service.meta))
 
 
 def _filter(name: Any, pattern: str | None) -> Callable[[Any], bool]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from _thread import get_ident
 from collections import Counter
 from collections.abc import Callable, Hashable, Mapping, Sequence
+from copy import deepcopy
 from functools import partial
 from itertools import islice
 from typing import Any, Final
@@ -38,7 +39,7 @@ from barrel_p2p.registry.state import (
 from barrel_p2p.replication.service import Replication
 from barrel_p2p.support.clock import Timers
 from barrel_p2p.support.slices import in_slices
-from barrel_p2p.term.codec import encode
+from barrel_p2p.term.codec import decode, encode
 from barrel_p2p.term.keys import term_key
 from barrel_p2p.term.types import Atom, Pid
 
@@ -51,6 +52,8 @@ KIND: Final = {
 }
 TELL_AFTER_S: Final = 1.0  # an Erlang node may first forget the services of our former creation; not measured
 ENDED_AT_ONCE: Final = 200  # services that end together; takes up to five milliseconds on a slow machine
+
+_IMMUTABLE: Final = frozenset({int, str, bytes, Atom, float, bool, type(None), Pid})
 
 Services = list[Service]
 
@@ -95,6 +98,7 @@ class RegistryService(PeerListener, NodeService):
         if isinstance(meta, Mapping):
             meta = dict(meta)
             self._context.check_size(len(encode(meta)) + 2 * len(encode(name)))  # the key has the name, too
+            name, meta = copied(name), copied(meta)
         self._replica.write(Register(name, pid, meta))
         key = name_key(name)
         service = self.local[key] = self.state.lookup(name)[0]
@@ -189,7 +193,7 @@ class RegistryService(PeerListener, NodeService):
             self.proxies.changed(change)
 
     def _tell_subscribers(self, change: ServiceChange) -> None:
-        what = (KIND[type(change)], change.name, change.node)
+        what = (KIND[type(change)], copied(change.name), change.node)
         message = (EVENT, (*what, change.reason) if isinstance(change, ServiceDown) else what)
         for process, wanted in list(self.subscribers.items()):
             if process.status != RUNNING:
@@ -242,6 +246,18 @@ class _Provider:
 
     def __init__(self, names: dict[Hashable, Any]) -> None:
         self.names = names  # by their keys
+
+
+def copied(term: Any) -> Any:
+    """A name or metadata that the program and the registry don't share. It keeps its classes if it can."""
+    if type(term) in _IMMUTABLE:
+        return term
+    if type(term) is dict:
+        return {key: copied(value) for key, value in term.items()}
+    try:
+        return deepcopy(term)
+    except (TypeError, RecursionError):  # such as a memoryview
+        return decode(encode(term))
 
 
 def _order(name: Any) -> tuple[int, Any]:

@@ -24,7 +24,7 @@ from barrel_p2p.replication.hlc import Clock
 from barrel_p2p.replication.map_state import MapFull, MapState
 from barrel_p2p.replication.wire import delta_slices
 from barrel_p2p.term.codec import encode
-from barrel_p2p.term.keys import term_key
+from barrel_p2p.term.keys import is_same, term_key, term_map
 from barrel_p2p.term.size import fits
 from barrel_p2p.term.types import Atom, Pid
 
@@ -179,7 +179,7 @@ class RegistryState:
     def merge(self, delta: Any, wall_ms: int) -> Applied:
         reason = _reason_of(delta)
         if reason is not None:
-            delta = {key: entry for key, entry in delta.items() if key != REASON_KEY}
+            delta = term_map(_without_reason(delta))
         return _told(self.entries.merge(delta, wall_ms), reason)
 
     def tidy(self, wall_ms: int) -> Applied:
@@ -224,12 +224,16 @@ def _with_reason(delta: Mapping[Any, Any], reason: Any) -> Mapping[Any, Any]:
         told = reason if fits(reason, MAX_REASON) and encode(reason) else UNKNOWN
     except EncodeError:  # the reason is a Python object without a form as a term
         told = UNKNOWN
-    return {**delta, REASON_KEY: (REASON_KEY[0], told)}
+    return term_map([*_without_reason(delta), (REASON_KEY, (REASON_KEY[0], told))])
+
+
+def _without_reason(delta: Mapping[Any, Any]) -> list[tuple[Any, Any]]:
+    return [pair for pair in delta.items() if not is_same(pair[0], REASON_KEY)]
 
 
 def _reason_of(delta: Any) -> tuple[Any] | None:
     """The reason why the services of a delta ended. Other deltas have no reason."""
-    part: Any = delta.get(REASON_KEY) if delta.__class__ is dict else None
+    part: Any = delta.get(REASON_KEY) if isinstance(delta, Mapping) else None
     if part.__class__ is not tuple or len(part) != 2 or part[0] != REASON_KEY[0] or not fits(part[1], 4 * MAX_REASON):
         return None
     return (part[1],)
@@ -241,7 +245,7 @@ def service_slices(delta: Any) -> Iterator[Any] | None:
     parts = delta_slices(delta)
     if parts is None or reason is None:
         return parts
-    return ({**part, REASON_KEY: (REASON_KEY[0], *reason)} for part in parts)
+    return (_with_reason(part, *reason) for part in parts)
 
 
 def _service(entry: Entry) -> Service:
