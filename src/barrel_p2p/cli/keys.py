@@ -6,9 +6,10 @@ import argparse
 import asyncio
 import contextlib
 import re
+import sys
 from pathlib import Path
 
-from barrel_p2p import AuthError, ConfigError
+from barrel_p2p import Atom, AuthError, ConfigError
 from barrel_p2p.auth.fingerprint import fingerprint, fingerprint_hex, fingerprint_words
 from barrel_p2p.auth.keys import KeyStore, TrustStore
 from barrel_p2p.cli.arguments import Parser
@@ -17,11 +18,16 @@ from barrel_p2p.cli.exits import FAILED, OK, Usage
 from barrel_p2p.cli.identity import alive_name, home
 from barrel_p2p.cli.unpin import unpin_on
 from barrel_p2p.disk.directory import DataDir, DirectoryInUse
+from barrel_p2p.disk.text import decode_text
 from barrel_p2p.net import certificate
 from barrel_p2p.node import values
-from barrel_p2p.term.node_name import validate_node_name
+from barrel_p2p.term.node_name import is_node_name, validate_node_name
 
 TEXTS = {
+    "keys init": "Make the key of a node, unless it has one, and print a line for `barrel keys import`. Use it to "
+    "set up strict mode before any node has run.",
+    "keys import": "Pin all keys of FILE, which has the lines that `barrel keys init` or `barrel keys export` print. "
+    "The node's own key is skipped. After an error in FILE, nothing is pinned.",
     "keys show": "Show the public key of this command (created on first use), or of the node that owns DIR.",
     "keys list": "List the pinned keys of other nodes: name, fingerprint and public key in hexadecimal.",
     "keys pin": "Trust a public key for a node. KEY is the line `public` that `barrel keys show` prints for that node.",
@@ -35,6 +41,8 @@ TEXTS = {
     "In a running node, call node.rotate_cert().",
 }
 EXAMPLES = {
+    "keys init": ("barrel keys init bob@10.0.0.2",),
+    "keys import": ("barrel keys import cluster.keys --data-dir data/bob@10.0.0.2",),
     "keys show": ("barrel keys show", "barrel keys show --data-dir data/bob@127.0.0.1"),
     "keys list": ("barrel keys list",),
     "keys pin": ("barrel keys pin bob@10.0.0.2 d56c938093251ffa63b7c431ebce77dc1c8aa9c1b482880e5bc1392a2ff52aef",),
@@ -52,13 +60,17 @@ EXAMPLES = {
 def parser(name: str) -> Parser:
     made = Parser(name, TEXTS[name], EXAMPLES[name])
     made.set_defaults(action=name)
-    if name in ("keys pin", "keys unpin", "keys rotate"):
+    if name in ("keys init", "keys pin", "keys unpin", "keys rotate"):
         made.add_argument("node", metavar="NODE", help="the node's name, such as bob@127.0.0.1")
     if name == "keys export":
         made.add_argument("node", metavar="NODE", nargs="?", help="the name of the node that owns DIR")
     if name == "keys pin":
         made.add_argument("key", metavar="KEY", help="the public key, 64 hexadecimal digits; not its fingerprint")
-    if name in ("keys rotate", "cert rotate"):
+    if name == "keys import":
+        made.add_argument("file", metavar="FILE", help="the file with the keys, or - for standard input")
+    if name == "keys init":
+        made.add_argument("--data-dir", metavar="DIR", help="data directory of the node; default: data/NODE")
+    elif name in ("keys rotate", "cert rotate"):
         made.add_argument("--data-dir", metavar="DIR", required=True, help="data directory of the node")
     else:
         made.add_argument("--data-dir", metavar="DIR", help="data directory of a node; default: that of this command")
@@ -79,6 +91,8 @@ def run(arguments: argparse.Namespace) -> int:
             if directory is not None:
                 raise Usage("barrel keys unpin: use --on for a running node, or --data-dir for a stopped one")
             return asyncio.run(unpin_on(arguments.on, arguments))
+        case "keys init":
+            return _init(directory, validate_node_name(arguments.node))
         case "keys show":
             return _show(directory)
         case "keys list":
@@ -94,7 +108,22 @@ def run(arguments: argparse.Namespace) -> int:
             made = certificate.rotate(directory / "quic")
             print(f"{directory / 'quic' / 'node.crt'} is new and expires on {made.not_after:%Y-%m-%d}")
             return OK
-        return _change(TrustStore(_keys(directory)), arguments)
+        trust = TrustStore(_keys(directory))
+        if arguments.action == "keys unpin":
+            was_pinned = trust.unpin(arguments.node)
+            print(f"{arguments.node} {'is unpinned' if was_pinned else 'was not pinned'} {_whose(directory)}")
+            return OK if was_pinned else FAILED
+        if arguments.action == "keys pin":
+            return _pin(trust, directory, {arguments.node: _public_key(arguments.key, "barrel keys pin")})
+        own = KeyStore(_keys(directory)).load_or_create().public_key
+        return _pin(trust, directory, {node: key for node, key in _read(arguments.file, trust).items() if key != own})
+
+
+def _init(directory: Path | None, node: str) -> int:
+    with DataDir(directory or Path("data") / node).lock() as data:
+        print(f"barrel keys pin {node} {KeyStore(data.keys).load_or_create().public_key.hex()}")
+    print(f"the key of {node} is in {data.path}", file=sys.stderr)
+    return OK
 
 
 def _show(directory: Path | None) -> int:
@@ -130,32 +159,59 @@ def _rotate(directory: Path, node: str) -> int:
     return OK
 
 
-def _change(trust: TrustStore, arguments: argparse.Namespace) -> int:
-    if arguments.action == "keys unpin":
-        forgotten = trust.unpin(arguments.node)
-        print(f"{arguments.node} is unpinned" if forgotten else f"{arguments.node} was not pinned")
-        return OK if forgotten else FAILED
-    key = _public_key(arguments.key)
-    try:
-        trust.pin(arguments.node, key)
-    except AuthError as error:
-        raise Usage(f"barrel keys pin: {error} (barrel keys unpin {arguments.node})") from None
-    print(f"{arguments.node} is pinned to {fingerprint(key)}")
+def _pin(trust: TrustStore, directory: Path | None, keys: dict[str, bytes]) -> int:
+    for node, key in keys.items():
+        try:
+            trust.pin(node, key)
+        except AuthError as error:
+            raise Usage(f"barrel keys pin: {error} (barrel keys unpin {node})") from None
+        print(f"{node} is pinned to {fingerprint(key)} {_whose(directory)}")
     return OK
 
 
-def _public_key(written: str) -> bytes:
+def _whose(directory: Path | None) -> str:
+    if directory is None:
+        return f"for your barrel commands, in {home()}. To change the pins of a node, add --data-dir DIR"
+    return f"for the node in {directory}"
+
+
+def _read(file: str, trust: TrustStore) -> dict[str, bytes]:
+    """The keys of a file by node. They contradict neither each other nor a pin."""
+    try:
+        text = decode_text(sys.stdin.buffer.read() if file == "-" else Path(file).read_bytes(), Path(file))
+    except OSError as error:
+        raise Usage(f"barrel keys import: can't read {file}: {error.strerror}") from None
+    keys: dict[str, bytes] = {}
+    for number, line in enumerate(text.splitlines(), 1):
+        place = f"{file}, line {number}"
+        match line.partition("#")[0].split():
+            case ["barrel", "keys", "pin", node, written] if is_node_name(node):
+                key = _public_key(written, place)
+                if keys.setdefault(node, key) != key:
+                    raise Usage(f"{place}: an earlier line has another key for {node}. Remove the outdated line")
+                if trust.pins().get(Atom(node), key) != key:
+                    raise Usage(
+                        f"{place}: another key is pinned for {node}. If it has changed, run `barrel keys unpin`"
+                    )
+            case [_, *_]:
+                raise Usage(f"{place}: expected `barrel keys pin NODE KEY`, as `barrel keys init` prints it")
+    if not keys:
+        raise Usage(f"{file} has no keys: fill it with the output of `barrel keys init` for each node")
+    return keys
+
+
+def _public_key(written: str, place: str) -> bytes:
     """Read a key. A pinned fingerprint would make the node look like an impostor."""
     advice = "give the line `public` that `barrel keys show` prints for that node"
     text = values.bare(written).lower()
     if text.startswith("sha256:"):
-        raise Usage(f"barrel keys pin: this is the fingerprint of a key: {advice}")
+        raise Usage(f"{place}: this is the fingerprint of a key: {advice}")
     digits = re.sub(r"^0x|[\s:]", "", text)
     if not re.fullmatch("[0-9a-f]{64}", digits):
-        raise Usage(f"barrel keys pin: the key is not a hexadecimal number of 64 digits: {advice}")
+        raise Usage(f"{place}: the key is not a hexadecimal number of 64 digits: {advice}")
     key = bytes.fromhex(digits)
     if not _is_on_curve(key):
-        raise Usage(f"barrel keys pin: this is no Ed25519 key, but perhaps its fingerprint: {advice}")
+        raise Usage(f"{place}: this is no Ed25519 key, but perhaps its fingerprint: {advice}")
     return key
 
 
@@ -175,7 +231,7 @@ def _keys(directory: Path | None) -> Path:
     if not (directory / "keys" / "node.key").exists():
         raise ConfigError(
             f"{directory} is not the data directory of a node: {directory / 'keys' / 'node.key'} does not exist. "
-            "A node makes its key when it first starts"
+            "A node makes its key when it first starts, or with `barrel keys init`"
         )
     return directory / "keys"
 

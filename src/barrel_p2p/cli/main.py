@@ -35,6 +35,8 @@ COMMANDS = {
     "keys list": ("list the pinned keys of other nodes", "keys"),
     "keys pin": ("trust a key for a node", "keys"),
     "keys unpin": ("remove the pinned key of a node", "keys"),
+    "keys init": ("make the key of a node before its first start", "keys"),
+    "keys import": ("pin all keys of a file", "keys"),
     "keys export": ("print keys as commands that pin them elsewhere", "keys"),
     "keys rotate": ("replace the key of a stopped node", "keys"),
     "cert rotate": ("replace the TLS certificate of a stopped node", "keys"),

@@ -1,0 +1,42 @@
+"""Strict mode is set up with two commands per node, before any node has run."""
+
+import pytest
+
+from barrel_p2p.cli import dispatch
+from harness.waiting import until
+
+
+@pytest.fixture
+def keys(tmp_path, capsys, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path / "home"))
+
+    def run(action, *words, status=0):
+        assert dispatch.run(["keys", action, *words], {f"keys {action}": "keys"}, imported=lambda: None) == status
+        return capsys.readouterr()[bool(status)]
+
+    return run
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+async def test_three_new_nodes_trust_each_other(cluster, keys, tmp_path, encoding):
+    names = ["alice", "bob", "carol"]
+    lines = [keys("init", f"{name}@127.0.0.1", "--data-dir", name) for name in names]
+    assert keys("init", "alice@127.0.0.1", "--data-dir", "alice") == lines[0]
+    (tmp_path / "cluster.keys").write_text("\n# next\n".join(lines), encoding=encoding, newline="\r\n")
+    for name in names:
+        assert keys("import", "cluster.keys", "--data-dir", name).count(f"for the node in {name}\n") == 2
+    nodes = [await cluster.node(name, trust_mode="strict", contact_nodes=["alice@127.0.0.1"]) for name in names]
+    await until(lambda: all(node.ready and len(node.members()) == 3 for node in nodes))
+    assert await nodes[2].ping(nodes[1].name)
+
+
+def test_a_bad_file_pins_nothing_and_a_pin_names_its_store(keys, tmp_path):
+    keys("init", "alice@127.0.0.1")
+    alice = ("--data-dir", "data/alice@127.0.0.1")
+    bob, other = keys("init", "bob@127.0.0.1"), keys("init", "bob@127.0.0.1", "--data-dir", "other")
+    for text, error in ((bob + other, "line 2: an earlier"), (bob + "bob", "line 2: expected"), ("", "has no keys")):
+        (tmp_path / "bad").write_text(text)
+        assert error in keys("import", "bad", *alice, status=2)
+    assert "--data-dir" in keys(*bob.split()[2:])
+    assert not keys("list", *alice)
