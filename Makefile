@@ -26,7 +26,7 @@ help:
 
 setup: $(VENV)/.built  ## Make .venv and build the extension into it
 
-demo: setup  ## Three nodes on this machine, step by step (under 30 s once built)
+demo: setup  ## Twelve nodes on this machine, step by step (under 30 s once built)
 	@$(BIN)/python examples/demo/demo.py
 
 check: setup  ## Run this before each commit: linters, quick tests, and whether each stage of CI can start (some two minutes)

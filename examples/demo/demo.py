@@ -1,144 +1,141 @@
-"""Three nodes as three OS processes on this machine, shown step by step. Exit status 0 only if every step happened.
-
-Run it with ``make demo``. What the nodes do is in ``member.py``; this script starts them, prints what they print,
-kills one when the time has come, and checks that no step is missing.
-"""
-
-from __future__ import annotations
+"""Twelve nodes on this machine, step by step. Run it with ``make demo``. It fails if a step doesn't happen."""
 
 import asyncio
-import signal
-import sys
+import hashlib
+import logging
+import os
 import tempfile
 import time
-from pathlib import Path
 
-LIMIT_SECONDS = 60
-HERE = Path(__file__).parent
+from barrel_p2p import AuthError, Entity, GenServer, Node, Stream, call, method, monitor, receive, self_pid, via
+from barrel_p2p.testing import LocalCluster
 
-
-class Failed(Exception):
-    pass
+NAMES = ("ann", "bob", "cat", "dan", "eve", "fay", "gus", "hal", "ida", "joe", "kim", "lou")
+COOKIE = "demo"
 
 
-class Member:
-    """An OS process that runs one node."""
+class Greeter(GenServer):
+    async def handle_call(self, request: str, from_: object) -> str:
+        return f"hello from {short(self_pid().node)}"
 
-    def __init__(self, role: str, process: asyncio.subprocess.Process) -> None:
-        self.role = role
-        self.process = process
-        self.reached: asyncio.Queue[str] = asyncio.Queue()
 
-    @classmethod
-    async def start(cls, role: str, name: str, directory: Path) -> Member:
-        process = await asyncio.create_subprocess_exec(
-            sys.executable,
-            str(HERE / "member.py"),
-            role,
-            name,
-            str(directory),
-            stdin=asyncio.subprocess.PIPE,
-            stdout=asyncio.subprocess.PIPE,
-        )
-        return cls(role, process)
+class Cart(Entity):
+    kind = "cart"
 
-    async def relay(self, steps: Steps) -> None:
-        """Print what the member prints; its ``@`` lines are for us."""
-        assert self.process.stdout is not None
-        async for raw in self.process.stdout:
-            line = raw.decode().rstrip()
-            word, _, rest = line.partition(" ")
-            if word == "@failed":
-                raise Failed(f"{self.role}: {rest}")
-            if word == "@step":
-                steps.next(rest)
-            elif word == "@node":
-                name, port, key, pid = rest.split()
-                print(f"   {name:<18} UDP port {port:<6} key {key}  (OS process {pid})")
-            elif word.startswith("@"):
-                self.reached.put_nowait(word)
+    async def init(self, key: str, state: list[str] | None = None) -> None:
+        self.items = state or []
+
+    @method(atomic=True)
+    async def add(self, item: str) -> tuple[str, list[str]]:
+        self.items.append(item)
+        await self.save(self.items)
+        return self_pid().node, self.items
+
+
+async def overlay(cluster: LocalCluster) -> None:
+    """Twelve nodes form an overlay. Each knows all members, but has few neighbours"""
+
+    def is_settled() -> bool:
+        links = {(node.name, peer) for node in cluster.nodes for peer in node.active_view()}
+        return all((b, a) in links for a, b in links) and all(len(node.members()) == 12 for node in cluster.nodes)
+
+    await until(is_settled)
+    for node in cluster.nodes:
+        assert len(node.active_view()) <= 5
+        say(f"{short(node.name)}: {' '.join(sorted(map(short, node.active_view())))}")
+
+
+async def service(cluster: LocalCluster) -> None:
+    """A service is registered, called from a distant node, killed and replaced"""
+    ann, name = cluster.nodes[0], via("registry", "greeter")
+    first, second, *_ = (node for node in cluster.nodes[1:] if node.name not in ann.active_view())
+    monitor(await Greeter.start(name=name, node=first))
+    say(f"{short(first.name)} registers 'greeter', and is no neighbour of ann")
+    say(f"ann calls 'greeter': {await call(name, 'hi', timeout=30)!r}")
+    await cluster.kill(first)
+    say(f"{short(first.name)} is killed, and ann's monitor fires: {(await receive())[-1]}")
+    replacement = await Greeter.start(name=name, node=second)
+    await until(lambda: replacement in [found.pid for found in ann.registry.lookup("greeter")])
+    say(f"{short(second.name)} takes over, and ann calls 'greeter': {await call(name, 'hi', timeout=30)!r}")
+
+
+async def migration(cluster: LocalCluster) -> None:
+    """A stream survives the migration of its connection"""
+
+    async def checksum(stream: Stream) -> None:
+        await stream.write(hashlib.sha256(await stream.read()).digest())
+
+    ann, peer, half = cluster.nodes[0], cluster.nodes[-1], os.urandom(4 << 20)
+    peer.streams.register_acceptor("upload", checksum)
+    async with await ann.streams.open("upload", peer.name) as stream:
+        await stream.write(half)
+        say(f"ann uploads 4 MiB to {short(peer.name)}, on the UDP ports {ports(ann, peer)}")
+        await ann.migrate_peer(peer.name)
+        await stream.write(half)
+        await stream.close()
+        assert await stream.read() == hashlib.sha256(half + half).digest()
+    say(f"the connection moves to {ports(ann, peer)}, and 4 MiB more follow")
+    say("the checksum of all 8 MiB is right")
+
+
+async def impostor(cluster: LocalCluster) -> None:
+    """An impostor has the cookie and the name of a member, but not its key"""
+    ann, victim = cluster.nodes[0], cluster.nodes[-1]
+    with tempfile.TemporaryDirectory() as directory:
+        async with Node(victim.name, cookie=COOKIE, data_dir=directory, discovery_dir=None) as stranger:
+            try:
+                await stranger.connect(ann.name, ann.listen_address)
+            except AuthError as error:
+                assert error.reason == "rejected:key_mismatch", error
+                say(f"ann refuses the false {short(victim.name)}: {error.reason}")
             else:
-                print(f"   [{self.role}] {line}")
-        self.reached.put_nowait("@gone")
-
-    async def reach(self, mark: str) -> None:
-        found = await self.reached.get()
-        if found != mark:
-            raise Failed(f"{self.role} should have come to {mark}, but is at {found}")
-
-    def go_on(self) -> None:
-        assert self.process.stdin is not None
-        self.process.stdin.write(b"\n")
-
-    def kill(self) -> None:
-        if self.process.returncode is None:
-            self.process.send_signal(signal.SIGKILL)
+                raise AssertionError("ann has let the impostor in")
 
 
-class Steps:
-    def __init__(self) -> None:
-        self.count = 0
-
-    def next(self, text: str) -> None:
-        self.count += 1
-        print(f"\n{self.count}. {text[0].upper()}{text[1:]}")
-
-
-async def run(directory: Path) -> int:
-    steps = Steps()
-    members: dict[str, Member] = {}
-
-    async with asyncio.TaskGroup() as relays:
-
-        async def start(role: str, name: str) -> Member:
-            member = await Member.start(role, name, directory)
-            members[role] = member
-            relays.create_task(member.relay(steps))
-            return member
-
-        try:
-            steps.next("three nodes start, each with a key of its own")
-            bob = await start("bob", "bob@127.0.0.1")
-            await bob.reach("@ready")
-            carol = await start("carol", "carol@127.0.0.1")
-            await carol.reach("@ready")
-            alice = await start("alice", "alice@127.0.0.1")
-            await alice.reach("@ready")
-            alice.go_on()
-
-            await alice.reach("@kill-carol")
-            carol.kill()
-            print(f"   kill -9 {carol.process.pid}  (carol's OS process)")
-            await alice.reach("@start-impostor")
-            impostor = await start("impostor", "carol@127.0.0.1")
-            await impostor.reach("@refused")
-            await impostor.process.wait()
-            alice.go_on()
-            if await alice.process.wait() != 0:
-                raise Failed(f"alice ended with exit status {alice.process.returncode}")
-        finally:
-            for member in members.values():
-                member.kill()
-    return steps.count
+async def entity(cluster: LocalCluster) -> None:
+    """An entity survives the death of its host"""
+    hosts, cart = {node.name: node for node in cluster.nodes[-3:]}, Cart.ref("user-42", timeout=60)
+    for node in hosts.values():
+        node.entities.register(Cart)
+    await cart.add("tea")
+    await until(lambda: all(node.ready for node in hosts.values()))
+    host, items = await cart.add("jam")
+    say(f"the cart runs on {short(host)}, and saves {items}")
+    await cluster.kill(hosts[host])
+    successor, items = await cart.add("bread")
+    assert items == ["tea", "jam", "bread"]
+    say(f"{short(host)} is killed, and the cart goes on at {short(successor)}: {items}")
 
 
-async def main() -> int:
-    started, failed, steps = time.monotonic(), True, 0
-    print("barrel_p2p: Erlang's processes in Python, over one authenticated QUIC connection per peer")
-    with tempfile.TemporaryDirectory(prefix="barrel-demo-") as directory:
-        try:
-            async with asyncio.timeout(LIMIT_SECONDS):
-                steps = await run(Path(directory))
-        except* (Failed, TimeoutError) as group:
-            for error in group.exceptions:
-                print(f"\nFAILED: {error or f'not done after {LIMIT_SECONDS} s'}", file=sys.stderr)
-        else:
-            failed = False
-    if failed:
-        return 1
-    print(f"\nAll {steps} steps happened, in {time.monotonic() - started:.1f} s. Next: docs/tutorials/web-service.md")
-    return 0
+def say(text: str) -> None:
+    print(f"   {text}", flush=True)
+
+
+def short(name: str) -> str:
+    return name.partition("@")[0]
+
+
+def ports(one: Node, other: Node) -> str:
+    return f"{other.path_stats(one.name).peer_address[1]} and {one.path_stats(other.name).peer_address[1]}"
+
+
+async def until(condition) -> None:
+    while not condition():  # noqa: ASYNC110 - the conditions span several nodes
+        await asyncio.sleep(0.05)
+
+
+async def main() -> None:
+    logging.basicConfig(level="ERROR")  # the kills and the impostor would cause warnings
+    began, steps = time.monotonic(), (overlay, service, migration, impostor, entity)
+    print("barrel_p2p: Erlang's distribution for Python, over authenticated QUIC")
+    async with asyncio.timeout(180), LocalCluster(names=NAMES, cookie=COOKIE) as cluster:
+        for number, step in enumerate(steps, 1):
+            print(f"\n{number}. {step.__doc__}", flush=True)
+            await step(cluster)
+    print(
+        f"\nAll {len(steps)} steps happened in {time.monotonic() - began:.0f} s. Next: docs/tutorials/first-cluster.md"
+    )
 
 
 if __name__ == "__main__":
-    sys.exit(asyncio.run(main()))
+    asyncio.run(main())
