@@ -35,6 +35,7 @@ class Feature(StrEnum):
     GLOBAL_NAMES = "barrel_p2p_global"
     GROUPS = "barrel_p2p_groups"
     HEARTBEATS = "barrel_p2p_news"
+    HOLDERS = "barrel_p2p_holders"
     IDLE_CLOSE = "barrel_p2p_channels"
     KEY_ADMIN = "barrel_p2p_key_admin"
     KEY_ROTATION = "barrel_p2p_keys"

@@ -7,7 +7,7 @@ and a str has its UTF-8 bytes.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping, MutableMapping, Sequence
+from collections.abc import Hashable, Iterable, Iterator, Mapping, MutableMapping
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass
 from typing import Any, Final, NoReturn
@@ -15,6 +15,7 @@ from typing import Any, Final, NoReturn
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.errors import MapClosed
 from barrel_p2p.maps.disk import MapFile
+from barrel_p2p.maps.syncing import Syncing
 from barrel_p2p.process.current import current_process
 from barrel_p2p.process.subscribers import Subscribers
 from barrel_p2p.process.threads import loop_only
@@ -22,7 +23,6 @@ from barrel_p2p.replication.entry import Entry
 from barrel_p2p.replication.map_state import Announce, Commit, MapState, Put, Remove
 from barrel_p2p.replication.ormap import Change
 from barrel_p2p.replication.service import Replication
-from barrel_p2p.replication.syncing import catch_up
 from barrel_p2p.replication.wire import PART_ENTRIES, delta_slices
 from barrel_p2p.support.slices import in_slices
 from barrel_p2p.term.keys import term_key
@@ -82,7 +82,7 @@ class ReplicatedMap(MutableMapping[Any, Any]):
         replication: Replication,
         file: MapFile | None,
         anti_entropy_ms: int,
-        peers: Callable[[], Sequence[Atom] | None],
+        syncing: Syncing,
     ) -> None:
         self.name = name
         self._state = state
@@ -90,7 +90,7 @@ class ReplicatedMap(MutableMapping[Any, Any]):
         self._view: Mapping[Hashable, Entry] = state.map.view
         self._subscribers = Subscribers()
         self._file = file
-        self._peers = peers
+        self._syncing = syncing
         self._context = context
         self._unsent: dict[Hashable, None] = {}  # written, and not broadcast yet
         self._replication = replication
@@ -101,6 +101,7 @@ class ReplicatedMap(MutableMapping[Any, Any]):
             persist=None if file is None else file.update,
             slices=delta_slices,
             anti_entropy_s=anti_entropy_ms / 1000,
+            has_holders=True,
         )
 
     # --- reading ------------------------------------------------------------------------------------------------------
@@ -275,8 +276,9 @@ class ReplicatedMap(MutableMapping[Any, Any]):
 
         Raises:
             MapClosed: The map is closed, or is closed meanwhile.
+            NotConnected: All contacts refuse this node, or a node does whose entries nobody else has.
         """
-        await catch_up(self._context, self._replica, self._peers)
+        await self._syncing.catch_up(self.name, self._replica)
         self._check_open()
 
     def statistics(self) -> MapStatistics:

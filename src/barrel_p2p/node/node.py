@@ -367,7 +367,8 @@ class Node:
         """Whether this node has joined its cluster and isn't stopping: what ``ready_file`` tells probes.
 
         A node has joined when every contact that answers is in its cluster. It must also host the kinds of entities
-        that it has registered, and have their states. It stays ready if the others die.
+        that it has registered, and have their states. The maps that it has opened meanwhile must have caught up. It
+        stays ready if the others die.
         """
         return self._serves and not self._holds and self._service(JoiningService).ready and self._services.are_ready()
 

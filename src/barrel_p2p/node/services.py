@@ -123,7 +123,8 @@ async def assemble(
     add(ErlangChannels(kernel, membership))
     joining = add(JoiningService(kernel, overlay, membership, has_run=has_run))
     global_ = add(GlobalService(kernel, name_server, replication, membership, joining))
-    add(Maps(kernel.runtime, add(MapsService(kernel, replication, membership, joining))))
+    maps = add(MapsService(kernel, overlay, replication, membership, joining, is_ready))
+    add(Maps(kernel.runtime, maps))
     registry = add(RegistryService(kernel, overlay, replication, membership))
     add(Registry(kernel, registry, add(global_.api)))
     groups = add(GroupsService(kernel, replication, membership))
@@ -155,6 +156,7 @@ async def assemble(
         Step("the delivery of reminders", reminders.drain, 19),
         Step("published messages", pubsub.drain, 18),
         Step("running calls", withdrawal.drain, 13),
+        Step("the delivery of its maps", maps.drain, 12),
     ]
     if kernel.options.ready_file is not None:
         ready_file = add(ReadyFile(Path(kernel.options.ready_file), is_ready))

@@ -161,6 +161,11 @@ class Overlay(PeerDriver, PeerListener, NodeService):
         finally:
             self._joins.pop(joined, None)
 
+    def check_contacts(self) -> None:
+        """Raise NotConnected if all contacts refuse this node."""
+        if self._contacted and all(map(self._connections.refused_by, self._contacted)):
+            raise NotConnected(f"no contact lets this node in: {self._failures()}")
+
     def _failures(self) -> str:
         return "; ".join(map(self._connections.away, self._contacted)) or "no name in contact_nodes has an address"
 
@@ -199,8 +204,10 @@ class Overlay(PeerDriver, PeerListener, NodeService):
             self.tell(events.PeerLost(peer))
 
     def peer_unreachable(self, peer: Atom) -> None:
-        if all(map(self._connections.refused_by, self._contacted)):
-            self._settle(NotConnected(f"no contact lets this node in: {self._failures()}"), None)
+        try:
+            self.check_contacts()
+        except NotConnected as error:
+            self._settle(error, None)
         self.tell(events.ConnectFailed(peer))
 
     def received(self, channel: Channel, term: Any) -> None:

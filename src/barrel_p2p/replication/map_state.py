@@ -395,6 +395,10 @@ class MapState:
             if entry.live or with_tombstones or bucket in theirs
         )
 
+    def written_since(self, stamp: int) -> Iterator[Any]:
+        """Our values from ``stamp`` on, and all tombstones of that time, because those don't name their writers."""
+        return delta_parts([e for e in self.map.entries() if e.stamp >= stamp and e.node in (self.node, None)])
+
     def comparable(self) -> MapState:
         return self
 

@@ -42,8 +42,8 @@ class Pulls:
     """The pulls of one replica. ``emit`` takes its actions.
 
     Attributes:
-        is_complete: A peer with a complete copy has answered a pull, and no member has arrived since.
-        is_torn: A copy broke off, and since then no peer has answered a pull or had an equal copy.
+        is_complete: A peer with a complete copy has answered a pull, or the replica has caught up.
+        torn_by: The peer whose copy broke off, unless another one has sent its copy or had an equal one since.
         is_filling: The replica was nearly empty when the present series of pulls began.
     """
 
@@ -53,7 +53,7 @@ class Pulls:
         self._emit = emit
         self._queue: deque[_Pull] = deque()  # the first one is under way
         self.is_complete = False
-        self.is_torn = False
+        self.torn_by: Atom | None = None
         self.is_filling = False
 
     @property
@@ -98,7 +98,10 @@ class Pulls:
 
     def _end(self, outcome: Outcome, now: float) -> None:
         ended = self._queue.popleft()
-        self.is_torn = outcome == "failed" and (self.is_torn or ended.has_entries)
+        if outcome == "failed" and ended.has_entries:
+            self.torn_by = ended.peer
+        elif outcome != "failed" and (outcome != "absent" or ended.peer == self.torn_by):
+            self.torn_by = None
         if ended.ticket is not None:
             self._emit(Pulled(ended.ticket, outcome))
         if outcome == "complete":

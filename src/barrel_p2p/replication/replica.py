@@ -28,6 +28,11 @@ vector of a replica (``replication.version_vector``). It grows with the number o
 A new replica of a map first pulls the state from one neighbour (``pulls``). Tombstones travel only between replicas
 that need them (``MapState.shares_tombstones``), and in answer to a removed value.
 
+Entries that arrive by a round were not broadcast, so other replicas may lack them too. The replica therefore soon
+compares with its other peers. Rounds don't get past a node without the replica. So a map that only some nodes have
+open also has *partners* (``maps/holders.py``). A partner is dialled only if this copy has changed since both were
+equal.
+
 Departures from the Erlang library, beside the digests:
 
 - A write has one stamp, here and in the broadcast. Its echo therefore changes nothing.
@@ -64,7 +69,7 @@ from barrel_p2p.replication.digests import (
     write_held,
     write_numbers,
 )
-from barrel_p2p.replication.map_state import MapState
+from barrel_p2p.replication.map_state import Commit, MapState
 from barrel_p2p.replication.pulls import Pulls
 from barrel_p2p.replication.replica_events import (
     Action,
@@ -72,11 +77,13 @@ from barrel_p2p.replication.replica_events import (
     BroadcastReceived,
     CaughtUp,
     CopyAsked,
+    DeliveryAsked,
+    Dial,
     DirectReceived,
     Drained,
     Event,
-    MemberArrived,
     Notify,
+    PartnersChanged,
     PeerDown,
     PeerUp,
     Persist,
@@ -87,6 +94,7 @@ from barrel_p2p.replication.replica_events import (
 )
 from barrel_p2p.replication.send_queues import MAX_QUEUED, Message, SendQueues
 from barrel_p2p.replication.values_only import ValuesOnly
+from barrel_p2p.support.backoff import Backoff
 from barrel_p2p.support.machine import StartTimer, TableMachine, TimerFired
 from barrel_p2p.term.node_name import is_visitor
 from barrel_p2p.term.types import Atom
@@ -99,6 +107,9 @@ ROUND_S: Final = 10.0  # without an answer, until a round counts as lost; not me
 HELD_AT_ONCE: Final = MAX_QUEUED // 4  # unanswered ``held`` messages; their answers must fit into the queues
 ANTI_ENTROPY: Final = "anti_entropy"
 TIDY: Final = "tidy"
+SPREAD: Final = "spread"
+#: Until news from a round is passed on. With steady writes each round finds some, so the delay grows while that lasts.
+SPREAD_DELAY: Final = Backoff(0.25, ANTI_ENTROPY_S)
 
 
 class _Peer(Struct):
@@ -114,6 +125,7 @@ class _Round(Struct):
     number: int
     began: float  # or went on
     last: bool  # the question whether both are equal now
+    root: bytes = b""  # of our copy, as the digest said
     fresh: bool = True  # nothing came back yet
     widest: int = 0  # the part of ``MAX_COUNT`` buckets that one ``held`` covers, and so one ``wanted``
     unanswered: int = 0  # ``held`` messages without their ``wanted``, with those in ``unsent``
@@ -131,6 +143,12 @@ class Replica(TableMachine[Event, Action]):
         rng: The source of randomness.
         anti_entropy_s: Seconds between two rounds, give or take a quarter. 0 turns them off.
         tells_erlang: Whether Erlang nodes never ask for this state, so that they have to be told what they missed.
+        has_holders: Whether only some nodes may have this replica. It then never calls its copy complete.
+
+    Attributes:
+        partners: Each with the root at which its copy was last equal to ours.
+        merged: The holders whose copies this one has merged.
+        unconfirmed: The lowest stamp of the user's writes since this copy was last equal to another one.
     """
 
     def __init__(
@@ -141,6 +159,7 @@ class Replica(TableMachine[Event, Action]):
         rng: Random,
         anti_entropy_s: float = ANTI_ENTROPY_S,
         tells_erlang: bool = False,
+        has_holders: bool = False,
     ) -> None:
         super().__init__()
         self._name = name
@@ -156,7 +175,12 @@ class Replica(TableMachine[Event, Action]):
         self._map = ours if isinstance(ours, MapState) else None
         self._values = None if self._map is None else ValuesOnly(self._map)
         self._pulls = None if self._map is None else Pulls(self._map, rng, lambda action: self._out.append(action))
-        self._unsettled_at = inf  # the start, or the latest arrival of a member
+        self._has_holders = has_holders
+        self.partners: dict[Atom, bytes | None] = {}
+        self.merged: dict[Atom, None] = {}
+        self.unconfirmed: int | None = None
+        self._spread_at, self._spread_delay = -inf, 0.0
+        self._started_at = inf
         self._has_compared = False  # this copy has been equal to another one since then
         self.parts_merged = 0  # of copies
         self.refused: dict[str, int] = {}  # parts of messages, by reason
@@ -178,9 +202,14 @@ class Replica(TableMachine[Event, Action]):
         return self._pulls is not None and self._pulls.is_filling
 
     @property
-    def is_torn(self) -> bool:
-        """Whether this replica is known to have only a part of a copy."""
-        return self._pulls is not None and self._pulls.is_torn
+    def torn_by(self) -> Atom | None:
+        """The peer of whose copy this replica is known to have only a part."""
+        return None if self._pulls is None else self._pulls.torn_by
+
+    @property
+    def receivers(self) -> list[Atom]:
+        """The peers for which messages wait."""
+        return self._queues.peers
 
     @property
     def size(self) -> int | None:
@@ -200,6 +229,13 @@ class Replica(TableMachine[Event, Action]):
 
     def _write_asked(self, event: WriteAsked) -> None:
         self._follow_up(self._state.write(event.operation, self._wall_ms))
+        if type(event.operation) is Commit:
+            stamp = event.operation.entry.stamp
+            self.unconfirmed = min(self.unconfirmed or stamp, stamp)
+
+    def _delivery_asked(self, event: DeliveryAsked) -> None:
+        assert self._map is not None
+        self._send(event.peer, self._syncs(self._map.written_since(event.since)))
 
     def _broadcast_received(self, event: BroadcastReceived) -> None:
         payload = event.payload
@@ -239,7 +275,7 @@ class Replica(TableMachine[Event, Action]):
     # --- neighbours and timers ----------------------------------------------------------------------------------------
 
     def _started(self, event: Started) -> None:
-        self._unsettled_at = self._now
+        self._started_at = self._now
         self._out.append(StartTimer(TIDY, self._now + TIDY_S, relaxed=True))
         self._start_anti_entropy()
 
@@ -257,13 +293,43 @@ class Replica(TableMachine[Event, Action]):
             done = len(applied.forgotten) < FORGOTTEN_AT_ONCE
             self._out.append(StartTimer(TIDY, self._now + (TIDY_S if done else TIDY_AGAIN_S), relaxed=done))
             return
+        if event.timer == SPREAD:
+            if any(self._peers[peer].has_replica and self._is_comparing(peer) for peer in self._peers):
+                self._spread_soon()  # those rounds may have missed the news
+            for peer in self._peers:
+                self._compare(peer)
+            return self._compare_with_partners()
         self._start_anti_entropy()
+        self._compare_with_partners()
         if self._peers:
             peer = self._rng.choice(list(self._peers))
             if not self._compare(peer):
                 self._request_sync(peer)
                 if self._tells_erlang and not self._peers[peer].python:
                     self._send_whole(peer)
+
+    def _spread_soon(self) -> None:
+        if self._now >= self._spread_at:
+            goes_on = self._now < self._spread_at + self._spread_delay
+            self._spread_delay = SPREAD_DELAY.after(self._spread_delay if goes_on else 0.0)
+            self._spread_at = self._now + self._spread_delay
+            self._out.append(StartTimer(SPREAD, self._spread_at))
+
+    def _partners_changed(self, event: PartnersChanged) -> None:
+        before, self.partners = self.partners, {peer: self.partners.get(peer) for peer in event.partners}
+        if self.partners.keys() - before.keys():
+            self._compare_with_partners()
+
+    def _compare_with_partners(self) -> None:
+        for peer, root in self.partners.items():
+            assert self._map is not None
+            # Two empty copies need no connection. If only ours is empty, the partner dials.
+            if root == self._map.root() or (root is None and not self._map.size()):
+                continue
+            if peer in self._peers:
+                self._compare(peer)
+            else:
+                self._out.append(Dial(peer))
 
     def _peer_up(self, event: PeerUp) -> None:
         peer = event.peer
@@ -298,37 +364,38 @@ class Replica(TableMachine[Event, Action]):
         assert self._pulls is not None
         self._pulls.is_complete = True
 
-    def _member_arrived(self, event: MemberArrived) -> None:
-        assert self._pulls is not None
-        self._pulls.is_complete = self._has_compared = False
-        self._unsettled_at = self._now
-
     @property
     def _is_settled(self) -> bool:
         """A member that has compared its copy for a while has had what the cluster has.
 
         Rounds don't get past a member without this replica, so there may be other entries behind such a neighbour.
         """
-        if is_visitor(self._name) or not self._has_compared or self._now - self._unsettled_at < ANTI_ENTROPY_S:
+        if is_visitor(self._name) or not self._has_compared or self._now - self._started_at < ANTI_ENTROPY_S:
             return False
         return all(known.has_replica or is_visitor(peer) for peer, known in self._peers.items())
 
-    def _pull(self, peer: Atom, number: Any, data: Any) -> None:
+    def _pull(self, peer: Atom, number: Any, data: Any, knows_holders: bool) -> None:
         theirs = read_sparse(data)
         if theirs is None:
             self._refuse("bad_digest")
         else:
-            self._send(peer, self._answer_to_pull(peer, number, theirs))
+            self._send(peer, self._answer_to_pull(peer, number, theirs, knows_holders))
 
-    def _answer_to_pull(self, peer: Atom, number: Any, theirs: dict[int, int]) -> Iterator[Message]:
-        outcome = "absent"
+    def _answer_to_pull(
+        self, peer: Atom, number: Any, theirs: dict[int, int], knows_holders: bool
+    ) -> Iterator[Message]:
+        outcome: Any = Atom("absent")
         if self._map is not None and self._pulls is not None:
-            outcome = "complete" if self._pulls.is_complete or self._is_settled else "partial"
+            if self._has_holders:
+                outcome = list(self.merged) if knows_holders else Atom("partial")
+            else:
+                outcome = Atom("complete" if self._pulls.is_complete or self._is_settled else "partial")
             yield from self._syncs(self._map.differences(theirs, peer))
-        yield (Atom("pulled"), self._name, number, Atom(outcome))
+        yield (Atom("pulled"), self._name, number, outcome)
 
     def _pulled(self, peer: Atom, number: Any, outcome: Any) -> None:
-        if self._pulls is not None and outcome in ("complete", "partial", "absent"):
+        are_nodes = type(outcome) is list and all(type(node) is Atom for node in outcome)
+        if self._pulls is not None and (are_nodes or outcome in ("complete", "partial", "absent")):
             self._pulls.answered(peer, number, outcome, self._now)
 
     # --- messages -----------------------------------------------------------------------------------------------------
@@ -344,7 +411,7 @@ class Replica(TableMachine[Event, Action]):
         elif kind == ("request_sync", 2):
             self._send_whole(peer)
         elif kind == ("pull", 4):
-            self._pull(peer, *message[2:])
+            self._pull(peer, message[2], message[3], event.knows_holders)
         elif kind == ("pulled", 4):
             self._pulled(peer, *message[2:])
         elif ours is not None:
@@ -365,6 +432,8 @@ class Replica(TableMachine[Event, Action]):
             self._rounds[peer].began = self._now
         if self._pulls is not None:
             self._pulls.heard(peer, self._now)
+            if applied.merged:
+                self._spread_soon()
         self.parts_merged += 1
         self._out += [SendTo(peer, message) for message in self._syncs(iter(applied.corrections))]
         self._follow_up(applied)
@@ -377,30 +446,36 @@ class Replica(TableMachine[Event, Action]):
             # Both began at once, and one round is enough for both: ours goes on. Or the peer opened its replica after
             # our digest had come. So the digest is sent again, and either of the two may be answered.
             self._send(peer, self._digest_when_sent(peer, mine, vector is not None))
-        elif root != ours.root():
+            return
+        if mine is not None and mine.fresh:
+            del self._rounds[peer]  # the peer's round replaces ours, which gets no answer
+        if root != ours.root():
             self._answer(peer, "buckets", number, write_numbers(ours.sums(bucket_count(ours.size()))))
         elif vector is None:
-            self._found_equal()
+            self._found_equal(peer, root, ours)
             self._answer(peer, "agreed", number, None)
         else:
+            self._found_equal(peer, root, ours)
             self._answer(peer, "agreed", number, self._vector_for(peer, ours))
             self._merge_vector(peer, ours, vector)
 
-    def _found_equal(self) -> None:
+    def _found_equal(self, peer: Atom, root: bytes, ours: Comparable) -> None:
+        if peer in self.partners:
+            self.partners[peer] = root
+        if self.unconfirmed is not None and root == ours.root() and not is_visitor(peer):
+            self.unconfirmed = None
         self._has_compared = True
         if self._pulls is not None:
-            self._pulls.is_torn = False
+            self._pulls.torn_by = None
 
     def _merge_vector(self, peer: Atom, ours: Comparable, vector: Any) -> None:
         ours.believe(vector, self._wall_ms)
-        self._found_equal()
         if peer in self._peers:
             self._peers[peer].vector_merged = self._now
 
     def _agreed(self, peer: Atom, ours: Comparable, number: Any, vector: Any) -> None:
         if self._round(peer, number) is not None:
-            del self._rounds[peer]
-            self._found_equal()
+            self._found_equal(peer, self._rounds.pop(peer).root, ours)
             if vector is not None:
                 self._follow_up(ours.heed(vector, self._wall_ms))
                 self._merge_vector(peer, ours, vector)
@@ -492,10 +567,12 @@ class Replica(TableMachine[Event, Action]):
         """Begin a round unless one is under way. False: there are no digests to compare."""
         if not self._peers[peer].python or self._state.comparable() is None:
             return False
-        mine = self._rounds.get(peer)
-        if not self.is_filling and (mine is None or self._now - mine.began >= ROUND_S):
+        if not self.is_filling and not self._is_comparing(peer):
             self._begin(peer, last=False)
         return True
+
+    def _is_comparing(self, peer: Atom) -> bool:
+        return peer in self._rounds and self._now - self._rounds[peer].began < ROUND_S
 
     def _ask_again(self, peer: Atom, mine: _Round) -> None:
         """Ask whether both are equal now. This is done once, since writes may go on for ever."""
@@ -515,7 +592,7 @@ class Replica(TableMachine[Event, Action]):
         """The digest of the moment when it is sent, which comes after all that waits before it."""
         ours = self._state.comparable()
         assert ours is not None
-        mine.began = self._now
+        mine.began, mine.root = self._now, mine.root or ours.root()  # the answer may be to an earlier digest
         vector = self._vector_for(peer, ours) if with_vector else None
         yield (Atom("digest"), self._name, mine.number, ours.root(), vector)
 
@@ -571,7 +648,8 @@ class Replica(TableMachine[Event, Action]):
         PullAsked: _pull_asked,
         CopyAsked: _copy_asked,
         CaughtUp: _caught_up,
-        MemberArrived: _member_arrived,
+        PartnersChanged: _partners_changed,
+        DeliveryAsked: _delivery_asked,
         TimerFired: _timer_fired,
     }
     _of_rounds: ClassVar[dict[Any, Callable[..., None]]] = {

@@ -11,7 +11,8 @@ from barrel_p2p.support.machine import StartTimer, TimerFired
 from barrel_p2p.term.types import Atom
 
 #: How a pull has ended. The peer has a complete copy, may lack entries itself, has no such replica, or didn't answer.
-Outcome = Literal["complete", "partial", "absent", "failed"]
+#: A replica of a map answers instead with the nodes whose copies it has merged.
+Outcome = Literal["complete", "partial", "absent", "failed"] | list[Atom]
 
 # --- events -----------------------------------------------------------------------------------------------------------
 
@@ -37,10 +38,11 @@ class DirectReceived(Struct, frozen=True):
 
     peer: Atom
     message: Any
+    knows_holders: bool = False
 
 
 class PeerUp(Struct, frozen=True):
-    """``peer`` is a neighbour now. Only a Python node knows digests, and answers pulls."""
+    """``peer`` is a neighbour now, or a connected partner. Only a Python node knows digests and pulls."""
 
     peer: Atom
     python: bool
@@ -76,13 +78,22 @@ class CaughtUp(Struct, frozen=True):
     """This replica has merged the copies of all members."""
 
 
-class MemberArrived(Struct, frozen=True):
-    """A member is new, or back. It may have entries that this replica and its neighbours lack."""
+class PartnersChanged(Struct, frozen=True):
+    """These nodes link this replica with the copies that its neighbours may not lead to."""
+
+    partners: Sequence[Atom]
+
+
+class DeliveryAsked(Struct, frozen=True):
+    """The node stops, and ``peer`` is to get its writes from the stamp ``since`` on."""
+
+    peer: Atom
+    since: int
 
 
 Event = (
     Started | WriteAsked | BroadcastReceived | DirectReceived | PeerUp | PeerDown | Drained | PullAsked | CopyAsked
-    | CaughtUp | MemberArrived | TimerFired
+    | CaughtUp | PartnersChanged | DeliveryAsked | TimerFired
 )  # fmt: skip
 
 # --- actions ----------------------------------------------------------------------------------------------------------
@@ -134,4 +145,10 @@ class Pulled(Struct, frozen=True):
     outcome: Outcome
 
 
-Action = Persist | Broadcast | SendTo | AwaitDrain | Notify | Pull | Pulled | StartTimer
+class Dial(Struct, frozen=True):
+    """Connect to a partner, and report ``PeerUp``."""
+
+    peer: Atom
+
+
+Action = Dial | Persist | Broadcast | SendTo | AwaitDrain | Notify | Pull | Pulled | StartTimer

@@ -37,6 +37,10 @@ class SendQueues:
         self._peers: dict[Atom, _Peer] = {}
         self._refuse = refuse
 
+    @property
+    def peers(self) -> list[Atom]:
+        return list(self._peers)
+
     def send(self, peer: Atom, messages: Iterator[Message], *, copy: bool = False) -> list[Action]:
         """Queue messages. ``copy``: they hold the whole state, which is queued once at a time."""
         state = self._peers.get(peer) or _Peer()

@@ -72,6 +72,7 @@ class Replication(PeerListener, NodeService):
         slices: Slices | None = None,
         anti_entropy_s: float = ANTI_ENTROPY_S,
         tells_erlang: bool = False,
+        has_holders: bool = False,
     ) -> ReplicaDriver:
         """Replicate ``state`` with the replicas of the same name on other nodes.
 
@@ -81,11 +82,16 @@ class Replication(PeerListener, NodeService):
             persist: Brings parts of the state up to date on disk. It gets their keys, before any node is told.
             slices: Cuts a delta into smaller ones, each of which merges quickly. It returns None for a short one.
                 Without it, each delta is merged whole.
-            anti_entropy_s, tells_erlang: See ``Replica``.
+            anti_entropy_s, tells_erlang, has_holders: See ``Replica``.
         """
         assert name not in self._replicas, name
         machine = Replica(
-            self._context.name, state, rng=self._context.rng, anti_entropy_s=anti_entropy_s, tells_erlang=tells_erlang
+            self._context.name,
+            state,
+            rng=self._context.rng,
+            anti_entropy_s=anti_entropy_s,
+            tells_erlang=tells_erlang,
+            has_holders=has_holders,
         )
         replica = ReplicaDriver(machine, self._context, self._broadcasts, name, notify, persist, slices)
         self._replicas[name] = replica
@@ -155,6 +161,11 @@ class Replication(PeerListener, NodeService):
         channel = self._context.channel(peer)
         return events.PeerUp(peer, python, channel is not None and channel.understands(Feature.COPIES))
 
+    def peer_up(self, channel: Channel) -> None:
+        for replica in list(self._replicas.values()):
+            if channel.name in replica.machine.partners:
+                replica.tell(self._peer_up(channel.name, channel.is_python))
+
     def peer_down(self, channel: Channel, reason: DownReason, *, lost: bool) -> None:
         for replica in list(self._replicas.values()):
             replica.channel_lost(channel.name)
@@ -166,7 +177,9 @@ class Replication(PeerListener, NodeService):
             case ("marked", Atom() as name) if name in self._replicas:
                 self._replicas[name].marked(channel.name)
             case ("pull", Atom() as name, int() as number, sums) if name in self._replicas:
-                self._replicas[name].received(channel, (REPLICA, (Atom("pull"), channel.name, number, sums)))
+                pull = (Atom("pull"), channel.name, number, sums)
+                knows_holders = channel.understands(Feature.HOLDERS)
+                self._replicas[name].tell(events.DirectReceived(channel.name, pull, knows_holders))
             case ("pull", Atom() as name, int() as number, _):
                 answer = (Atom("pulled"), self._context.name, number, Atom("absent"))
                 self._context.send(channel.name, name, (REPLICA, answer))
@@ -305,6 +318,10 @@ class ReplicaDriver(PeerDriver):
                 self._await_drain(peer)
             case events.Notify(changes):
                 self._notify(changes)
+            case events.Dial(peer) if self._context.channel(peer) is None:
+                self._context.dial(peer, COPIES)
+            case events.Dial(peer):
+                self.tell(events.PeerUp(peer, python=True, answers_pulls=True))
             case events.Pull(peer, number, sums):
                 self._context.send(peer, COPIES, (Atom("pull"), self._name, number, sums))
             case events.Pulled(ticket, outcome) if not ticket.done():

@@ -139,8 +139,10 @@ def test_no_worker_outlives_a_killed_node(tmp_path: Path) -> None:
     (tmp_path / "program.py").write_text(PROGRAM + 'if __name__ == "__main__":\n    asyncio.run(main())')
     file = tmp_path / "pid"
     with subprocess.Popen([sys.executable, "program.py", "for ever"], cwd=tmp_path, env=ENVIRON) as program:
-        block_until(lambda: file.exists() and file.read_text() != "")
-        program.kill()
+        try:
+            block_until(lambda: file.exists() and file.read_text() != "")
+        finally:
+            program.kill()
         block_until(lambda: not is_alive(int(file.read_text())))
 
 

@@ -174,7 +174,8 @@ def test_messages_of_an_erlang_node_are_understood() -> None:
     one = replica(A, state)
     _, sync = decode(bytes.fromhex(VECTORS["replica_sync"][1]["hex"]))
     _, request = decode(bytes.fromhex(VECTORS["replica_sync"][2]["hex"]))
-    persist, notify = told(one, DirectReceived(C, sync))
+    spread, persist, notify = told(one, DirectReceived(C, sync))
+    assert spread.timer == "spread"
     assert isinstance(persist, Persist)
     assert isinstance(notify, Notify) and state.map.get(Atom("key1")) == b"value1"
     [answer] = told(one, DirectReceived(C, request))

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Final
 
 from barrel_p2p.distribution.channel import Channel
@@ -60,6 +60,7 @@ class JoiningService(Driver, PeerListener, NodeService):
         self._overlay = overlay
         self._membership = membership
         self.redials = Redials(kernel, overlay, membership)
+        self.on_ready: list[Callable[[], None]] = []
         self._file = MembersFile(kernel.disk)
         self._former = self._file.load() if is_seed(kernel.name, contacts) else ()
         is_upgraded = is_seed(kernel.name, contacts) and self._file.is_missing and has_run
@@ -175,6 +176,8 @@ class JoiningService(Driver, PeerListener, NodeService):
                 self._became_ready.set()
                 if dead:
                     log.warning("%s is ready alone, because nobody listens at %s", self._kernel.name, ", ".join(dead))
+                for watcher in self.on_ready:
+                    watcher()
 
     def _pins(self) -> tuple[str, ...]:
         """The nodes with a pin that can be members. There are no pins over TCP."""

@@ -1,0 +1,122 @@
+"""Which nodes have a map open. With this table, the copies of a map find each other without asking every member.
+
+It is an ``OwnedMap`` on all nodes, with two kinds of entries::
+
+    {Map, Node} => Creation                 the node has this map open
+    {0, Node}   => {Creation, Count}        the node has Count maps open
+
+The count tells a member without the map from a member of which we don't know: its entries are still under way, or it
+runs Erlang or 0.3.0.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
+from typing import Any, Final
+
+from barrel_p2p.distribution.announcement import Feature
+from barrel_p2p.distribution.context import ServiceContext
+from barrel_p2p.membership.owned_map import EntryChanged, OwnedMap
+from barrel_p2p.membership.service import Membership
+from barrel_p2p.replication.crdt import Applied
+from barrel_p2p.replication.map_state import MapFull, MapState, Put, Remove
+from barrel_p2p.replication.service import Replication
+from barrel_p2p.replication.wire import delta_slices
+from barrel_p2p.term.keys import key_hash
+from barrel_p2p.term.node_name import is_visitor
+from barrel_p2p.term.types import Atom
+
+HOLDERS: Final = Atom(Feature.HOLDERS.value)  # the replicated instance
+COUNT: Final = 0
+
+
+class Holders:
+    """The table as one node knows it. ``notify`` hears of each entry that comes or goes."""
+
+    def __init__(
+        self,
+        context: ServiceContext,
+        replication: Replication,
+        membership: Membership,
+        notify: Callable[[Sequence[EntryChanged]], None],
+    ) -> None:
+        self._context = context
+        self._table = membership.table
+        self._entries = OwnedMap(
+            context.name,
+            context.wall_ms(),
+            is_name=lambda name: type(name) in (Atom, int),
+            is_valid=lambda value, *_: all(type(n) is int for n in (value if type(value) is tuple else [value])),
+            alive=self._table.alive,
+            clock=replication.clock,
+            share=context.options.max_share_bytes,
+        )
+        self._replica = replication.open(HOLDERS, _State(self._entries), notify=notify, slices=delta_slices)
+        self._count = 0
+        membership.watch(self._replica.write)
+
+    def add(self, name: Atom) -> None:
+        self._replica.write(Put(name, self._context.creation))
+        self.count(+1)
+
+    def remove(self, name: Atom) -> None:
+        self._replica.write(Remove(name))
+        self.count(-1)
+
+    def count(self, change: int) -> None:
+        """Publish how many maps this member has open."""
+        self._count += change
+        if not is_visitor(self._context.name):
+            self._replica.write(Put(COUNT, (self._context.creation, self._count)))
+
+    def of(self, name: Atom) -> list[Atom]:
+        """The other living nodes that are known to have a map open."""
+        return [entry.key[1] for entry in self._entries.shown(name) if entry.node != self._context.name]
+
+    def lost(self, name: Atom) -> list[Atom]:
+        """The members that had a map open when they died or were cut off."""
+        dead = [node for node in self._entries.hidden_nodes() if name in self._entries.of_node(node)]
+        return [node for node in dead if not is_visitor(node) and not self._table.has_stopped(node)]
+
+    def is_unknown(self, node: Atom) -> bool:
+        """Whether a node may have other maps than the table says."""
+        entry = self._entries.state.map.entry((COUNT, node))
+        return entry is None or entry.value != (self._table.creation(node), len(self._entries.of_node(node)) - 1)
+
+
+class _State:
+    """The table as a ``Replicated``."""
+
+    def __init__(self, entries: OwnedMap) -> None:
+        self._entries = entries
+        self.merge, self.merge_custom, self.tidy = entries.merge, entries.state.merge_custom, entries.tidy
+
+    def write(self, operation: Any, wall_ms: int) -> Applied:
+        match operation:
+            case Put(name, value):
+                with suppress(MapFull):  # the count then doesn't fit, so other nodes ask this one
+                    return self._entries.put(name, value, wall_ms)
+                return Applied()
+            case Remove(name):
+                return self._entries.remove([name], wall_ms)
+        return self._entries.apply(operation, wall_ms)
+
+    def snapshot(self, wall_ms: int, *, python: bool) -> Iterator[Any]:
+        return self._entries.snapshot(wall_ms, python=True) if python else iter(())
+
+    def comparable(self) -> MapState:
+        return self._entries.state
+
+
+def partners(node: Atom, others: Sequence[Atom]) -> list[Atom]:
+    """The parent and the children of a node in a tree of all holders.
+
+    The tree is a treap (Seidel and Aragon, "Randomized Search Trees", 1996): sorted by name, with the lowest hash on
+    top. All nodes compute the same tree, its depth is logarithmic, and a new holder changes only a few of its edges.
+    """
+    parent: list[Atom] = []
+    below = sorted([node, *others], key=key_hash)
+    while (top := below.pop(0)) != node:
+        parent, below = [top], [other for other in below if (other < top) == (node < top)]
+    return parent + [other for other in below if other < node][:1] + [other for other in below if other > node][:1]
