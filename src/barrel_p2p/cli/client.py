@@ -18,6 +18,7 @@ from barrel_p2p.cli.arguments import Parser, given
 from barrel_p2p.cli.exits import Usage
 from barrel_p2p.cli.identity import alive_name, own_host, seat
 from barrel_p2p.distribution.connect.establish import LAST_WORDS_SECONDS
+from barrel_p2p.membership.service import Membership
 from barrel_p2p.net.discovery.dns import ServiceRecords
 from barrel_p2p.net.discovery.lookup import Answer, Discovery
 from barrel_p2p.node.config import Given, check_options
@@ -155,6 +156,7 @@ async def client(arguments: argparse.Namespace, *, joins: bool = False) -> Async
         over_tcp = options.over_tcp
         name = arguments.own_name or f"{alive}@{await own_host(host_of(target), short=over_tcp)}"
         async with Node(name, **_node_options(found, options, data_dir, joins=joins)) as node:
+            node._service(Membership).mark_as_command()
             yield Client(node, target, options, given_dir)
 
 

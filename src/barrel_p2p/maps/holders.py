@@ -77,7 +77,7 @@ class Holders:
     def lost(self, name: Atom) -> list[Atom]:
         """The members that had a map open when they died or were cut off."""
         dead = [node for node in self._entries.hidden_nodes() if name in self._entries.of_node(node)]
-        return [node for node in dead if not is_visitor(node) and not self._table.has_stopped(node)]
+        return [node for node in dead if not self._table.is_client(node) and not self._table.has_stopped(node)]
 
     def is_unknown(self, node: Atom) -> bool:
         """Whether a node may have other maps than the table says."""

@@ -73,8 +73,8 @@ class Syncing:
         may have overtaken the news that they have opened the map.
         """
         holders = self._holders.of(name)
-        known = [node for node in holders if not is_visitor(node)] or holders
-        near = [node for node in self._overlay.active if not is_visitor(node) or not holders]
+        known = [node for node in holders if not self._table.is_client(node)] or holders
+        near = [node for node in self._overlay.active if not self._table.is_client(node) or not holders]
         unsure = [node for node in self._table.members() if self._is_near(node) or self._holders.is_unknown(node)]
         return [node for node in dict.fromkeys([*known, *near, *unsure]) if node != self._kernel.name]
 
@@ -176,7 +176,9 @@ class Syncing:
         with suppress(TimeoutError):
             async with self._kernel.timeout(STOP_PATIENCE_S):
                 await self._replication.filled(HOLDERS)
-        holders = sorted(self._holders.of(name), key=lambda node: (is_visitor(node), not self._is_near(node)))
+        holders = sorted(
+            self._holders.of(name), key=lambda node: (self._table.is_client(node), not self._is_near(node))
+        )
         unknown = [node for node in self._overlay.active if self._holders.is_unknown(node)]
         was_taken = False
         for peer in dict.fromkeys([*holders, *unknown]):

@@ -49,6 +49,9 @@ MAX_LEASE_MS: Final = 3_600_000  # an hour; longer leases count as this
 MAX_AHEAD_MS: Final = 86_400_000  # a day: a number beyond that by our wall clock is no time
 REMEMBER_MS: Final = 300_000  # as long as the broadcast keeps messages (``PlumtreeConfig``)
 REMEMBER_CLIENT_MS: Final = 30_000  # three default leases
+#: A creation has 32 bits. This bit above them marks the heartbeats of a ``barrel`` command whose name doesn't show
+#: what it is. The mark arrives with the lease, so the command never owns a key. 0.3.0 passes the mark on unchanged.
+COMMAND: Final = 1 << 32
 
 Heartbeat = tuple[int, int, int]
 """The number, the milliseconds that are left of the lease, and the creation."""
@@ -144,7 +147,13 @@ class NodeLeases(LeaseTable):
     def creation(self, node: Atom) -> int | None:
         """The creation of a node, alive or dead, as its last heartbeat has it."""
         lease = self._leases.get(node)
-        return None if lease is None else lease.creation
+        return None if lease is None else lease.creation & ~COMMAND
+
+    def is_command(self, node: Atom) -> bool:
+        return node in self._leases and bool(self._leases[node].creation & COMMAND)
+
+    def mark_as_command(self) -> None:
+        self._own.creation |= COMMAND
 
     def heartbeat(self, node: Atom) -> int:
         """The number of the newest heartbeat of a node, or 0."""

@@ -88,6 +88,11 @@ class Membership(PeerListener, NodeService):
         self._timers = Timers(context)
         self._each("tick", self._tick_s, self._tick)
 
+    def mark_as_command(self) -> None:
+        """Keep this node from becoming a member, whatever its name is. Call it before the node joins."""
+        if not is_visitor(self._context.name):
+            self._node_leases.mark_as_command()
+
     def watch(self, watcher: Watcher) -> None:
         """Call ``watcher`` for each node whose lease begins or ends from now on."""
         self._watchers.append(watcher)
@@ -235,7 +240,7 @@ class Membership(PeerListener, NodeService):
         """The nodes that Erlang nodes may choose as owners of partitions. Only their neighbours tell them."""
         if not self._replication.mixed:
             return []
-        return [node for node in self._node_leases.nodes() if not is_visitor(node)]
+        return [node for node in self._node_leases.nodes() if not self.table.is_client(node)]
 
     def _since_tick_ms(self) -> int:
         return self.table.since_tick_ms(self._context.now())

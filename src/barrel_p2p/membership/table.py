@@ -75,7 +75,11 @@ class MembershipTable:
 
     def members(self) -> list[Atom]:
         """All living nodes but clients, sorted."""
-        return [node for node in self.nodes() if not is_visitor(node)]
+        return [node for node in self.nodes() if not self.is_client(node)]
+
+    def is_client(self, node: Atom) -> bool:
+        """Whether a node is a client or a ``barrel`` command, by its name or by its lease."""
+        return is_visitor(node) or self._node_leases.is_command(node)
 
     @property
     def count(self) -> int:

@@ -2,15 +2,20 @@
 
 from __future__ import annotations
 
+import asyncio
+import os
 import subprocess
 import sys
 from collections.abc import Iterator
 
 import pytest
 
+from barrel_p2p.membership.service import Membership
 from harness.cli.shell import BARREL, Shell
 from harness.cli.terminal import Terminal
+from harness.cluster import COOKIE
 from harness.paths import ROOT
+from harness.waiting import until
 
 BOB = "bob@127.0.0.1"
 WITHOUT_IPYTHON = [
@@ -76,3 +81,22 @@ def test_a_program_from_a_pipe(shell: Shell) -> None:
     assert run('for n in (1, 2):\n    print(await call(("visits", target), "pipe"))\n') == (0, "1\n2\n")
     status, text = run("1 / 0")
     assert status == 1 and text.startswith('Traceback (most recent call last):\n  File "<stdin>", line 1')
+
+
+async def test_a_shell_with_a_name_is_no_member_and_owns_no_keys(cluster, tmp_path) -> None:
+    nodes = await cluster.neighbours("alice", "carol")
+
+    async def view():
+        await until(lambda: all(node._service(Membership).table.alive("ops@127.0.0.1") for node in nodes))
+        return [name for node in nodes for name in (*node.members(), *map(node.placement.place, range(100)))]
+
+    nodes[0].export(view, module="shop")
+    program = """names = await node.rpc(target, "shop", "view", [], timeout=30)
+print(*sorted({*names, *node.members(), *map(node.placement.place, range(100))}))
+"""
+    command = [*BARREL, "shell", nodes[0].name, "--as", "ops@127.0.0.1", "--discovery-dir", tmp_path / "discovery"]
+    variables = os.environ | {"BARREL_COOKIE": COOKIE, "XDG_DATA_HOME": str(tmp_path)}
+    done = await asyncio.to_thread(
+        subprocess.run, command, input=program, env=variables, capture_output=True, text=True
+    )
+    assert done.stdout == "alice@127.0.0.1 carol@127.0.0.1\n", done.stderr

@@ -211,7 +211,8 @@ class VotesDriver(PeerDriver):
         return self.machine.fence(name, self._context.now())
 
     def _voters(self, name: Any) -> list[Atom]:
-        nodes = self._membership.table.python_nodes()
+        table = self._membership.table
+        nodes = [node for node in table.python_nodes() if not table.is_client(node)]
         return rendezvous.owners(nodes, rendezvous.partition(name), len(nodes))
 
     def received(self, channel: Channel, term: Any) -> None:

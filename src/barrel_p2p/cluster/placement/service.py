@@ -27,6 +27,7 @@ class PlacementService(NodeService):
         name = self._name = runtime.name
         # A client owns keys only as long as it knows no member.
         self._ring = rendezvous.Ring(name, lambda: membership.table.members() or [name])
+        self._table = membership.table
         self._subscribers = Subscribers()
         self.api = Placement(runtime, self._ring, self._subscribers)
         self._watchers: list[Watcher] = []
@@ -43,9 +44,9 @@ class PlacementService(NodeService):
         before = ring.owners.copy()
         if isinstance(what, NodeDead):
             ring.remove(what.node)
-        else:
+        elif not self._table.is_client(what.node):
             ring.add(what.node)
-            if is_visitor(self._name):
+            if self._table.is_client(self._name):
                 ring.remove(self._name)
         moved = [part for part in range(rendezvous.RING_SIZE) if ring.owners[part] != before[part]]
         for kind, owners in ((ACQUIRED, ring.owners), (RELEASED, before)):
