@@ -54,6 +54,8 @@ class List(GenServer):
 
     async def handle_call(self, item: int | None, from_: Any) -> list[int]:
         if item is None:
+            # A save that a kill has interrupted may take effect until a later save returns, also between two reads.
+            await self.save((self.items, self.padding))
             return self.items
         self.items.append(item)
         began = time.monotonic()
@@ -88,6 +90,7 @@ if HAS_JOURNALS:
 
         @method
         async def read(self) -> tuple[list[int], set[int]]:
+            await self.save((self.items, self.waiting, self.cancelled))  # as for a list
             return self.items, self.waiting
 
         async def handle_reminder(self, name: str, item: int) -> None:
