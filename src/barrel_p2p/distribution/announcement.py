@@ -33,6 +33,7 @@ class Feature(StrEnum):
     ENTITIES = "barrel_p2p_entities"
     FOUNDING = "barrel_p2p_founding"
     GLOBAL_NAMES = "barrel_p2p_global"
+    GLOBAL_TABLE = "barrel_p2p_global_replica"
     GROUPS = "barrel_p2p_groups"
     HEARTBEATS = "barrel_p2p_news"
     HOLDERS = "barrel_p2p_holders"

@@ -6,21 +6,20 @@ It is an ``OwnedMap`` on all nodes, with two kinds of entries::
     {0, Node}   => {Creation, Count}        the node has Count maps open
 
 The count tells a member without the map from a member of which we don't know: its entries are still under way, or it
-runs Erlang or 0.3.0.
+runs Erlang or 0.3.0. A member publishes its count when it first sees an entry, so a cluster without maps pays nothing.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
-from typing import Any, Final
+from typing import Final
 
 from barrel_p2p.distribution.announcement import Feature
 from barrel_p2p.distribution.context import ServiceContext
-from barrel_p2p.membership.owned_map import EntryChanged, OwnedMap
+from barrel_p2p.membership.owned_map import EntryChanged, OwnedMap, PythonTable
 from barrel_p2p.membership.service import Membership
-from barrel_p2p.replication.crdt import Applied
-from barrel_p2p.replication.map_state import MapFull, MapState, Put, Remove
+from barrel_p2p.replication.map_state import MapFull, Put, Remove
 from barrel_p2p.replication.service import Replication
 from barrel_p2p.replication.wire import delta_slices
 from barrel_p2p.term.keys import key_hash
@@ -52,23 +51,33 @@ class Holders:
             clock=replication.clock,
             share=context.options.max_share_bytes,
         )
-        self._replica = replication.open(HOLDERS, _State(self._entries), notify=notify, slices=delta_slices)
+        self._replica = replication.open(HOLDERS, PythonTable(self._entries), notify=self._changed, slices=delta_slices)
+        self._notify = notify
         self._count = 0
+        self._is_in_use = False
         membership.watch(self._replica.write)
 
     def add(self, name: Atom) -> None:
-        self._replica.write(Put(name, self._context.creation))
-        self.count(+1)
+        self._count += 1
+        with suppress(MapFull):  # the count then doesn't fit, so other nodes ask this one
+            self._replica.write(Put(name, self._context.creation))
+        self._publish_count()
 
     def remove(self, name: Atom) -> None:
+        self._count -= 1
         self._replica.write(Remove(name))
-        self.count(-1)
+        self._publish_count()
 
-    def count(self, change: int) -> None:
-        """Publish how many maps this member has open."""
-        self._count += change
+    def _publish_count(self) -> None:
         if not is_visitor(self._context.name):
-            self._replica.write(Put(COUNT, (self._context.creation, self._count)))
+            with suppress(MapFull):
+                self._replica.write(Put(COUNT, (self._context.creation, self._count)))
+
+    def _changed(self, changes: Sequence[EntryChanged]) -> None:
+        if not self._is_in_use:
+            self._is_in_use = True
+            self._context.call_soon(self._publish_count)
+        self._notify(changes)
 
     def of(self, name: Atom) -> list[Atom]:
         """The other living nodes that are known to have a map open."""
@@ -83,30 +92,6 @@ class Holders:
         """Whether a node may have other maps than the table says."""
         entry = self._entries.state.map.entry((COUNT, node))
         return entry is None or entry.value != (self._table.creation(node), len(self._entries.of_node(node)) - 1)
-
-
-class _State:
-    """The table as a ``Replicated``."""
-
-    def __init__(self, entries: OwnedMap) -> None:
-        self._entries = entries
-        self.merge, self.merge_custom, self.tidy = entries.merge, entries.state.merge_custom, entries.tidy
-
-    def write(self, operation: Any, wall_ms: int) -> Applied:
-        match operation:
-            case Put(name, value):
-                with suppress(MapFull):  # the count then doesn't fit, so other nodes ask this one
-                    return self._entries.put(name, value, wall_ms)
-                return Applied()
-            case Remove(name):
-                return self._entries.remove([name], wall_ms)
-        return self._entries.apply(operation, wall_ms)
-
-    def snapshot(self, wall_ms: int, *, python: bool) -> Iterator[Any]:
-        return self._entries.snapshot(wall_ms, python=True) if python else iter(())
-
-    def comparable(self) -> MapState:
-        return self._entries.state
 
 
 def partners(node: Atom, others: Sequence[Atom]) -> list[Atom]:

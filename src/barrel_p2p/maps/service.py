@@ -99,9 +99,6 @@ class MapsService(PeerListener, NodeService):
         joining.on_ready.append(self._syncing.news.set)
         context.listen(self)
 
-    def start(self) -> None:
-        self._holders.count(0)
-
     # --- opening and closing ------------------------------------------------------------------------------------------
 
     def steps_to_open(self, name: Atom, options: MapOptions) -> Iterable[None]:

@@ -344,3 +344,25 @@ class OwnedMap:
         for node in filter(wanted, self._entries_of):
             entries += self._entries_of[node].values()
         return delta_parts(entries)
+
+
+class PythonTable:
+    """An ``OwnedMap`` as a ``Replicated`` that only Python nodes have. ``Put`` and ``Remove`` take a name as key."""
+
+    def __init__(self, entries: OwnedMap) -> None:
+        self._entries = entries
+        self.merge, self.merge_custom, self.tidy = entries.merge, entries.state.merge_custom, entries.tidy
+
+    def write(self, operation: Put | Remove | NodeOperation, wall_ms: int) -> Applied:
+        match operation:
+            case Put(name, value):
+                return self._entries.put(name, value, wall_ms)
+            case Remove(name):
+                return self._entries.remove([name], wall_ms)
+        return self._entries.apply(operation, wall_ms)
+
+    def snapshot(self, wall_ms: int, *, python: bool) -> Iterator[Any]:
+        return self._entries.snapshot(wall_ms, python=True) if python else iter(())
+
+    def comparable(self) -> MapState:
+        return self._entries.state

@@ -117,6 +117,7 @@ class _Peer(Struct):
     since: float
     vector_merged: float = -inf  # when the peer's version vector was last merged
     has_replica: bool = False  # it has taken part in a round
+    is_deferred: bool = False  # a round was skipped or ignored, because this replica was filling
 
 
 class _Round(Struct):
@@ -191,8 +192,8 @@ class Replica(TableMachine[Event, Action]):
         was_filling = self.is_filling
         actions = super().handle(event, now=now)
         if was_filling and not self.is_filling:
-            self._rounds.clear()  # their peers' answers were ignored
-            for peer in self._peers:
+            for peer in [peer for peer, known in self._peers.items() if known.is_deferred]:
+                self._rounds.pop(peer, None)
                 self._compare(peer)
         return actions
 
@@ -417,7 +418,8 @@ class Replica(TableMachine[Event, Action]):
         elif ours is not None:
             if peer in self._peers:
                 self._peers[peer].has_replica = True
-            if not self.is_filling:  # else a round with each neighbour follows
+                self._peers[peer].is_deferred = self.is_filling
+            if not self.is_filling:
                 self._of_rounds[kind](self, peer, ours, *message[2:])
         else:
             self._refuse("unknown_message")
@@ -567,6 +569,7 @@ class Replica(TableMachine[Event, Action]):
         """Begin a round unless one is under way. False: there are no digests to compare."""
         if not self._peers[peer].python or self._state.comparable() is None:
             return False
+        self._peers[peer].is_deferred = self.is_filling
         if not self.is_filling and not self._is_comparing(peer):
             self._begin(peer, last=False)
         return True

@@ -287,7 +287,7 @@ class MemberNames(PeerListener):
             self._local[key] = Holder(change.name, change.pid, change.method)
         is_ours = change.pid is not None and change.pid.node == self._context.name
         try:
-            self._table.replica.write(Put(key, self._local[key]) if is_ours else Remove(key))
+            self._table.replica.write(Put(key, tuple(self._local[key])) if is_ours else Remove(key))
         except ValueError as error:
             log.error("other members can't look up the global name %s: %s", Shown(change.name), error)
         self._check(key)

@@ -8,24 +8,23 @@ The copy can lag, so it never decides who gets or loses a name. Only the node of
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from hashlib import blake2b
 from typing import Any, Final, NamedTuple
 
+from barrel_p2p.distribution.announcement import Feature
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.global_names.core import MAX_BYTES, MAX_TOTAL
 from barrel_p2p.global_names.wire import is_name
-from barrel_p2p.membership.owned_map import EntryChanged, OwnedMap
+from barrel_p2p.membership.owned_map import EntryChanged, OwnedMap, PythonTable
 from barrel_p2p.membership.service import Membership
-from barrel_p2p.replication.crdt import Applied
-from barrel_p2p.replication.map_state import MapState, Put, Remove
 from barrel_p2p.replication.replica_events import BroadcastReceived
 from barrel_p2p.replication.service import Replication
 from barrel_p2p.replication.wire import delta_slices, delta_term
 from barrel_p2p.term.keys import key_bytes, term_key
 from barrel_p2p.term.types import Atom, Pid
 
-REPLICA: Final = Atom("barrel_p2p_global_replica")
+REPLICA: Final = Atom(Feature.GLOBAL_TABLE.value)
 
 
 class Holder(NamedTuple):
@@ -63,7 +62,7 @@ class NameTable:
             shares=2,
             max_value_bytes=2 * MAX_BYTES,
         )
-        self.replica: Final = replication.open(REPLICA, self, notify=changed, slices=delta_slices)
+        self.replica: Final = replication.open(REPLICA, PythonTable(self._entries), notify=changed, slices=delta_slices)
         membership.watch(self.replica.write)
 
     def holders(self, key: bytes) -> list[Holder]:
@@ -91,31 +90,6 @@ class NameTable:
         """Merge a result of ``delta`` before its broadcast arrives."""
         if isinstance(delta, dict) and len(delta) == 1:
             self.replica.tell(BroadcastReceived((Atom("delta"), self._node, delta)))
-
-    # --- the protocol ``Replicated`` ----------------------------------------------------------------------------------
-
-    def write(self, operation: Any, wall_ms: int) -> Applied:
-        match operation:
-            case Put(key, holder):
-                return self._entries.put(key, tuple(holder), wall_ms)
-            case Remove(key):
-                return self._entries.remove([key], wall_ms)
-        return self._entries.apply(operation, wall_ms)
-
-    def merge(self, delta: Any, wall_ms: int) -> Applied:
-        return self._entries.merge(delta, wall_ms)
-
-    def merge_custom(self, term: Any, wall_ms: int) -> Applied:
-        return self._entries.state.merge_custom(term, wall_ms)
-
-    def tidy(self, wall_ms: int) -> Applied:
-        return self._entries.tidy(wall_ms)
-
-    def snapshot(self, wall_ms: int, *, python: bool) -> Iterator[Any]:
-        return self._entries.snapshot(wall_ms, python=True) if python else iter(())
-
-    def comparable(self) -> MapState:
-        return self._entries.state
 
 
 def _is_holder(value: Any, key: Any, node: Atom) -> bool:

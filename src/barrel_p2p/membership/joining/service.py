@@ -60,7 +60,6 @@ class JoiningService(Driver, PeerListener, NodeService):
         self._overlay = overlay
         self._membership = membership
         self.redials = Redials(kernel, overlay, membership)
-        self.on_ready: list[Callable[[], None]] = []
         self._file = MembersFile(kernel.disk)
         self._former = self._file.load() if is_seed(kernel.name, contacts) else ()
         is_upgraded = is_seed(kernel.name, contacts) and self._file.is_missing and has_run
@@ -68,6 +67,7 @@ class JoiningService(Driver, PeerListener, NodeService):
         self._to_save: tuple[events.FormerMember, ...] | None = None
         self._saving: asyncio.Task[None] | None = None
         self._became_ready = asyncio.Event()
+        self.on_ready: list[Callable[[], None]] = [self._became_ready.set]
         self._settles_at = kernel.now() + SETTLE_S
 
     def start(self) -> None:
@@ -173,7 +173,6 @@ class JoiningService(Driver, PeerListener, NodeService):
             case events.Save(former):
                 self._save(former)
             case events.Ready(dead):
-                self._became_ready.set()
                 if dead:
                     log.warning("%s is ready alone, because nobody listens at %s", self._kernel.name, ", ".join(dead))
                 for watcher in self.on_ready:
