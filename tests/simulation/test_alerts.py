@@ -88,10 +88,10 @@ async def test_a_new_host_and_a_restarted_one_are_behind_until_they_have_the_sta
         await asyncio.sleep(2)
         assert health.problems(await look()) == []
 
-    await asyncio.gather(*(first.run(write, key) for key in range(20)))
+    await asyncio.gather(*(first.run(write, key) for key in range(100)))  # their copy outlasts the search for hosts
     await sees_it_catch_up()
     third.kill()
-    await asyncio.gather(*(first.run(write, key) for key in range(20, 40)))
+    await asyncio.gather(*(first.run(write, key) for key in range(100, 200)))
     await sees_it_catch_up()
 
 
