@@ -222,3 +222,27 @@ async def test_monitor_node_reports_a_lost_node_and_no_idle_connection(world, en
         assert await receive(timeout=30) == ("nodedown", there.name)
 
     await here.run(watch)
+
+
+@pytest.mark.long
+@pytest.mark.timeout(1800)
+@story
+async def test_an_idle_cluster_of_100_has_few_connections(world):
+    async def use_everything(node):
+        pid = await Adder.start(name=global_(("room", node.name)))
+        node.registry.register("rooms", pid)
+        node.maps.open("rooms")[node.name] = "open"
+        spawn(stand, node, "feed", 51)
+
+    hosts = await world.cluster(100)
+    await asyncio.sleep(LEASE_S)
+    for host in hosts:
+        await host.run(use_everything, host.node)
+    for host in hosts:
+        assert await host.run(call, global_(("room", world.rng.choice(hosts).name)), 0) == 0
+    await asyncio.sleep(600)
+    assert len(leaders(hosts, "feed")) == 1
+    for host in hosts:
+        assert len(host.node.global_.registered_names()) == len(host.node.registry.lookup("rooms")) == 100
+        assert len(await host.run(host.node.maps.open, "rooms")) == 100
+    assert connections(hosts) <= 8
