@@ -134,17 +134,26 @@ class Waves:
         return answers, origins
 
     async def _await_replies(self, replies: dict[Atom, asyncio.Future[Any]], direct: list[Atom]) -> None:
-        """Give up on a neighbour that doesn't answer a ping. One broken link must not hold up the whole cluster."""
-        pings: dict[Atom, asyncio.Future[Any]] = {}
+        """Give up on a neighbour that is silent after a ping. One broken link must not hold up the whole cluster.
+
+        Any bytes count as a sign of life. A busy neighbour answers late, and another wave would only add to its load.
+        """
+        pinged: dict[Atom, int] = {}
         for _ in range(round(WAVE_S / PROBE_S)):
             if not replies:
                 break
             with suppress(TimeoutError):
                 async with self._context.timeout(PROBE_S):
                     await asyncio.wait(replies.values())
-            silent = [peer for peer, ping in pings.items() if ping.cancel()]
+            silent = [peer for peer, before in pinged.items() if self._arrived(peer) == before]
             replies = {peer: reply for peer, reply in replies.items() if not reply.done() and peer not in silent}
-            pings = {peer: self._requests.ask(peer, Atom("ping")) for peer in replies if peer not in direct}
+            pinged = {peer: self._arrived(peer) for peer in replies if peer not in direct}
+            for peer in pinged:
+                self._requests.ask(peer, Atom("ping")).cancel()
+
+    def _arrived(self, peer: Atom) -> int:
+        channel = self._context.channel(peer)
+        return 0 if channel is None else channel.connection.arrived
 
     def _remember(self, wave: tuple[Atom, int, int]) -> None:
         if len(self._seen) >= MAX_SEEN:
