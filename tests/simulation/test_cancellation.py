@@ -133,7 +133,7 @@ async def test_a_stream_that_nobody_reads_is_cancelled(world, place, no_collecto
         await asyncio.sleep(1)
 
     async def main():
-        for then in (fail, cancel, lambda: asyncio.sleep(1)):
+        for then in (fail, cancel):
             await asyncio.gather(handler(then), return_exceptions=True)
             await asyncio.sleep(GRACE + 1)
             assert await agent.take_ends() == ["CancelledError"]
@@ -204,7 +204,7 @@ async def test_a_slow_reader_keeps_its_stream(world, place):
 
     async def take_over():
         await asyncio.create_task(hand_over(queue := asyncio.Queue()))
-        await asyncio.sleep(GRACE - 1)
+        await asyncio.sleep(PAUSE)
         await anext(stream := queue.get_nowait())
         await asyncio.sleep(PAUSE)
         assert await rest(stream) == list(range(2, COUNT))

@@ -4,8 +4,8 @@ A reference cycle can keep a stream that nobody reads, as the traceback of a can
 nothing, so the evidence is the task that asked for the last item. The reader is slow for as long as that task lives.
 
 - A task that returns gives the stream back to the task that made it, if that one lives.
-- Otherwise a task that returns a value has a caller, who may read on at any time. The value is an item or the stream.
-- After any other end, and after a cancelled read, some task must read within ``GRACE``.
+- Otherwise the stream stays open for as long as the program keeps it. Any task may read on at any time.
+- After a task has failed or was cancelled, and after a cancelled read, some task must read within ``GRACE``.
 """
 
 from __future__ import annotations
@@ -76,7 +76,7 @@ class ReaderWatch:
             self._follow(self._reading)
         elif has_returned and _lives(maker := self._maker()):
             self._follow(maker)
-        elif not has_returned or task.result() is None:
+        elif not has_returned:
             self._expect_read()
 
     def _expect_read(self) -> None:
