@@ -55,6 +55,7 @@ class Feature(StrEnum):
     ROSTER = "barrel_p2p_roster"
     SPAWN_BOUND = "barrel_p2p_max_mailbox"
     STATE_ADMIN = "barrel_p2p_state_admin"
+    STREAM_RECEIPTS = "barrel_p2p_stream_receipts"
     VOTES = "barrel_p2p_votes"
     ZONES = "barrel_p2p_zones"
 

@@ -109,5 +109,5 @@ class ErlangChannels(PeerListener, NodeService):
             return None
         await self._context.rpc(peer, "barrel_p2p_streams", "register_acceptor", [TAG, collector], None)
         stream = await connection.open_stream()
-        await stream.write(bytes((len(TAG),)) + TAG)
+        stream.begin(TAG)
         return stream

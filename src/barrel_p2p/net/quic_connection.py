@@ -210,16 +210,8 @@ class QuicConnection(Connection):
     def _new_stream(self, native: _native.QuicStream) -> ByteStream:
         stream = ByteStream(native)
         self._streams[stream.id] = stream
-        stream.on_end.append(functools.partial(self._forget_stream, stream.id))
+        stream.on_end.append(functools.partial(self._streams.pop, stream.id, None))
         return stream
-
-    def _forget_stream(self, number: int) -> None:
-        self._streams.pop(number, None)
-
-    def refuse(self, stream: ByteStream) -> None:
-        """End a stream of the peer that nobody accepts, with code 0x100 as Erlang does."""
-        self._streams.pop(stream.id, None)
-        stream.refuse()
 
     # --- moving ---------------------------------------------------------------------------------------------
 
@@ -269,7 +261,7 @@ class QuicConnection(Connection):
         """Mark the connection as closed and wake all waiting tasks, without telling the handler."""
         self.closed = True
         streams, self._streams = self._streams, {}
-        for stream in streams.values():
+        for stream in list(streams.values()):
             stream.lost(why)
         for waiting in (self._available, self._moved):
             if waiting is not None and not waiting.done():
@@ -313,7 +305,7 @@ class QuicConnection(Connection):
     def _stream_opened(self, number: int, tag: bytes) -> None:
         stream = self._new_stream(self._native.stream(number))
         if self.on_stream is None:
-            self.refuse(stream)
+            stream.refuse()
         else:
             self.on_stream(stream, tag)
 
@@ -363,5 +355,5 @@ REPORTS: Final[dict[int, Callable[..., None]]] = {
     _native.STREAM_WRITABLE: _to_stream(ByteStream.writable),
     _native.STREAM_FINISHED: _to_stream(ByteStream.finished),
     _native.STREAM_STOPPED: _to_stream(ByteStream.stopped),
-    _native.STREAM_REST: _to_stream(ByteStream.rest),
+    _native.STREAM_REST: _to_stream(ByteStream.arrived),
 }

@@ -2,39 +2,44 @@
 
 Received bytes wait in the extension until the program reads them. A slow reader therefore fills only the flow-control
 window of its own stream. Written bytes go to a queue of the stream, and writers wait while the queue is long.
+
+Our half is *delivered* when the peer's node has accepted the stream and has received every byte. QUIC alone can't tell.
+It also acknowledges the bytes of a refused stream, and its STOP_SENDING doesn't say how many bytes had arrived. So two
+nodes with ``Feature.STREAM_RECEIPTS`` add two receipts:
+
+- The accepting node begins its half with the byte ``ACCEPTED``.
+- A node that stops reading without an error sends the code ``RECEIPT`` plus the number of bytes that have arrived.
 """
 
 from __future__ import annotations
 
 import asyncio
+from collections import deque
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
-from barrel_p2p.errors import (
-    StreamClosed,
-    StreamError,
-    StreamLost,
-    StreamRefused,
-    StreamReset,
-    StreamStopped,
-)
+from barrel_p2p.errors import StreamClosed, StreamError, StreamLost, StreamRefused, StreamReset, StreamStopped
+from barrel_p2p.support.waiting import wait_until
 
 if TYPE_CHECKING:
     from barrel_p2p import _native
 
 #: Reset code of a stream that nobody accepts (Erlang's).
 REFUSED: Final = 0x100
+ACCEPTED: Final = b"\x06"
+#: Far from the codes that programs choose, with room for the size of any stream below QUIC's limit of 2**62.
+RECEIPT: Final = 0x2B5D_9E37_79B9_7F4A
 #: Most bytes of one read. 1 MiB was no faster.
 READ_SIZE: Final = 256 << 10
 #: Bytes after which a reader lets other tasks run, even if more data waits. Not measured; chosen as two full reads.
 TURN_BYTES: Final = 512 << 10
 #: Writers wait while this many bytes are queued on their stream (``stream_high_water`` of the extension).
 HIGH_WATER: Final = 1 << 20
-#: A mutable buffer is copied in pieces of this size, each when the queue has room.
-COPY_SIZE: Final = 256 << 10
+#: The peer can't send while this many bytes are unread (``stream_receive_window`` of the extension).
+WINDOW: Final = 8 << 20
 
 _FINISHED: Final = -1
-_UNKNOWN: Final = -2
+_GONE: Final = -2
 
 Buffer = bytes | bytearray | memoryview
 
@@ -47,229 +52,283 @@ class ByteStream:
         on_end: Functions to call once, when both directions or the connection have ended.
     """
 
-    __slots__ = (
-        "_acknowledged",
-        "_at_end",
-        "_left",
-        "_lost",
-        "_native",
-        "_read_error",
-        "_reader",
-        "_room",
-        "_unbroken",
-        "_write_error",
-        "_writing",
-        "id",
-        "on_end",
-    )
-
     def __init__(self, native: _native.QuicStream) -> None:
         self.id: Final = native.id
-        self.on_end: list[Callable[[], None]] = []
+        self.on_end: list[Callable[[], object]] = []
         self._native = native
-        self._left = b""  # data that had arrived when the connection ended
-        self._at_end = False  # the peer's half was read to its end
+        self._has_receipts = self._awaits_acceptance = False
+        # The peer's half:
+        self._receiving = True  # the extension may have more for us
+        self._received = 0
+        self._buffer: deque[bytes | memoryview] = deque()  # taken from the extension, but not yet by the program
+        self._buffered = 0
+        self._read_ahead = 1  # QUIC shows an end or a reset only to a reader
         self._read_error: StreamError | None = None
-        self._write_error: StreamError | None = None
-        self._writing = True  # our half is open
+        self._stop_code: int | None = None
         self._reader: asyncio.Future[None] | None = None
-        self._room: asyncio.Future[None] | None = None
-        self._acknowledged: asyncio.Future[None] | None = None
-        self._lost = False
         self._unbroken = 0  # bytes read since other tasks could run
+        # Our half:
+        self._closed = False  # by this side
+        self._written = 0
+        self._congested = self._acknowledged = False
+        self._write_error: StreamError | None = None
+        self._changed = asyncio.Event()
 
-    # --- reading ----------------------------------------------------------------------------------------------------
+    # --- the beginning ----------------------------------------------------------------------------------------------
 
-    async def read(self, limit: int = READ_SIZE) -> bytes:
-        """Return between 1 and ``limit`` bytes as soon as some have arrived. Returns ``b""`` at the end."""
-        while True:
-            if self._left:
-                data, self._left = self._left[:limit], self._left[limit:]
-                return data
-            if self._at_end:
-                return b""
-            if self._read_error is not None:
-                raise self._read_error
-            if self._unbroken >= TURN_BYTES:
-                self._unbroken = 0
-                await asyncio.sleep(0)
-            data, end = self._native.read(min(limit, READ_SIZE))
-            if end is not None:
-                self._ended(end)
-            if data:
-                self._unbroken += len(data)
-                return data
-            if end is None:
-                await self._wait_for_data()
+    def begin(self, tag: bytes, *, receipts: bool = False) -> None:
+        """Send the tag of a stream that this node has opened."""
+        self._has_receipts = self._awaits_acceptance = receipts
+        self._native.write(bytes((len(tag),)) + tag)
+        self._update()
 
-    async def _wait_for_data(self) -> None:
-        if self._reader is not None:
-            raise StreamError("another task is reading this stream: only one may, or the bytes would get mixed up")
-        self._unbroken = 0
-        self._reader = asyncio.get_running_loop().create_future()
-        try:
-            await self._reader
-        finally:
-            self._reader = None
-
-    def _ended(self, end: int) -> None:
-        if end == _FINISHED:
-            self._at_end = True
-        elif end == _UNKNOWN:
-            self._read_error = StreamClosed("this side of the stream can no longer be read")
-        elif end == REFUSED:
-            self._read_error = _refused()
-        else:
-            self._read_error = StreamReset(f"the peer reset the stream with code {end:#x}", end)
-        self._look_at_end()
-
-    # --- writing ----------------------------------------------------------------------------------------------------
-
-    async def write(self, data: Buffer) -> None:
-        """Queue bytes. Waits before and after while the queue is long."""
-        if type(data) is bytes:
-            await self._write(data)
-            return
-        view = memoryview(data).cast("B")
-        for start in range(0, len(view), COPY_SIZE):
-            await self._write(view[start : start + COPY_SIZE])
-
-    async def _write(self, data: Buffer) -> None:
-        self.check_writable()
-        while self._room is not None:
-            await asyncio.shield(self._room)
-            self.check_writable()
-        if self._native.write(data) >= HIGH_WATER:
-            self._room = asyncio.get_running_loop().create_future()
-            await asyncio.shield(self._room)
-            if self._write_error is not None:
-                raise self._write_error
-
-    def check_writable(self) -> None:
-        if self._write_error is not None:
-            raise self._write_error
-        if not self._writing:
-            raise StreamClosed("this side of the stream is closed: nothing more can be written")
-
-    def finish(self) -> None:
-        """End our half after its queued data."""
-        if self._writing:
-            self._writing = False
-            self._native.finish()
-
-    async def acknowledged(self) -> None:
-        """Wait until the peer has acknowledged all data and the end."""
-        if self._write_error is None and self._acknowledged is None:
-            self._acknowledged = asyncio.get_running_loop().create_future()
-        if self._write_error is None and self._acknowledged is not None:
-            await asyncio.shield(self._acknowledged)
-        if self._write_error is not None:
-            raise self._write_error
-
-    # --- ends -------------------------------------------------------------------------------------------------------
-
-    def reset(self, code: int) -> None:
-        """End our half at once and drop its queued data."""
-        if not self._sent_all():
-            self._native.reset(code)
-            self._writing = False
-            self._fail_writing(StreamClosed("this side has reset the stream"))
-
-    def stop(self, code: int) -> None:
-        """Read no more of the peer's half."""
-        self._left = b""
-        if not self._at_end and self._read_error is None:
-            self._read_error = StreamClosed("this side has stopped reading the stream")
-            self._native.stop(code)
-            self._wake_reader()
-            self._look_at_end()
+    def accept(self, *, receipts: bool) -> None:
+        """Accept a stream that the peer has opened."""
+        self._has_receipts = receipts
+        if receipts:
+            self._native.write(ACCEPTED)
 
     def refuse(self) -> None:
-        """Refuse a stream that the peer opened."""
+        """Refuse a stream that the peer has opened, with code 0x100 as Erlang does."""
         self._native.refuse()
+        self.lost("this node has refused the stream")
 
     @property
     def refused(self) -> bool:
-        """True once the peer has refused the stream. Data that has arrived can still be read."""
-        if not self._left and not self._at_end and self._read_error is None:
-            self._left, end = self._native.read(READ_SIZE)
-            if end is not None:
-                self._ended(end)
+        """True once the peer has refused the stream."""
+        self._update()
         return isinstance(self._read_error, StreamRefused)
 
-    @property
-    def at_end(self) -> bool:
-        """True once the peer's half was read to its end."""
-        return self._at_end and not self._left
+    # --- reading ----------------------------------------------------------------------------------------------------
+
+    async def read(self, most: int = READ_SIZE, least: int = 1) -> bytes:
+        """Return between ``least`` and ``most`` bytes, or fewer at the end.
+
+        The bytes stay in the buffer until the call returns, so a cancellation loses none.
+        """
+        while True:
+            if self._unbroken >= TURN_BYTES:
+                self._unbroken = 0
+                await asyncio.sleep(0)
+            if self._reader is not None and not self._reader.done():
+                raise StreamError("another task is reading this stream: only one may, or the bytes would get mixed up")
+            has_more = self._fetch(min(most - self._buffered, READ_SIZE))
+            if self._buffered >= least or not (self._receiving or self._read_error):
+                return self._take(most)
+            if self._read_error is not None:
+                self._update()
+                raise self._read_error
+            if not has_more:
+                self._unbroken = 0
+                self._reader = asyncio.get_running_loop().create_future()
+                await self._reader
+
+    def _take(self, most: int) -> bytes:
+        pieces = []
+        while self._buffer and most:
+            piece = self._buffer.popleft()
+            if len(piece) > most:
+                self._buffer.appendleft(memoryview(piece)[most:])
+                piece = piece[:most]
+            pieces.append(piece)
+            most -= len(piece)
+            self._buffered -= len(piece)
+        if not (self._receiving and self.writing):
+            self._update()
+        return b"".join(pieces)
+
+    def _fetch(self, size: int) -> bool:
+        """Move bytes from the extension to the buffer. If it has none, return False, and ``readable`` follows."""
+        if size <= 0 or not self._receiving:
+            return False
+        data, end = self._native.read(size + self._awaits_acceptance)
+        self.arrived(data, end)
+        return bool(data)
+
+    def stop(self, code: int) -> None:
+        """Read no more of the peer's half."""
+        if self._stop_code is None and (self._receiving or self._buffer):
+            self._stop_code = code
+            self._buffer.clear()
+            self._buffered = 0
+            self._read_error = self._read_error or StreamClosed("this side has stopped reading the stream")
+            self.readable()
+
+    # --- writing ----------------------------------------------------------------------------------------------------
 
     @property
     def writing(self) -> bool:
         """True while our half is open."""
-        return self._writing and self._write_error is None
+        return not self._closed and self._write_error is None
 
-    def _sent_all(self) -> bool:
-        done = self._acknowledged is not None and self._acknowledged.done()
-        return done or self._write_error is not None
+    @property
+    def flushing(self) -> bool:
+        """True while the end of our half, or a full queue, waits for the peer."""
+        return (self._closed or self._congested) and not self._is_settled()
+
+    @property
+    def transferred(self) -> int:
+        """Grows while either direction makes progress."""
+        return self._received + self._written
+
+    async def write(self, data: Buffer) -> None:
+        """Queue bytes when there is room. Up to ``HIGH_WATER`` bytes are queued in one step, after the only wait."""
+        view = data if type(data) is bytes else memoryview(data).cast("B")
+        step = len(view) + 1 if type(view) is bytes else HIGH_WATER  # only a mutable buffer is copied
+        for start in range(0, len(view) or 1, step):
+            await self._wait_for_room()
+            if not self.writing:
+                self._acknowledged &= self._closed or not view  # the peer misses these bytes
+                text = "this side of the stream is closed: nothing more can be written"
+                raise self._write_error or StreamClosed(text)
+            piece = view[start : start + step]
+            self._written += len(piece)
+            self._congested = self._native.write(piece) >= HIGH_WATER
+        if len(view) > HIGH_WATER:
+            await self._wait_for_room()
+            self._raise_loss()
+
+    async def _wait_for_room(self) -> None:
+        if self._congested:
+            await wait_until(lambda: not (self._congested and self.writing), self._changed)
+
+    def finish(self) -> None:
+        """End our half after its queued data."""
+        if not self._closed:
+            self._closed = True
+            self._read_ahead = READ_SIZE  # so that a short answer that nobody reads doesn't keep the stream open
+            self._native.finish()
+            self._update()
+
+    async def acknowledged(self) -> None:
+        """Wait until our half is delivered. Raises the reason if it isn't."""
+        await wait_until(self._is_settled, self._changed)
+        self._raise_loss()
+
+    def _raise_loss(self) -> None:
+        if self._write_error is not None and not self._acknowledged:
+            raise self._write_error
+
+    async def deliver(self) -> None:
+        """End our half and wait for its delivery, for a program that won't read any more.
+
+        A peer that has filled its window may wait for us before it reads on. So we then stop its half.
+        """
+        error = self._write_error
+        self.finish()
+        self._read_ahead = WINDOW
+        self._update()
+        # Without receipts, a handler that has read the request and returned looks like one that has missed bytes.
+        has_returned = type(error) is StreamStopped and not (error.code or self._has_receipts or self._congested)
+        if has_returned and not isinstance(self._read_error, StreamReset):
+            return
+        if not isinstance(error, StreamClosed):  # else the program has reset the stream itself
+            await self.acknowledged()
+
+    def reset(self, code: int) -> None:
+        """End both halves at once, and drop their data."""
+        if not isinstance(self._write_error, StreamClosed) and not (self._closed and self._is_delivered()):
+            self._write_error, self._acknowledged = StreamClosed("this side has reset the stream"), False
+            self._native.reset(code)
+        self._closed = True
+        if self._receiving:
+            self._receiving, self._read_error = False, StreamClosed("this side has reset the stream")
+            self._native.stop(code)
+        self.stop(code)
+        self.readable()
+
+    @property
+    def has_ended(self) -> bool:
+        """True once QUIC has finished both halves. The buffer may still have bytes for the program."""
+        return not self._receiving and self._is_settled()
+
+    def _is_delivered(self) -> bool:
+        return self._acknowledged and not self._awaits_acceptance
+
+    def _is_settled(self) -> bool:
+        return self._write_error is not None or self._is_delivered()
+
+    def _end_writing(self, error: StreamError, *, is_delivered: bool = False) -> None:
+        if not self._is_settled():
+            self._write_error, self._acknowledged = error, is_delivered
 
     # --- reports of the connection ----------------------------------------------------------------------------------
 
     def readable(self) -> None:
-        self._wake_reader()
+        if not self._wake_reader() or not self.writing or self._read_error:
+            self._update()
 
     def writable(self) -> None:
-        if self._room is not None:
-            room, self._room = self._room, None
-            if not room.done():
-                room.set_result(None)
+        self._congested = False
+        self._changed.set()
 
     def finished(self) -> None:
-        if self._acknowledged is None:
-            self._acknowledged = asyncio.get_running_loop().create_future()
-        if not self._acknowledged.done():
-            self._acknowledged.set_result(None)
-        self._look_at_end()
+        self._update()  # a refusal may have come in the same packet
+        self._acknowledged |= self._write_error is None
+        self._update()
 
     def stopped(self, code: int) -> None:
+        arrived = 0
+        if self._has_receipts and RECEIPT <= code <= RECEIPT + self._written:
+            arrived, code = code - RECEIPT, 0
         if code == REFUSED:
-            self._fail_writing(_refused())
+            self._end_writing(_refused())
         else:
-            self._fail_writing(StreamStopped(f"the peer has stopped reading the stream, code {code:#x}", code))
+            error = StreamStopped(f"the peer has stopped reading the stream, code {code:#x}", code)
+            self._end_writing(error, is_delivered=arrived == self._written)
+        self._update()
 
-    def rest(self, data: bytes, end: int | None) -> None:
-        """Take the data that had arrived when the connection ended."""
-        self._left += data
-        if end is not None:
-            self._ended(end)
+    def arrived(self, data: bytes, end: int | None) -> None:
+        """Take bytes of the peer's half, and its end if it has one."""
+        # If the connection is gone, its next reports bring the rest of the data and the reason.
+        if not self._receiving or (not data and end in (None, _GONE)):
+            return
+        if end == REFUSED:
+            self._end_writing(_refused())
+            self._native.reset(REFUSED)  # Erlang would take further bytes for a new stream
+        if self._awaits_acceptance:
+            self._awaits_acceptance, data = False, data[len(ACCEPTED) :]
+            self._changed.set()
+        self._received += len(data)
+        self._unbroken += len(data)
+        if data and self._stop_code is None:
+            self._buffer.append(data)
+            self._buffered += len(data)
+        self._receiving = end is None
+        if end is not None and end != _FINISHED and self._read_error is None:
+            text = f"the peer reset the stream with code {end:#x}"
+            self._read_error = _refused() if end == REFUSED else StreamReset(text, end)
+        self._wake_reader()
 
     def lost(self, why: str) -> None:
-        if self._lost:
-            return
-        self._lost = True
         error = StreamLost(f"the connection of this stream ended: {why}")
-        if not self._at_end and self._read_error is None:
-            self._read_error = error
-        self._wake_reader()
-        self._fail_writing(error)
+        if self._receiving:
+            self._receiving, self._read_error = False, self._read_error or error
+        self._end_writing(error, is_delivered=not (self._written or self._awaits_acceptance))
+        self.readable()
 
-    def _fail_writing(self, error: StreamError) -> None:
-        if not self._sent_all():
-            self._write_error = error
-        self.writable()
-        if self._acknowledged is not None and not self._acknowledged.done():
-            self._acknowledged.set_result(None)
-        self._look_at_end()
+    def _wake_reader(self) -> bool:
+        if self._reader is None or self._reader.done():
+            return False
+        self._reader.set_result(None)
+        return True
 
-    def _wake_reader(self) -> None:
-        if self._reader is not None and not self._reader.done():
-            self._reader.set_result(None)
-
-    def _look_at_end(self) -> None:
-        reading_over = self._at_end or self._read_error is not None
-        if self._lost or (reading_over and self._sent_all()):
-            hooks, self.on_end = self.on_end, []
-            for hook in hooks:
-                hook()
+    def _update(self) -> None:
+        """Do what follows from a change: read ahead, stop the peer, wake the writers, and free an ended stream."""
+        while self._stop_code is None and self._fetch(self._read_ahead - self._buffered):
+            pass
+        if self._stop_code is not None:
+            self._fetch(1 if self._stop_code else WINDOW)  # a receipt also counts unread bytes
+        elif self._buffered >= self._read_ahead == WINDOW:
+            self.stop(0)
+        # After STOP_SENDING, QUIC would drop the acceptance or the refusal.
+        if self._stop_code is not None and self._receiving and not self._awaits_acceptance:
+            self._receiving = False
+            self._native.stop(self._stop_code or (RECEIPT + self._received if self._has_receipts else 0))
+        self._changed.set()
+        while self.on_end and self.has_ended:
+            self.on_end.pop()()
 
 
 def _refused() -> StreamRefused:
-    return StreamRefused("no process of the peer accepts this tag (code 0x100)", REFUSED)
+    return StreamRefused("no process of the peer accepts this tag, or the peer is stopping (code 0x100)", REFUSED)

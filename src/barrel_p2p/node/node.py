@@ -176,6 +176,7 @@ class Node:
         stack.push_async_callback(services.stop)
         kernel.runtime.node = self
         await assemble(services, kernel, self._addresses, lambda: self.ready)
+        services.drain_steps.append(Step("its byte streams", self.streams._drain, 13))
         services.start()
         telemetry.start()
         self._task_processes = TaskProcesses(kernel.runtime)

@@ -2,6 +2,7 @@
 
 On the wire, a stream begins with its tag, after one byte with the length of the tag. The bytes of the application
 follow. The other direction has no tag. A node without an acceptor for the tag resets the stream with code 0x100.
+Nodes of this library also exchange receipts: see ``net/quic_stream.py``.
 """
 
 from __future__ import annotations
@@ -12,6 +13,7 @@ from dataclasses import dataclass
 from inspect import isawaitable
 from typing import Any, Final
 
+from barrel_p2p.distribution.announcement import Feature
 from barrel_p2p.distribution.channel import Channel
 from barrel_p2p.distribution.kernel import Kernel
 from barrel_p2p.errors import (
@@ -34,6 +36,7 @@ from barrel_p2p.process.runtime import Runtime
 from barrel_p2p.process.signals import Monitor
 from barrel_p2p.process.threads import loop_only
 from barrel_p2p.streams.stream import Stream
+from barrel_p2p.support.waiting import wait_until
 from barrel_p2p.term.node_name import validate_node_name
 from barrel_p2p.term.types import Atom, Pid
 
@@ -44,6 +47,9 @@ Acceptor = Handler | Pid
 
 RESERVED: Final = b"barrel_p2p:"  # the Erlang library reserves it, too
 RETRY_S: Final = 0.05  # after an Erlang node refused a stream too early; it looks for new connections every 0.025 s
+DRAIN_S: Final = 20.0  # for streams when the node stops. An endless feed must not outlast Kubernetes' default of 30 s
+IDLE_S: Final = 5.0  # the same while no bytes move or wait; as for running calls
+POLL_S: Final = 0.01
 
 
 @dataclass(frozen=True, slots=True)
@@ -86,6 +92,9 @@ class Streams:
         self._kernel = kernel
         self._acceptors: dict[bytes, Acceptor] = {}
         self._monitors: dict[bytes, Monitor] = {}
+        self._open: dict[ByteStream, Stream | None] = {}  # None: this node has opened it
+        self._handlers: set[Pid] = set()
+        self._stopping: Runtime | None = None  # a node can start again, with a new runtime
 
     # --- accepting --------------------------------------------------------------------------------------------------
 
@@ -163,8 +172,8 @@ class Streams:
             async with await node.streams.open("backup", "bob@127.0.0.1") as stream:
                 await stream.write(b"...")
 
-        The call doesn't wait until a Python node accepts the stream. If the peer refuses it, reading raises
-        ``StreamRefused``, and writing may do so. With an Erlang node, the call takes a round trip.
+        The call doesn't wait until a Python node accepts the stream. If the peer refuses it, reading and closing
+        raise ``StreamRefused``, and writing may do so. With an Erlang node, the call takes a round trip.
 
         Args:
             tag: Tells the peer what the stream is for, in 1 to 255 bytes.
@@ -195,6 +204,7 @@ class Streams:
             )
             raise TimeoutError(f"no stream to {name} was opened within {timeout} s: {why}") from None
         stream = Stream(opened, kernel.runtime, key, name)
+        self._track(opened, None)
         owner = current.get()
         if owner is not None and owner.runtime is kernel.runtime:
             stream.own(owner)
@@ -204,12 +214,14 @@ class Streams:
         """A peer has opened a stream."""
         peer = channel.name
         acceptor = self._acceptors.get(tag)
-        if acceptor is None:
-            log.debug("%s opened a stream with the tag %r, which has no acceptor", peer, tag, extra={"peer": peer})
-            _quic(channel).refuse(opened)
-            return
         runtime = self._kernel().runtime
+        if acceptor is None or runtime is self._stopping:
+            log.debug("%s opened a stream with the tag %r, which nobody accepts", peer, tag, extra={"peer": peer})
+            opened.refuse()
+            return
+        opened.accept(receipts=channel.understands(Feature.STREAM_RECEIPTS))
         stream = Stream(opened, runtime, tag, peer)
+        self._track(opened, stream)
         if isinstance(acceptor, Pid):
             process = runtime.find(acceptor)
             assert process is not None, "a dead process is unregistered at once"
@@ -219,6 +231,38 @@ class Streams:
             process = runtime.spawn(_serve, (acceptor, stream))
             process.label = ("stream", tag, peer)
             stream.own(process)
+            self._handlers.add(pid := process.pid)
+            runtime.monitor(runtime.pid, lambda _: self._handlers.discard(pid), pid, runtime.reference())
+
+    # --- stopping ---------------------------------------------------------------------------------------------------
+
+    def _track(self, opened: ByteStream, accepted: Stream | None) -> None:
+        if not opened.has_ended:
+            self._open[opened] = accepted
+            opened.on_end.append(lambda: self._open.pop(opened))
+
+    async def _drain(self) -> None:
+        """Refuse new streams. Wait for the handlers, for the streams of peers, and for the data of closed streams."""
+        kernel, caller = self._kernel(), current.get()
+        self._stopping = kernel.runtime
+        me = caller and caller.pid  # the process that stops the node would wait for itself
+
+        def awaited() -> dict[ByteStream, int]:
+            return {
+                opened: opened.transferred
+                for opened, accepted in self._open.items()
+                if (opened.flushing and not opened.writing) or (accepted and accepted.owner != me)
+            }
+
+        before = awaited()
+        for _ in range(round(DRAIN_S / IDLE_S)):
+            if await wait_until(lambda: self._handlers <= {me} and not awaited(), POLL_S, IDLE_S):
+                return
+            after = awaited()
+            if after == before and not any(opened.flushing for opened in after):
+                break
+            before = after
+        log.warning("%s stops, although some byte streams or their handlers have not finished", kernel.name)
 
 
 async def _serve(handler: Handler, stream: Stream) -> None:
@@ -236,7 +280,7 @@ async def _serve(handler: Handler, stream: Stream) -> None:
 
 async def _open(kernel: Kernel, channel: Channel, key: bytes) -> ByteStream:
     opened = await _quic(channel).open_stream()
-    await opened.write(bytes((len(key),)) + key)
+    opened.begin(key, receipts=channel.understands(Feature.STREAM_RECEIPTS))
     return opened
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import sys
 from collections.abc import AsyncIterator, Callable
 from pathlib import Path
 from types import TracebackType
@@ -35,8 +36,9 @@ class Stream:
             await stream.close()                 # ends our direction; the peer can still write
             answer = await stream.read()
 
-    At the end of the ``async with`` block, our direction is closed, and what the peer still sends is dropped. If the
-    block raises, the stream is reset. ``async for`` gives the bytes in the pieces in which they arrive.
+    The end of the ``async with`` block closes our direction, and drops what the peer still sends. It raises the errors
+    of ``close`` unless the peer's node has received every byte. If the block raises, the stream is reset. ``async for``
+    gives the bytes in the pieces in which they arrive. A cancelled read loses no bytes.
 
     Attributes:
         tag: Tells what the stream is for.
@@ -83,12 +85,7 @@ class Stream:
         """
         if n == 0:
             return b""
-        if n > 0:
-            return await self._bytes.read(n)
-        pieces = []
-        while piece := await self._bytes.read():
-            pieces.append(piece)
-        return b"".join(pieces)
+        return await (self._bytes.read(n) if n > 0 else self._bytes.read(sys.maxsize, sys.maxsize))
 
     async def readexactly(self, n: int) -> bytes:
         """Read exactly ``n`` bytes.
@@ -98,15 +95,10 @@ class Stream:
         Raises:
             asyncio.IncompleteReadError: The stream ended before. The other errors are those of ``read``.
         """
-        pieces: list[bytes] = []
-        missing = n
-        while missing > 0:
-            piece = await self._bytes.read(missing)
-            if not piece:
-                raise asyncio.IncompleteReadError(b"".join(pieces), n)
-            pieces.append(piece)
-            missing -= len(piece)
-        return b"".join(pieces)
+        data = await self._bytes.read(n, n) if n > 0 else b""
+        if len(data) < n:
+            raise asyncio.IncompleteReadError(data, n)
+        return data
 
     async def __aiter__(self) -> AsyncIterator[bytes]:
         while piece := await self._bytes.read(READ_SIZE):
@@ -116,6 +108,8 @@ class Stream:
         """Send bytes. The call waits while a megabyte of this stream is queued.
 
         >>> await stream.write(b"hello")
+
+        A cancelled write of up to 1 MiB has sent nothing. A larger one may have sent some or all of its bytes.
 
         Args:
             data: ``bytes`` are sent without a copy, and kept alive until the peer has them. Other buffers are copied
@@ -173,6 +167,7 @@ class Stream:
 
         Raises:
             StreamStopped: The peer stopped reading before it had all bytes.
+            StreamRefused: The peer has no acceptor for the tag.
             StreamLost: The connection was lost before.
         """
         self._bytes.finish()
@@ -188,7 +183,6 @@ class Stream:
         """
         _check(code)
         self._bytes.reset(code)
-        self._bytes.stop(code)
 
     def stop(self, code: int = 0) -> None:
         """Stop reading. The peer's writes raise ``StreamStopped``. We can still write. Idempotent.
@@ -217,8 +211,7 @@ class Stream:
             self.reset(0)
             return
         try:
-            if self._bytes.writing:
-                await self.close()
+            await self._bytes.deliver()
         finally:
             self.leave()
 
@@ -244,7 +237,8 @@ class Stream:
         self._forget_owner()
         self.owner = process.pid
         runtime = self._runtime
-        self._monitor = runtime.monitor(runtime.pid, self._owner_died, process.pid, runtime.reference())
+        if not self._bytes.has_ended:
+            self._monitor = runtime.monitor(runtime.pid, self._owner_died, process.pid, runtime.reference())
 
     def _owner_died(self, reason: Any) -> None:
         self._monitor = None

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import logging
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -30,6 +31,8 @@ from barrel_p2p import (
     send,
     spawn,
 )
+from barrel_p2p.distribution.announcement import Feature
+from barrel_p2p.distribution.channel import Channel
 from harness.cluster import Cluster, new_cluster
 from harness.logs import apart_from_pauses
 from harness.member import echo_stream
@@ -468,3 +471,23 @@ async def test_one_stream_too_many_names_the_limit(cluster: Cluster) -> None:
     with pytest.raises(TimeoutError, match=f"no stream to {BOB} .* limit of about 200 open streams"):
         _ = [await alice.streams.open("keep", bob.name, timeout=1) for _ in range(300)]
     released.set()
+
+
+async def test_a_peer_without_receipts_may_answer_and_return(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    understands = Channel.understands
+    monkeypatch.setattr(
+        Channel, "understands", lambda way, what: what != Feature.STREAM_RECEIPTS and understands(way, what)
+    )
+    alice, bob = await two(cluster)
+
+    async def answer(stream: Stream) -> None:
+        await stream.write(await stream.readexactly(4))
+
+    bob.streams.register_acceptor("answer", answer)
+    async with await alice.streams.open("answer", BOB) as stream:
+        await stream.write(b"ping")
+        assert await stream.read() == b"ping"
+    with pytest.raises(StreamStopped):
+        async with await alice.streams.open("answer", BOB) as stream:
+            with suppress(StreamStopped):
+                await stream.write(bytes(40 * MiB))
