@@ -18,7 +18,8 @@ from an announcer, and makes that link eager on both sides.
 Differences from the paper, none of which an Erlang node notices:
 
 - IHAVE is sent at once and holds one id, without a hop count: the Erlang library's message has no room for more. So the
-  tree can't be optimised by hops. ``optimize_ms`` does it by time.
+  tree can't be optimised by hops. ``optimize_ms`` does it by time, but never comes to rest if senders vary.
+- Now and then a broadcast is flooded, which rebuilds the tree from the fastest paths (``_is_flooded``).
 - If a GRAFT brings nothing, the other announcers are asked in turn, up to ``max_grafts`` times in all.
 - A new Python neighbour gets the ids of recent broadcasts. While a link is replaced, neither end can announce anything
   to the other. So a node that is cut off for some seconds misses nothing.
@@ -70,6 +71,8 @@ from barrel_p2p.support.machine import StartTimer, TableMachine, TimerFired
 
 CLEANUP_PERIOD: Final = 10.0  # seconds; in a minute, a busy cluster makes enough ids to block the event loop
 NO_ID: Final = b"barrel_p2p: graft the link alone"  # nobody has it, so a GRAFT for it only makes a link eager
+FLOOD_GAP: Final = 20  # the fewest broadcasts between two floods. A flood has a redundancy of 3, so they add under 0.15
+FLOOD_BYTES: Final = 16 << 10  # A larger broadcast is never flooded.
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -145,6 +148,7 @@ class Plumtree(TableMachine[Event, Action]):
         "_received_at",
         "_recent",
         "_seen",
+        "_since_lot",
         "_wake",
         "config",
         "name",
@@ -162,6 +166,7 @@ class Plumtree(TableMachine[Event, Action]):
         self._cached_bytes = 0
         self._recent = 0.0  # about how many broadcasts came within a second
         self._received_at = -inf  # when the last one came
+        self._since_lot = 0  # see ``_is_flooded``
         self._missing: dict[bytes, _Missing] = {}
         self._owned: dict[str, int] = {}  # how many of the missing broadcasts count against a peer's quota
         self._grafts_due: list[tuple[float, bytes]] = []  # a heap
@@ -241,6 +246,22 @@ class Plumtree(TableMachine[Event, Action]):
         """
         return int.from_bytes(id[:4], "big") * (self._recent - 1) < 1 << 32
 
+    def _is_flooded(self, message: Gossip) -> bool:
+        """Count a new broadcast, and return whether it goes to all neighbours.
+
+        A flood leaves a tree of the fastest paths. Each repair and each new link then replaces a branch, for the sake
+        of one sender. So the tree drifts towards a random spanning tree, whose depth grows with the square root of the
+        cluster's size instead of its logarithm. Only the next flood undoes that.
+
+        All nodes must choose the same broadcasts. So the id is a lot, which counts if the last winner is far enough
+        back. That floods one in about 55 of the broadcasts that may prune, and an idle cluster pays nothing.
+        """
+        if message.size > FLOOD_BYTES or not self._may_prune(message.id):
+            return False
+        wins = int.from_bytes(message.id[4:8], "big") % FLOOD_GAP == 1
+        gap, self._since_lot = self._since_lot, 0 if wins else self._since_lot + 1
+        return wins and gap >= FLOOD_GAP
+
     def _take(self, message: Gossip, peer: str | None) -> None:
         """Deliver a new broadcast and forward it."""
         out = self._out
@@ -248,6 +269,9 @@ class Plumtree(TableMachine[Event, Action]):
             out.append(StartTimer("cleanup", self._now + CLEANUP_PERIOD, relaxed=True))
         self._remember(message)
         out.append(Deliver(message.id, message.tag, message.payload, peer))
+        if self._is_flooded(message):
+            for other in [other for other, kind in self._lazy.items() if kind == "python"]:
+                self._make_eager(other)
         for other in self._eager:
             if other != peer:
                 out.append(Send(other, message))

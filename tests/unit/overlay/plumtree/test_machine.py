@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from itertools import pairwise
 from random import Random
 from typing import Any
 
@@ -23,6 +24,7 @@ from barrel_p2p.overlay.plumtree.events import (
     Prune,
     Send,
 )
+from barrel_p2p.overlay.plumtree.lateness import Lateness
 from barrel_p2p.overlay.plumtree.machine import NO_ID, Plumtree, PlumtreeConfig, new_id
 from barrel_p2p.overlay.plumtree.wire import PlumtreeWire
 from barrel_p2p.support.machine import StartTimer, TimerFired
@@ -162,6 +164,29 @@ def test_the_wait_follows_from_how_late_payloads_usually_are(late: float, wait: 
     node.timers.clear()
     node.receive("c", IHave(ONE))
     assert node.timers["graft"] - node.now == pytest.approx(wait, abs=0.01)
+
+
+def test_one_quick_payload_hardly_shortens_the_wait() -> None:
+    lateness = Lateness(least=0.025, most=1.0, first=0.25)
+    lateness.measured(0.001)
+    assert 0.2 < lateness.wait < 0.25
+
+
+def test_nodes_of_any_age_flood_the_same_few_small_broadcasts() -> None:
+    def flooded(first: int, size: int = 10, kind: Kind = "python") -> list[int]:
+        node, numbers = Node("a", lazy=("c",), kind=kind), []
+        for number in range(first, 1000):
+            node.now += 5
+            node.receive("a", message := gossip(new_id(Random(number)), size))
+            if ("c", message) in node.sent:
+                numbers.append(number)
+                node.receive("c", Prune())
+        return numbers
+
+    old = flooded(0)
+    assert len(old) > 10 and all(later - earlier > 20 for earlier, later in pairwise(old))
+    assert flooded(333)[-8:] == old[-8:]
+    assert flooded(0, size=1 << 20) == flooded(0, kind="erlang") == []
 
 
 def test_a_needless_request_leaves_no_redundant_link() -> None:
