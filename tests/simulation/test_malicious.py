@@ -32,7 +32,7 @@ def minutes(number: int, *, per_minute: float = 600.0) -> Scenario:
 
 
 def test_a_malicious_member_harms_nobody() -> None:
-    """The checkers run all the time. A broken promise fails the test. ``barrel sim malicious`` simulates a day."""
+    """The checkers run all the time. A broken promise fails the test. ``make sim-long`` simulates a day."""
     report = run(minutes(3, per_minute=1500), seed=3)
     [honest] = report.broadcasts
     assert honest.complete == honest.count == 9
