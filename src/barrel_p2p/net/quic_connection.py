@@ -59,7 +59,7 @@ class QuicConnection(Connection):
         self.on_stream: Callable[[ByteStream, bytes], None] | None = None
         self.address: tuple[str, int] | None = None
         self._streams: dict[int, ByteStream] = {}
-        self._available: asyncio.Future[None] | None = None
+        self._available = asyncio.Event()  # the peer may allow another stream
         self._moved: asyncio.Future[None] | None = None
         self.send = native.send  # the extension's own method: a wrapper would double its cost
 
@@ -198,9 +198,8 @@ class QuicConnection(Connection):
             native = self._native.open_stream()
             if native is not None:
                 return self._new_stream(native)
-            if self._available is None:
-                self._available = self._transport.loop.create_future()
-            await asyncio.shield(self._available)
+            self._available.clear()
+            await self._available.wait()
         raise StreamLost("the connection is closed")
 
     @property
@@ -260,13 +259,10 @@ class QuicConnection(Connection):
     def end(self, why: str) -> None:
         """Mark the connection as closed and wake all waiting tasks, without telling the handler."""
         self.closed = True
-        streams, self._streams = self._streams, {}
-        for stream in list(streams.values()):
+        for stream in list(self._streams.values()):
             stream.lost(why)
-        for waiting in (self._available, self._moved):
-            if waiting is not None and not waiting.done():
-                waiting.set_result(None)
-        self._available = None
+        self._more_streams()
+        self._has_moved()
 
     def ended(self, reason: CloseReason) -> None:
         if not self.closed:
@@ -310,10 +306,7 @@ class QuicConnection(Connection):
             self.on_stream(stream, tag)
 
     def _more_streams(self) -> None:
-        if self._available is not None:
-            available, self._available = self._available, None
-            if not available.done():
-                available.set_result(None)
+        self._available.set()
 
     def _has_moved(self) -> None:
         if self._moved is not None and not self._moved.done():

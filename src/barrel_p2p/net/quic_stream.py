@@ -16,13 +16,11 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
+from barrel_p2p import _native
 from barrel_p2p.errors import StreamClosed, StreamError, StreamLost, StreamRefused, StreamReset, StreamStopped
 from barrel_p2p.support.waiting import wait_until
-
-if TYPE_CHECKING:
-    from barrel_p2p import _native
 
 #: Reset code of a stream that nobody accepts (Erlang's).
 REFUSED: Final = 0x100

@@ -123,14 +123,12 @@ class Streams:
             runtime = self._kernel().runtime
             if runtime.find(acceptor) is None:
                 raise NoProc(NOPROC, f"can't register {acceptor!r} for {tag!r}: it is no live process of this node")
-            self._acceptors[key] = acceptor
             self._monitors[key] = runtime.monitor(
                 runtime.pid, lambda reason: self._forget(key), acceptor, runtime.reference()
             )
-        elif callable(acceptor):
-            self._acceptors[key] = acceptor
-        else:
+        elif not callable(acceptor):
             raise TypeError(f"an acceptor is an async function or a pid, not {acceptor!r}")
+        self._acceptors[key] = acceptor
 
     def unregister_acceptor(self, tag: str | bytes) -> bool:
         """Accept no more streams with a tag. Open streams continue.
@@ -141,8 +139,7 @@ class Streams:
             False if the tag had no acceptor.
         """
         key = _tag(tag)
-        monitor = self._monitors.pop(key, None)
-        if monitor is not None:
+        if (monitor := self._monitors.pop(key, None)) is not None:
             self._kernel().runtime.end_monitor(monitor)
         return self._acceptors.pop(key, None) is not None
 

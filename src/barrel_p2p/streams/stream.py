@@ -8,18 +8,16 @@ import sys
 from collections.abc import AsyncIterator, Callable
 from pathlib import Path
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from barrel_p2p.errors import StreamClosed
 from barrel_p2p.net.quic_stream import READ_SIZE, Buffer, ByteStream
 from barrel_p2p.process.process import Process
 from barrel_p2p.process.runtime import Runtime
+from barrel_p2p.process.signals import Monitor
 from barrel_p2p.process.threads import loop_only
 from barrel_p2p.support.tasks import start_task
 from barrel_p2p.term.types import Atom, Pid
-
-if TYPE_CHECKING:
-    from barrel_p2p.process.signals import Monitor
 
 #: A file is read in pieces of this size. The next piece is read while the last one is sent. 4 MiB was no faster.
 FILE_PIECE: Final = 1 << 20
@@ -181,8 +179,7 @@ class Stream:
         Args:
             code: An error code for the peer's application, from 0 to 2**62 - 1.
         """
-        _check(code)
-        self._bytes.reset(code)
+        self._bytes.reset(_checked(code))
 
     def stop(self, code: int = 0) -> None:
         """Stop reading. The peer's writes raise ``StreamStopped``. We can still write. Idempotent.
@@ -192,8 +189,7 @@ class Stream:
         Args:
             code: As for ``reset``.
         """
-        _check(code)
-        self._bytes.stop(code)
+        self._bytes.stop(_checked(code))
 
     def leave(self) -> None:
         """End the stream after a block or handler: close our direction without waiting, and stop reading."""
@@ -253,6 +249,7 @@ class Stream:
             self._runtime.end_monitor(monitor)
 
 
-def _check(code: int) -> None:
+def _checked(code: int) -> int:
     if not 0 <= code < 1 << 62:
         raise ValueError(f"the code of a reset is a number from 0 to 2**62 - 1, not {code!r}")
+    return code

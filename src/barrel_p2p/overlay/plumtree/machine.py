@@ -272,14 +272,9 @@ class Plumtree(TableMachine[Event, Action]):
         if self._is_flooded(message):
             for other in [other for other, kind in self._lazy.items() if kind == "python"]:
                 self._make_eager(other)
-        for other in self._eager:
-            if other != peer:
-                out.append(Send(other, message))
-        if self._lazy:
-            announcement = IHave(message.id)
-            for other in self._lazy:
-                if other != peer:
-                    out.append(Send(other, announcement))
+        out += [Send(other, message) for other in self._eager if other != peer]
+        announcement = IHave(message.id)
+        out += [Send(other, announcement) for other in self._lazy if other != peer]
 
     def _optimize(self, peer: str, entry: _Missing) -> None:
         """Make the link eager that announced a broadcast long before ``peer`` sent the payload.
