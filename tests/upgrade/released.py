@@ -18,7 +18,9 @@ FILES: dict[str, dict[str, str]] = {
     },
     "cluster/process/test_methods.py": {},
     "simulation/test_methods.py": {},
-    "simulation/test_cancellation.py": {},
+    "simulation/test_cancellation.py": {
+        "test_a_stream_that_nobody_reads_is_cancelled": "expects a wrong result: a kept stream ends with its task",
+    },
     "simulation/test_call_meaning.py": {
         "test_a_node_that_knows_no_classes_of_refusals_gets_a_plain_one": "edits a channel to imitate 0.2.0",
     },
