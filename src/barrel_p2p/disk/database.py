@@ -3,8 +3,7 @@
 The module ``sqlite3`` would need the GIL after each statement. Its SQLite may also be one up to 3.51.2, which can lose
 pages when one connection checkpoints while another commits ("The WAL-Reset Bug" in https://sqlite.org/wal.html).
 
-Never open a file in another way while this process has a connection to it. Closing any descriptor of a file drops the
-POSIX locks of the whole process, and a second copy of SQLite doesn't see the locks of the first.
+The library opens a file in no other way while it has a connection to it. A program may do so, see ``locks``.
 """
 
 from __future__ import annotations

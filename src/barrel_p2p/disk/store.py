@@ -27,6 +27,7 @@ from barrel_p2p.disk.checkpoints import Checkpoints
 from barrel_p2p.disk.database import BEGIN, COMMIT, Code, Database, SqlError, Statement
 from barrel_p2p.disk.files import PRIVATE_FILE, make_directory, remedy, stamped, unusable
 from barrel_p2p.disk.formats import Format
+from barrel_p2p.disk.locks import lock_in_use
 from barrel_p2p.errors import ConfigError, StoreError
 from barrel_p2p.support.forks import keep_from_children
 from barrel_p2p.support.platform import LINUX, flush_to_disk
@@ -75,12 +76,15 @@ class Store:
         self._kind = kind
         self._database = database
         self._checkpoints = checkpoints
+        self._locks: list[int] = []
         keep_from_children(self)
         self._unsaved = 0  # bytes written since the last checkpoint
         clean = self.note("clean")
         self.trustworthy = clean is None or clean == b"1" or (self.note("boot") == boot != b"")
         """True if no write can have been lost."""
         self._mark_open(boot)
+        if database.execute("PRAGMA journal_mode") == [("wal",)]:  # In other modes, the locks would block our writes.
+            self._locks = lock_in_use(path)
 
     @classmethod
     def open(cls, path: Path, kind: Format, checkpoints: Checkpoints) -> Store:
@@ -129,9 +133,9 @@ class Store:
             database.close()
             raise
 
-    def descriptors(self) -> tuple[int, ...]:
-        """None that is known. In a forked child, closing the file would delete the log that the parent writes to."""
-        return ()
+    def descriptors(self) -> list[int]:
+        """SQLite's own are unknown. In a forked child, closing the file would delete the log of the parent."""
+        return self._locks
 
     # --- rows ---------------------------------------------------------------------------------------------------------
 
@@ -299,6 +303,8 @@ class Store:
         except SqlError as error:
             raise self._failed("close", error) from None
         finally:
+            while self._locks:
+                os.close(self._locks.pop())
             self._database.close()  # the last connection copies the log into the file and deletes it
 
 
