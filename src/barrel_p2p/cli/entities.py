@@ -20,6 +20,7 @@ from barrel_p2p.entities.admin import backup, wire
 from barrel_p2p.entities.admin.backup_file import Writer
 from barrel_p2p.entities.api import Entities
 from barrel_p2p.entities.keys import Key
+from barrel_p2p.entities.record.record import HOLD_MS
 from barrel_p2p.observe.tables import time_text
 from barrel_p2p.support.shown import printable
 from barrel_p2p.term.codec import Codec
@@ -159,7 +160,8 @@ async def _reminders(entities: Entities, arguments: argparse.Namespace) -> list[
     result = await _detail(entities, arguments, wire.RemindersOf(Key(arguments.key).row()))
     if isinstance(result, str):
         return [f"reminder  {result}"]
-    return [f"reminder  {name!r} {_when(at_ms / 1000 - time.time())}" for name, at_ms in result.due]
+    held, now = "waits until a restore is complete", time.time()
+    return [f"reminder  {name!r} {held if ms > HOLD_MS // 2 else _when(ms / 1000 - now)}" for name, ms in result.due]
 
 
 async def _detail(entities: Entities, arguments: argparse.Namespace, request: wire.Request) -> wire.Result | str:

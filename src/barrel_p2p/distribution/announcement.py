@@ -37,6 +37,7 @@ class Feature(StrEnum):
     GROUPS = "barrel_p2p_groups"
     HEARTBEATS = "barrel_p2p_news"
     HOLDERS = "barrel_p2p_holders"
+    HELD_REMINDERS = "barrel_p2p_held_reminders"
     IDLE_CLOSE = "barrel_p2p_channels"
     KEY_ADMIN = "barrel_p2p_key_admin"
     KEY_ROTATION = "barrel_p2p_keys"

@@ -277,7 +277,7 @@ class Entities:
 
         The file may be compressed with gzip. Keys that are not in the backup stay as they are.
         If a restore fails halfway, run it again.
-        A key gets its reminders if it has the state of the backup afterwards.
+        A key gets its reminders if it has the state of the backup afterwards. They wait until all states are stored.
 
         Args:
             overwrite: Also restore keys that have a state, and replace reminders of the same name.

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterable
 from contextlib import aclosing, asynccontextmanager
 from itertools import islice
@@ -14,9 +15,11 @@ from barrel_p2p.entities.admin.backup_file import Entry, Reader, Writer
 from barrel_p2p.entities.admin.reports import Restored
 from barrel_p2p.entities.admin.service import AT_ONCE, StateAdmin
 from barrel_p2p.entities.keys import LAYOUT_ROW
-from barrel_p2p.entities.record.record import decode
+from barrel_p2p.entities.record.record import Reminder, decode
 from barrel_p2p.errors import ConfigError
 from barrel_p2p.support.slices import batched
+
+log = logging.getLogger("barrel_p2p.entities")
 
 Result = TypeVar("Result")
 
@@ -64,28 +67,38 @@ async def _reminders(admin: StateAdmin, kind: str, host: str, *, whole: bool) ->
 async def restore(
     admin: StateAdmin, kind: str, source: Path | BinaryIO, through: str | None, *, overwrite: bool
 ) -> Restored:
+    """Store all records with their reminders held, and then release the reminders.
+
+    A reminder may call any other key, so none may run earlier. The hold is in the records. So it outlasts a restore
+    that fails, and an entity can cancel or replace a held reminder.
+    """
     host, total, skipped = await admin.choose_host(kind, through), 0, 0
     reader, overwrite = Reader(source, kind), bool(overwrite)
+    held: list[bytes] = []
 
     async def restore_key(row: bytes, data: bytes) -> bool:
-        """Return whether a state was left out. The record comes first, because a reminder may be due at once."""
-        record, is_stored = decode(data), overwrite
-        if data:
-            is_stored |= not (await admin.ask(kind, host, wire.Replace(row, data, overwrite))).found
-        reminders = [each for each in reader.reminders.pop(row, ()) if each.name not in record.reminders]
-        # An entity that has gone on has handled its old reminders. An equal state may be of a restore that has failed.
-        if reminders and (is_stored or (await admin.ask(kind, host, wire.Read(row))).state == record.state):
-            for reminder in reminders:
-                await admin.ask(kind, host, wire.Remind(reminder, overwrite))
-        return bool(record.state) and not is_stored
+        """Return whether a state was left out."""
+        record = decode(data)
+        for each in reader.reminders.pop(row, ()):
+            record = record.with_reminder(each.key, each.name, record.reminders.get(each.name, Reminder(each.at_ms)))
+        if record.reminders and holds:
+            record = record.map_reminders(Reminder.held)
+            held.append(row)
+        result = await admin.ask(kind, host, wire.Replace(row, record.encode(), overwrite))
+        return bool(record.state) and result.found and not overwrite
 
     async with _opened(admin, reader, f"read {reader.name}") as run:
+        await admin.ask(kind, host, wire.Hosts())  # This connects.
+        if not (holds := admin.can_release(host)):
+            log.warning("%s runs 0.3.0, so reminders of %r may run before the restore is complete", host, kind)
         states = reader.states()
         while some := await run(list, islice(states, AT_ONCE)):
             total += _count_states(some)
             skipped += (await _all(restore_key(row, state) for row, state in some)).count(True)
         for stateless in batched(list(reader.reminders), AT_ONCE):
             await _all(restore_key(row, b"") for row in stateless)
+    for rows in batched(held, AT_ONCE):
+        await _all(admin.ask(kind, host, wire.Release(row)) for row in rows)
     return Restored(total - skipped, skipped)
 
 

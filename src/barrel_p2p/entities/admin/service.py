@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncGenerator
+from contextlib import suppress
 from functools import partial
 from typing import Final
 
 from msgspec import structs
 
+from barrel_p2p.distribution.announcement import Feature
 from barrel_p2p.distribution.channel import Channel
 from barrel_p2p.distribution.context import NodeService, ServiceContext
 from barrel_p2p.entities.admin import processes, records, wire
@@ -20,11 +22,11 @@ from barrel_p2p.entities.admin.replacing import replace
 from barrel_p2p.entities.admin.reports import EntityHost
 from barrel_p2p.entities.hosting.driver import HostDriver
 from barrel_p2p.entities.keys import Key, describe, term_of
-from barrel_p2p.entities.record.record import EMPTY, Change, Reminder, decode
+from barrel_p2p.entities.record.record import EMPTY, Change, Record, Reminder, decode
 from barrel_p2p.entities.record.store import StateStore
 from barrel_p2p.entities.reminders.migrate import stored_key
 from barrel_p2p.entities.service import EntitiesService
-from barrel_p2p.errors import DecodeError, Refused
+from barrel_p2p.errors import DecodeError, Refused, StaleEpoch, StateUnavailable
 from barrel_p2p.membership.service import Membership
 from barrel_p2p.storage.contract import unavailable
 from barrel_p2p.support.waiting import wait_until
@@ -95,6 +97,11 @@ class StateAdmin(NodeService):
             if not (cursor := page.cursor):
                 return
 
+    def can_release(self, host: Atom) -> bool:
+        """Whether a host is connected, and understands ``Release``."""
+        channel = self.context.channel(host)
+        return host == self.context.name or (channel is not None and channel.understands(Feature.HELD_REMINDERS))
+
     async def _ask(self, kind: str, host: Atom, request: wire.Request) -> wire.Result:
         if host == self.context.name:
             return await self._perform(host, kind, request)
@@ -105,7 +112,7 @@ class StateAdmin(NodeService):
     def _check(self, channel: Channel, kind: str, request: wire.Request) -> None:
         """A host may pass on what it was allowed to do. No such request lets it do more than a host can anyway."""
         is_passed_on = isinstance(request, wire.Evict) or (
-            isinstance(request, (wire.Forget, wire.Locate)) and request.is_passed_on
+            isinstance(request, (wire.Forget, wire.Locate, wire.Release)) and request.is_passed_on
         )
         if not (channel.is_admin or (is_passed_on and channel.name in self._entities.table.living(kind))):
             raise Refused(
@@ -144,6 +151,9 @@ class StateAdmin(NodeService):
                 return wire.Result(state=data if whole else decode(data).state)
             case wire.Replace():
                 return wire.Result(found=await self._replace(host, request))
+            case wire.Release():
+                await self._release(host, request)
+                return wire.Result()
             case wire.Evict(row):
                 return wire.Result(found=await host.evict(_key_of(row)))
             case wire.Locate(row, restarts, True):
@@ -181,6 +191,20 @@ class StateAdmin(NodeService):
         if request.removes_reminders:
             await host.table_reminders.cancel_all(key)
         return await self._change(host, request.row, change, overwrites=overwrites)
+
+    async def _release(self, host: HostDriver, request: wire.Release) -> None:
+        """The owner spares the key's process, which may be working for a reminder that was released earlier."""
+        key, change = _key_of(request.row), partial(Record.map_reminders, change=Reminder.released)
+        owner = self._entities.owner(host.kind, key.part)
+        if owner is not None and not request.is_passed_on and self.can_release(owner):
+            await self._ask(host.kind, owner, wire.Release(request.row, is_passed_on=True))
+            return
+        deadline = self.context.now() + FIND_S
+        while host.states.is_ready() and host.machine.may_start(key) and self.context.now() < deadline:
+            with suppress(StateUnavailable, StaleEpoch):  # The process is starting or ending.
+                return await host.edit(key, change)
+            await self.context.sleep(POLL_INTERVAL_S)
+        await self._change(host, request.row, change, overwrites=False)
 
     async def _remind(self, host: HostDriver, reminder: wire.Reminder, *, overwrites: bool) -> None:
         key = Key(self.context.codec.decode_stored(reminder.key))

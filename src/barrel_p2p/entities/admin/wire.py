@@ -59,10 +59,17 @@ class Replace(Struct, frozen=True, tag="replace"):
 
 
 class Remind(Struct, frozen=True, tag="remind"):
-    """Set a reminder. ``overwrites``: even if its entity has one of that name."""
+    """Set a reminder, for a restore by 0.3.0. ``overwrites``: even if its entity has one of that name."""
 
     reminder: Reminder
     overwrites: bool
+
+
+class Release(Struct, frozen=True, tag="release"):
+    """Give the reminders that a restore has held their real times. It needs ``Feature.HELD_REMINDERS``."""
+
+    row: Row
+    is_passed_on: bool = False
 
 
 class Evict(Struct, frozen=True, tag="evict"):
@@ -107,7 +114,7 @@ class Init(Struct, frozen=True, tag="init"):
     """To any node, and for no kind. The result says whether it knew of an earlier one."""
 
 
-Request = List | Read | Replace | Remind | Evict | Locate | RemindersOf | Hosts | Forget | Init
+Request = List | Read | Replace | Remind | Release | Evict | Locate | RemindersOf | Hosts | Forget | Init
 
 
 class Result(Struct, frozen=True, omit_defaults=True, tag="result"):

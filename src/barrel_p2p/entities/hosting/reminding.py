@@ -79,7 +79,7 @@ class OwnReminders:
     async def _is_due(self, entity: EntityProcess, name: str) -> bool:
         await self._table.move(entity.key, name, entity.write)
         reminder = (await entity.record()).reminders.get(name)
-        return reminder is not None and reminder.at_ms <= self._context.calendar.wall_ms() + SKEW_MS
+        return reminder is not None and reminder.released().at_ms <= self._context.calendar.wall_ms() + SKEW_MS
 
     async def cancel(self, entity: EntityProcess, name: Any) -> None:
         name = _checked(name)

@@ -17,6 +17,9 @@ from barrel_p2p.errors import DecodeError
 from barrel_p2p.storage import due
 
 UNTIMED: Final = b"BR1-"  # A state begins with the byte 131.
+#: A restore *holds* its reminders until all states are stored, by adding this to their times. No program can set a
+#: time beyond half of it.
+HOLD_MS: Final = 1 << 61
 _NONE: Final[Mapping[Any, Any]] = {}
 
 
@@ -25,6 +28,12 @@ class Reminder(Struct, frozen=True, array_like=True, gc=False):
 
     at_ms: int
     payload: bytes = b""
+
+    def released(self) -> Reminder:
+        return Reminder(self.at_ms - HOLD_MS, self.payload) if self.at_ms > HOLD_MS // 2 else self
+
+    def held(self) -> Reminder:
+        return Reminder(self.released().at_ms + HOLD_MS, self.payload)
 
 
 class Reply(Struct, frozen=True, array_like=True, gc=False):
@@ -85,6 +94,9 @@ class Record(Struct, frozen=True, array_like=True, gc=False):
         reminders = dict(self.reminders)
         reminders.pop(name, None)
         return Record(self.state, self.key if reminders else b"", reminders, self.replies)
+
+    def map_reminders(self, change: Callable[[Reminder], Reminder]) -> Record:
+        return replace(self, reminders={name: change(reminder) for name, reminder in self.reminders.items()})
 
     def without_old_replies(self, wall_ms: int) -> Record:
         return replace(self, replies={id_: reply for id_, reply in self.replies.items() if reply.until_ms > wall_ms})
