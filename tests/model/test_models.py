@@ -36,6 +36,8 @@ def search(directory: Path, model: str, macros: str) -> str:
     [
         ("agreement", ""),
         ("collection", ""),
+        ("forks", ""),
+        ("forks", "SERVE"),
         ("survivor", ""),
         ("founding", ""),
         ("founding", "AUTO_INIT"),
@@ -60,6 +62,8 @@ def test_no_state_violates_the_model(tmp_path, model, macros):
         ("agreement", "IGNORES_ACCEPTED", ""),
         ("agreement", "IGNORES_PROMISE", ""),
         *(("collection", fault, "") for fault in ("NO_FLOOR", "ONLY_MAJORITY", "LATE_COPY", "KEEPS_ROWS")),
+        ("forks", "DONATES_ALL", ""),
+        *(("forks", fault, "SERVE") for fault in ("DONATES_ALL", "DROPS_OWN", "NEVER_YIELDS", "NO_WAIT", "BLAMES_OLD")),
         ("founding", "NO_WAIT", "AUTO_INIT"),
         ("founding", "SLOW_DIALS", "AUTO_INIT"),
         ("founding", "KEEPS_WAIT", "AUTO_INIT"),

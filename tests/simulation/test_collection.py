@@ -8,6 +8,8 @@ from barrel_p2p import Entity, StaleEpoch, method
 from barrel_p2p.entities.keys import Key
 from barrel_p2p.storage.embedded import collection
 from barrel_p2p.storage.embedded.wire import List
+from harness.storage.bits import query
+from harness.storage.histories import is_settled
 from harness.stories import story
 
 
@@ -157,3 +159,90 @@ async def test_old_claims_go_on_saving_while_the_roster_grows_above_a_floor(worl
         await asyncio.sleep(0.05)
     await joining
     assert len(store_of(first).machine.roster.present.members) == 3
+
+
+# --- when two rosters meet --------------------------------------------------------------------------------------------
+
+
+async def states(host, keys):
+    return [await host.run(host.node.entities.state, Cart, key) for key in keys]
+
+
+@pytest.mark.parametrize("collects", ["never", "before the return", "after a brief return"])
+@pytest.mark.parametrize("size", [2, 3])
+@story
+async def test_a_forgotten_host_sets_its_states_aside_if_it_has_missed_a_collection(world, size, collects):
+    steady, *forgotten = hosts = await world.cluster(size, app)
+    for key in range(6):
+        await put(steady, key, ["tea"])
+    await asyncio.sleep(1)
+    for host in forgotten:
+        host.power_off()
+    await asyncio.sleep(20)
+    await steady.run(steady.node.entities.forget_host, Cart, accept_loss=True)
+    for key in range(3):
+        await put(steady, key, None)
+    if collects == "after a brief return":
+        steady.disk.full = True  # so the donor can't join
+        await forgotten[0].start()
+        await world.until(lambda: store_of(forgotten[0]).machine.record.has_unmerged_states)
+        await asyncio.sleep(1)
+        forgotten[0].power_off()
+        await asyncio.sleep(20)
+        steady.disk.full = False
+    await steady.restart()
+    await asyncio.sleep(20)
+    if collects != "never":
+        await collect([steady])
+        assert Key(0).row() not in await rows(steady)
+    for host in forgotten:
+        await host.start()
+    await world.until(lambda: is_settled(hosts, "cart"))
+    assert await states(forgotten[0], range(6)) == [None] * 3 + [["tea"]] * 3
+    aside = query(forgotten[0].disk.open["entities/cart.db"], "SELECT id FROM discarded")
+    assert len(aside) == (0 if collects == "never" else 6)
+    assert any("set aside in entities/cart.db" in line.text for line in world.log) == bool(aside)
+
+
+@pytest.mark.parametrize("collecting", [(0,), (1,), (0, 1)], ids=str)
+@pytest.mark.parametrize("size", [2, 3, 5])
+@story
+async def test_both_sides_of_a_partition_keep_their_saves_and_their_deletions(world, size, collecting, monkeypatch):
+    monkeypatch.setattr("barrel_p2p.storage.embedded.roster.plan.GONE_S", 10.0)
+    hosts = await world.cluster(size, lambda node: node.entities.register(Cart, on_partition="serve"))
+    for key in "untouched", "deleted 0", "deleted 1", "changed 0", "changed 1":
+        await put(hosts[0], key, ["tea"])
+    await asyncio.sleep(5)
+    sides = hosts[: size // 2], hosts[size // 2 :]
+    world.partition(*sides)
+    await world.until(lambda: all(is_settled(side, "cart") for side in sides))
+    for number, side in enumerate(sides):
+        for key, items in (
+            ("deleted", None),
+            ("changed", ["jam"]),
+            ("new", ["jam"]),
+            ("brief", ["jam"]),
+            ("brief", None),
+        ):
+            await put(side[0], f"{key} {number}", items)
+        if number in collecting:
+            await collect(side)
+            assert Key(f"brief {number}").row() not in await rows(side[0])
+    world.heal()
+    await world.until(lambda: is_settled(hosts, "cart"), 200)
+    kept = {"untouched": ["tea"]} | {f"{key} {number}": ["jam"] for key in ("changed", "new") for number in (0, 1)}
+    assert await states(hosts[0], [*kept, "deleted 0", "deleted 1"]) == [*kept.values(), None, None]
+    await collect(hosts)
+    assert await rows(hosts[0]) == {Key(key).row() for key in kept}
+
+
+@story
+async def test_clusters_that_began_apart_keep_all_states_although_both_have_collected(world):
+    hosts = [await world.start(name, app) for name in ("berlin", "lisbon")]
+    for number, host in enumerate(hosts):
+        for key, items in (number, ["tea"]), ("gone", ["tea"]), ("gone", None):
+            await put(host, key, items)
+    await collect(hosts)
+    await hosts[1].run(hosts[1].node.join, hosts[0].name)
+    await world.until(lambda: is_settled(hosts, "cart"))
+    assert await states(hosts[0], range(2)) == [["tea"]] * 2

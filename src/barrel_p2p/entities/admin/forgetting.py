@@ -19,7 +19,8 @@ log = logging.getLogger("barrel_p2p.storage")
 
 _IF_THEY_RUN = (
     "If a forgotten host still runs behind a partition, keys get two histories. When it returns, the longer history of "
-    "each key wins, and the other one is discarded and logged."
+    "each key wins, and the other one is discarded and logged. Once deleted keys have been collected, "
+    "the states of a returning host are set aside instead."
 )
 
 

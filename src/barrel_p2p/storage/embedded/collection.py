@@ -4,7 +4,8 @@
    floor as its promise. So a replaced process can't write there, and no epoch is given twice.
 2. Every replica stores each row, and confirms that it has nothing newer. So no older state is left to win later.
 3. The replicas delete the rows. They do that only during the sweep, so a host that was not a voter then can tell that
-   it may have missed something. It drops all its rows before it joins again.
+   it may have missed something. It drops all its rows before it joins again. For a host of another
+   roster, see ``roster.forks``.
 """
 
 from __future__ import annotations
@@ -19,6 +20,7 @@ from barrel_p2p.storage.embedded.driver import TICK_S, RosterDriver
 from barrel_p2p.storage.embedded.orders import FindEmpty
 from barrel_p2p.storage.embedded.roster import events
 from barrel_p2p.storage.embedded.roster.roster import Group
+from barrel_p2p.storage.embedded.versions import NO_VERSION, lineage
 from barrel_p2p.storage.embedded.wire import Collect, Row
 
 INTERVAL_S: Final = 1200.0  # Two attempts fit into the hour within which a deleted key is gone.
@@ -41,7 +43,7 @@ async def collect(driver: RosterDriver) -> None:
         found = await perform(driver, FindEmpty(after, bytes(groups)))
         if not found:
             return
-        *rows, last = found
+        rows, last = [row for row in found[:-1] if not _is_awaited(driver, row)], found[-1]
         for group in dict.fromkeys(groups[row.key[0]] for row in rows):
             some = [row for row in rows if groups[row.key[0]] == group]
             for _ in range(ATTEMPTS):
@@ -52,10 +54,18 @@ async def collect(driver: RosterDriver) -> None:
         await driver.context.sleep(PAUSE_S)
 
 
+def _is_awaited(driver: RosterDriver, row: Row) -> bool:
+    """Whether a host behind a partition may have an earlier state of this key."""
+    record = driver.machine.record
+    if record.roster is None or row.version == NO_VERSION or not any(fork.awaited for fork in record.forks):
+        return False
+    return bool(row.ancestry) or lineage(row.version) != record.roster.id
+
+
 def _own_groups(driver: RosterDriver) -> dict[int, Group]:
     """A partition has to wait while one of its replicas is away."""
     machine, roster = driver.machine, driver.machine.roster
-    if roster is None or not machine.record.has_saved:
+    if roster is None or not machine.record.has_saved or driver.awaited_hosts():
         return {}
     own, in_step = machine.record.voter_id, machine.peers.in_step(roster)
     groups = enumerate(roster.present.groups())

@@ -20,6 +20,7 @@ from barrel_p2p.errors import ConfigError, StoreError
 from barrel_p2p.storage.embedded import schema
 from barrel_p2p.storage.embedded.orders import READS, Order
 from barrel_p2p.storage.embedded.roster import events
+from barrel_p2p.storage.embedded.roster.forks import Outdated
 from barrel_p2p.storage.embedded.roster.messages import Record
 from barrel_p2p.storage.embedded.schema import FORMAT, WITH_ROSTER
 from barrel_p2p.storage.embedded.table import Batch
@@ -85,6 +86,7 @@ class StateFile:
         self._worker = context.disk.worker()
         self._store: Store | None = None
         self._record: events.Persist | None = None  # until it is on the disk
+        self._outdated: list[tuple[int, Outdated]] = []  # These rows go with the record of that serial, or a later one.
         self._orders: list[Order] = []
         self._bytes = 0
         self._callbacks: list[tuple[int, Callable[[Sequence[Reply]], None]]] = []
@@ -97,6 +99,8 @@ class StateFile:
     def persist(self, record: events.Persist) -> None:
         if self._record is not None and self._record.drops_rows:
             record = replace(record, drops_rows=True)
+        if record.sets_aside is not None:
+            self._outdated.append((record.serial, record.sets_aside))
         self._record, self._floor = record, _floor_of(record.record)
         self.wake()
 
@@ -230,6 +234,8 @@ class StateFile:
         notes = [] if record is None else [set_note(RECORD, msgspec.msgpack.encode(record.record))]
         if record is not None and record.drops_rows:
             notes.append(Statement("DELETE FROM states"))
+        outdated = [rows for serial, rows in self._outdated if record is not None and serial <= record.serial]
+        notes += [statement for rows in outdated for statement in schema.set_aside(rows.floor, rows.own)]
         writes = record is not None or not all(isinstance(order, READS) for order in orders)
         try:
             if self._store is None:
@@ -239,7 +245,15 @@ class StateFile:
             assert self._store is not None
             with self._store.database(writes=writes) as database:
                 batch = Batch(partial(self._worker.execute, database), self._floor)
-                return _Outcome(await batch.perform(orders, *notes), batch=batch, loaded=loaded)
+                replies = await batch.perform(orders, *notes)
+            if outdated:
+                del self._outdated[: len(outdated)]
+                log.warning(
+                    "other hosts have forgotten deleted keys while this host was away, so its older states could bring "
+                    "such keys back. They are not merged, but set aside in %s: SELECT id, data FROM discarded",
+                    self.name,
+                )
+            return _Outcome(replies, batch=batch, loaded=loaded)
         except (StoreError, ConfigError) as error:
             return _Outcome(await self._only_read(orders, failed(str(error))), error, loaded=loaded)
 

@@ -76,6 +76,14 @@ def has_rows(database: Database) -> bool:
     return bool(database.execute("SELECT 1 FROM states NOT INDEXED LIMIT 1"))
 
 
+def set_aside(floor: int, kept: tuple[int, ...]) -> list[Statement]:
+    """Move the states with an epoch below ``floor`` to ``discarded``, unless a roster of ``kept`` has written them."""
+    marks = ", ".join(f"x'{roster:016x}'" for roster in kept)
+    rows = f"states WHERE octet_length(data) > 0 AND version < x'{floor:016x}' AND substr(version, -8) NOT IN ({marks})"
+    copy = f"INSERT OR IGNORE INTO discarded SELECT id, version, data FROM {rows}"
+    return [Statement(copy), Statement(f"DELETE FROM {rows}")]
+
+
 def mend(database: Database) -> None:
     """Build the indexes again. This reads the whole file. The caller has begun a transaction.
 

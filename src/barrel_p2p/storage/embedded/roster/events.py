@@ -6,6 +6,7 @@ from collections.abc import Collection
 
 from msgspec import Struct
 
+from barrel_p2p.storage.embedded.roster.forks import Outdated
 from barrel_p2p.storage.embedded.roster.messages import CatchUp, Message, Record
 from barrel_p2p.support.machine import StartTimer, TimerFired
 
@@ -101,6 +102,7 @@ class Persist(Struct, frozen=True):
     record: Record
     serial: int
     drops_rows: bool = False
+    sets_aside: Outdated | None = None
 
 
 class Open(Struct, frozen=True):

@@ -16,6 +16,7 @@ from msgspec.structs import replace
 
 from barrel_p2p.storage.embedded.roster import events, plan
 from barrel_p2p.storage.embedded.roster.agreement import Proposal, vote
+from barrel_p2p.storage.embedded.roster.forks import Outdated, line_of, outdated_rows, without_returned, yields
 from barrel_p2p.storage.embedded.roster.messages import (
     MAX_ANCESTORS,
     Accept,
@@ -152,23 +153,25 @@ class RosterMachine(TableMachine[events.Event, events.Action]):
             zone=self._zone,
             ancestors=record.ancestors,
             has_stopped=self._has_stopped,
+            forks=record.forks,
         )
 
     # --- the disk -----------------------------------------------------------------------------------------------------
 
     def _write(self, record: Record) -> None:
         drops_rows = self._has_rows and _has_missed_sweep(self.record, record)
+        sets_aside = _outdated(self._name, self.record, record)
         if record.roster != self.record.roster:
             self.stepped_at = self._copying_at = self._now
             self._catch_up, self._proposal, self._next_proposal = "busy", None, inf
         self.record = record
         if self.is_loaded:
-            self._persist(record, drops_rows=drops_rows)
+            self._persist(record, drops_rows=drops_rows, sets_aside=sets_aside)
 
-    def _persist(self, record: Record, *, drops_rows: bool = False) -> None:
+    def _persist(self, record: Record, *, drops_rows: bool = False, sets_aside: Outdated | None = None) -> None:
         self._serial += 1
         self._written[self._serial] = record
-        self._out.append(events.Persist(record, self._serial, drops_rows))
+        self._out.append(events.Persist(record, self._serial, drops_rows, sets_aside))
 
     def _loaded(self, event: events.Loaded) -> None:
         """This also happens when a damaged file is replaced by an empty one."""
@@ -176,7 +179,11 @@ class RosterMachine(TableMachine[events.Event, events.Action]):
         self.is_loaded, self._has_rows = True, event.has_rows
         self._on_disk, self._founding, self._failed_at, self._held = event.record, None, None, []
         record = event.record or Record(
-            self._new_voter_id(), known.roster, has_unmerged_states=event.has_rows, ancestors=known.ancestors
+            self._new_voter_id(),
+            known.roster,
+            has_unmerged_states=event.has_rows,
+            ancestors=known.ancestors,
+            forks=known.forks,
         )
         self._write(replace(record, has_saved=record.has_saved or known.has_saved or event.has_rows))
 
@@ -311,9 +318,9 @@ class RosterMachine(TableMachine[events.Event, events.Action]):
         for name, status in statuses.items():
             if status.voter_id == self.record.voter_id and name != self._name and self._is_the_copy(name):
                 self._out.append(events.LogWarning(f"{name} has the same disk as this host, so one of them is a copy"))
-                self._become_stranger(self.record.roster, self.record.ancestors, has_unmerged_states=self._has_rows)
+                self._become_stranger(self.record, has_unmerged_states=self._has_rows)
             if status.roster is not None:
-                self._meet(name, status.roster, status.ancestors)
+                self._meet(name, status.roster, status)
         roster = self.record.roster
         if roster is not None and not self.is_sure:
             same = [status for status in statuses.values() if status.roster and status.roster.id == roster.id]
@@ -325,21 +332,23 @@ class RosterMachine(TableMachine[events.Event, events.Action]):
         own, theirs = (Voter(self.record.voter_id, name) in voters for name in (self._name, other))
         return theirs or (not own and self._name > other)
 
-    def _meet(self, peer: str, theirs: Roster, ancestors: tuple[int, ...]) -> None:
+    def _meet(self, peer: str, theirs: Roster, status: Status) -> None:
         ours = self.record.roster
-        if ours is None:
-            self._step_to(theirs, ancestors)
-        elif ours.id == theirs.id and theirs.number > ours.number:
-            self._step_to(theirs, ancestors or self.record.ancestors)
-        elif ours.id != theirs.id and theirs.outranks(ours):
-            is_superseded = ours.id in (theirs.parent, *ancestors)
+        if ours is None or (ours.id == theirs.id and theirs.number > ours.number):
+            self._step_to(theirs, status)
+        elif ours.id != theirs.id and self._should_join(ours, theirs, status):
+            is_superseded = ours.id in (theirs.parent, *status.ancestors)
             has_unmerged_states = self.record.has_unmerged_states or (self._has_rows and not is_superseded)
             if has_unmerged_states:
                 text = f"{peer} belongs to another roster. This host joins it, and the states of both are merged"
                 self._out.append(events.LogWarning(text))
-            self._become_stranger(theirs, ancestors, has_unmerged_states=has_unmerged_states)
+            self._become_stranger(status, has_unmerged_states=has_unmerged_states)
 
-    def _step_to(self, roster: Roster, ancestors: tuple[int, ...]) -> None:
+    def _should_join(self, ours: Roster, theirs: Roster, status: Status) -> bool:
+        own, other = line_of(ours, self.record.forks), () if status.forks is None else line_of(theirs, status.forks)
+        return yields(own, other) or (theirs.outranks(ours) and not yields(other, own))
+
+    def _step_to(self, roster: Roster, source: Record | Status) -> None:
         record = self.record
         if roster.next == roster.present and record.voter_id in roster.donors:
             self.owes_hand_over = False
@@ -352,13 +361,17 @@ class RosterMachine(TableMachine[events.Event, events.Action]):
                 has_unmerged_states=has_unmerged_states,
                 has_saved=record.has_saved,
                 generation=generation,
-                ancestors=ancestors,
+                ancestors=source.ancestors or record.ancestors,
+                forks=without_returned(source.forks or record.forks, roster),
+                origin=record.origin if has_unmerged_states else (),
             )
         )
 
-    def _become_stranger(self, roster: Roster | None, ancestors: tuple[int, ...], *, has_unmerged_states: bool) -> None:
+    def _become_stranger(self, source: Record | Status, *, has_unmerged_states: bool) -> None:
         """Take a new identity, because this host no longer stands by the votes and promises of the old one."""
-        record = self.record
+        record, roster, origin = self.record, source.roster, self.record.origin
+        if record.roster is not None and not record.has_unmerged_states:
+            origin = line_of(record.roster, record.forks)
         generation = max(record.generation, 0 if roster is None else roster.generation)
         self.is_sure = False
         self._write(
@@ -368,7 +381,9 @@ class RosterMachine(TableMachine[events.Event, events.Action]):
                 has_unmerged_states=has_unmerged_states,
                 has_saved=record.has_saved,
                 generation=generation,
-                ancestors=ancestors,
+                ancestors=source.ancestors,
+                forks=source.forks or (),
+                origin=origin if has_unmerged_states else (),
             )
         )
 
@@ -414,8 +429,10 @@ class RosterMachine(TableMachine[events.Event, events.Action]):
         roster_id, floor = self._rng.randrange(1, 1 << ID_BITS), record.roster.floor if record.roster else 0
         roster = Roster(roster_id, generation, self._wall_ms(), parent.id if parent else 0, 0, voters, floor=floor)
         ancestors = (parent.parent, *record.ancestors)[:MAX_ANCESTORS] if parent and parent.parent else ()
+        awaits = self._serves_alone and parent is None
+        forks = () if record.roster is None else line_of(record.roster, record.forks, awaits=awaits)
         self._founding = Record(
-            record.voter_id, roster, has_saved=record.has_saved, generation=generation, ancestors=ancestors
+            record.voter_id, roster, has_saved=record.has_saved, generation=generation, ancestors=ancestors, forks=forks
         )
         self._told = None
         self._persist(self._founding)
@@ -524,7 +541,7 @@ class RosterMachine(TableMachine[events.Event, events.Action]):
             self._back_off(proposal.request.ballot)
             self._ask_voters(proposal.request)
         elif proposal.chosen is not None:
-            self._step_to(proposal.chosen, self.record.ancestors)
+            self._step_to(proposal.chosen, self.record)
 
     _handlers: ClassVar[dict[type, Callable[[Any, Any], None]]] = {
         events.Loaded: _loaded,
@@ -549,12 +566,20 @@ class RosterMachine(TableMachine[events.Event, events.Action]):
 def _has_missed_sweep(before: Record, after: Record) -> bool:
     """Whether rows may have been collected without this host, whose copies would bring their states back.
 
-    A collection needs all replicas, so a holder has missed none. A donor's rows may be the only copies.
+    A collection needs all replicas, so a holder has missed none. For a donor, see ``_outdated``.
     """
     old, new = before.roster, after.roster
     if old is None or new is None or after.has_unmerged_states or after.voter_id in new.present.holders():
         return False
     return new.swept_in > old.number if new.id == old.id else new.floor > old.floor
+
+
+def _outdated(name: str, before: Record, after: Record) -> Outdated | None:
+    """A donor can miss a collection before it joins, and also afterwards, until its states are copied."""
+    old, new = before.roster, after.roster
+    if old is None or new is None or (old.id, old.floor) == (new.id, new.floor):
+        return None
+    return outdated_rows(name, after.origin, line_of(new, after.forks))
 
 
 def _is_successor(request: Prepare | Accept) -> bool:

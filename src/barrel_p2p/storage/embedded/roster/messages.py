@@ -9,6 +9,7 @@ from typing import Annotated, Final, Literal
 
 from msgspec import Meta, Struct
 
+from barrel_p2p.storage.embedded.roster.forks import Line
 from barrel_p2p.storage.embedded.roster.roster import Number, Replicas, Roster, Zone
 
 MAX_ANCESTORS: Final = 64  # A host of a roster that is forgotten becomes a donor, which is the safe side.
@@ -27,6 +28,8 @@ class Record(Struct, frozen=True, array_like=True):
         has_saved: Some host has saved a state.
         generation: The greatest of the rosters that it has known.
         ancestors: The parent of the roster's parent, and so on. The roster has all their states.
+        forks: The rosters that the roster has replaced, see ``forks``.
+        origin: The line from which the unmerged states are.
     """
 
     voter_id: Number
@@ -38,6 +41,8 @@ class Record(Struct, frozen=True, array_like=True):
     has_saved: bool = False
     generation: Number = 0
     ancestors: Ancestors = ()
+    forks: Line = ()
+    origin: Line = ()
 
 
 class Status(Struct, frozen=True, array_like=True):
@@ -54,6 +59,7 @@ class Status(Struct, frozen=True, array_like=True):
         zone: Its option ``zone``.
         ancestors: Those of its ``Record``.
         has_stopped: This is its last status. It takes no further step until it has restarted.
+        forks: Those of its ``Record``. None: it runs 0.3.0, which skips this field.
     """
 
     voter_id: Number
@@ -70,6 +76,7 @@ class Status(Struct, frozen=True, array_like=True):
     zone: Zone = ""
     ancestors: Ancestors = ()
     has_stopped: bool = False
+    forks: Line | None = None
 
 
 class Hello(Struct, frozen=True, array_like=True, tag="hello"):
