@@ -92,3 +92,29 @@ async def test_hosts_erase_deleted_keys_from_the_database(cluster, monkeypatch):
         await until(lambda: int(server.sql(rows)) == 0, 60)
         assert await call(entity("cart", "ann"), "milk", 30, node=node) == ["milk"]
         await node.stop()
+
+
+@pytest.mark.parametrize("parameter", ["dbname=shop1", "search_path=staging,public"])
+async def test_misplaced_tables_serve_only_the_cluster_that_has_used_them(cluster, caplog, parameter):
+    async def host(name, url):
+        node = await cluster.node(name)
+        node.entities.register("cart", Cart, store=url)
+        return node
+
+    with Postgres() as server:
+        url, _ = server.new_database(), server.new_database()
+        server.sql(f"CREATE SCHEMA staging AUTHORIZATION {USER}", "shop0")
+        live = await host("live", url)
+        await call(entity("cart", "ann"), "tea", 30, node=live)
+        await until(lambda: live.ready, 60)
+        await live.stop()
+        live = await host("live", f"{url}?{parameter}")
+        assert await call(entity("cart", "ann"), "milk", 30, node=live) == ["tea", "milk"]
+        assert "psql would make them elsewhere" in caplog.text
+        other = await host("other", f"{url}?{parameter}")
+        await until(lambda: "may belong to another cluster" in caplog.text, 60)
+        assert not other.ready
+        await other.join(live.name)
+        await until(lambda: other.ready, 60)
+        for node in other, live:
+            await node.stop()

@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import logging
 import random
+import socket
 import subprocess
 import sys
 import traceback
@@ -21,7 +22,7 @@ from barrel_p2p.storage.postgres import store as store_module
 from barrel_p2p.support.backoff import Backoff
 from harness.async_tests import async_fixture
 from harness.net.wire import Wire, skip_without_namespaces
-from harness.storage.postgres import PASSWORD, USER, Postgres
+from harness.storage.postgres import PASSWORD, USER, Postgres, programs
 from harness.storage.relay import Link, Relay
 from harness.waiting import until
 
@@ -173,6 +174,34 @@ async def test_a_demand_for_tls_is_kept(
 ) -> None:
     await error_of(new_store(f"{url}&{demand}"), "rejected SSL upgrade")
     assert ("can't honour channel_binding" in caplog.text) == ("channel_binding" in demand)
+
+
+@pytest.mark.parametrize(
+    "form",
+    [
+        "shop:{password}@{server}/?dbname={database}",
+        "shop:{password}@{server}/",
+        "shop:{password}@{server}/template1?dbname={database}",
+        "nobody:wrong@{server}/{database}?user=shop&password={password}",
+        "shop:{password}@{server}/{database}?port={port}",
+    ],
+)
+async def test_new_tables_are_where_psql_finds_them(server, new_store, relay, monkeypatch, form) -> None:
+    database = server.new_database().rpartition("/")[2]
+    if "{database}" not in form:
+        monkeypatch.setenv("PGDATABASE", database)
+    first = f"127.0.0.1:{relay.port if '{port}' in form else server.port}"
+    url = "postgresql://" + form.format(password=PASSWORD, server=first, database=database, port=server.port)
+    assert not (await new_store(url).identify("cart")).is_misplaced
+    query = [programs() / "psql", "-XAt", url, "-c", "SELECT current_database(), version FROM barrel_entities_version"]
+    assert await asyncio.to_thread(subprocess.check_output, query, text=True) == f"{database}|1\n"
+
+
+async def test_a_server_that_may_have_the_tables_is_not_passed_over(server, url, new_store) -> None:
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        away = url.replace(f":{server.port}/", f":{closed.getsockname()[1]}/")
+        await error_of(new_store(f"{away}&port={server.port}"), "name one place")
 
 
 def test_only_a_store_needs_the_driver() -> None:

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import os
 import re
 from typing import Final
-from urllib.parse import parse_qsl, unquote, urlencode, urlsplit
+from urllib.parse import parse_qsl, quote, unquote, urlencode, urlsplit
 
 from barrel_p2p.storage.postgres import parameters
 
@@ -32,15 +33,50 @@ def fault_of(url: object) -> str | None:
     return parameters.refusal(given, has_host=bool(hosts))
 
 
+def _as_psql(url: str) -> str | None:
+    """Rewrite a URL so that asyncpg reads it as psql does. None: both read it alike.
+
+    For psql, a parameter overrides the rest of the URL, a plus sign is no space, and a lone slash names no database.
+    """
+    parts = urlsplit(url)
+    login, _, servers = parts.netloc.rpartition("@")
+    user, _, password = map(unquote, login.partition(":"))
+    found = [match for match in map(_HOST.fullmatch, servers.split(",")) if match]
+    hosts = ",".join(unquote(match[0].removesuffix(f":{match[1]}")) for match in found)
+    ports = ",".join(match[1] or os.environ.get("PGPORT", "5432") for match in found)
+    outer = {"user": user, "password": password, "host": hosts, "port": ports, "dbname": unquote(parts.path[1:])}
+    driver = dict(parse_qsl(parts.query)) | {name: value for name, value in outer.items() if value}
+    psql = driver | {name: value for name, value in parse_qsl(parts.query.replace("+", "%2B")) if name in outer}
+    database = psql.get("dbname") or os.environ.get("PGDATABASE") or user
+    hides_database = parts.path == "/" and (database != user or "service" in psql)  # asyncpg takes the user's name
+    return f"{parts.scheme}://?{urlencode(psql, quote_via=quote)}" if psql != driver or hides_database else None
+
+
 class Address:
     """A URL without a fault. ``str`` gives the hosts and the database.
 
     Attributes:
         connect_timeout: Seconds, if the URL sets them.
         warning: What the user should know about the URL.
+        is_misplaced: The tables in use are not where psql would make them.
     """
 
     def __init__(self, url: str) -> None:
+        self.is_misplaced = False
+        self._for_psql = _as_psql(url)
+        self._read(url)
+
+    @property
+    def differs_from_psql(self) -> bool:
+        """Whether this is asyncpg's own reading of the URL. Releases up to 0.3.0 have made their tables there."""
+        return self._for_psql is not None
+
+    def follow_psql(self) -> None:
+        assert self._for_psql is not None
+        self._read(self._for_psql)
+        self._for_psql = None
+
+    def _read(self, url: str) -> None:
         parts = urlsplit(url)
         login, at, hosts = parts.netloc.rpartition("@")
         self._before = f"{parts.scheme}://{login}{at}"

@@ -16,6 +16,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from barrel_p2p.errors import ConfigError
+from barrel_p2p.storage.contract import ONE_PLACE
 from barrel_p2p.storage.postgres import sql
 from barrel_p2p.storage.postgres.address import Address
 from barrel_p2p.support.threads import make_way
@@ -31,6 +32,7 @@ SLOWEST_ANSWER_S: Final = 12.0  # for the attempt after a timeout, because the d
 _BUSY: Final = ("55P03", "40")  # a lock timeout; a deadlock with another program
 # Errors of the connection, the rights, the tables or the server's resources. Any other error may be that of one row.
 _GENERAL: Final = ("08", "0A", "25", "26", "28", "3D", "3F", "42", "53", "55", "57", "58")
+_NO_ENTRY: Final = ("28", "3D", "42501")  # The server has no such login or database.
 
 
 @dataclass(frozen=True)
@@ -51,6 +53,10 @@ class Refusal:
 
 class _Unusable(Exception):
     """The server or its tables are not those that the store needs."""
+
+
+class _NoTables(Exception):
+    """No earlier release has used asyncpg's own reading of the URL."""
 
 
 class Session:
@@ -96,6 +102,11 @@ class Session:
             self._address.rotate()
             return self._give_up(f"it accepted no connection within {limit:g} s")
         except Exception as error:  # the driver raises many kinds, of sockets, TLS and its parser
+            is_unused = isinstance(error, _NoTables) or (getattr(error, "sqlstate", None) or "").startswith(_NO_ENTRY)
+            if is_unused and self._address.differs_from_psql and not self._seen_tables:
+                self.close()
+                self._address.follow_psql()
+                return await self.open()
             self._address.rotate()
             return self._give_up(self._address.describe(error))
         finally:
@@ -139,7 +150,7 @@ class Session:
     async def _prepare(self, connection: Any) -> None:
         asyncpg = self._driver
         connection.add_log_listener(self._notice)
-        pid, is_writable, has_tables, flushes = await connection.fetchrow(sql.INSPECT)
+        pid, is_writable, has_tables, flushes, are_in_first_schema = await connection.fetchrow(sql.INSPECT)
         if not is_writable:  # the driver has asked at the login, which a pooler answers from memory
             raise _Unusable("it accepts no writes")
         self._is_pooled = pid != connection.get_server_pid()  # a pooler makes up the pid of its login message
@@ -152,6 +163,8 @@ class Session:
         if not has_tables:
             if self._seen_tables:  # new tables would say of every key that it has no state
                 raise _Unusable("its tables have disappeared. Restore them, or restart the node to begin with none")
+            if self._address.differs_from_psql:
+                raise _NoTables
             lost_race = (asyncpg.UniqueViolationError, asyncpg.DuplicateTableError, asyncpg.DuplicateObjectError)
             try:
                 with contextlib.suppress(*lost_race):
@@ -171,6 +184,11 @@ class Session:
             raise _Unusable("it is another database than before, or it was emptied. Bring the earlier database back")
         if not flushes and not self._seen_tables:
             log.warning("%s runs with fsync=off. A power failure can lose saved states.", self._address)
+        if has_tables and not self._seen_tables and (self._address.differs_from_psql or not are_in_first_schema):
+            self._address.is_misplaced = True
+            log.warning(
+                "%s: the store uses existing tables, but psql would make them elsewhere. %s.", self._address, ONE_PLACE
+            )
         self._seen_tables = True
 
     async def _parse(self, connection: Any, statement: str) -> Any:
@@ -200,4 +218,6 @@ class Session:
 
     def _give_up(self, text: str, *, in_doubt: bool = False) -> Outage:
         self.close()
+        if self._address.differs_from_psql:
+            text += f". The parameters of the URL name another place, but this one may have the states. {ONE_PLACE}"
         return Outage(text, in_doubt)

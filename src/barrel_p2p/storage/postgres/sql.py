@@ -54,7 +54,8 @@ WHERE application_name = $1 AND usename = session_user AND pid <> pg_backend_pid
 
 INSPECT: Final = """
 SELECT pg_backend_pid(), current_setting('transaction_read_only') = 'off',
-    to_regclass('barrel_entities_version') IS NOT NULL, current_setting('fsync') = 'on'
+    to_regclass('barrel_entities_version') IS NOT NULL, current_setting('fsync') = 'on',
+    to_regclass(quote_ident(current_schema()) || '.barrel_entities_version') IS NOT NULL
 """
 
 # These hold for one transaction, so neither a pooler nor a reload of the configuration affects them.
