@@ -40,6 +40,7 @@ class StateLease:
         "_claim",
         "_codec",
         "_context",
+        "_drops_state",
         "_is_closed",
         "_key",
         "_record",
@@ -59,6 +60,8 @@ class StateLease:
         self, context: ServiceContext, states: StateStore, waits: StoreWaits, key: Key, server: GenServer | None
     ) -> None:
         self._takes_state = server is not None and state_parameter(server) is not None
+        # The inherited ``init`` takes any arguments, and ignores them.
+        self._drops_state = server is None or not self._takes_state or type(server).init is GenServer.init
         self.needs_state = self._takes_state or has_atomic_methods(type(server))
         self._context = context
         self._states = states
@@ -147,7 +150,7 @@ class StateLease:
             kind = self._states.kind
             raise ValueError(f"the state of {kind} {self._key!r} takes {len(data)} bytes, and may take {MAX_STATE}")
         self._context.check_size(len(data) + len(self._row))
-        if not self._takes_state:
+        if self._drops_state:
             self._states.warn_of_unused_state()
         return lambda record: record.with_state(data)
 
