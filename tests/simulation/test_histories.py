@@ -4,6 +4,7 @@ import os
 
 import pytest
 
+from harness.storage import operations
 from harness.storage.histories import problems
 
 FIRST = int(os.environ.get("TEST_FIRST_SEED", "1"))
@@ -13,3 +14,8 @@ SEEDS = range(FIRST, FIRST + int(os.environ.get("TEST_SEEDS", "10")))
 @pytest.mark.parametrize("seed", SEEDS)
 def test_every_answer_is_a_beginning_of_the_final_history(seed):
     assert problems(seed) == []
+
+
+@pytest.mark.parametrize("seed", SEEDS if "TEST_SEEDS" in os.environ else SEEDS[:4])
+def test_restores_and_forgotten_hosts_neither_lose_nor_revive_a_state(seed, tmp_path):
+    operations.play(seed, tmp_path / "backup")
