@@ -87,7 +87,7 @@ init {
 #ifndef DROPS_OWN
             is_own = writer[at(donor, k)] == NEW;
 #endif
-            merged = (has_missed && !is_own && row[at(donor, k)] == STATE -> NONE : row[at(donor, k)]);
+            merged = (has_missed && !is_own -> NONE : row[at(donor, k)]);
             merged = (merged > row[at(1 - donor, k)] -> merged : row[at(1 - donor, k)]);
             assert((merged == STATE) == exists[k])
         }

@@ -175,6 +175,7 @@ async def test_a_forgotten_host_sets_its_states_aside_if_it_has_missed_a_collect
     steady, *forgotten = hosts = await world.cluster(size, app)
     for key in range(6):
         await put(steady, key, ["tea"])
+    await show(steady, "visited")
     await asyncio.sleep(1)
     for host in forgotten:
         host.power_off()
@@ -199,6 +200,7 @@ async def test_a_forgotten_host_sets_its_states_aside_if_it_has_missed_a_collect
         await host.start()
     await world.until(lambda: is_settled(hosts, "cart"))
     assert await states(forgotten[0], range(6)) == [None] * 3 + [["tea"]] * 3
+    assert (Key("visited").row() in await rows(steady)) == (collects == "never")
     aside = query(forgotten[0].disk.open["entities/cart.db"], "SELECT id FROM discarded")
     assert len(aside) == (0 if collects == "never" else 6)
     assert any("set aside in entities/cart.db" in line.text for line in world.log) == bool(aside)
@@ -246,3 +248,19 @@ async def test_clusters_that_began_apart_keep_all_states_although_both_have_coll
     await hosts[1].run(hosts[1].node.join, hosts[0].name)
     await world.until(lambda: is_settled(hosts, "cart"))
     assert await states(hosts[0], range(2)) == [["tea"]] * 2
+
+
+@story
+async def test_a_claim_whose_row_was_collected_ends_when_a_merge_brings_a_state(world):
+    older, younger = hosts = [await world.start(name, app) for name in ("berlin", "lisbon")]
+    store, row = store_of(older).registers, Key("ann").row()
+    claim, _ = await older.run(store.take, "cart", row)
+    await older.run(store.write, claim, b"tea")
+    await older.run(store.delete, claim)
+    await collect([older])
+    other = store_of(younger).registers
+    await younger.run(other.write, (await younger.run(other.take, "cart", row))[0], b"jam")
+    await younger.run(younger.node.join, older.name)
+    await world.until(lambda: is_settled(hosts, "cart"))
+    assert await older.run(store.read, "cart", row) == b"jam"
+    assert not await older.run(store.holds, claim)

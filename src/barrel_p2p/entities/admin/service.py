@@ -197,8 +197,9 @@ class StateAdmin(NodeService):
         key, change = _key_of(request.row), partial(Record.map_reminders, change=Reminder.released)
         owner = self._entities.owner(host.kind, key.part)
         if owner is not None and not request.is_passed_on and self.can_release(owner):
-            await self._ask(host.kind, owner, wire.Release(request.row, is_passed_on=True))
-            return
+            with suppress(Refused):  # The owner may not know yet that this node is a host.
+                await self._ask(host.kind, owner, wire.Release(request.row, is_passed_on=True))
+                return
         deadline = self.context.now() + FIND_S
         while host.states.is_ready() and host.machine.may_start(key) and self.context.now() < deadline:
             with suppress(StateUnavailable, StaleEpoch):  # The process is starting or ending.

@@ -59,10 +59,13 @@ class _History(Struct, gc=False):
         newest = max((row.version for row in rows), default=LAST_VERSION)
         if newest == NO_VERSION:
             return self.is_empty
-        return newest == self.found or (versions.epoch_of(newest) == self.epoch and not self.loses_to(newest))
+        return newest == self.found or (versions.epoch_of(newest) == self.epoch and not self.loses_to(rows))
 
-    def loses_to(self, version: bytes) -> bool:
-        return version > self.version and not versions.descends(self.version, self.ancestry, version)
+    def loses_to(self, rows: list[Row]) -> bool:
+        """A state with a lower version has won if the claim's own row was collected before the merge."""
+        newest = max(rows, key=lambda row: row.version, default=Row(b""))
+        has_won = newest.version > self.version or (self.is_empty and newest.size > 0)
+        return has_won and not versions.descends(self.version, self.ancestry, newest.version)
 
 
 @dataclass(frozen=True)
@@ -158,9 +161,9 @@ class Registers(Store):
         """Whether the store has kept another history of the key."""
         while (step := (await self._roster(claim.key[0])).step) != claim.history.step:
             round = await self._ask(Get(claim.key, LAST_VERSION), claim.key[0])
-            if any(claim.history.loses_to(row.version) for _, row in _rows(round)):
-                return True
             if round.result == "granted":
+                if claim.history.loses_to([row for _, row in _rows(round)]):
+                    return True
                 claim.history.step = step
         return False
 

@@ -77,10 +77,13 @@ def has_rows(database: Database) -> bool:
 
 
 def set_aside(floor: int, kept: tuple[int, ...]) -> list[Statement]:
-    """Move the states with an epoch below ``floor`` to ``discarded``, unless a roster of ``kept`` has written them."""
+    """Move the states with an epoch below ``floor`` to ``discarded``, unless a roster of ``kept`` has written them.
+
+    Such rows without a state go too. Their old promises would take the place of the floor, and repeat epochs.
+    """
     marks = ", ".join(f"x'{roster:016x}'" for roster in kept)
-    rows = f"states WHERE octet_length(data) > 0 AND version < x'{floor:016x}' AND substr(version, -8) NOT IN ({marks})"
-    copy = f"INSERT OR IGNORE INTO discarded SELECT id, version, data FROM {rows}"
+    rows = f"states WHERE version < x'{floor:016x}' AND substr(version, -8) NOT IN ({marks})"
+    copy = f"INSERT OR IGNORE INTO discarded SELECT id, version, data FROM {rows} AND octet_length(data) > 0"
     return [Statement(copy), Statement(f"DELETE FROM {rows}")]
 
 

@@ -35,7 +35,7 @@ Line = Annotated[tuple[Fork, ...], Meta(max_length=MAX_FORKS)]
 
 
 class Outdated(Struct, frozen=True):
-    """The states with an epoch below ``floor``, unless one of the rosters ``own`` has written them."""
+    """The rows with an epoch below ``floor``, unless one of the rosters ``own`` has written them."""
 
     floor: int
     own: tuple[int, ...]
