@@ -18,7 +18,7 @@ from barrel_p2p.cli.exits import FAILED, OK, Usage
 from barrel_p2p.cli.identity import alive_name, home
 from barrel_p2p.cli.unpin import unpin_on
 from barrel_p2p.disk.directory import DataDir, DirectoryInUse
-from barrel_p2p.disk.text import decode_text
+from barrel_p2p.disk.text import BOM, decode_text
 from barrel_p2p.net import certificate
 from barrel_p2p.node import values
 from barrel_p2p.term.node_name import is_node_name, validate_node_name
@@ -184,7 +184,7 @@ def _read(file: str, trust: TrustStore) -> dict[str, bytes]:
     keys: dict[str, bytes] = {}
     for number, line in enumerate(text.splitlines(), 1):
         place = f"{file}, line {number}"
-        match line.partition("#")[0].split():
+        match line.replace(BOM, "").partition("#")[0].split():  # joined files may each have a mark
             case ["barrel", "keys", "pin", node, written] if is_node_name(node):
                 key = _public_key(written, place)
                 if keys.setdefault(node, key) != key:

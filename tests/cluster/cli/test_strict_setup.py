@@ -23,7 +23,7 @@ async def test_three_new_nodes_trust_each_other(cluster, keys, tmp_path, encodin
     names = ["alice", "bob", "carol"]
     lines = [keys("init", f"{name}@127.0.0.1", "--data-dir", name) for name in names]
     assert keys("init", "alice@127.0.0.1", "--data-dir", "alice") == lines[0]
-    (tmp_path / "cluster.keys").write_text("\n# next\n".join(lines), encoding=encoding, newline="\r\n")
+    (tmp_path / "cluster.keys").write_text("\n# next\n\ufeff".join(lines), encoding=encoding, newline="\r\n")
     for name in names:
         assert keys("import", "cluster.keys", "--data-dir", name).count(f"for the node in {name}\n") == 2
     nodes = [await cluster.node(name, trust_mode="strict", contact_nodes=["alice@127.0.0.1"]) for name in names]
