@@ -16,7 +16,6 @@ PARTS: Final = 256  # The first byte of a key is its partition. Ten hosts get eq
 MAX_KEY: Final = 4200  # bytes of an entity's key and its partition
 MAX_STATE: Final = 1 << 20  # bytes, as of a value in a map
 MAX_RECORD: Final = 2 * MAX_STATE  # bytes of a state with its reminders and replies
-ONE_PLACE: Final = "Let the URL name one place: postgresql://user@host:port/database?search_path=schema"
 
 
 @dataclass(frozen=True)
@@ -95,12 +94,10 @@ class Identity:
     Attributes:
         id: A random text. A replica or a dump of the store has the same one.
         is_unused: No key of the kind has been taken in this store.
-        is_misplaced: Its URL names another place first, but these tables exist already.
     """
 
     id: str
     is_unused: bool
-    is_misplaced: bool = False
 
 
 class IdentifiedStore(Store):

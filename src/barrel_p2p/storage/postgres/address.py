@@ -58,11 +58,9 @@ class Address:
     Attributes:
         connect_timeout: Seconds, if the URL sets them.
         warning: What the user should know about the URL.
-        is_misplaced: The tables in use are not where psql would make them.
     """
 
     def __init__(self, url: str) -> None:
-        self.is_misplaced = False
         self._for_psql = _as_psql(url)
         self._read(url)
 
