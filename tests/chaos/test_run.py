@@ -4,12 +4,15 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import pytest
+
 from chaos.plan import OF_ONE_NODE, OF_THE_NETWORK, Fault, draw
 from chaos.run import run
 from harness.net.slow_link import Shape
 from harness.net.wire import skip_without_namespaces
 
 
+@pytest.mark.long
 def test_nodes_keep_their_promises_whatever_breaks(tmp_path: Path) -> None:
     """This seed draws six kinds of faults: kill, restart, new address, clock jump, one-way cut and bridge."""
     plan = [

@@ -84,6 +84,7 @@ def test_saves_are_measured_beside_their_rival_and_a_part_keeps_the_results_of_t
     assert document["postgres"] == "of an earlier run"
 
 
+@pytest.mark.long
 def test_each_load_is_offered_and_a_rate_that_was_not_kept_is_marked(tmp_path: Path) -> None:
     part = measured("load.py", "--tiny", "--only", "embedded-hot", into=tmp_path / "load.json")["embedded-hot"]
     assert part["capacity_s"] > 0 and [len(row["goodputs"]) for row in part["rows"]] == [1, 1, 3, 1]

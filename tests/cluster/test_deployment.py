@@ -208,6 +208,7 @@ def containers(tmp_path: Path) -> Iterator[Containers]:
         yield Containers(switch.hosts, tmp_path, stack)
 
 
+@pytest.mark.long
 def test_no_call_is_lost_while_containers_are_replaced_and_updated(containers: Containers) -> None:
     caller, spare = 4, 3
     for number in range(3):
@@ -233,6 +234,7 @@ def test_no_call_is_lost_while_containers_are_replaced_and_updated(containers: C
     assert containers.init(0) == "the cluster was initialized already\n", "no disk of the first start is left"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("prefix", ["10.99.0.", "fd99::"], ids=["IPv4", "IPv6 only"])
 def test_the_pods_of_a_stateful_set_keep_their_volumes_and_lose_no_call(tmp_path: Path, prefix: str) -> None:
     skip_without_namespaces()

@@ -57,6 +57,7 @@ def quoted(page: str, program: Path) -> bool:
     return f"```python\n# {program.name}\n{program.read_text()}```" in (ROOT / "docs" / "how-to" / page).read_text()
 
 
+@pytest.mark.long
 def test_the_web_server_survives_the_death_of_the_node_that_it_calls(tmp_path: Path, start: Start) -> None:
     for program in (ROOT / "examples" / "web").glob("*.py"):
         shutil.copy(program, tmp_path)
@@ -96,6 +97,7 @@ def test_the_web_server_survives_the_death_of_the_node_that_it_calls(tmp_path: P
     block_until(lambda: visits(reloading) < 0)
 
 
+@pytest.mark.long
 def test_no_job_is_lost_with_a_node(tmp_path: Path, start: Start) -> None:
     primes = ROOT / "examples" / "pool" / "primes.py"
     shutil.copy(primes, tmp_path)
@@ -113,6 +115,7 @@ def test_no_job_is_lost_with_a_node(tmp_path: Path, start: Start) -> None:
     assert program.wait() == 0
 
 
+@pytest.mark.long
 def test_django_calls_an_entity_from_forked_workers(tmp_path: Path, start: Start) -> None:
     example = ROOT / "examples" / "django"
     for program in example.glob("*.py"):

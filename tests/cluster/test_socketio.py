@@ -9,6 +9,7 @@ import subprocess
 import sys
 from contextlib import ExitStack
 
+import pytest
 from websockets.sync.client import connect
 
 from harness.waiting import block_until
@@ -58,6 +59,7 @@ class Browser:
         return head, json.loads(body)
 
 
+@pytest.mark.long
 def test_rooms_and_acknowledgements_cross_workers_and_ctrl_c_is_quiet(tmp_path):
     (tmp_path / "server.py").write_text(SERVER)
     logs = [tmp_path / f"{name}.log" for name in ("one", "two")]

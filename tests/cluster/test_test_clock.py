@@ -13,6 +13,7 @@ from barrel_p2p.testing import LocalCluster, calendar
 HOUR = 3600
 
 
+@pytest.mark.long
 async def test_a_day_runs_in_order(caplog):
     events, hours, starts = [], [], []
 

@@ -50,6 +50,7 @@ def start(directory: Path, name: str) -> subprocess.Popen[str]:
     )
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("end", [signal.SIGINT, signal.SIGKILL])
 def test_first_cluster(tmp_path: Path, end: signal.Signals) -> None:
     programs = {code.splitlines()[0][2:]: code for code in blocks("first-cluster.md", "python")}
@@ -82,6 +83,7 @@ async def voters():
 """
 
 
+@pytest.mark.long
 def test_the_web_service_keeps_its_cart_when_its_node_is_killed(tmp_path: Path) -> None:
     """Follows the commands of the page, but on free ports."""
     (program,) = blocks("web-service.md", "python")

@@ -127,6 +127,7 @@ def shop(tmp_path):
     print(shop.log())
 
 
+@pytest.mark.long
 def test_each_user_has_one_cart_while_the_workers_of_uvicorn_die_reload_and_restart(shop):
     # A new worker must start within the timeout. But uvicorn waits as long if its ping meets a dying worker.
     words = ("uvicorn", "--port", "0", "--workers", "4", "--timeout-worker-healthcheck", "20", "--no-access-log")

@@ -14,6 +14,7 @@ NAMES = many(17)
 VOTED = [("voted", name) for name in NAMES[:4]]
 
 
+@pytest.mark.long
 @promise("election", "partition", "partition-quorum", "tokens", "token-after-partition")
 @promise("placement", "changing-owner")
 @promise("reminders", "split-cluster")

@@ -17,6 +17,7 @@ from harness.paths import VECTORS
 KEYS = many(500)
 
 
+@pytest.mark.long
 @promise("placement", "same-owner", "minimal-moves", "changing-owner")
 @pytest.mark.machines(4)
 async def test_keys_move_only_to_a_node_that_comes_and_from_a_node_that_goes(site):

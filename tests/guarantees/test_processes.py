@@ -3,12 +3,15 @@ from __future__ import annotations
 import asyncio
 from collections import Counter
 
+import pytest
+
 from barrel_p2p import CallTimeout, NodeDown
 from guarantees import program
 from guarantees.hosts import until
 from guarantees.promises import promise
 
 
+@pytest.mark.long
 @promise("what-it-is", "order", "at-most-once", "backpressure")
 async def test_a_sender_waits_for_a_slow_receiver_and_keeps_its_order(site):
     sizes = [0, 300_000, 40, 1_500, 70_000] * 400  # 150 MB

@@ -22,6 +22,7 @@ PAYLOAD_EXIT, PAYLOAD_MONITOR_P_EXIT, ALIAS_SEND = 24, 28, 33
 DIRECTIONS = pytest.mark.parametrize("dialer", ["alice", "erl"])
 
 
+@pytest.mark.long
 @DIRECTIONS
 @pytest.mark.parametrize("flags", [ERLANG_FLAGS, ERLANG_FLAGS & ~FRAGMENTS])
 async def test_messages_both_ways_small_and_large(tmp_path: Path, dialer: str, flags: int) -> None:

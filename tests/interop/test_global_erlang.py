@@ -164,6 +164,7 @@ ERLANG_METHODS = {
 }
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("method", list(ERLANG_METHODS))
 @pytest.mark.parametrize("name", ["aaa", "zzz"])
 async def test_a_clash_is_resolved_as_said_at_the_registration(net: Net, name: str, method: Any) -> None:

@@ -116,6 +116,7 @@ async def test_otp_29_gets_no_legacy_message(node: Node, erlang: Erlang, dialer:
     assert await erlang.ask(kinds) == "[{discover,3},{local_data,4},{update,3}]"
 
 
+@pytest.mark.long
 async def test_members_that_are_left_out_are_logged_once(
     node: Node, erlang: Erlang, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -92,6 +92,7 @@ async def drain(eve: ForeignNode, ears: Eve) -> None:
         ears.hear(*await eve.recv_message())
 
 
+@pytest.mark.long
 def test_a_node_lives_through_thousands_of_terms_of_a_malicious_member(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -110,6 +111,7 @@ def test_a_node_lives_through_thousands_of_terms_of_a_malicious_member(
     assert not [record for record in caplog.records if record.levelno >= logging.ERROR], caplog.text[-4000:]
 
 
+@pytest.mark.long
 def test_a_node_over_tcp_does_so_with_a_node_of_its_own_kind(
     epmd: Epmd, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -82,6 +82,7 @@ def erlang() -> Iterator[Erlang]:
     erlang.close()
 
 
+@pytest.mark.long
 @settings(
     max_examples=500,
     deadline=None,

@@ -163,6 +163,7 @@ SHUTDOWNS = [
 ]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("auto", "specs", "ends"), SHUTDOWNS)
 async def test_a_supervisor_and_its_twin_shut_down(
     node: Node, erlang: Erlang, auto: str, specs: Any, ends: Any

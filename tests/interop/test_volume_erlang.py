@@ -7,6 +7,8 @@ import random
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from barrel_p2p import Atom, Node, receive, self_pid, send, spawn
 from barrel_p2p.term.codec import Codec
 from barrel_p2p.term.maps import TermMap, exact_key
@@ -47,6 +49,7 @@ async def flood_erlang(erlang: Erlang) -> None:
     spawn(flood)
 
 
+@pytest.mark.long
 async def test_a_million_messages_each_way_at_once_and_in_order(node: Node, erlang: Erlang) -> None:
     await load(erlang, "volume")
     await flood_erlang(erlang)
@@ -55,6 +58,7 @@ async def test_a_million_messages_each_way_at_once_and_in_order(node: Node, erla
     assert others == [("sink", "ok")]
 
 
+@pytest.mark.long
 async def test_ten_thousand_terms_of_every_type_come_back_exactly_equal(epmd: Epmd, tmp_path: Path) -> None:
     """``exact_key`` tells 1 from 1.0 from true, 0.0 from -0.0, an atom from a binary, at any depth."""
     codec = Codec()

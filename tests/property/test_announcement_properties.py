@@ -184,6 +184,7 @@ JSON = st.recursive(
 BENT = st.dictionaries(st.sampled_from([*GOOD, "other"]), JSON, max_size=2).map(lambda bent: message(GOOD | bent))
 
 
+@pytest.mark.long
 @everywhere
 @given(BENT | st.binary(max_size=60).map(message) | st.binary(max_size=60), st.integers(1, 200))
 def test_no_announcement_makes_a_machine_raise(role: str, framing: Framing, data: bytes, chunk: int) -> None:

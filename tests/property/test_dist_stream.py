@@ -90,6 +90,7 @@ messages = st.lists(st.one_of(terms().map(as_received), st.just(NO_MESSAGE)), ma
 )
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("fragments", "atom_cache"), FORMS)
 @settings(max_examples=60, deadline=None, suppress_health_check=[HealthCheck.too_slow])
 @given(sent=messages, cuts=st.lists(st.floats(0, 1), max_size=8))

@@ -59,6 +59,7 @@ class Restarts(World):
         self.drain()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("nodes", [2, 3, 5])
 @pytest.mark.parametrize("seed", range(15))
 def test_what_a_forgetful_node_writes_stays_although_its_clock_went_back(seed: int, nodes: int) -> None:

@@ -161,6 +161,7 @@ def test_a_lie_to_each_node_does_not_dissolve_the_cluster() -> None:
     assert min(len(world.members[other].peers) for other in others) == len(others) - 2
 
 
+@pytest.mark.long
 @settings(max_examples=150, deadline=None)
 @given(seeds)
 @example(3758539)  # a node dies after it took a name away on all nodes but the stalled one

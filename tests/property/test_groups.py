@@ -45,6 +45,7 @@ class Program:
             self.fewest = min(self.fewest, *self.heard.values())
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(10))
 def test_all_nodes_agree_on_the_members_and_every_monitor_has_heard_how_it_came(seed: int) -> None:
     world = World(seed, network=LOSSY)

@@ -8,6 +8,7 @@ from __future__ import annotations
 from random import Random
 from typing import Any
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -187,6 +188,7 @@ class World:
         assert len(self.dials) <= 2 * CONFIG.active_size + len(PEERS)
 
 
+@pytest.mark.long
 @settings(max_examples=500, deadline=None)
 @given(st.integers(0, 1000), st.sampled_from([0, 5, 10]), steps)
 def test_the_invariants_of_one_node_hold(seed: int, erlang: int, steps: list[tuple[Any, float]]) -> None:

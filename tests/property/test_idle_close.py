@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import deque
 from dataclasses import dataclass, field
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -133,6 +134,7 @@ def play(steps: list[tuple[object, ...]]) -> World:
     return world
 
 
+@pytest.mark.long
 @settings(max_examples=500, deadline=None)
 @given(st.lists(step, max_size=60))
 def test_no_message_is_lost_and_all_arrive_in_order(steps: list[tuple[object, ...]]) -> None:

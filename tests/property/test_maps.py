@@ -56,6 +56,7 @@ async def story(world):
     assert min(one.statistics().tombstones for one in copies) < last.count(None), "else nothing could have come back"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(SEEDS))
 def test_a_map_outlives_ten_minutes_of_partition(seed):
     lossy_world(seed, loss=0.02).play(story)

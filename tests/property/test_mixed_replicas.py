@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
+import pytest
+
 from barrel_p2p.replication.map_state import Put, Remove
 from barrel_p2p.replication.replica_events import BroadcastReceived, DirectReceived, Event, PeerUp, WriteAsked
 from barrel_p2p.term.types import Atom
@@ -55,6 +57,7 @@ class Mixed(World):
         self.heal()
 
 
+@pytest.mark.long
 def test_mixed_replicas_agree() -> None:
     for seed in range(400):
         mixed = Mixed(seed)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -44,12 +45,14 @@ def whole(entry: Entry) -> tuple[Any, ...]:
 same_key = entries(key=Atom("k"))
 
 
+@pytest.mark.long
 @settings(max_examples=1000, deadline=None)
 @given(same_key, same_key)
 def test_it_commutes(a: Entry, b: Entry) -> None:
     assert whole(join(a, b)) == whole(join(b, a))
 
 
+@pytest.mark.long
 @settings(max_examples=1000, deadline=None)
 @given(same_key, same_key, same_key)
 def test_it_associates(a: Entry, b: Entry, c: Entry) -> None:
@@ -69,6 +72,7 @@ def test_it_may_be_repeated(a: Entry, b: Entry) -> None:
 batches = st.lists(st.lists(entries(), max_size=6), max_size=6)
 
 
+@pytest.mark.long
 @settings(max_examples=300, deadline=None)
 @given(batches, st.randoms(use_true_random=False))
 def test_maps_that_got_the_same_are_equal(parts: list[list[Entry]], rng: Any) -> None:
@@ -87,6 +91,7 @@ def test_maps_that_got_the_same_are_equal(parts: list[list[Entry]], rng: Any) ->
         assert theirs is not None and winner(theirs) == winner(entry)
 
 
+@pytest.mark.long
 @settings(max_examples=300, deadline=None)
 @given(batches)
 def test_a_delta_of_the_changes_brings_another_map_up_to_date(parts: list[list[Entry]]) -> None:
@@ -134,6 +139,7 @@ def _hashable(term: Any) -> bool:
     return True
 
 
+@pytest.mark.long
 @settings(max_examples=300, deadline=None)
 @given(st.dictionaries(words | st.integers() | st.text(), entryish, max_size=5) | terms)
 def test_reading_never_raises_and_counts_everything(term: Any) -> None:

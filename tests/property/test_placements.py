@@ -10,6 +10,7 @@ from copy import deepcopy
 from dataclasses import dataclass, field
 from typing import Any, Generic, NamedTuple, TypeVar
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -165,6 +166,7 @@ async def history_of(node, key, script):
     return seen
 
 
+@pytest.mark.long
 @settings(max_examples=15)
 @given(st.lists(st.lists(steps, min_size=1, max_size=6), min_size=5, max_size=10))
 def test_the_same_calls_have_the_same_outcomes_in_both_placements(scripts):

@@ -5,6 +5,7 @@ from __future__ import annotations
 from random import Random
 from typing import Any
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -45,6 +46,7 @@ events = st.one_of(
 )
 
 
+@pytest.mark.long
 @settings(max_examples=500, deadline=None)
 @given(st.lists(st.tuples(events, st.sampled_from([0.0, 0.3, 5.0])), max_size=80))
 def test_the_invariants_of_one_node_hold(steps: list[tuple[Any, float]]) -> None:

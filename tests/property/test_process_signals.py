@@ -208,6 +208,7 @@ operations = st.one_of(
 )
 
 
+@pytest.mark.long
 @settings(max_examples=300, deadline=None)
 @given(traps=st.lists(st.booleans(), min_size=4, max_size=4), schedule=st.lists(operations, min_size=5, max_size=60))
 def test_every_link_and_monitor_fires_exactly_once_and_order_is_kept(traps: list[bool], schedule: list[Any]) -> None:

@@ -22,6 +22,7 @@ NAMES = [LABELS["japanese"], LABELS["module"], LABELS["uuid"]]
 LEASE = 1000
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(20))
 def test_after_splits_deaths_and_returns_all_nodes_know_what_is_offered_and_nothing_else(seed: int) -> None:
     world = World(seed, network=LOSSY)

@@ -37,6 +37,7 @@ def play(kind: str, seed: int) -> World:
     return world
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("kind", KINDS)
 def test_replicas_converge_to_what_was_written_last(kind: str) -> None:
     collected = 0

@@ -38,6 +38,7 @@ def both_read_the_same(data: bytes) -> None:
         assert native == reference, data.hex()
 
 
+@pytest.mark.long
 @CASES
 @given(terms())
 def test_both_write_the_same_bytes_and_read_them_back(term: Any) -> None:
@@ -74,6 +75,7 @@ def test_bytes_that_look_like_terms(data: bytes) -> None:
     both_read_the_same(b"\x83" + data)
 
 
+@pytest.mark.long
 @CASES
 @given(terms(), st.lists(st.tuples(st.integers(0, 10_000), st.integers(0, 255)), max_size=4), st.integers(0, 50))
 def test_terms_with_a_few_bytes_changed(term: Any, changes: list[tuple[int, int]], cut: int) -> None:

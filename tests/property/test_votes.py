@@ -148,6 +148,7 @@ class World(Timeline):
         self.tokens.append(fence)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(50))
 def test_never_two_leaders_and_tokens_grow(seed: int) -> None:
     world = World(seed)

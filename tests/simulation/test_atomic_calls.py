@@ -133,6 +133,7 @@ async def record_of(host, key):
     return decode(await host.run(states.store.read, "account", Key(key).row()))
 
 
+@pytest.mark.long
 @either_store
 @pytest.mark.parametrize("fault", ["kill", "power_off", "freeze"])
 @pytest.mark.parametrize("is_stored", [False, True], ids=["in the method", "after its write"])
@@ -154,6 +155,7 @@ async def test_a_call_takes_effect_once_although_its_host_dies(world, events, ma
     assert len(ids) == (1 if is_stored else 2) and len(set(ids)) == 1
 
 
+@pytest.mark.long
 @either_place
 @pytest.mark.parametrize("how", ["raise", "refuse", "stop", "unsendable", "too large"])
 @story

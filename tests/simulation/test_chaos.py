@@ -18,6 +18,7 @@ from barrel_p2p.testing.scenario import JoinPlan, Network
 SEEDS = int(os.environ.get("TEST_SEEDS", "10"))  # about a second each
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(SEEDS))
 def test_fifty_nodes_recover_from_chaos(seed: int) -> None:
     """The checkers run all the time. A broken promise fails the test."""
@@ -31,6 +32,7 @@ def test_fifty_nodes_recover_from_chaos(seed: int) -> None:
     assert chaos.reliability > 0.8  # up to half of the nodes are cut off for up to half a minute, again and again
 
 
+@pytest.mark.long
 def test_a_split_cluster_becomes_one_again() -> None:
     report = run("partition")
     parted, whole = report.broadcasts
@@ -39,6 +41,7 @@ def test_a_split_cluster_becomes_one_again() -> None:
     assert report.phases["end"].component == 1.0
 
 
+@pytest.mark.long
 def test_links_are_mended_where_messages_get_lost() -> None:
     report = run("datagrams")
     [lossy] = report.broadcasts
@@ -47,6 +50,7 @@ def test_links_are_mended_where_messages_get_lost() -> None:
     assert report.phases["end"].one_sided <= 4
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(3))
 def test_a_split_heals_although_all_nodes_but_the_contacts_were_replaced_meanwhile(seed: int) -> None:
     """A new release was rolled out on both sides, so no node has ever had a neighbour on the other side."""
@@ -104,6 +108,7 @@ def test_the_names_of_stopped_nodes_leave_the_passive_views() -> None:
     assert known  # the names of the others stay
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("size", "seed"), [(3, 46), (4, 170), *((5, seed) for seed in range(10))])
 def test_a_small_cluster_that_restarts_fell_apart_becomes_one_again(size: int, seed: int) -> None:
     """The first two seeds leave two halves, each with full active views. Nobody needed another neighbour."""

@@ -54,6 +54,7 @@ async def collect(hosts):
     await asyncio.gather(*(host.run(collection.collect, store_of(host).driver) for host in hosts))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("size", [1, 3, 7])
 @story
 async def test_deleted_and_visited_keys_leave_no_row_and_their_processes_go_on(world, size, monkeypatch):
@@ -71,6 +72,7 @@ async def test_deleted_and_visited_keys_leave_no_row_and_their_processes_go_on(w
     assert await hosts[0].run(hosts[0].node.entities.state, Cart, "kept") == ["bread"]
 
 
+@pytest.mark.long
 @story
 async def test_a_deleted_key_is_gone_within_an_hour_although_the_first_attempt_fails(world):
     hosts = await world.cluster(3, app)
@@ -122,6 +124,7 @@ async def test_a_replaced_process_brings_no_state_back(world, is_taken_again):
         assert await second.run(store.holds, new)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("size", "outage_s"), [(2, 20), (3, 20), (3, 330), (7, 30)])
 @story
 async def test_a_host_that_was_away_brings_no_state_back(world, size, outage_s):

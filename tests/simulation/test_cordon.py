@@ -191,6 +191,7 @@ async def test_a_broken_link_stalls_no_kind_with_a_quorum(world):
     await counts(hosts)
 
 
+@pytest.mark.long
 @story
 async def test_hosts_that_are_no_neighbours_notice_their_broken_link_by_a_call(world):
     hosts = await with_disks(world, 9)
@@ -252,6 +253,7 @@ async def test_a_save_does_not_wait_behind_the_messages_of_users(world):
     assert world.now - began < 1, "the messages before it take ten simulated seconds"
 
 
+@pytest.mark.long
 @story
 async def test_repeating_reminders_go_on_while_their_entities_wait_to_return(world):
     class Ticker(Counter):

@@ -127,6 +127,7 @@ async def test_an_error_shows_no_deadline_in_the_way_to_a_value(world):
     assert ways[0] == ways[1] and len(ways[0]) == 1
 
 
+@pytest.mark.long
 @both
 @pytest.mark.parametrize("load", [1.5, 3, 10])
 @story

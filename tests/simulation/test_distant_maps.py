@@ -46,6 +46,7 @@ def test_the_partners_of_all_holders_form_one_tree(numbers):
     assert len(reached) == len(nodes)
 
 
+@pytest.mark.long
 @story
 async def test_distant_copies_converge_within_seconds_and_then_hold_no_connection(world):
     hosts = await world.cluster(30, dist_gc_sweep_period_ms=5000, dist_gc_min_age_ms=10_000)
@@ -76,6 +77,7 @@ async def test_distant_copies_converge_within_seconds_and_then_hold_no_connectio
         await asyncio.sleep(5)
 
 
+@pytest.mark.long
 @story
 async def test_synced_gathers_the_copies_of_all_members_without_dialling_them(world):
     hosts = await world.cluster(30)
@@ -189,6 +191,7 @@ class Game(GenServer):
         return "welcome"
 
 
+@pytest.mark.long
 @story
 async def test_a_distant_node_finds_a_service_of_any_name_at_once_and_hears_of_its_end(world):
     hosts = await world.cluster(30)

@@ -68,6 +68,7 @@ def connections(hosts):
     return median(len(host.node.nodes()) for host in hosts if host.running)
 
 
+@pytest.mark.long
 @story
 async def test_signals_and_rpc(world):
     hosts = await thirty(world)
@@ -124,6 +125,7 @@ async def test_signals_and_rpc(world):
         await here.run(check, there)
 
 
+@pytest.mark.long
 @story
 async def test_global_names(world):
     hosts, name = await thirty(world), global_("scheduler")
@@ -136,6 +138,7 @@ async def test_global_names(world):
         world.hosts[pid.node].power_off()
 
 
+@pytest.mark.long
 @story
 async def test_groups(world):
     hosts = await thirty(world)
@@ -161,6 +164,7 @@ async def test_groups(world):
     await here.run(follow, there)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("quorum", [None, 16])
 @story
 async def test_elections(world, quorum):
@@ -187,6 +191,7 @@ async def test_elections(world, quorum):
     assert tokens == sorted(set(tokens))
 
 
+@pytest.mark.long
 @story
 async def test_a_waiting_candidate_needs_no_connection_to_the_voters(world):
     *racers, latecomer = hosts = await world.cluster(16)
@@ -200,6 +205,7 @@ async def test_a_waiting_candidate_needs_no_connection_to_the_voters(world):
     assert set(latecomer.node.nodes()) <= before
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("end", ["stop", "kill", "power_off"])
 @story
 async def test_monitor_node_reports_a_lost_node_and_no_idle_connection(world, end):

@@ -229,6 +229,7 @@ def problems(seed, faults, quorum=None):
     return world.play(lambda world: Conversations(world, faults, quorum).play())
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", SEEDS)
 def test_every_acknowledged_line_exists_once_while_nodes_come_and_go(seed):
     assert problems(seed, ["kill", "stop", "stop_some"]) == []
@@ -239,6 +240,7 @@ def test_one_process_of_each_key_survives_a_partition(seed):
     assert problems(seed, ["split"]) == []
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", SEEDS)
 def test_with_a_quorum_partitions_and_frozen_nodes_do_no_harm(seed):
     assert problems(seed, ["kill", "stop", "split", "freeze"], quorum=3) == []

@@ -63,6 +63,7 @@ def is_clean(hosts, store):
 either_store = pytest.mark.parametrize("make_store", [lambda: None, Database], ids=["embedded", "database"])
 
 
+@pytest.mark.long
 @either_store
 @pytest.mark.parametrize("fault", ["idle", "rolling restart", "one is killed", "power failure"])
 def test_a_reminder_wakes_its_entity_once(make_store, fault):
@@ -262,6 +263,7 @@ def sent(monkeypatch):
     return Outbox.sent
 
 
+@pytest.mark.long
 @either_store
 @story
 async def test_a_reminder_has_a_payload_and_can_be_cancelled_or_deleted(world, sent, make_store):
@@ -335,6 +337,7 @@ async def test_a_reminder_does_not_wait_for_the_next_scan_if_its_write_seemed_to
     assert failed and len(sent) == 1
 
 
+@pytest.mark.long
 @story
 async def test_a_host_holds_only_its_own_reminders_that_are_due_soon(world, sent, monkeypatch):
     monkeypatch.setattr(alarms, "MAX_TIMES", 20)
@@ -363,6 +366,7 @@ async def set_in_table(node, store, key, name, seconds):
     await node.reminders._service.put((ENTITY + "outbox", key, name), at_ms, at_ms)
 
 
+@pytest.mark.long
 @either_store
 @pytest.mark.parametrize("is_killed", [False, True])
 @story

@@ -33,6 +33,7 @@ async def seed_and_hosts(world, *, seed_app=None, **options):
 # --- a contact that returns empty -------------------------------------------------------------------------------------
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed_app", [None, app], ids=["the seed hosts nothing", "the seed is a host"])
 @pytest.mark.parametrize(("end", "away"), [("stop", 0), ("stop", 22), ("kill", 3), ("kill", 130), ("power_off", 40)])
 def test_a_new_host_behind_an_empty_seed_finds_the_saved_states(end, away, seed_app):
@@ -66,6 +67,7 @@ async def test_hosts_that_have_restarted_without_their_seed_find_it_too(world):
     assert await ask(new, None, timeout=30) == [["before"]] * len(KEYS)
 
 
+@pytest.mark.long
 @story
 async def test_a_large_cluster_finds_its_seed_with_as_few_dials_as_a_small_one(world):
     seed, *members = await world.cluster(2 * MAX_DIALLERS + 5)
@@ -124,6 +126,7 @@ async def only_a_majority_saves(world, hosts, split):
     assert not logged(world, "two histories")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("size", "split"), [(2, 1), (3, 1), (3, 2)])
 @pytest.mark.parametrize("seconds", [0.3, 2.0, None], ids=["as members", "as hosts", "as the roster is written"])
 @story
@@ -322,6 +325,7 @@ async def test_a_client_beside_another_host_does_not_warn(world):
 # --- the first voters -------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("sign", ["ready", "saved"])
 @pytest.mark.parametrize("seed", range(3))
 def test_three_new_hosts_survive_their_founder_from_the_first_sign_of_life(seed, sign):

@@ -89,6 +89,7 @@ class Race:
                     del self._holders[name][pid]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", SEEDS)
 def test_racing_nodes_leave_one_holder_whom_all_know(seed):
     """Without a kill or a partition, there are never two."""
@@ -137,6 +138,7 @@ def test_racing_nodes_leave_one_holder_whom_all_know(seed):
     World(seed, network=WAN if seed % 3 else LAN).play(play)
 
 
+@pytest.mark.long
 @story
 async def test_each_change_is_known_everywhere_when_it_returns_and_dials_nobody(world):
     hosts = await world.cluster(14)
@@ -157,6 +159,7 @@ async def test_each_change_is_known_everywhere_when_it_returns_and_dials_nobody(
     assert await first.run(is_alive, old) and await second.run(is_alive, new)
 
 
+@pytest.mark.long
 @story
 async def test_a_name_belongs_to_the_node_of_its_process(world):
     hosts = await world.cluster(12)
@@ -202,6 +205,7 @@ async def test_a_node_whose_contacts_are_down_registers_alone(world):
     assert await take(await world.start("web", contact_nodes=[world.host("seed").name]))
 
 
+@pytest.mark.long
 @story
 async def test_a_partition_ends_as_the_resolve_function_says(world):
     hosts = await world.cluster(8)

@@ -93,6 +93,7 @@ async def test_the_death_of_a_member_is_a_warning_and_its_exit_is_none(world, ca
     assert [text.split()[0] for level, text in told if level == logging.WARNING and "dead" in text] == [dying.name]
 
 
+@pytest.mark.long
 @story
 async def test_the_name_of_a_stopped_node_leaves_the_passive_views_in_time(world):
     *staying, stopping = await world.cluster(7, active_size=3, shuffle_period_ms=500, passive_max_age_ms=3000)
@@ -136,6 +137,7 @@ async def test_synced_finds_a_copy_that_no_neighbour_has(world):
     assert copy == {"apples": 3}
 
 
+@pytest.mark.long
 @story
 async def test_synced_distrusts_neighbours_that_only_agree_with_each_other(world):
     *others, first = await world.cluster(8, active_size=3)
@@ -279,6 +281,7 @@ async def test_a_client_gets_the_topics_only_when_it_publishes_and_loses_nothing
     assert 80_000 < sum(received_by(client, sent)) < 140_000
 
 
+@pytest.mark.long
 @story
 async def test_subscriptions_count_at_once_while_clients_and_faults_change_the_overlay(world):
     web, api, *others = hosts = await world.cluster(6, active_size=3)

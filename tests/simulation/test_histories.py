@@ -11,6 +11,7 @@ FIRST = int(os.environ.get("TEST_FIRST_SEED", "1"))
 SEEDS = range(FIRST, FIRST + int(os.environ.get("TEST_SEEDS", "10")))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", SEEDS)
 def test_every_answer_is_a_beginning_of_the_final_history(seed):
     assert problems(seed) == []

@@ -33,6 +33,7 @@ def reached_from(world, host):
 # --- cold starts ------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(1, 21))
 def test_six_nodes_are_one_cluster_before_any_is_ready(seed):
     async def cold_start(world):
@@ -238,6 +239,7 @@ async def test_only_a_seed_keeps_a_file_and_clients_are_not_in_it(world):
     assert [list(host.disk.backup()) for host in (seed, by_option, by_call)] == [[FILE], [], []]
 
 
+@pytest.mark.long
 @story
 async def test_a_seed_remembers_the_living_among_many_members(world):
     seed, stays = await world.cluster(2, contact_retry_ms=300_000)

@@ -77,6 +77,7 @@ async def test_a_cluster_forms_without_a_broadcast_and_all_hear_of_a_new_node_so
     assert await cluster.seconds_until(cluster.agree) < SOON
 
 
+@pytest.mark.long
 @play
 async def test_all_hear_of_a_restart_soon(cluster, seed, host, *_):
     for away in (3, 12):  # within its lease, and after it
@@ -89,6 +90,7 @@ async def test_all_hear_of_a_restart_soon(cluster, seed, host, *_):
         assert creations == {host.node._kernel.creation}
 
 
+@pytest.mark.long
 @play
 async def test_one_link_heals_a_partition_soon(cluster, *hosts):
     cluster.world.partition(hosts[::2], hosts[1::2])

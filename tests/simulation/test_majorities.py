@@ -2,6 +2,8 @@
 
 import asyncio
 
+import pytest
+
 from barrel_p2p.storage.embedded.roster.plan import GONE_S
 from harness.storage.histories import KIND, LEASE, is_settled, roster_of
 from harness.stories import story
@@ -10,6 +12,7 @@ from simulation.test_roster import KEYS, ask, hosts_of, lines, logged, settled
 BEFORE = [["before"]] * len(KEYS)
 
 
+@pytest.mark.long
 @story
 async def test_one_zone_of_three_may_fail(world):
     first = await world.start("n0", lines(), zone="a")
@@ -27,6 +30,7 @@ async def test_one_zone_of_three_may_fail(world):
     assert await ask(first, None) == BEFORE
 
 
+@pytest.mark.long
 @story
 async def test_a_partition_without_a_majority_blocks_only_its_own_keys(world):
     keys = [f"customer-{number}" for number in range(40)]
@@ -79,6 +83,7 @@ async def test_three_hosts_that_stop_together_stay_three_voters(world):
     assert await ask(hosts[0], None) == BEFORE and len(roster_of(hosts[0]).present.members) == 3
 
 
+@pytest.mark.long
 @story
 async def test_hosts_with_slow_disks_admit_another(world):
     hosts = await hosts_of(world, 3)

@@ -55,6 +55,7 @@ class Mixed:
         return {member.name for member in self.members if member.kind == "python"}
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(5))
 @pytest.mark.parametrize(("erlang", "nodes"), [(1, 2), (2, 5), (3, 8), (5, 30), (10, 20)])
 def test_our_nodes_join_an_erlang_cluster_and_set_off_none_of_its_faults(erlang: int, nodes: int, seed: int) -> None:

@@ -2,6 +2,8 @@
 
 import asyncio
 
+import pytest
+
 from barrel_p2p import GenServer, call, entity, receive, spawn
 from harness.stories import story
 
@@ -105,6 +107,7 @@ async def test_a_quorum_loses_no_save_in_a_partition(world):
     assert not lost, f"{len(lost)} saves are lost"
 
 
+@pytest.mark.long
 @story
 async def test_entities_go_on_when_a_quorum_is_back_that_a_graceful_stop_had_ended(world):
     """The host must end its processes with its quorum. Else those that get a message meanwhile wait for ever."""
@@ -171,6 +174,7 @@ async def test_a_graceful_stop_waits_for_a_slow_link(world):
     assert not lost, f"{len(lost)} states stayed on the old host"
 
 
+@pytest.mark.long
 @story
 async def test_a_rolling_update_to_empty_disks_keeps_all_states(world):
     user = await world.start("user")

@@ -108,6 +108,7 @@ def are_refusals(errors):
     return all(type(each) is CallTimeout and "overloaded" in str(each) and "not sent" in str(each) for each in errors)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("are_running", [False, True])
 @story
 async def test_waiting_keys_send_no_messages_of_their_own(world, are_running):
@@ -152,6 +153,7 @@ async def test_partitions_that_are_out_of_reach_hold_up_no_others(world):
     assert not any(await stuck)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("keys", "timeout"), [(200, 5.0), (500, 12.0), (500, None)])
 @story
 async def test_a_burst_that_fits_its_timeouts_only_waits(world, keys, timeout):
@@ -160,6 +162,7 @@ async def test_a_burst_that_fits_its_timeouts_only_waits(world, keys, timeout):
     assert database.most_under_way < 150
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("place", "load"), [("other node", 3), ("same node", 10)])
 @story
 async def test_a_rush_of_new_keys_is_served_at_capacity(world, place, load):
@@ -178,6 +181,7 @@ async def test_a_rush_of_new_keys_is_served_at_capacity(world, place, load):
     assert seen["casts"] == [0, 1, 2]
 
 
+@pytest.mark.long
 @both
 @story
 async def test_a_rush_of_keys_whose_init_waits_for_a_pool_is_served_at_capacity(world, place, monkeypatch):
@@ -208,6 +212,7 @@ async def test_a_slow_init_is_no_overload(world, monkeypatch):
     assert not any(await caller.run(offer, range(600), 60))
 
 
+@pytest.mark.long
 @story
 async def test_a_refused_node_refuses_most_of_the_excess_itself(world, monkeypatch):
     _, caller, database, _ = await shop(world)
@@ -297,6 +302,7 @@ async def test_a_rush_on_running_entities_is_served_at_the_capacity_of_the_store
     assert not any(await caller.run(offer, range(50), capacity / 3))
 
 
+@pytest.mark.long
 @both
 @story
 async def test_a_backlog_that_is_spread_over_many_mailboxes_is_served_at_capacity(world, place, monkeypatch):
@@ -353,6 +359,7 @@ class Ledger(Entity):
         self.entries.append(entry)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("event", ["join", "stop", "kill"])
 @story
 async def test_refusals_double_and_reorder_nothing_while_keys_move(world, event):
@@ -399,6 +406,7 @@ async def test_refusals_double_and_reorder_nothing_while_keys_move(world, event)
         assert all(isinstance(error, CallTimeout) for error in errors.values())
 
 
+@pytest.mark.long
 @both
 @story
 async def test_a_rush_leaves_nothing_behind(world, place):
@@ -426,6 +434,7 @@ async def test_a_rush_leaves_nothing_behind(world, place):
     assert await caller.run(offer, range(20)) == [None] * 20
 
 
+@pytest.mark.long
 @both
 @story
 async def test_unread_casts_keep_their_order_until_an_overloaded_successor_starts(world, place):
@@ -523,6 +532,7 @@ async def test_idle_entities_end_in_slices(world, monkeypatch):
     assert sum(ends) == 100 and max(ends) <= 16
 
 
+@pytest.mark.long
 @story
 async def test_idle_entities_end_as_fast_as_a_busy_host_starts_them(world, monkeypatch):
     monkeypatch.setattr(driver, "EARLY", 0.2)  # The turns of a simulated loop take no time otherwise.
@@ -550,6 +560,7 @@ async def test_a_senseless_warning_stops_no_calls(world, warning, caplog):
     assert not [record for record in caplog.records if record.levelname == "ERROR"]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("lag", "is_bounded"), [(0.0, False), (0.3, True)])
 @story
 async def test_a_host_starts_fewer_entities_at_once_while_questions_arrive_late(world, monkeypatch, lag, is_bounded):

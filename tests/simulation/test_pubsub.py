@@ -4,6 +4,8 @@ import asyncio
 import logging
 import zlib
 
+import pytest
+
 from barrel_p2p import Atom, receive, spawn
 from barrel_p2p.overlay.service import Overlay
 from barrel_p2p.pubsub import history, outbox, wire
@@ -71,6 +73,7 @@ def tap(world, word):
     return seen
 
 
+@pytest.mark.long
 @story
 async def test_only_nodes_with_a_subscriber_hear_of_messages_and_they_come_in_batches(world):
     alice, *others = await world.cluster(8, active_size=3)
@@ -372,6 +375,7 @@ async def test_a_message_that_is_too_large_for_one_node_holds_back_no_other(worl
     assert labels(got) == [1] and dropped(alice) == {"too_large": 1}
 
 
+@pytest.mark.long
 @story
 async def test_many_subscribers_need_no_further_connections(world):
     hosts = await world.cluster(outbox.MAX_DIRECT + 8)
@@ -394,6 +398,7 @@ async def test_many_subscribers_need_no_further_connections(world):
     assert len(alice.node.nodes()) < len(hosts) // 2, "only the overlay dials, to replace its loss"
 
 
+@pytest.mark.long
 @story
 async def test_random_faults_lose_nothing_and_repeat_nothing(world):
     hosts = await world.cluster(6, active_size=3, net_ticktime_ms=4000)

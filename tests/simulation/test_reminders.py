@@ -356,12 +356,14 @@ async def churn(world, *, kills):
     return fired
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", SEEDS)
 def test_each_reminder_fires_once_while_nodes_join_stop_and_restart(seed):
     fired = World(seed).play(lambda world: churn(world, kills=False))
     assert [key for key, count in fired.items() if count > 1] == []
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", SEEDS)
 def test_each_reminder_fires_and_no_cancelled_one_while_nodes_are_killed(seed):
     World(seed).play(lambda world: churn(world, kills=True))

@@ -30,6 +30,7 @@ async def three_hosts(world):
     return hosts
 
 
+@pytest.mark.long
 @story
 async def test_cold_rows_are_read_and_restored_in_the_background(world):
     first, damaged, _ = await three_hosts(world)
@@ -58,6 +59,7 @@ async def test_a_host_lags_while_it_is_away_and_has_caught_up_when_it_is_ready(w
     assert gauge(away, "replicas.lagging") == 0
 
 
+@pytest.mark.long
 @story
 async def test_a_change_of_the_roster_waits_for_the_replica_that_can_outvote_a_damaged_row(world):
     first, damaged, away = hosts = await three_hosts(world)
@@ -99,6 +101,7 @@ async def damage_beside_a_dead_replica(world):
     return hosts
 
 
+@pytest.mark.long
 @story
 async def test_a_new_host_replaces_a_replica_that_stays_dead_and_only_the_damaged_key_is_refused(world, monkeypatch):
     monkeypatch.setattr(plan, "GONE_S", 40.0)
@@ -155,6 +158,7 @@ async def test_a_killed_host_brings_back_a_state_that_is_damaged_on_the_survivor
         assert await damaged.run(call, entity(KIND, key), None, 20) == ["tea"]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("damage", DAMAGES)
 @story
 async def test_a_killed_host_does_not_bring_back_a_state_that_the_survivor_has_replaced(world, damage):
@@ -171,6 +175,7 @@ async def test_a_killed_host_does_not_bring_back_a_state_that_the_survivor_has_r
         await outdated.run(call, entity(KIND, "ann"), None, 20)
 
 
+@pytest.mark.long
 @story
 async def test_a_connected_replica_gets_a_missed_write_by_the_comparison_in_the_background(world):
     first, behind, _ = await three_hosts(world)

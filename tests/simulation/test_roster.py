@@ -293,6 +293,7 @@ def test_serving_in_a_partition_logs_each_history_that_it_discards(idle_timeout)
 # --- how many copies --------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.long
 @story
 async def test_of_many_hosts_five_hold_each_state_and_any_two_may_fail(world):
     first, *others = hosts = await hosts_of(world, 8)

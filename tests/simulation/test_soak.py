@@ -2,6 +2,8 @@
 
 import asyncio
 
+import pytest
+
 from barrel_p2p.term.node_name import FINGERPRINT_DIGITS
 from barrel_p2p.testing.world import World
 from soak import load
@@ -9,6 +11,7 @@ from soak import load
 HOURS, STEP_S = 72, 20
 
 
+@pytest.mark.long
 def test_nothing_grows_in_three_days():
     """Each step is an hour for the wall clocks, which decide on tombstones and writers. Timers get only ``STEP_S``."""
 

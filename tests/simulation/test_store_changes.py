@@ -101,6 +101,7 @@ async def all_ready(world, *hosts):
     await world.until(lambda: all(host.node.ready for host in hosts))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("new_store", [Database, IdentifiedDatabase])
 @story
 async def test_states_on_disks_block_a_new_store_until_all_are_restored(world, tmp_path, new_store):

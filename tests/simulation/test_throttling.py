@@ -168,6 +168,7 @@ async def test_latency_is_no_overload(world, what):
     assert not any(await caller.run(offer, lambda number: Till.ref(number % 200).add(), 800, 100))
 
 
+@pytest.mark.long
 @story
 async def test_hasty_calls_keep_no_bound_on_patient_ones(world):
     database, _, _, caller = await shop(world, 300)
@@ -194,6 +195,7 @@ async def test_a_hot_key_stays_at_its_capacity_if_its_callers_cancel(world):
     assert outcomes[150:].count(None) >= 85, "it loses a few calls to find out whether they still cancel"
 
 
+@pytest.mark.long
 @story
 async def test_starts_do_not_crowd_out_their_calls_if_the_store_had_a_queue_before_them(world):
     database, _, _, caller = await shop(world, 100)
@@ -203,6 +205,7 @@ async def test_starts_do_not_crowd_out_their_calls_if_the_store_had_a_queue_befo
     assert all(map(is_refusal, filter(None, outcomes[1200:])))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("rate", [2, 10])
 @pytest.mark.parametrize("seconds", [1.5, 2.0, 2.4, 3.0, 4.0])
 @story
@@ -232,6 +235,7 @@ async def test_refusals_end_after_the_callers_that_cancel_have_left(world):
     assert failed_at and max(failed_at) < over + 5
 
 
+@pytest.mark.long
 @story
 async def test_the_slow_link_of_one_caller_costs_the_starts_of_another_nothing(world):
     database, _, host, near, far = await shop(world, 5, callers=2)

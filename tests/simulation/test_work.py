@@ -78,6 +78,7 @@ async def elections(world):
     assert all(tokens.values())
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", SEEDS)
 def test_each_part_has_one_leader_and_the_cluster_has_one_by_votes(seed):
     lossy_world(seed).play(elections)
@@ -118,11 +119,13 @@ async def reminders(world, *faults):
     return fired
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", SEEDS)
 def test_a_reminder_fires_once_if_no_node_fails(seed):
     assert set(lossy_world(seed).play(reminders).values()) == {1}
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", SEEDS)
 def test_a_reminder_fires_whatever_happens(seed):
     lossy_world(seed).play(

@@ -3,6 +3,8 @@
 import asyncio
 from itertools import islice
 
+import pytest
+
 from barrel_p2p.overlay.service import Overlay
 from barrel_p2p.testing.world import World
 from harness.storage.histories import app
@@ -25,6 +27,7 @@ async def the_only_neighbour_fails(world):
     return True
 
 
+@pytest.mark.long
 def test_connected_members_keep_their_leases_when_their_only_neighbour_falls_silent():
     outcomes = (World(seed).play(the_only_neighbour_fails) for seed in range(200))  # few seeds make such a neighbour
     assert len(list(islice(filter(None, outcomes), 2))) == 2

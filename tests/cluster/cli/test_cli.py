@@ -10,6 +10,8 @@ import subprocess
 import sys
 from typing import Any
 
+import pytest
+
 from harness.cli.shell import BARREL, Shell, failed, marks
 
 # The same command on a machine whose clock is an hour ahead.
@@ -76,6 +78,7 @@ def test_call_prints_results_and_explains_errors(shell: Shell) -> None:
     assert """write '"apples"'""" in shell.run("call", BOB, "shop", "price", "apples", "3", status=2)
 
 
+@pytest.mark.long
 def test_commands_that_run_at_once_have_names_of_their_own(shell: Shell) -> None:
     shell.start(BOB)
     started = [

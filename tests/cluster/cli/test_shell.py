@@ -50,6 +50,7 @@ def test_a_call_to_a_server(shell: Shell) -> None:
     assert "takes one request" in shell.run("call", BOB, "--server", "visits", "1", "2", status=2)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("command", "prompt"), PROMPTS)
 def test_the_prompt_awaits_and_knows_the_cluster(command: list[str], prompt: str, shell: Shell) -> None:
     environ = shell.environ | {"IPYTHONDIR": str(shell.directory)}

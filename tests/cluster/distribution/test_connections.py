@@ -48,6 +48,7 @@ async def test_monitor_nodes_tells_of_every_change(alice: Node, bob: Member) -> 
     alice.monitor_nodes(False)
 
 
+@pytest.mark.long
 async def test_nodes_that_join_a_busy_contact_wait_for_their_turn() -> None:
     async with LocalCluster(12, max_unauthenticated=2) as cluster:
         assert len(cluster.nodes[0].nodes()) > 0
@@ -203,6 +204,7 @@ async def test_several_nodes_live_in_one_program(cluster: Cluster) -> None:
         assert a.options.cookie == COOKIE
 
 
+@pytest.mark.long
 @pytest.mark.usefixtures("carrier")
 async def test_nodes_that_dial_each_other_again_and_again_are_not_refused(cluster: Cluster) -> None:
     """One of the two connections gives way each time. That is no failed handshake, of which an address has 256."""

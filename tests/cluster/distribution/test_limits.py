@@ -230,6 +230,7 @@ async def test_the_lower_max_message_holds_for_both_nodes(cluster, lower):
     assert channel_of(ways) is channel
 
 
+@pytest.mark.long
 async def test_shared_values_have_their_own_limits_whatever_max_message_is(cluster):
     ways = await ways_between(cluster, {"max_message": LOW}, {"max_message": LOW})
     channel = channel_of(ways)

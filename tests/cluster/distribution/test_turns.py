@@ -188,6 +188,7 @@ def no_forced_switch() -> Iterator[None]:
     sys.setswitchinterval(before)
 
 
+@pytest.mark.long
 @pytest.mark.usefixtures("no_forced_switch")
 @pytest.mark.parametrize(("module", "function"), [(io_lib, "_directive"), (maps, "exact_key")])
 async def test_the_event_loop_turns_while_a_thread_works_for_a_peer(

@@ -206,6 +206,7 @@ def kill_in_migration(directory: Path, log_bytes: int) -> bool:
         assert child.exitcode == -signal.SIGKILL
 
 
+@pytest.mark.long
 async def test_a_migration_survives_kill_9(tmp_path):
     before = large_rows()
     path = write_file(tmp_path, before.items())
@@ -221,6 +222,7 @@ async def test_a_migration_survives_kill_9(tmp_path):
         assert dict(await alice.maps.aopen("orders", persist=True)) == dict(map(order, range(LARGE)))
 
 
+@pytest.mark.long
 async def test_a_migration_that_is_given_up_or_finds_no_room_changes_nothing(tmp_path):
     before = large_rows()
     path = write_file(tmp_path, before.items())

@@ -144,6 +144,7 @@ async def test_the_last_of_two_writers_wins_everywhere(cluster: Cluster) -> None
     assert maps[0].get("contested") in (None, (49, 0), (49, 1), (49, 2))
 
 
+@pytest.mark.long
 async def test_a_late_joiner_gets_all_there_is(cluster: Cluster) -> None:
     alice, bob = await cluster.neighbours("alice", "bob")
     m = alice.maps.open(NAME)
@@ -392,6 +393,7 @@ async def test_hostile_deltas_are_refused_entry_by_entry(cluster: Cluster) -> No
     m["still"] = "here"
 
 
+@pytest.mark.long
 async def test_a_sync_of_too_many_entries_is_bounded(cluster: Cluster) -> None:
     """The node takes what it has room for, counts the rest, and goes on."""
 

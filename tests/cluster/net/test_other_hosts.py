@@ -82,6 +82,7 @@ def test_forged_reports_end_no_living_connection(tmp_path: Path) -> None:
         assert "nodedown" in left.eval("await receive(timeout=5)")
 
 
+@pytest.mark.long
 @pytest.mark.skipif(not LINUX, reason="only Linux reports new addresses")
 @pytest.mark.parametrize("dialer", ["left", "right"])
 def test_a_host_gets_another_address_and_nothing_is_lost(tmp_path: Path, dialer: str) -> None:

@@ -235,6 +235,7 @@ def test_entities_begin_anew_once_the_operator_has_accepted_the_loss(tmp_path):
     run(story, tmp_path)
 
 
+@pytest.mark.long
 @DAMAGES
 @pytest.mark.parametrize("names", [("alice", "bob"), ("alice", "bob", "carol")], ids=len)
 def test_a_good_copy_on_another_host_serves(tmp_path, names, damage):

@@ -74,6 +74,7 @@ def output_of(program: subprocess.Popen[str]) -> tuple[str, str]:
         return program.stdout.read(), program.stderr.read()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("loop", ["asyncio", "uvloop"])
 def test_a_program_ends_with_its_main_function(loop: str, tmp_path: Path) -> None:
     out, errors = output_of(started(tmp_path, loop, "return"))

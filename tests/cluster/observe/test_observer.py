@@ -130,6 +130,7 @@ async def liar(node):
 """
 
 
+@pytest.mark.long
 def test_top_shows_the_node_its_peers_and_the_cluster_behind_it(shell: Shell) -> None:
     shell.start(BOB, "--observable", "--app", "shop:main")
     shell.start("alice@127.0.0.1", "--observable", "--contact-nodes", BOB)
@@ -167,6 +168,7 @@ def test_looking_at_a_cluster_does_not_join_it(shell: Shell) -> None:
     assert "\n0 neighbours " in text and " visitor " in text
 
 
+@pytest.mark.long
 def test_graph_draws_nodes_and_links(shell: Shell) -> None:
     shell.start(BOB, "--observable")
     shell.start("alice@127.0.0.1", "--observable", "--contact-nodes", BOB)

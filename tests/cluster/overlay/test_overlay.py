@@ -96,6 +96,7 @@ async def test_a_killed_neighbour_is_told_and_replaced(cluster: Cluster) -> None
     await until(lambda: seed.active_view() == [other.name])
 
 
+@pytest.mark.long
 async def test_twenty_nodes_join_broadcast_and_survive_deaths_and_a_split(tmp_path: Path) -> None:
     async with new_cluster(tmp_path, 110) as cluster:
         nodes = [await cluster.node(f"n{i}", net_ticktime_ms=3000) for i in range(18)]
@@ -127,6 +128,7 @@ async def test_twenty_nodes_join_broadcast_and_survive_deaths_and_a_split(tmp_pa
         await until(lambda: all(len(items) == 52 for items in got.values()))
 
 
+@pytest.mark.long
 @pytest.mark.usefixtures("small_views", "quick_release")
 async def test_channels_that_nobody_uses_are_closed_and_open_again(cluster: Cluster) -> None:
     options: dict[str, Any] = {
@@ -175,6 +177,7 @@ async def test_an_open_stream_keeps_its_channel(cluster: Cluster, carrier: str) 
     await until(lambda: far.nodes() == [neighbour], 30)
 
 
+@pytest.mark.long
 async def test_fifty_channels_on_demand_are_collected_and_all_answer_again(cluster: Cluster) -> None:
     options: dict[str, Any] = {"dist_gc_sweep_period_ms": 200, "dist_gc_min_age_ms": 500}
     others = [await cluster.node(f"n{i}") for i in range(50)]

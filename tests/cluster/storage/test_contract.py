@@ -204,6 +204,7 @@ async def test_of_concurrent_takes_one_holds(new_store: NewStore) -> None:
         assert await store.holds(claim) == (claim.epoch == max(epochs))
 
 
+@pytest.mark.long
 async def test_nodes_that_fight_over_keys_lose_no_acknowledged_append(new_store: NewStore) -> None:
     stores = [await new_store() for _ in range(3)]
     acknowledged: dict[bytes, list[bytes]] = {b"%d" % number: [] for number in range(8)}

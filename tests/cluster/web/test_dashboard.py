@@ -224,6 +224,7 @@ NAMES_ARE_INSIDE = """() => {
 }"""
 
 
+@pytest.mark.long
 def test_clicks_show_the_details_of_nodes(shell: Shell) -> None:
     chromium = needs.program("chromium")
     from playwright.sync_api import expect, sync_playwright
