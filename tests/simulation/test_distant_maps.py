@@ -186,6 +186,48 @@ async def test_what_a_process_writes_as_its_node_stops_is_delivered(world):
     assert theirs == LARGE
 
 
+@story
+async def test_scripts_that_join_and_stop_together_lose_no_write(world):
+    contact, *_, holder = await world.cluster(6, active_size=3)
+    copy = await opened(holder)
+
+    async def script(key):
+        host = await world.start(f"script{key}", contact_nodes=[contact.name], active_size=3)
+        await opened(host, {key: True})
+        await host.stop()
+
+    for key in range(0, 12, 2):
+        await asyncio.sleep(2)
+        await asyncio.gather(script(key), script(key + 1))
+    await world.until(lambda: len(copy) == 12, within=5)
+
+
+@pytest.mark.parametrize("fault", ["closed", "cut off"])
+@story
+async def test_synced_warns_if_the_only_source_is_out_of_reach(world, fault):
+    old, new = await world.cluster(2)
+    await opened(old, LARGE)
+    await asyncio.sleep(5)
+    old.port.slow_ms = 300
+    if fault == "cut off":
+        new.unplug()
+    copy = await opened(new)
+    if fault == "closed":
+        await world.until(lambda: copy)
+        await old.run(old.node.maps.close, "stock")
+    await new.run(copy.synced)
+    assert len(copy) < len(LARGE) and "out of reach" in warnings(world)[-1]
+
+
+@story
+async def test_a_map_that_is_closed_before_the_join_warns_of_its_writes(world):
+    (contact,) = await world.cluster(1)
+    script = await world.start("script", contact_nodes=[contact.name])
+    await opened(script, {"apples": 3})
+    await script.run(script.node.maps.close, "stock")
+    assert "closed before" in warnings(world)[0]
+
+
 class Game(GenServer):
     async def handle_call(self, request, from_):
         return "welcome"

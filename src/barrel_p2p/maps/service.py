@@ -146,6 +146,9 @@ class MapsService(PeerListener, NodeService):
             self._opening[name][0].close()
         known = self.opened.pop(name, None)
         if known is not None:
+            if known[0]._replica.machine.unconfirmed is not None and not self._syncing.has_joined:
+                text = "other nodes may lack writes to the map %s, because it is closed before %s has joined them"
+                log.warning(text + ". Await synced() first, or leave the map open", name, self._context.name)
             self._catching_up.pop(name).cancel()
             self._awaited.pop(name, None)
             self._timers.cancel(name)

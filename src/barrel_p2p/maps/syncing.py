@@ -92,17 +92,18 @@ class Syncing:
             await self._replication.filled(HOLDERS)
             torn_by = replica.machine.torn_by
             missing = [node for node in self.sources(name) if node not in merged]
-            if torn_by is not None and not missing and self._has_ended(torn_by):
-                log.warning("the map %s may lack entries, because %s has ended while it sent them", name, torn_by)
-                return
-            if torn_by is not None and not self._overlay.active and not missing:
-                missing = [torn_by]  # this node may be the one that is cut off
+            if torn_by is not None and not missing:
+                if not (self._overlay.active or torn_by in merged or self._has_ended(torn_by)):
+                    missing = [torn_by]  # this node may be the one that is cut off
             elif not self.has_joined:
                 self._overlay.check_contacts()
                 self.news.clear()
                 await self.news.wait()
                 continue
             if not missing:
+                lost = [] if self._holders.of(name) else self._holders.lost(name)
+                if source := torn_by or next(iter(lost), None):
+                    log.warning("the map %s may lack entries, because the copy on %s is out of reach", name, source)
                 return replica.tell(CaughtUp())
             if untried := [node for node in missing if node not in failed]:
                 await self._pull_some(name, replica, untried, merged, failed)
@@ -168,30 +169,32 @@ class Syncing:
 
     async def _deliver(self, name: Atom, replica: ReplicaDriver, since: int, is_on_disk: bool) -> str | None:
         """One holder is enough, because it passes the writes on. Without any, each neighbour may have the map."""
-        if not self.has_joined:
-            with suppress(NotConnected):
-                await self._overlay.join_contacts(STOP_PATIENCE_S)
-            if not self._overlay.active:
-                return "it has not joined its cluster"
-        with suppress(TimeoutError):
+        is_new = not self.has_joined
+        with suppress(TimeoutError, NotConnected):
             async with self._kernel.timeout(STOP_PATIENCE_S):
                 await self._replication.filled(HOLDERS)
+                while is_new and not self._overlay.active:  # another newcomer may take the first neighbour away
+                    await self._overlay.join_contacts(STOP_PATIENCE_S)
+                    await self._replication.filled(HOLDERS)
         holders = sorted(
             self._holders.of(name), key=lambda node: (self._table.is_client(node), not self._is_near(node))
         )
-        unknown = [node for node in self._overlay.active if self._holders.is_unknown(node)]
-        was_taken = False
-        for peer in dict.fromkeys([*holders, *unknown]):
-            if await self._kernel.ping(peer, STOP_PATIENCE_S):  # dials
+        neighbours = self._overlay.active
+        if is_new and not (holders or neighbours):
+            return "it has not joined its cluster"
+        may_have_arrived = False
+        for peer in dict.fromkeys([*holders, *filter(self._holders.is_unknown, neighbours)]):
+            if await self._kernel.ping(peer, STOP_PATIENCE_S) and (channel := self._kernel.channel(peer)) is not None:
                 replica.tell(DeliveryAsked(peer, since))
-                was_taken |= await self._flush(replica, peer)
-                if was_taken and peer in holders:
-                    break
-        if was_taken:
+                if await self._flush(replica, peer):
+                    if peer in self._holders.of(name):
+                        return None
+                    may_have_arrived |= not channel.understands(Feature.HOLDERS)
+        if may_have_arrived:
             return None
-        if silent := [*self._holders.of(name), *self._holders.lost(name), *unknown]:
+        if silent := [*self._holders.of(name), *self._holders.lost(name)]:
             return f"it can't reach {silent[0]}"
-        return "no other node has it open" if self._overlay.active and not is_on_disk else None
+        return "no other node has it open" if neighbours and not is_on_disk else None
 
     async def _flush(self, replica: ReplicaDriver, peer: Atom) -> bool:
         """Return whether a peer has merged all that waits for it. It answers a ping after the earlier parts."""

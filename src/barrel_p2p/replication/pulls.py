@@ -100,7 +100,7 @@ class Pulls:
         ended = self._queue.popleft()
         if outcome == "failed" and ended.has_entries:
             self.torn_by = ended.peer
-        elif outcome != "failed" and (outcome != "absent" or ended.peer == self.torn_by):
+        elif outcome not in ("failed", "absent"):
             self.torn_by = None
         if ended.ticket is not None:
             self._emit(Pulled(ended.ticket, outcome))
