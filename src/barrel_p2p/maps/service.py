@@ -25,6 +25,7 @@ from barrel_p2p.membership.joining.service import JoiningService
 from barrel_p2p.membership.lease_table import NodeAlive, NodeDead
 from barrel_p2p.membership.owned_map import EntryChanged
 from barrel_p2p.membership.service import Membership
+from barrel_p2p.overlay.hyparview.events import Left, Notification
 from barrel_p2p.overlay.service import Overlay
 from barrel_p2p.replication.map_state import MAX_ENTRIES, TOMBSTONE_TTL_MS, MapState, Prune
 from barrel_p2p.replication.ormap import MAX_BYTES
@@ -95,7 +96,7 @@ class MapsService(PeerListener, NodeService):
         self._holders = Holders(context, replication, membership, self._holders_changed)
         self._syncing = Syncing(context, overlay, replication, membership.table, joining, self._holders)
         membership.watch(self._lease_changed)
-        overlay.listen(lambda _: self._syncing.news.set())
+        overlay.listen(self._view_changed)
         joining.on_ready.append(self._syncing.news.set)
         context.listen(self)
 
@@ -186,6 +187,13 @@ class MapsService(PeerListener, NodeService):
 
     def peer_unreachable(self, peer: Atom) -> None:
         self._syncing.news.set()
+
+    def _view_changed(self, what: Notification) -> None:
+        self._syncing.news.set()
+        if isinstance(what, Left):
+            self._awaited.clear()
+            for task in self._catching_up.values():
+                task.cancel()
 
     def _lease_changed(self, what: NodeAlive | NodeDead) -> None:
         self._syncing.news.set()

@@ -58,6 +58,7 @@ class Replication(PeerListener, NodeService):
         overlay.listen(self._membership_changed)
         self._replicas: dict[Atom, ReplicaDriver] = {}
         self._neighbours: dict[Atom, bool] = {}  # whether it is a Python node
+        self._has_left = False  # its lease lasts a while longer, so other nodes may still ask for copies
         self.clock = clock
         context.serve(COPIES, self._received)
         context.listen(self)
@@ -147,12 +148,14 @@ class Replication(PeerListener, NodeService):
     def _membership_changed(self, what: Notification) -> None:
         match what:
             case PeerUp(peer, kind):
+                self._has_left = False
                 self._neighbours[Atom(peer)] = kind == "python"
                 self._tell_all(self._peer_up(Atom(peer), kind == "python"))
             case PeerDown(peer):
                 self._neighbours.pop(Atom(peer), None)
                 self._tell_all(events.PeerDown(Atom(peer)))
             case Left():
+                self._has_left = True
                 neighbours, self._neighbours = self._neighbours, {}
                 for peer in neighbours:
                     self._tell_all(events.PeerDown(peer))
@@ -176,7 +179,7 @@ class Replication(PeerListener, NodeService):
                 self._context.send(channel.name, COPIES, (Atom("marked"), name))
             case ("marked", Atom() as name) if name in self._replicas:
                 self._replicas[name].marked(channel.name)
-            case ("pull", Atom() as name, int() as number, sums) if name in self._replicas:
+            case ("pull", Atom() as name, int() as number, sums) if name in self._replicas and not self._has_left:
                 pull = (Atom("pull"), channel.name, number, sums)
                 knows_holders = channel.understands(Feature.HOLDERS)
                 self._replicas[name].tell(events.DirectReceived(channel.name, pull, knows_holders))

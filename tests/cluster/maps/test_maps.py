@@ -167,7 +167,6 @@ async def test_a_node_that_was_away_is_equal_after_one_round(cluster: Cluster) -
     m, other = (node.maps.open(NAME, anti_entropy_ms=500) for node in (alice, bob))
     m.update(dict.fromkeys(range(200), "old"))
     await until(lambda: len(other) == 200)
-    await asyncio.gather(m.synced(), other.synced())  # a new copy pulls from any node that has a lease
     await bob.leave()  # closing the channel would prove nothing, since any message opens it again
     await until(lambda: not alice.active_view())
     for number in range(0, 200, 2):
