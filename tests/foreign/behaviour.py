@@ -34,6 +34,7 @@ class Behaviour:
     streams_after: float = 0.3  # byte streams are refused until a connection has this age
     member_ttl: float = 6.0  # after its last heartbeat, a node owns keys for so long
     read_delay: float = 0.0  # before each handshake read, which takes all that came meanwhile as one message
+    least_read: int = 0  # such a read also waits for this number of bytes
 
     # authentication
     hello_version: int = 2

@@ -88,6 +88,8 @@ class Handshake:
         """One read: all that is buffered."""
         if self._behaviour.read_delay:
             await asyncio.sleep(self._behaviour.read_delay)
+        while len(self._wire.buffers.get(CONTROL, b"")) < self._behaviour.least_read:
+            await self._wire.change()
         while True:
             data = await self._wire.read_all(CONTROL, self._behaviour.timeout)
             if not data.startswith(b"\0\0\0\0"):  # else dist_util takes it for a tick and drops the rest

@@ -64,7 +64,10 @@ def play(story):
         await cluster.start()
         await story(cluster, *cluster.hosts)
 
-    return lambda: World(network=Network()).play(whole)
+    def test():
+        World(network=Network()).play(whole)
+
+    return test
 
 
 @play

@@ -87,7 +87,7 @@ async def test_wrong_cookie_forged_signature_and_refusal_are_told() -> None:
 
 
 async def test_two_messages_in_one_read_end_the_handshake() -> None:
-    async with two(read_delay=0.1) as (erl, peer):
+    async with two(least_read=len(b"sok") + 1) as (erl, peer):
         # status and challenge follow each other at once, and this reader is too slow to take them apart
         with pytest.raises(ForeignError, match="status"):
             await connect(erl, peer)

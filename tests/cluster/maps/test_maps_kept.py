@@ -99,8 +99,8 @@ async def test_a_whole_cluster_that_is_killed_in_mid_write_has_it_all_again(tmp_
                 await until(lambda member=member: ask(observer, member.name, "map_holds", "m", counts), 30)
             for name, member in zip(names, members, strict=True):
                 await ask(observer, member.name, "start_counter", "m", name, counts[name], self_pid())
-            ends = asyncio.get_running_loop().time() + rng.uniform(0.05, 0.3)
-            while asyncio.get_running_loop().time() < ends:
+            ends, least = asyncio.get_running_loop().time() + rng.uniform(0.05, 0.3), min(counts.values()) + 10
+            while asyncio.get_running_loop().time() < ends or min(counts.values()) <= least:
                 counted(counts, await receive(timeout=5))
             await asyncio.gather(*(member.kill() for member in members))
             await until(lambda: not observer.nodes())  # else the next question goes to the dead one
