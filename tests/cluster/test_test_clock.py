@@ -89,6 +89,7 @@ async def test_time_goes_on_beside_a_handler_that_hangs_or_fails(monkeypatch):
             await cluster.advance(-1)
 
 
+@pytest.mark.long
 async def test_the_clock_waits_for_a_failover():
     runs = []
 

@@ -148,6 +148,7 @@ def test_each_user_has_one_cart_while_the_workers_of_uvicorn_die_reload_and_rest
     assert shop.shop_until(4).keys() == reloaded.keys()
 
 
+@pytest.mark.long
 def test_gunicorn_reloads_with_fewer_workers_than_slots(shop):
     """It stops the old workers at once. With a single one, no other host could keep the states meanwhile."""
     shop.start(4, "gunicorn", "--bind", "127.0.0.1:0", "--worker-class", "asgi", "--preload")

@@ -78,6 +78,7 @@ def announcements(draw: st.DrawFn) -> Announcement:
     return Announcement(release, oldest, draw(st.integers(oldest, 5)), draw(st.frozensets(st.text(max_size=20))))
 
 
+@pytest.mark.long
 @given(st.none() | announcements(), st.none() | announcements(), st.sampled_from(Framing), st.integers(1, 300))
 def test_nodes_connect_exactly_if_they_share_a_version(
     alices: Announcement | None, bobs: Announcement | None, framing: Framing, chunk: int

@@ -78,6 +78,7 @@ def test_an_erlang_node_never_reads_nok_and_agrees_too(kind: str, schedule: byte
     play(kind, schedule)
 
 
+@pytest.mark.long
 @settings(max_examples=400, deadline=None)
 @given(schedules)
 def test_without_losses_the_first_connection_stays_and_every_message_arrives(schedule: bytes) -> None:

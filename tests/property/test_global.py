@@ -130,12 +130,14 @@ def tell(story: str, seed: int) -> None:
         raise
 
 
+@pytest.mark.long
 @settings(max_examples=150, deadline=None)
 @given(seeds)
 def test_nodes_that_join_agree_on_every_name(seed: int) -> None:
     tell("a_cluster_forms", seed)
 
 
+@pytest.mark.long
 @settings(max_examples=150, deadline=None)
 @given(seeds)
 def test_nodes_that_lose_each_other_form_partitions_that_agree(seed: int) -> None:
@@ -169,6 +171,7 @@ def test_the_dead_and_the_stalled_hold_nobody_up_for_good(seed: int) -> None:
     tell("nodes_die_and_stall", seed)
 
 
+@pytest.mark.long
 @settings(max_examples=150, deadline=None)
 @given(seeds)
 def test_without_a_mesh_neighbours_agree(seed: int) -> None:

@@ -169,6 +169,7 @@ graphs = st.builds(
 )
 
 
+@pytest.mark.long
 @settings(max_examples=300, deadline=None)
 @given(graphs, st.lists(st.integers(0, 11), min_size=2, max_size=5))
 def test_after_one_broadcast_the_eager_links_are_a_tree_for_every_sender(graph: Graph, origins: list[int]) -> None:
@@ -183,6 +184,7 @@ def test_after_one_broadcast_the_eager_links_are_a_tree_for_every_sender(graph: 
         assert all((b, a) in branches for a, b in branches)
 
 
+@pytest.mark.long
 @settings(max_examples=300, deadline=None)
 @given(graphs, st.data())
 def test_the_next_broadcast_repairs_a_tree_that_lost_links(graph: Graph, data: Any) -> None:

@@ -69,6 +69,7 @@ small_bytes = st.sampled_from(
 )
 
 
+@pytest.mark.long
 @CASES
 @given(st.lists(st.one_of(tagged, small_bytes, st.binary(max_size=3)), max_size=30).map(b"".join))
 def test_bytes_that_look_like_terms(data: bytes) -> None:

@@ -238,6 +238,7 @@ async def test_a_method_is_repeated_if_its_nested_call_outlasts_its_own_timeout(
     assert [await caller.run(Account.ref(key).read) for key in (payer, "shop")] == [-2, 2]
 
 
+@pytest.mark.long
 @story
 async def test_the_record_of_a_hot_key_follows_its_callers_and_not_their_calls(world):
     hosts = await bank(world)
@@ -404,6 +405,7 @@ async def test_an_early_copy_does_not_run_after_its_reply_was_forgotten(world, e
     assert events[1:] == ["first", "second"]
 
 
+@pytest.mark.long
 @story
 async def test_a_full_record_keeps_its_replies_on_a_host_whose_clock_is_ahead(world, monkeypatch):
     monkeypatch.setattr(replies, "MAX_PINNED", 4)

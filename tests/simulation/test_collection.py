@@ -171,6 +171,7 @@ async def states(host, keys):
     return [await host.run(host.node.entities.state, Cart, key) for key in keys]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("collects", ["never", "before the return", "after a brief return"])
 @pytest.mark.parametrize("size", [2, 3])
 @story
@@ -209,6 +210,7 @@ async def test_a_forgotten_host_sets_its_states_aside_if_it_has_missed_a_collect
     assert any("set aside in entities/cart.db" in line.text for line in world.log) == bool(aside)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("collecting", [(0,), (1,), (0, 1)], ids=str)
 @pytest.mark.parametrize("size", [2, 3, 5])
 @story

@@ -78,6 +78,7 @@ async def without_reports(hosts, seconds):
         assert reports(hosts) == []
 
 
+@pytest.mark.long
 @story
 async def test_both_ends_of_a_broken_link_call_all_entities_and_take_their_keys_back(world):
     one, other, third = hosts = await with_disks(world, 3)

@@ -92,6 +92,7 @@ async def test_calls_that_have_timed_out_do_not_begin(world, place):
     assert len(begun) <= len(answered) + 2
 
 
+@pytest.mark.long
 @both
 @pytest.mark.parametrize(("count", "timeout"), [(48, 5.0), (500, 60.0), (500, None), (20, float("inf"))])
 @story
@@ -145,6 +146,7 @@ async def test_a_hot_key_stays_at_its_capacity_and_recovers(world, place, load):
     assert await caller.run(offer, 40, 10_000) == list(range(40)), "the next burst only waits"
 
 
+@pytest.mark.long
 @both
 @story
 async def test_the_callers_of_a_hot_key_refuse_the_excess_and_no_other_call(world, place, monkeypatch):

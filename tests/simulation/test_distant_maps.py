@@ -121,6 +121,7 @@ async def test_the_wait_for_a_map_is_bounded_and_logged(world):
     assert "has not caught up" in warnings(world)[-1]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("is_graceful", [True, False])
 @story
 async def test_synced_ends_with_its_source_and_a_graceful_stop_finishes_the_copy(world, is_graceful):
@@ -146,6 +147,7 @@ async def test_synced_raises_if_the_cluster_refuses_the_node(world):
         await asyncio.wait_for(new.run((await opened(new)).synced), 20)
 
 
+@pytest.mark.long
 @story
 async def test_a_script_delivers_its_writes_to_a_distant_holder_or_says_that_it_could_not(world):
     contact, *_, holder = await world.cluster(10, active_size=3)
@@ -186,6 +188,7 @@ async def test_what_a_process_writes_as_its_node_stops_is_delivered(world):
     assert theirs == LARGE
 
 
+@pytest.mark.long
 @story
 async def test_scripts_that_join_and_stop_together_lose_no_write(world):
     contact, *_, holder = await world.cluster(6, active_size=3)

@@ -276,6 +276,7 @@ async def test_calls_to_a_blocked_host_wait_for_it(world):
 # --- timers -----------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.long
 @story
 async def test_timers_follow_a_join_a_stop_and_idleness_and_fire_once_in_time(world):
     fired = []

@@ -235,6 +235,7 @@ def test_every_acknowledged_line_exists_once_while_nodes_come_and_go(seed):
     assert problems(seed, ["kill", "stop", "stop_some"]) == []
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", SEEDS)
 def test_one_process_of_each_key_survives_a_partition(seed):
     assert problems(seed, ["split"]) == []

@@ -129,6 +129,7 @@ def test_a_crash_is_retried_and_the_callback_can_set_its_reminder_again_or_stop(
     World(1).play(play)
 
 
+@pytest.mark.long
 @either_store
 @pytest.mark.parametrize("make_target", [lambda: None, Database], ids=["to embedded", "to database"])
 def test_a_backup_has_the_reminders(make_store, make_target, tmp_path, monkeypatch):
@@ -283,6 +284,7 @@ async def test_a_reminder_has_a_payload_and_can_be_cancelled_or_deleted(world, s
         await host.run(ann.plan, "large", 1, bytes(1 << 16))
 
 
+@pytest.mark.long
 @story
 async def test_reminders_that_fail_or_hang_delay_no_others(world, sent):
     (host,) = await world.cluster(1, lambda node: node.entities.register(Outbox))

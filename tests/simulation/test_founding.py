@@ -225,6 +225,7 @@ async def test_a_cluster_that_has_a_roster_needs_no_init(world, line):
     assert await later_kind_works(await world.start("new", contact_nodes=[old.name], auto_init=False))
 
 
+@pytest.mark.long
 @story
 async def test_empty_nodes_behind_a_partition_found_nothing(world):
     seed, old = await seed_and_hosts(world, seed_app=app, auto_init=False)
@@ -252,6 +253,7 @@ async def test_a_partition_just_after_init_leaves_one_history(world):
     await only_a_majority_saves(world, hosts, 1)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seconds", [0.03, 0.08, 0.5])
 @story
 async def test_an_empty_host_that_is_cut_off_while_it_joins_begins_no_second_history(world, seconds):

@@ -73,6 +73,7 @@ async def test_a_full_entity_saves_and_answers_all_calls(world, place):
     assert answers[-1] == list(range(50))
 
 
+@pytest.mark.long
 @anywhere
 @pytest.mark.parametrize("tell", [cast, send])
 @story
@@ -108,6 +109,7 @@ async def test_a_stuck_entity_holds_up_no_other_call_of_its_caller(world, place)
     assert neighbours and answers == [[7]] * len(neighbours) + [{CallTimeout}]
 
 
+@pytest.mark.long
 @anywhere
 @story
 async def test_a_flood_to_a_stuck_entity_is_held_or_reported(world, place, monkeypatch):
@@ -129,6 +131,7 @@ async def test_a_flood_to_a_stuck_entity_is_held_or_reported(world, place, monke
     assert bool(losses(world)) == (len(items) < 300) == (place == "old")
 
 
+@pytest.mark.long
 @anywhere
 @story
 async def test_calls_that_have_timed_out_do_not_pile_up(world, place, monkeypatch):

@@ -176,6 +176,7 @@ async def test_a_name_belongs_to_the_node_of_its_process(world):
     assert await take(far_from(owner, hosts)), "an outdated table refuses nothing"
 
 
+@pytest.mark.long
 @story
 async def test_a_node_that_starts_finds_the_singleton_and_does_not_replace_it(world):
     hosts = await world.cluster(8)
@@ -278,6 +279,7 @@ async def test_a_connected_node_shares_names_before_it_joins_and_after_it_leaves
     assert mailer and seen([guest], "mailer") == {mailer}
 
 
+@pytest.mark.long
 @story
 async def test_a_caller_that_leaves_at_any_moment_leaves_one_holder(world):
     hosts = await world.cluster(6)

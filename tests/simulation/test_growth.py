@@ -105,6 +105,7 @@ async def test_the_name_of_a_stopped_node_leaves_the_passive_views_in_time(world
 # --- copies -----------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.long
 @story
 async def test_one_neighbour_sends_the_living_entries_and_calls_overtake_them(world):
     hosts = await world.cluster(3)

@@ -17,6 +17,7 @@ def test_every_answer_is_a_beginning_of_the_final_history(seed):
     assert problems(seed) == []
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", SEEDS if "TEST_SEEDS" in os.environ else SEEDS[:4])
 def test_restores_and_forgotten_hosts_neither_lose_nor_revive_a_state(seed, tmp_path):
     operations.play(seed, tmp_path / "backup")

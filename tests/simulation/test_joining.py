@@ -114,6 +114,7 @@ async def test_a_node_that_is_no_contact_begins_no_cluster(world):
     assert not node.node.ready
 
 
+@pytest.mark.long
 @story
 async def test_a_contact_that_may_be_cut_off_is_not_ready_alone(world):
     (new, old, _), names = pods(world, 3)

@@ -70,6 +70,7 @@ def play(story):
     return test
 
 
+@pytest.mark.long
 @play
 async def test_a_cluster_forms_without_a_broadcast_and_all_hear_of_a_new_node_soon(cluster, *hosts):
     assert cluster.agree()
@@ -105,6 +106,7 @@ async def test_one_link_heals_a_partition_soon(cluster, *hosts):
     assert await cluster.seconds_until(cluster.agree) < SOON
 
 
+@pytest.mark.long
 @play
 async def test_distant_nodes_count_the_same_lease_as_neighbours(cluster, *hosts):
     """If each hop cost a whole tick, nothing would be left at the far end of a large cluster."""

@@ -171,6 +171,7 @@ async def test_the_metrics_count_the_voters_that_are_up_and_missing(world):
     assert voters() == {(KIND, "up"): 3, (KIND, "missing"): 0}
 
 
+@pytest.mark.long
 @story
 async def test_a_dead_voter_stays_for_five_minutes(world):
     *others, dead = await hosts_of(world, 4)
@@ -180,6 +181,7 @@ async def test_a_dead_voter_stays_for_five_minutes(world):
     await world.until(lambda: is_settled(others), 3 * LEASE)
 
 
+@pytest.mark.long
 @story
 async def test_by_default_the_replicas_spread_over_the_host_parts_of_the_names(world):
     names = [f"n{number}@10.0.0.{number // 2 + 1}" for number in range(6)]

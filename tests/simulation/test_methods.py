@@ -217,6 +217,7 @@ async def test_a_concurrent_call_of_a_replaced_process_saves_nothing(world):
     assert (await other.run(ANN.where))[2] == ["first", "second"]
 
 
+@pytest.mark.long
 @both
 @story
 async def test_concurrent_saves_keep_the_newest_state(world, placement):
@@ -229,6 +230,7 @@ async def test_concurrent_saves_keep_the_newest_state(world, placement):
     assert sorted((await client.run(ANN.where))[2]) == sorted(notes)
 
 
+@pytest.mark.long
 @both
 @story
 async def test_a_stream_that_is_cancelled_within_a_save_leaves_the_entity_able_to_save(world, placement):

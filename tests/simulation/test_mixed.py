@@ -72,6 +72,7 @@ def test_our_nodes_join_an_erlang_cluster_and_set_off_none_of_its_faults(erlang:
         assert group.reliability > 0.9
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(5))
 def test_our_nodes_crash_and_leave_and_set_off_no_fault_by_a_message(seed: int) -> None:
     """The loss of a channel has the same effect on an Erlang node, but there is no other way to leave."""
@@ -87,6 +88,7 @@ def test_our_nodes_crash_and_leave_and_set_off_no_fault_by_a_message(seed: int) 
         assert [peer for kind, peer in node.told if kind == "Disconnect" and peer in mixed.ours] == []
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(5))
 def test_erlang_nodes_that_join_through_ours_are_not_made_to_dial_each_other(seed: int) -> None:
     """If two of them dial each other at the same moment, one hangs for good."""

@@ -74,6 +74,7 @@ async def start(world):
     return host
 
 
+@pytest.mark.long
 @anywhere
 @pytest.mark.parametrize("long_call", [stream, think])
 @story

@@ -91,6 +91,7 @@ async def test_a_restart_of_all_hosts_keeps_the_history(world):
     assert not lost, f"{len(lost)} saves are lost"
 
 
+@pytest.mark.long
 @story
 async def test_a_quorum_loses_no_save_in_a_partition(world):
     hosts, lost = await hosts_of_diaries(world, quorum=2), []

@@ -199,6 +199,7 @@ async def test_a_rush_of_keys_whose_init_waits_for_a_pool_is_served_at_capacity(
     assert are_refusals(filter(None, late))
 
 
+@pytest.mark.long
 @story
 async def test_a_slow_init_is_no_overload(world, monkeypatch):
     _, caller, database, _ = await shop(world)
@@ -229,6 +230,7 @@ async def test_a_refused_node_refuses_most_of_the_excess_itself(world, monkeypat
     assert await caller.run(offer, range(-220, -20)) == [None] * 200
 
 
+@pytest.mark.long
 @story
 async def test_a_node_that_was_refused_asks_nothing_more_while_its_backlog_is_long(world):
     """Each question would wait in its own event loop too, and be refused anyway."""
@@ -250,6 +252,7 @@ async def test_a_node_that_reads_its_answers_late_bounds_its_questions_by_itself
     assert are_refusals(errors) and len(errors) == (200 - MIN_WINDOW if lag else 0)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("keys", [[0] * 1200, range(1200)], ids=["hot", "new"])
 @story
 async def test_calls_that_fail_leave_no_work_for_the_garbage_collector(world, keys):
@@ -288,6 +291,7 @@ def spy(find_all, asked):
     return noted
 
 
+@pytest.mark.long
 @story
 async def test_a_rush_on_running_entities_is_served_at_the_capacity_of_the_store(world):
     _, caller, database, seen = await shop(world)
@@ -485,6 +489,7 @@ def count_by_turn(monkeypatch, owner, method):
     return counts
 
 
+@pytest.mark.long
 @story
 async def test_a_host_hands_over_in_slices_and_awaited_keys_restart_first(world, monkeypatch):
     host, other, database, seen = await shop(world)

@@ -89,6 +89,7 @@ def test_a_node_that_comes_back_after_the_tombstones_have_expired_repeats_nothin
     World().play(play)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("role", ["seed", "has contacts", "joins by hand"])
 def test_a_node_that_starts_before_its_network_repeats_nothing(role):
     async def play(world):

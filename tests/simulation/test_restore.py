@@ -54,6 +54,7 @@ async def balances(host):
 PAID = [111 if key % 2 else 101 for key in KEYS]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("make_store", [lambda: None, Database], ids=["embedded", "database"])
 @story
 async def test_reminders_run_once_and_find_all_states(world, tmp_path, make_store):
@@ -64,6 +65,7 @@ async def test_reminders_run_once_and_find_all_states(world, tmp_path, make_stor
     assert await balances(host) == PAID
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("overwrite", [False, True])
 @story
 async def test_the_reminders_of_a_failed_restore_wait_for_the_next_one(world, tmp_path, monkeypatch, overwrite):

@@ -206,6 +206,7 @@ async def test_a_contact_that_hosts_nothing_remembers_that_there_are_states(worl
     assert await ask(contact, None) == [["before"]] * len(KEYS)
 
 
+@pytest.mark.long
 @story
 async def test_hosts_that_start_together_found_one_roster(world):
     hosts = [world.host(f"shop-{number}") for number in range(6)]
@@ -267,6 +268,7 @@ async def test_two_rosters_that_meet_keep_all_states_or_name_them(world):
     assert {key for key in KEYS if any(repr(key) in report for report in reports)} == set(KEYS[8:])
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("idle_timeout", [1, 300])
 def test_serving_in_a_partition_logs_each_history_that_it_discards(idle_timeout):
     @story
@@ -365,6 +367,7 @@ async def test_a_hand_over_sends_each_state_once(world):
 # --- bad disks --------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.long
 @story
 async def test_a_disk_that_hangs_holds_up_neither_calls_nor_a_stop(world):
     hanging, *others = hosts = await hosts_of(world, 4, lines(idle_timeout=1))

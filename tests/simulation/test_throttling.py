@@ -157,6 +157,7 @@ async def test_the_bound_of_a_host_ends_although_its_other_calls_are_slow(world)
     assert not any((await polls)[13 * 60 :])
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("what", ["store", "network"])
 @story
 async def test_latency_is_no_overload(world, what):

@@ -242,6 +242,7 @@ def test_doctor_where_our_own_key_has_changed(shell: Shell) -> None:
     assert failed(text) == ["key"] and "barrel keys unpin ops@127.0.0.1 --data-dir" in text
 
 
+@pytest.mark.long
 def test_doctor_in_strict_mode_on_either_side(shell: Shell) -> None:
     shell.start(BOB)
     text = shell.run("doctor", BOB, "--trust-mode", "strict", status=3)

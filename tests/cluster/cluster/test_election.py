@@ -19,6 +19,7 @@ REPORT = "nightly report"
 LIMIT = 40.0  # seconds; a takeover takes a lease of 3 s and some broadcasts, on a busy machine longer
 
 
+@pytest.mark.long
 async def test_after_kill_9_of_the_leader_another_one_takes_over(tmp_path: Path) -> None:
     async with new_cluster(tmp_path, limit=240) as cluster:
         alice = await cluster.node("alice", lease_ms=3000)

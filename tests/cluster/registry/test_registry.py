@@ -278,6 +278,7 @@ async def test_who_is_lost_or_does_not_answer_comes_last_until_it_is_back(cluste
     await until(lambda: nodes_of(bob, "s 0") == [again.name, first.name])
 
 
+@pytest.mark.long
 @pytest.mark.usefixtures("small_views", "quick_release")
 async def test_a_channel_that_is_closed_by_agreement_is_no_loss(cluster: Cluster) -> None:
     options: dict[str, Any] = {"dist_gc_sweep_period_ms": 100, "dist_gc_min_age_ms": 300, "active_size": 1}
