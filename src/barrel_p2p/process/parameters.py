@@ -21,7 +21,7 @@ from msgspec import Struct
 
 from barrel_p2p.support.shown import shown
 from barrel_p2p.term import models
-from barrel_p2p.term.annotations import Converter, converter_for, has_parts, hints_of
+from barrel_p2p.term.annotations import Converter, allows, converter_for, has_parts, hints_of
 
 MOST_SHAPES: Final = 64  # that a method remembers; callers use a few
 
@@ -111,6 +111,8 @@ class Parameters:
         if type(value) is bytes and str in self._classes[name]:
             with suppress(UnicodeDecodeError):
                 return value.decode()
+        elif name in self._converters and allows(self._hints[name], value):  # it is ambiguous, which the log says
+            return value
         annotation = self._signature.parameters[name].annotation
         wanted = annotation if isinstance(annotation, str) else inspect.formatannotation(annotation)
         raise TypeError(f"{name} must be {wanted}, not {shown(value, 100)}")

@@ -1,8 +1,9 @@
 """Gives a value that has travelled the type that its annotation names.
 
 A term doesn't keep every type. A ``StrEnum`` arrives as a ``str``, a named tuple as a tuple, and a ``Page[Item]`` as a
-``Page``. Erlang sends a map where Python has a dataclass. A converter rebuilds such values. It returns any other value
-itself, also one that doesn't fit, and it never changes its argument.
+``Page``. Erlang sends a map where Python has a dataclass. A converter rebuilds such values, on a copy.
+
+A value that fits its annotation stays as it is. Any other is converted only if exactly one type can be meant.
 
 Only the program's own annotations choose a class, so a peer can't cause an import. A class's code runs only if the
 class is registered, as in a message, except for its default factories.
@@ -10,64 +11,46 @@ class is registered, as in a message, except for its default factories.
 
 from __future__ import annotations
 
-import copy
-import dataclasses
 import enum
-import inspect
-import sys
+import logging
 from collections import Counter, OrderedDict, abc, defaultdict
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Generator, Iterable
 from contextlib import suppress
-from functools import lru_cache, partial
-from types import SimpleNamespace, UnionType
-from typing import Any, Final, Literal, TypeVar, Union, cast, get_args, get_origin, get_type_hints, is_typeddict
+from functools import cached_property, lru_cache
+from itertools import repeat
+from operator import is_
+from types import NoneType
+from typing import Any, Final, Literal
 
-import msgspec
+from barrel_p2p.term import models, objects, stored, unknown_fields
+from barrel_p2p.term.hints import alternatives, field_hints
+from barrel_p2p.term.hints import hints_of as hints_of
 
-from barrel_p2p.term import classes, models, plain_classes, stored, unknown_fields
+log = logging.getLogger("barrel_p2p.term")
 
 Converter = Callable[[Any], Any]
+Result = tuple[Any, bool]  # the converted value, and whether it fits
+Steps = Generator[tuple["_Form", Any], Result, Result]  # yields parts, so that depth needs no recursion
 
 _CONTAINERS: Final = (list, tuple, set, frozenset, dict)
 _SETS: Final = (set, frozenset, abc.Set, abc.MutableSet)
 _COLLECTIONS: Final = (list, *_SETS, abc.Sequence, abc.MutableSequence, abc.Collection, abc.Iterable)
 _MAPPINGS: Final = (dict, defaultdict, OrderedDict, Counter, abc.Mapping, abc.MutableMapping)
+_STAND_INS: Final[dict[type, type]] = {float: int, str: bytes}
 
 #: The classes with fields that annotations name. A peer must not have those of other classes evaluated.
 _annotated: Final[set[type]] = set()
 
-_UNEVALUATED: Final[dict[str, Any]] = {}
-if sys.version_info >= (3, 14):  # else a name that only type checkers import would raise
-    from annotationlib import Format
-
-    _UNEVALUATED["format"] = Format.FORWARDREF
-
-
-def hints_of(owner: Any) -> dict[str, Any]:
-    """The annotations of a function or a class, without those that can't be evaluated."""
-    hints: dict[str, Any] = {}
-    for each in reversed(owner.__mro__) if isinstance(owner, type) else (inspect.unwrap(owner),):
-        module = sys.modules.get(getattr(each, "__module__", ""))
-        names = getattr(each, "__globals__", None) or getattr(module, "__dict__", {})
-        own = {parameter.__name__: parameter for parameter in getattr(each, "__type_params__", ())}
-        if isinstance(each, type):
-            own |= {name: part for name, part in vars(each).items() if isinstance(part, type)} | {each.__name__: each}
-        for name, annotation in _annotations(each).items():
-            with suppress(Exception):  # an annotation may be any expression, with names that only checkers know
-                hints[name] = get_type_hints(SimpleNamespace(__annotations__={"it": annotation}), names, own)["it"]
-    return hints
-
-
-def _annotations(owner: Any) -> dict[str, Any]:
-    try:
-        return inspect.get_annotations(owner, **_UNEVALUATED)
-    except TypeError:  # a callable object, such as a ``partial``
-        return {}
-
 
 def converter_for(annotation: Any) -> Converter | None:
     """The converter for values of an annotation. None: such values arrive as they were sent."""
-    return _converter(annotation, {})
+    form = _form(annotation)
+    return form.convert if form.converts else None
+
+
+def allows(annotation: Any, value: Any) -> bool:
+    """Whether a value fits, or stands for at least one of the annotation's types."""
+    return _form(annotation).run(value)[1]
 
 
 def has_parts(value: Any) -> bool:
@@ -75,270 +58,235 @@ def has_parts(value: Any) -> bool:
     kind: Any = type(value)
     if isinstance(value, _CONTAINERS) or getattr(kind, "__parameters__", None):
         return True
-    return not _annotated.isdisjoint(kind.__mro__) and bool(field_converters(kind, ()))
+    return not _annotated.isdisjoint(kind.__mro__) and _has_fields_to_rebuild(kind)
 
 
-@lru_cache(1024)
-def field_converters(kind: type, arguments: tuple[Any, ...] = ()) -> dict[str, Converter]:
-    """The converters for the fields of a class. ``arguments`` are those of a generic class."""
-    variables = _variables(kind, arguments)
-    hints = hints_of(kind)
-    if models.is_model(kind):  # pydantic fills in the type variables itself
-        hints |= {name: field.annotation for name, field in cast(Any, kind).model_fields.items()}
-    found = {name: _converter(hint, variables) for name, hint in hints.items()}
-    return {name: converter for name, converter in found.items() if converter is not None}
+def _has_fields_to_rebuild(kind: Any) -> bool:
+    return any(each.converts for each in _fields_of(kind, ()).values())
 
 
-def _variables(kind: Any, arguments: tuple[Any, ...]) -> dict[Any, Any]:
-    """What the type variables of a class and of its generic bases stand for."""
-    variables = dict(zip(getattr(kind, "__parameters__", ()), arguments, strict=False))
-    for base in getattr(kind, "__orig_bases__", ()):
-        if get_origin(base) is not None:
-            variables = _variables(get_origin(base), _substituted(get_args(base), variables)) | variables
-    return variables
+class _Form:
+    """An annotation. Its parts are looked up on first use, because it may contain itself."""
+
+    def __init__(self, annotation: Any) -> None:
+        self.annotation = annotation
+        self.members = [_Member(*each) for each in alternatives(annotation)]
+        self.is_choice = sum(each.kind is not NoneType for each in self.members) > 1
+        self.has_warned = False
+        kinds = [each.kind for each in self.members]
+        has_rival = any(issubclass(kind, (enum.Enum, bytearray)) for kind in kinds)
+        #: Any value of these classes fits.
+        self.plain = {each.kind for each in self.members if not each.rebuilds and not each.arguments}
+        self.plain |= {_STAND_INS[kind] for kind in self.plain if kind in _STAND_INS and not has_rival}
+
+    @cached_property
+    def converts(self) -> bool:
+        forms = [self]
+        for form in forms:
+            for member in () if object in form.plain else form.members:
+                if member.rebuilds:
+                    return True
+                forms += [each for each in member.parts if each not in forms]
+        return False
+
+    @cached_property
+    def settled(self) -> set[type]:
+        """The classes whose values fit, and have nothing to rebuild."""
+        kinds = [each.kind for each in self.members if each.kind in _annotated and not each.arguments]
+        return self.plain | {kind for kind in kinds if not _has_fields_to_rebuild(kind)}
+
+    def convert(self, value: Any) -> Any:
+        return value if type(value) in self.settled else self.run(value)[0]
+
+    def run(self, value: Any) -> Result:
+        # An entry holds its part, so that the id isn't reused. While it is open, a cycle finds that the part fits.
+        key = (self, id(value), self.is_choice)
+        seen = {key: (value, (value, True))}
+        stack, shared = [(key, self._choose(value))], set()
+        result: Any = None
+        while stack:
+            key, steps = stack[-1]
+            try:
+                form, part = steps.send(result)
+            except StopIteration as stop:
+                result, part = stop.value, seen[stack.pop()[0]][0]
+                if key in shared and result[0] is not part:
+                    self._warn("a copy would break its reference cycle. Give its parts their annotated types")
+                    return value, False
+                seen[key] = (part, result)
+                continue
+            if type(part) in form.settled or not (key[2] or form.converts):  # only a choice asks whether parts fit
+                result = (part, True)
+            elif (key := (form, id(part), key[2] or form.is_choice)) in seen:
+                shared.add(key)
+                result = seen[key][1]
+            else:
+                seen[key], result = (part, (part, True)), None
+                stack.append((key, form._choose(part)))
+        return result[0], result[1]
+
+    def _choose(self, value: Any) -> Steps:
+        if type(value) in self.plain:
+            return value, True
+        fitting: list[Any] = []
+        partial: list[Any] = []
+        for member in self.members:
+            made, fits = yield from member.convert(value)
+            if made is not value:
+                (fitting if fits else partial).append(made)
+            elif fits:
+                return value, True
+        first, *others = fitting or partial or [value]
+        if not others or all(_are_alike(first, each) for each in others):
+            return first, bool(fitting)
+        self._warn("the annotation is ambiguous. Register its classes with sendable, and send their objects")
+        return value, True
+
+    def _warn(self, reason: str) -> None:
+        if not self.has_warned:
+            self.has_warned = True
+            log.warning("a value for %s stays as it has arrived, because %s", self.annotation, reason)
 
 
-def _substituted(arguments: tuple[Any, ...], variables: dict[Any, Any]) -> tuple[Any, ...]:
-    def substitute(annotation: Any) -> Any:
-        if isinstance(annotation, TypeVar):
-            return variables.get(annotation, Any)
-        parameters = getattr(annotation, "__parameters__", ()) if get_origin(annotation) is not None else ()
-        return annotation[_substituted(parameters, variables)] if parameters else annotation
+class _Member:
+    """One of the types that an annotation allows."""
 
-    return tuple(map(substitute, arguments))
+    def __init__(self, kind: Any, arguments: tuple[Any, ...]) -> None:
+        self.is_literal = kind is Literal
+        kind = type(arguments[0]) if self.is_literal else kind
+        self.kind: Any = kind
+        self.arguments = arguments
+        self.steps: Callable[[Any], Steps] | None = None
+        self.rebuilds = kind in (bytearray, OrderedDict, Counter)
+        if issubclass(kind, enum.Enum):
+            self.rebuilds = issubclass(kind, (int, float, str, bytes))
+        elif kind in (tuple, *_COLLECTIONS, *_MAPPINGS):
+            self.steps = self._mapping if kind in _MAPPINGS else self._collection
+        elif issubclass(kind, dict) and hasattr(kind, "__required_keys__"):
+            self.steps, self.rebuilds = self._typed_dict, True
+        elif issubclass(kind, tuple) and hasattr(kind, "_fields"):
+            self.steps, self.rebuilds = self._named_tuple, True
+        elif objects.has_fields(kind):
+            self.steps, self.rebuilds = self._object, True
+            _annotated.add(kind)
 
+    @cached_property
+    def parts(self) -> list[_Form]:
+        return [_form(each) for each in self.arguments if self.steps and each is not ...]
 
-def _converter(annotation: Any, variables: dict[Any, Any], aliases: tuple[Any, ...] = ()) -> Converter | None:
-    try:
-        (annotation,) = _substituted((annotation,), variables)
-    except TypeError:  # a ParamSpec or a TypeVarTuple, which no message fills
-        return None
-    origin, arguments = get_origin(annotation) or annotation, get_args(annotation)
-    inner = partial(_converter, variables={}, aliases=aliases)
-    if hasattr(origin, "__supertype__"):  # a NewType
-        return inner(origin.__supertype__)
-    if type(origin).__name__ == "TypeAliasType":  # the ``type`` statement, which may be recursive
-        own = dict(zip(origin.__type_params__, arguments, strict=False))
+    def convert(self, value: Any) -> Steps:
+        if self.steps is not None:
+            return (yield from self.steps(value))
+        if self.kind is bytearray:
+            value = bytearray(value) if type(value) is bytes else value
+        elif self.rebuilds:
+            value = objects.member(self.kind, value)
+        fits = not getattr(self.kind, "_is_protocol", False) and isinstance(value, self.kind)
+        return value, fits and (not self.is_literal or value in self.arguments)
+
+    def _collection(self, value: Any) -> Steps:
+        if type(value) not in (list, tuple, set, frozenset) or not self.parts:
+            return value, isinstance(value, self.kind) and not any(each.converts for each in self.parts)
+        is_fixed = self.kind is tuple and ... not in self.arguments
+        if is_fixed and (type(value) is not tuple or len(value) != len(self.parts)):
+            return value, False
+        items, fits = yield from _each(self.parts if is_fixed else repeat(self.parts[0]), value)
+        return value if all(map(is_, items, value)) else type(value)(items), fits and isinstance(value, self.kind)
+
+    def _mapping(self, value: Any) -> Steps:
+        if type(value) is not dict:
+            return value, isinstance(value, self.kind)
+        key, part, *_ = *self.parts, _form(Any), _form(Any)
+        keys, keys_fit = yield from _each(repeat(key), value)
+        parts, fits = yield from _each(repeat(part), value.values())
+        if not self.rebuilds and all(map(is_, keys, value)) and all(map(is_, parts, value.values())):
+            return value, keys_fit and fits
+        made = dict(zip(keys, parts, strict=True))
+        if len(made) < len(value):
+            return value, False
+        return self.kind(made) if self.rebuilds else made, keys_fit and fits
+
+    def _changes(self, kind: Any, fields: dict[Any, Any]) -> Steps:
+        """The fields that have to be rebuilt, with their new values."""
         try:
-            return None if origin in aliases else _converter(origin.__value__, own, (*aliases, origin))
-        except NameError:  # the alias is evaluated only now, and may have names that only checkers know
-            return None
-    if origin in (Union, UnionType):
-        return _union(arguments, inner)
-    if origin is Literal:
-        return _union(tuple(dict.fromkeys(map(type, arguments))), inner)
-    if not isinstance(origin, type):
-        return None
-    if origin is tuple and ... not in arguments:
-        parts = [inner(each) for each in arguments]
-        return partial(_tuple, parts) if any(parts) else None
-    if origin is tuple or origin in _COLLECTIONS:
-        item = inner(arguments[0]) if arguments else None
-        return None if item is None else partial(_collection, item)
-    if origin in _MAPPINGS:
-        key, part = (*map(inner, arguments), None, None)[:2]
-        kind = origin if origin in (OrderedDict, Counter) else dict
-        return partial(_mapping, kind, key or _itself, part or _itself) if key or part or kind is not dict else None
-    return _of_class(origin, arguments)
+            forms = _fields_of(kind, self.arguments if kind is self.kind else ())
+        except TypeError:  # an argument has no hash
+            forms = _fields_of(kind, ())
+        names = [name for name in forms if name in fields]
+        parts, fits = yield from _each(map(forms.__getitem__, names), map(fields.get, names))
+        return {name: part for name, part in zip(names, parts, strict=True) if part is not fields[name]}, fits
+
+    def _typed_dict(self, value: Any) -> Steps:
+        if type(value) is not dict:
+            return value, False
+        changes, fits = yield from self._changes(self.kind, value)
+        declared = self.kind.__annotations__  # ``__required_keys__`` overlooks a ``NotRequired`` in a string
+        fits &= all("NotRequired[" in str(declared[name]) for name in self.kind.__required_keys__ - value.keys())
+        return value | changes if changes else value, fits and value.keys() <= declared.keys()
+
+    def _named_tuple(self, value: Any) -> Steps:
+        names, defaults = self.kind._fields, self.kind._field_defaults
+        if type(value) not in (tuple, self.kind) or not len(names) - len(defaults) <= len(value) <= len(names):
+            return value, isinstance(value, self.kind)
+        fields = defaults | dict(zip(names, value, strict=False))
+        changes, fits = yield from self._changes(self.kind, fields)
+        if changes or type(value) is tuple:  # the program's own ``__new__`` doesn't run
+            value = unknown_fields.passed_on(value, tuple.__new__(self.kind, map((fields | changes).get, names)))
+        return value, fits
+
+    def _object(self, value: Any) -> Steps:
+        kind, origin = self.kind, models.origin(self.kind)
+        if (named := objects.class_of_struct(origin, value)) is not None:
+            value = stored.as_annotated(named, value, (yield from self._changes(named, value))[0])
+        if type(value) is origin and origin is not kind and objects.may_create(origin):
+            with suppress(Exception):  # the class refuses the fields
+                value = unknown_fields.passed_on(value, objects.create(kind, (), models.dump(value)))
+        elif (fields := objects.plain_fields(kind, value)) is not None:
+            if not models.is_model(kind):
+                fields |= (yield from self._changes(kind, fields))[0]
+            with suppress(Exception):
+                value = objects.create(kind, self.arguments, fields)
+        if not isinstance(value, kind) or (models.is_model(kind) and value.model_config.get("use_enum_values")):
+            return value, isinstance(value, kind)
+        own: Any = type(value)
+        held = {name: getattr(value, name, None) for name in objects.field_names(own)}
+        changes, fits = yield from self._changes(own, held)
+        return objects.replaced(value, changes) if changes else value, fits or not self.arguments
 
 
-def _of_class(kind: type, arguments: tuple[Any, ...]) -> Converter | None:
-    if issubclass(kind, enum.Enum):
-        return partial(_member, kind) if issubclass(kind, (int, float, str, bytes)) else None
-    if kind is bytearray:
-        return _bytearray
-    if models.is_model(kind):
-        if models.is_base(kind):
-            return None
-        _annotated.add(kind)
-        return partial(_model, kind)
+def _each(forms: Iterable[_Form], values: Iterable[Any]) -> Steps:
+    items, all_fit = [], True
+    for pair in zip(forms, values, strict=False):
+        item, fits = yield pair
+        items.append(item)
+        all_fit &= fits
+    return items, all_fit
+
+
+def _are_alike(one: Any, other: Any) -> bool:
+    """Whether two conversions of one value have chosen the same classes throughout."""
+    pairs = [(one, other)]
+    for left, right in pairs:
+        kind: Any = type(left)
+        if type(left) is not type(right):
+            return False
+        if left is not right and isinstance(left, _CONTAINERS):
+            pairs += zip(*(each.items() if isinstance(each, dict) else each for each in (left, right)), strict=False)
+        elif left is not right and objects.has_fields(kind) and not isinstance(left, enum.Enum):
+            pairs += [(getattr(left, name, None), getattr(right, name, None)) for name in objects.field_names(kind)]
+    return True
+
+
+_cached_form: Final = lru_cache(4096)(_Form)
+
+
+def _form(annotation: Any) -> _Form:
     try:
-        hash(arguments)
-    except TypeError:  # such as the list in ``Callable[[int], int]``
-        arguments = ()
-    if is_typeddict(kind):
-        return partial(_typed_dict, kind, arguments)
-    if issubclass(kind, tuple) and hasattr(kind, "_fields"):
-        return partial(_named_tuple, kind, arguments)
-    if not plain_classes.is_data(kind):
-        return None
-    _annotated.add(kind)
-    return partial(_object, kind, arguments)
-
-
-def _union(members: tuple[Any, ...], converter_of: Callable[[Any], Converter | None]) -> Converter | None:
-    converters = {member: converter_of(member) for member in members}
-    origins = [get_origin(member) or member for member, converter in converters.items() if converter is None]
-    plain = tuple(each for each in origins if isinstance(each, type) and not getattr(each, "_is_protocol", False))
-    others = list(filter(None, converters.values()))
-    if not others or Any in plain:
-        return None
-
-    def convert(value: Any) -> Any:
-        if not isinstance(value, plain):
-            for converter in others:
-                if (rebuilt := converter(value)) is not value:
-                    return rebuilt
-        return value
-
-    return convert
-
-
-# --- containers -------------------------------------------------------------------------------------------------------
-
-
-def _itself(value: Any) -> Any:
-    return value
-
-
-def _are_same(parts: abc.Iterable[Any], originals: abc.Iterable[Any]) -> bool:
-    return all(part is original for part, original in zip(parts, originals, strict=True))
-
-
-def _bytearray(value: Any) -> Any:
-    return bytearray(value) if type(value) is bytes else value
-
-
-def _collection(item: Converter, value: Any) -> Any:
-    if type(value) not in (list, tuple, set, frozenset):
-        return value
-    items = list(map(item, value))
-    return value if _are_same(items, value) else type(value)(items)
-
-
-def _tuple(parts: list[Converter | None], value: Any) -> Any:
-    if type(value) is not tuple or len(value) != len(parts):
-        return value
-    items = tuple((part or _itself)(item) for part, item in zip(parts, value, strict=True))
-    return value if _are_same(items, value) else items
-
-
-def _mapping(kind: type, key: Converter, part: Converter, value: Any) -> Any:
-    if type(value) is not dict:
-        return value
-    keys, parts = list(map(key, value)), list(map(part, value.values()))
-    if kind is dict and _are_same(keys, value) and _are_same(parts, value.values()):
-        return value
-    return kind(dict(zip(keys, parts, strict=True)))
-
-
-def _changes(kind: type, arguments: tuple[Any, ...], fields: Mapping[Any, Any]) -> dict[str, Any]:
-    """The fields that have to be rebuilt, with their new values."""
-    converters = field_converters(kind, arguments)
-    rebuilt = {name: converter(fields[name]) for name, converter in converters.items() if name in fields}
-    return {name: part for name, part in rebuilt.items() if part is not fields[name]}
-
-
-def _typed_dict(kind: type, arguments: tuple[Any, ...], value: Any) -> Any:
-    changes = _changes(kind, arguments, value) if type(value) is dict else None
-    return value | changes if changes else value
-
-
-def _named_tuple(kind: Any, arguments: tuple[Any, ...], value: Any) -> Any:
-    if type(value) is not tuple or not len(kind._fields) - len(kind._field_defaults) <= len(value) <= len(kind._fields):
-        return value
-    fields = kind._field_defaults | dict(zip(kind._fields, value, strict=False))
-    fields |= _changes(kind, arguments, fields)
-    return tuple.__new__(kind, map(fields.get, kind._fields))  # the program's own ``__new__`` doesn't run
-
-
-# --- the program's classes --------------------------------------------------------------------------------------------
-
-
-def _member(kind: Any, value: Any) -> Any:
-    if isinstance(value, (enum.Enum, bool)) or not isinstance(value, (int, float, str, bytes)):
-        return value
-    with suppress(ValueError, KeyError, TypeError):  # a flag without members raises TypeError
-        if not issubclass(kind, enum.Flag):
-            return kind._value2member_map_[_text(value) if issubclass(kind, str) else value]
-        if type(value) is int and _may_create(kind):
-            return classes.conversion(kind)[1]({classes.VALUE: value})  # bounds the combinations
-    return value
-
-
-def _object(kind: Any, arguments: tuple[Any, ...], value: Any) -> Any:
-    """A dataclass or a struct."""
-    value = _of_struct(kind, arguments, value)
-    if isinstance(value, kind):
-        return _with_rebuilt_fields(value, arguments if type(value) is kind else ())
-    if (fields := _plain_fields(kind, value)) is not None and fields.keys() <= _field_names(kind).keys():
-        fields |= _changes(kind, arguments, fields)
-        renamed = {_field_names(kind)[name]: part for name, part in fields.items()}
-        with suppress(Exception):  # the class refuses the fields
-            return msgspec.convert(renamed, kind[arguments] if arguments else kind, dec_hook=lambda _, part: part)
-    return value
-
-
-def _model(kind: Any, value: Any) -> Any:
-    origin = models.origin(kind)
-    value = _of_struct(origin, (), value)
-    with suppress(Exception):  # the model refuses the fields
-        if type(value) is origin and origin is not kind and _may_create(origin):
-            value = unknown_fields.passed_on(value, models.load(kind, models.dump(value)))
-        elif (fields := _plain_fields(origin, value)) is not None and fields.keys() <= kind.model_fields.keys():
-            value = models.load(kind, fields)
-    if isinstance(value, kind) and not value.model_config.get("use_enum_values"):
-        return _with_rebuilt_fields(value, ())  # validation doesn't look into the objects of dataclasses
-    return value
-
-
-def _with_rebuilt_fields(value: Any, arguments: tuple[Any, ...]) -> Any:
-    kind: Any = type(value)
-    names = field_converters(kind, arguments).keys() & _field_names(kind).keys()
-    if changes := _changes(kind, arguments, {name: getattr(value, name, None) for name in names}):
-        value = unknown_fields.passed_on(value, copy.copy(value))
-        assign = msgspec.structs.force_setattr if issubclass(kind, msgspec.Struct) else object.__setattr__
-        for name, part in changes.items():
-            assign(value, name, part)
-    return value
-
-
-def _of_struct(kind: type, arguments: tuple[Any, ...], value: Any) -> Any:
-    """The object for a struct that has arrived as a dict.
-
-    That happens if a field may be renamed, if the program has to make a default, or if the class's own code has failed
-    on a field that wasn't rebuilt yet.
-    """
-    if type(value) is not dict or not isinstance(name := value.get(classes.STRUCT), str):
-        return value
-    named = classes.holders.get(name) or plain_classes.find(name)
-    if named is None or not issubclass(named, kind) or not _may_create(named):
-        return value
-    return stored.as_annotated(named, value, partial(_changes, named, arguments if named is kind else ()))
+        return _cached_form(annotation)
+    except TypeError:  # it has no hash
+        return _Form(annotation)
 
 
 @lru_cache(1024)
-def _field_names(kind: Any) -> dict[str, str]:
-    """Each field, with the name that msgspec reads it from."""
-    if issubclass(kind, msgspec.Struct):
-        return dict(zip(kind.__struct_fields__, kind.__struct_encode_fields__, strict=True))
-    if models.is_model(kind):
-        return {name: name for name in kind.model_fields}
-    return {field.name: field.name for field in dataclasses.fields(kind)}
-
-
-def _plain_fields(kind: Any, value: Any) -> dict[str, Any] | None:
-    """The items of a dict that may become an object."""
-    if type(value) is not dict or classes.STRUCT in value or not _may_create(kind):
-        return None
-    hints = {} if models.is_model(kind) else _hints_of_class(kind)
-    names = [str(_text(name)) for name in value]
-    return {
-        name: _text(part) if hints.get(name) in (str, str | None) else part
-        for name, part in zip(names, value.values(), strict=True)
-    }
-
-
-_hints_of_class: Final[Callable[[type], dict[str, Any]]] = lru_cache(1024)(hints_of)
-
-
-def _may_create(kind: Any) -> bool:
-    return kind not in classes.own_loads and (kind in classes.written or plain_classes.objection(kind) is None)
-
-
-def _text(value: Any) -> Any:
-    """Erlang has one type for text and bytes."""
-    if type(value) is bytes:
-        with suppress(UnicodeDecodeError):
-            return value.decode()
-    return value
+def _fields_of(kind: Any, arguments: tuple[Any, ...]) -> dict[str, _Form]:
+    return {name: _form(hint) for name, hint in field_hints(kind, arguments).items()}

@@ -194,7 +194,7 @@ def _dataclass(kind: Any) -> tuple[Dump, Load]:
     def load(attributes: dict[str, Any]) -> Any:
         for name in texts & attributes.keys():
             attributes[name] = _text(attributes[name])  # a str from Erlang, or an empty one, is bytes
-        value = kind(**{name: part for name, part in attributes.items() if fields[name].init})
+        value = models.new_dataclass(kind, {name: part for name, part in attributes.items() if fields[name].init})
         for name, part in attributes.items():
             if not fields[name].init:
                 object.__setattr__(value, name, part)

@@ -90,6 +90,15 @@ def load(kind: Any, attributes: dict[str, Any]) -> Any:
     return model
 
 
+def new_dataclass(kind: Any, attributes: dict[str, Any]) -> Any:
+    """Create any dataclass. The ``__init__`` of pydantic's would ignore the name of a field that has an alias."""
+    if not any(each.validation_alias for each in vars(kind).get("__pydantic_fields__", {}).values()):
+        return kind(**attributes)
+    value, arguments = kind.__new__(kind), sys.modules["pydantic_core"].ArgsKwargs((), attributes)
+    kind.__pydantic_validator__.validate_python(arguments, self_instance=value, by_alias=False, by_name=True)
+    return value
+
+
 def own_methods(kind: Any) -> tuple[Callable[[Any], Any], Callable[[Any], Any]]:
     """``model_dump`` and ``model_validate`` as a pair that fits, with the wire form that the releases have for them."""
 

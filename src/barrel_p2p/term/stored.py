@@ -23,7 +23,7 @@ from barrel_p2p.errors import DecodeError
 from barrel_p2p.term import arrays, classes, models, plain_classes, unknown_fields
 from barrel_p2p.term.maps import TermMap
 from barrel_p2p.term.types import Atom
-from barrel_p2p.term.versions import STRUCT, Match, Misfit, attributes_of
+from barrel_p2p.term.versions import STRUCT, Match, Misfit, attributes_of, is_first, log
 
 if TYPE_CHECKING:
     from barrel_p2p._native import Codec
@@ -188,16 +188,16 @@ def rebuild(name: Atom, struct: dict[Any, Any], state: Reading) -> Any:
     return struct
 
 
-def as_annotated(kind: type, struct: dict[Any, Any], rebuilt: Callable[[dict[Any, Any]], dict[str, Any]]) -> Any:
+def as_annotated(kind: type, struct: dict[Any, Any], rebuilt: dict[str, Any]) -> Any:
     """The object for a struct whose class an annotation names, by the rules for stored data. A misfit stays a dict.
 
-    ``rebuilt`` returns the fields whose values change with their annotations.
+    ``rebuilt`` has the fields whose values change with their annotations.
     """
     state = reading.get()
     if state is not None and id(struct) in state.left:  # the reader converts it
         return struct
     try:
-        return Match(kind, struct | rebuilt(struct)).build(_load(kind), is_stored=state is not None)
+        return Match(kind, struct | rebuilt).build(_load(kind), is_stored=state is not None)
     except MemoryError:
         raise
     except Exception:  # decoding has logged why
@@ -230,6 +230,12 @@ def _object(name: Atom, struct: dict[Any, Any], state: Reading) -> Any:
     if any(state.left[each][1] for each in parts):
         return struct
     if state.takes_dict(name, match) or (parts and models.is_model(kind)):  # validation would fill in the defaults
+        if state.renamed is Renamed.UNSTATED and match.may_be_renamed and is_first(kind, "unstated"):
+            text = (
+                "init gets a stored %s as a dict, because %s. If you have dropped that field, add the line "
+                "`%.80s = None` to the class. If you have renamed it, convert the dict in init"
+            )
+            log.warning(text, name, match.difference(), min(map(str, match.unknown)))
         state.left[id(struct)] = (struct, None)
         return struct
     if issubclass(kind, enum.Enum) and not issubclass(kind, enum.Flag):

@@ -15,6 +15,7 @@ from barrel_p2p.process.methods import methods_of
 from barrel_p2p.term import models, plain_classes, stored, unknown_fields
 from barrel_p2p.term.annotations import Converter, converter_for, hints_of
 from barrel_p2p.term.codec import Codec
+from barrel_p2p.term.hints import alternatives
 from barrel_p2p.term.stored import Renamed
 
 StateParameter = Literal["position", "keyword"] | None
@@ -126,7 +127,8 @@ def _renamed(annotation: Any) -> Renamed:
     is_union = get_origin(annotation) in (Union, UnionType)
     members = [each for each in get_args(annotation) if each is not NoneType] if is_union else [annotation]
     origins = [get_origin(each) or each for each in members]
-    if any(each in _MAPPINGS for each in origins) and any(map(_has_fields, origins)):
+    kinds = [kind for kind, _ in alternatives(annotation)]
+    if any(each in _MAPPINGS for each in kinds) and any(map(_has_fields, kinds)):
         return Renamed.DICT
     found = [Renamed.OBJECT]
     for member, origin in zip(members, origins, strict=True):

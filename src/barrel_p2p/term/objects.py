@@ -1,0 +1,122 @@
+"""Makes the program's objects from plain terms. No field is lost, and only a registered class runs its code."""
+
+from __future__ import annotations
+
+import copy
+import dataclasses
+import enum
+from collections.abc import Callable
+from contextlib import suppress
+from functools import lru_cache
+from typing import Any, Final
+
+import msgspec
+
+from barrel_p2p.term import classes, models, plain_classes, unknown_fields
+from barrel_p2p.term.hints import hints_of
+
+
+def member(kind: Any, value: Any) -> Any:
+    if isinstance(value, (enum.Enum, bool)) or not isinstance(value, (int, float, str, bytes)):
+        return value
+    with suppress(ValueError, KeyError, TypeError):  # a flag without members raises TypeError
+        if not issubclass(kind, enum.Flag):
+            return kind._value2member_map_[_text(value) if issubclass(kind, str) else value]
+        if type(value) is int and may_create(kind):
+            return classes.conversion(kind)[1]({classes.VALUE: value})  # bounds the combinations
+    return value
+
+
+def create(kind: Any, arguments: tuple[Any, ...], fields: dict[str, Any]) -> Any:
+    """Raises if the class refuses the fields, or would drop one."""
+    if models.is_model(kind):
+        made = models.load(kind, dict(fields))
+    else:
+        renamed = {field_names(kind)[name]: part for name, part in fields.items()}
+        made = msgspec.convert(renamed, kind[arguments] if arguments else kind, dec_hook=lambda _, part: part)
+    if _drops(fields, made):
+        raise ValueError("a field would be lost")
+    return made
+
+
+def _drops(term: Any, made: Any) -> bool:
+    """msgspec and pydantic skip the unknown keys of a nested dict. A model's own validator may consume them."""
+    if term is made or getattr(getattr(made, "__pydantic_decorators__", None), "model_validators", None):
+        return False
+    if isinstance(term, (list, tuple)) and isinstance(made, (list, tuple)):
+        return any(map(_drops, term, made))
+    kind: Any = type(made)
+    if type(term) is not dict or getattr(kind, "__pydantic_root_model__", False):
+        return False
+    if isinstance(made, dict):
+        return len(made) < len(term) or any(_drops(term[key], made[key]) for key in term.keys() & made.keys())
+    names = {wire: name for name, wire in field_names(kind).items()} if isinstance(made, msgspec.Struct) else {}
+    parts = ((names.get(key, str(key)), part) for key, part in term.items() if key != classes.STRUCT)
+    return has_fields(kind) and any(
+        not hasattr(made, name) or _drops(part, getattr(made, name)) for name, part in parts
+    )
+
+
+def has_fields(kind: type) -> bool:
+    return not models.is_base(kind) if models.is_model(kind) else plain_classes.is_data(kind)
+
+
+def replaced(value: Any, changes: dict[str, Any]) -> Any:
+    value = unknown_fields.passed_on(value, copy.copy(value))
+    assign: Any = msgspec.structs.force_setattr if isinstance(value, msgspec.Struct) else object.__setattr__
+    for name, part in changes.items():
+        assign(value, name, part)
+    return value
+
+
+def class_of_struct(kind: type, value: Any) -> type | None:
+    """The subclass of ``kind`` for a struct that has arrived as a dict.
+
+    That happens if a field may be renamed, if the program has to make a default, or if the class's own code has failed
+    on a field that wasn't rebuilt yet.
+    """
+    if type(value) is not dict or not isinstance(name := value.get(classes.STRUCT), str):
+        return None
+    named = classes.holders.get(name) or plain_classes.find(name)
+    if named is None or not issubclass(named, kind) or not may_create(named):
+        return None
+    return named
+
+
+@lru_cache(1024)
+def field_names(kind: Any) -> dict[str, str]:
+    """Each field, with the name that msgspec reads it from."""
+    if issubclass(kind, msgspec.Struct):
+        return dict(zip(kind.__struct_fields__, kind.__struct_encode_fields__, strict=True))
+    if models.is_model(kind):
+        return {name: name for name in kind.model_fields}
+    return {field.name: field.name for field in dataclasses.fields(kind)}
+
+
+def plain_fields(kind: Any, value: Any) -> dict[str, Any] | None:
+    """The items of a dict that may become an object."""
+    if type(value) is not dict or classes.STRUCT in value or not may_create(models.origin(kind)):
+        return None
+    hints = {} if models.is_model(kind) else _hints_of_class(kind)
+    names = [str(_text(name)) for name in value]
+    if len(field_names(kind).keys() & names) < len(value):
+        return None
+    return {
+        name: _text(part) if hints.get(name) in (str, str | None) else part
+        for name, part in zip(names, value.values(), strict=True)
+    }
+
+
+_hints_of_class: Final[Callable[[type], dict[str, Any]]] = lru_cache(1024)(hints_of)
+
+
+def may_create(kind: Any) -> bool:
+    return kind not in classes.own_loads and (kind in classes.written or plain_classes.objection(kind) is None)
+
+
+def _text(value: Any) -> Any:
+    """Erlang has one type for text and bytes."""
+    if type(value) is bytes:
+        with suppress(UnicodeDecodeError):
+            return value.decode()
+    return value

@@ -1,0 +1,120 @@
+"""A value that fits stays as it is. Any other is converted only if exactly one type can be meant."""
+
+import enum
+import os
+import random
+from dataclasses import dataclass
+from typing import Final, NamedTuple, Union
+
+import msgspec
+import pydantic
+from typing_extensions import TypeAliasType, TypedDict
+
+from barrel_p2p import Atom, sendable
+from barrel_p2p.process.parameters import Parameters
+from barrel_p2p.term import annotations, stored
+from barrel_p2p.term.annotations import converter_for
+from barrel_p2p.term.codec import Codec
+
+codec = Codec(exact_empty_str=True)
+
+
+class Status(enum.StrEnum):
+    OPEN = "open"
+
+
+class Door(enum.StrEnum):
+    OPEN = "open"
+
+
+class Credit(NamedTuple):
+    cents: int
+
+
+class Debit(NamedTuple):
+    cents: int
+
+
+class Patch(TypedDict, total=False):
+    count: int
+
+
+@dataclass
+class Order:
+    status: Final[Status] = Status.OPEN
+    count: int = 0
+    previous: "Order | None" = None
+
+
+class Tag(msgspec.Struct):
+    credit: Credit
+
+
+@sendable("Rule.Model")
+class Model(pydantic.BaseModel):
+    door: Door
+
+
+@sendable("Rule.Aliased")
+@pydantic.dataclasses.dataclass
+class Aliased:
+    total: int = pydantic.Field(default=0, alias="sum")
+
+
+VALUES = [7, Status.OPEN, Door.OPEN, Credit(1), Debit(1), Order(), Tag(Credit(2)), Model(door="open"), Aliased(sum=3)]
+
+
+def draw(rng, depth):
+    if depth == 0:
+        return rng.choice([(Patch, {"count": 1}), *((type(each), each) for each in VALUES)])
+    kind, value = draw(rng, depth - 1)
+    union = (Union[draw(rng, depth - 1)[0], kind], value)  # noqa: UP007
+    row = (TypedDict("Row", {"it": kind}), {"it": value})
+    return rng.choice([union, union, row, (list[kind], [value]), (TypeAliasType("Alias", kind), value)])
+
+
+def test_a_value_never_comes_back_as_another_class(caplog):
+    for seed in range(int(os.environ.get("TEST_SEEDS", "500"))):
+        kind, value = draw(random.Random(seed), 1 + seed % 3)
+        convert = converter_for(kind) or (lambda same: same)
+        assert convert(value) is value, kind
+        plain = codec.decode(codec.encode(value))
+        for back in convert(plain), stored.read(codec, stored.encode(codec, value), stored.Renamed.OBJECT, convert):
+            assert back == value, kind
+            if repr(back) != repr(value):
+                assert repr(back) == repr(plain), kind
+                annotations._cached_form.cache_clear()  # each annotation warns once
+                annotations._fields_of.cache_clear()
+                caplog.clear()
+                converter_for(kind)(plain)
+                assert "ambiguous" in caplog.text, kind
+
+
+def test_an_ambiguous_argument_is_not_refused():
+    def change(self, to: Status | Door): ...
+
+    (argument,), _ = Parameters(change).check(("change", "open"), {})
+    assert type(argument) is str
+
+
+def test_depth_and_cycles():
+    order = None
+    for _ in range(2000):
+        order = Order("open", 0, order)
+    order = converter_for(Order)(order)
+    while order.previous:
+        order = order.previous
+    assert order.status is Status.OPEN
+    order.previous = order
+    assert converter_for(Order)(order) is order
+
+
+def test_a_nested_field_is_not_dropped():
+    term = {"previous": {"count": 1, "note": "fragile"}}
+    assert converter_for(Order)(term) is term
+
+
+def test_the_log_names_the_line_that_erases_a_dropped_field(caplog):
+    old = codec.encode({Atom("__struct__"): Atom("Elixir.Rule.Aliased"), Atom("note"): 1})
+    assert type(stored.read(codec, old, stored.Renamed.UNSTATED)) is dict
+    assert "`note = None`" in caplog.text
