@@ -1,10 +1,11 @@
-"""Makes the program's objects from plain terms. No field is lost, and only a registered class runs its code."""
+"""Makes the program's objects from plain terms. Only a registered class runs its code."""
 
 from __future__ import annotations
 
 import copy
 import dataclasses
 import enum
+import logging
 from collections.abc import Callable
 from contextlib import suppress
 from functools import lru_cache
@@ -14,6 +15,8 @@ import msgspec
 
 from barrel_p2p.term import classes, models, plain_classes, unknown_fields
 from barrel_p2p.term.hints import hints_of
+
+log = logging.getLogger("barrel_p2p.term")
 
 
 def member(kind: Any, value: Any) -> Any:
@@ -28,15 +31,21 @@ def member(kind: Any, value: Any) -> Any:
 
 
 def create(kind: Any, arguments: tuple[Any, ...], fields: dict[str, Any]) -> Any:
-    """Raises if the class refuses the fields, or would drop one."""
+    """Raises if the class refuses the fields."""
     if models.is_model(kind):
         made = models.load(kind, dict(fields))
     else:
         renamed = {field_names(kind)[name]: part for name, part in fields.items()}
         made = msgspec.convert(renamed, kind[arguments] if arguments else kind, dec_hook=lambda _, part: part)
     if _drops(fields, made):
-        raise ValueError("a field would be lost")
+        _warn_of_drop(kind)
     return made
+
+
+@lru_cache(1024)
+def _warn_of_drop(kind: Any) -> None:
+    """A refusal would break the released programs whose callers send such keys."""
+    log.warning("a dict for %s has nested keys that no class declares, and they are ignored. Add the fields", kind)
 
 
 def _drops(term: Any, made: Any) -> bool:

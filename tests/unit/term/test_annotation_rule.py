@@ -109,9 +109,9 @@ def test_depth_and_cycles():
     assert converter_for(Order)(order) is order
 
 
-def test_a_nested_field_is_not_dropped():
+def test_a_nested_field_is_not_dropped_in_silence(caplog):
     term = {"previous": {"count": 1, "note": "fragile"}}
-    assert converter_for(Order)(term) is term
+    assert converter_for(Order)(term).previous.count == 1 and "no class declares" in caplog.text
 
 
 def test_the_log_names_the_line_that_erases_a_dropped_field(caplog):
