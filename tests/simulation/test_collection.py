@@ -239,8 +239,8 @@ async def test_both_sides_of_a_partition_keep_their_saves_and_their_deletions(wo
     await world.until(lambda: is_settled(hosts, "cart"), 200)
     kept = {"untouched": ["tea"]} | {f"{key} {number}": ["jam"] for key in ("changed", "new") for number in (0, 1)}
     assert await states(hosts[0], [*kept, "deleted 0", "deleted 1"]) == [*kept.values(), None, None]
-    # A collection skips the partitions whose hosts it still waits for.
-    await world.until(lambda: sum(len(collection._own_groups(store_of(host).driver)) for host in hosts) == 256, 10)
+    # A collection needs all replicas, and one may still count as silent just after the partition.
+    await world.until(lambda: not any(store_of(host).driver.rounds._silent for host in hosts), 10)
     await collect(hosts)
     assert await rows(hosts[0]) == {Key(key).row() for key in kept}
 
