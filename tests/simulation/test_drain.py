@@ -327,7 +327,7 @@ async def test_a_periodic_timer_of_init_does_not_multiply(world):
 
 @pytest.mark.parametrize("moves", [False, True])
 @story
-async def test_timers_of_init_and_their_successors_end_with_an_idle_entity_and_others_wake_it(world, moves):
+async def test_successors_of_timers_of_init_end_with_an_idle_entity_and_others_wake_it(world, moves):
     starts = []
 
     class Cache(Worker):
@@ -462,3 +462,26 @@ async def test_errors_name_their_cause(world):
     stranger = await world.start("stranger@10.0.9.8", contact_nodes=[])
     with pytest.raises(CallError, match="has joined no cluster: give it contact_nodes"):
         await ask(stranger, 0, timeout=1)
+
+
+@pytest.mark.parametrize("are_equal", [False, True])
+@story
+async def test_each_timer_of_init_wakes_an_idle_entity_once(world, are_equal):
+    starts, fired = [], []
+
+    class Poller(Worker):
+        async def init(self, key, state=None):
+            await super().init(key, state)
+            starts.append(key)
+            for seconds in (40, 70):
+                send_after(seconds, self_pid(), (seconds, 0 if are_equal else len(starts)))
+
+        async def handle_info(self, message):
+            fired.append(message[0])
+            send_after(message[0], self_pid(), message)
+
+    _, second = await cluster(world, 2, Poller, idle_timeout=8)
+    await ask_all(second)
+    await asyncio.sleep(200)
+    assert Counter(fired) == {40: len(KEYS), 70: len(KEYS)}
+    assert Counter(starts) == dict.fromkeys(KEYS, 3)

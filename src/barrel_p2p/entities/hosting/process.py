@@ -526,7 +526,7 @@ class EntityLoop(ServerLoop):
         if self._starts_again or (self._ending is not None and self.is_over):
             is_idle = self._ending is not None and self._ending.is_idle
             timers = self.timers.take_unread(unread) + timers
-            self.left_timers = [each for each in timers if not (is_idle and each.may_be_background)]
+            self.left_timers = [each for each in timers if each.is_lasting or not (is_idle and each.may_be_background)]
 
 
 def is_for_successor(message: Any) -> bool:

@@ -7,7 +7,8 @@ until the next process has started, and starts one when a timer is due. Timers a
 was left replaces a timer of ``init`` with an equal message.
 
 A *background* timer is one that ``init`` has set, or the handler of another background timer. It ends with an idle
-process. Otherwise a periodic timer would keep every key running that was ever called.
+process. Otherwise a periodic timer would keep every key running that was ever called. The timers of ``init`` itself
+are *lasting*: they outlive an idle process, unless a timer has started it. Two of them would else wake it in turns.
 """
 
 from __future__ import annotations
@@ -50,6 +51,7 @@ class Left(Struct, frozen=True):
     seconds: float
     message: Any
     may_be_background: bool = True
+    is_lasting: bool = False
 
 
 class OwnTimers(dict[Timer, None]):
@@ -60,12 +62,13 @@ class OwnTimers(dict[Timer, None]):
         is_in_background: The process runs ``init``, or handles a background timer.
     """
 
-    __slots__ = ("_of_init", "_process", "_replaceable", "background", "is_in_background")
+    __slots__ = ("_lasting", "_of_init", "_process", "_replaceable", "background", "is_in_background")
 
     def __init__(self, process: Process) -> None:
         """Call this in the process, before ``init``."""
         self._process = process
         self._of_init: tuple[Timer, ...] = ()
+        self._lasting: tuple[Timer, ...] = ()
         self._replaceable: tuple[Timer, ...] = ()
         self.background: tuple[Timer, ...] = ()
         process.runtime.own_timers[process.pid] = self
@@ -83,8 +86,9 @@ class OwnTimers(dict[Timer, None]):
         self.is_in_background = is_background
         _IN_BACKGROUND.set(self if is_background else None)
 
-    def init_done(self) -> None:
+    def init_done(self, *, is_woken: bool) -> None:
         self._of_init = self._replaceable = tuple(self)
+        self._lasting = () if is_woken else self.background
 
     def will_handle(self, message: Any) -> None:
         """Note the message that the process handles next."""
@@ -108,22 +112,25 @@ class OwnTimers(dict[Timer, None]):
                 return
         timer = Timer(self._process.runtime, left.seconds, self._process.pid, left.message, self._process.pid)
         self.background = tuple(each for each in self.background if each is not timer)  # this may run within ``init``
-        if twin is not None and left.may_be_background:
+        if left.is_lasting or (twin is not None and left.may_be_background):
+            self._lasting = (*self._lasting, timer)
             self._add_background(timer)
 
     def cancel_all(self) -> list[Left]:
         self._process.runtime.own_timers.pop(self._process.pid, None)
-        background = set(self.background)
+        background, lasting = set(self.background), set(self._lasting)
         running = [(timer, timer.cancel()) for timer in list(self)]
-        return [Left(seconds, timer.message, timer in background) for timer, seconds in running if seconds is not None]
+        return [Left(s, timer.message, timer in background, timer in lasting) for timer, s in running if s is not None]
 
     def take_unread(self, unread: list[Any]) -> list[Left]:
         """Remove the messages that must replace a timer of the next ``init``, or end with an idle process."""
         left, others = [], []
         for message in unread:
+            fired = (timer for timer in self._lasting if timer.has_fired and timer in self.background)
+            is_lasting = any(_equal(timer.message, message) for timer in fired)
             is_background = self._take_fired(message)
             if is_background or any(_equal(timer.message, message) for timer in self._of_init):
-                left.append(Left(0.0, message, is_background))
+                left.append(Left(0.0, message, is_background, is_lasting))
             else:
                 others.append(message)
         unread[:] = others
@@ -135,6 +142,7 @@ class _Kept(Struct):
     timers: list[tuple[float, Left]] = field(default_factory=list)  # each has the time at which it is due
     first: float = float("inf")
     size: int = 0
+    is_due: bool = False
 
 
 class LeftTimers:
@@ -181,7 +189,7 @@ class LeftTimers:
             self._keep(key, timer)
 
     def started(self, key: Key, own: OwnTimers) -> None:
-        own.init_done()
+        own.init_done(is_woken=key.id in self._kept and self._kept[key.id].is_due)
         for timer in self._take(key):
             own.adopt(timer)
 
@@ -251,6 +259,7 @@ class LeftTimers:
     def _due(self, key: Key, retry_s: float = RETRY.first) -> None:
         if self._views.owner(key.part) in (self._context.name, None):
             self._alarms.start(key.id, retry_s, self._due, key, RETRY.after(retry_s))
+            self._kept[key.id].is_due = True
             self._start(key)
             return
         for timer in self._take(key):  # the owner is not connected, or has just changed
