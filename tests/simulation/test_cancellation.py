@@ -268,14 +268,22 @@ async def test_a_generator_handles_its_own_timeout_while_it_waits_for_its_reader
 
 @everywhere
 @story
-async def test_a_cancellation_that_escapes_from_a_method_is_a_crash(world, place):
+async def test_a_cancellation_that_escapes_from_a_method_is_a_crash_unless_it_is_concurrent(world, place):
     reader, new_agent = await setting(world, place)
 
     async def use(agent, name):
         result = getattr(agent, name)()
         await (rest(result) if name.endswith("stream") else result)
 
-    for name in ("plain", "beside", "lone_stream", "side_stream"):
+    agent = await new_agent()
+    for name in ("beside", "side_stream"):
+        before = len(world.log)
+        with pytest.raises(Refused, match="cancelled"):
+            await reader.run(use, agent, name)
+        (line,) = [line.text for line in list(world.log)[before:] if line.level >= logging.WARNING]
+        assert "was cancelled" in line and name in line
+
+    for name in ("plain", "lone_stream"):
         before = len(world.log)
         with pytest.raises(CallError, match="CancelledError") as raised:
             await reader.run(use, await new_agent(), name)

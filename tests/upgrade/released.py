@@ -20,6 +20,7 @@ FILES: dict[str, dict[str, str]] = {
     "simulation/test_methods.py": {},
     "simulation/test_cancellation.py": {
         "test_a_stream_that_nobody_reads_is_cancelled": "expects a wrong result: a kept stream ends with its task",
+        "test_a_cancellation_that_escapes_from_a_method_is_a_crash": "expects a wrong result: one call ends all",
     },
     "simulation/test_call_meaning.py": {
         "test_a_node_that_knows_no_classes_of_refusals_gets_a_plain_one": "edits a channel to imitate 0.2.0",

@@ -130,6 +130,10 @@ class MethodCalls:
                 result = _outcome(task)
             except (Stop, Refused) as raised:
                 result = raised
+            except asyncio.CancelledError:
+                text = "a call of %s fails, because a task that it awaited was cancelled"
+                logger.warning(text, method.title, extra=fields_of(loop.process.label))
+                result = Refused(CANCELLED)
             except (KeyboardInterrupt, SystemExit):
                 return  # the event loop has got it from the task
             except BaseException as error:
