@@ -416,3 +416,32 @@ async def test_a_plain_server_shares_values_with_its_node(world):
 
     (host,), things = await world.cluster(1), [Status.PAID]
     assert await host.run(echo, things) is things
+
+
+@story
+async def test_a_mixin_keeps_its_names_and_a_decorator_finds_its_function(world):
+    def labelled(function):
+        labels = {function: "label"}
+
+        @functools.wraps(function)
+        async def wrapper(self):
+            return labels[function], *await function(self)
+
+        return wrapper
+
+    class Diary:
+        request_id = 7
+
+        async def cancel_reminder(self, name):
+            return name
+
+    class Doctor(Entity, Diary):
+        kind = "doctor"
+
+        @method
+        @labelled
+        async def names(self):
+            return self.request_id, await self.cancel_reminder("own")
+
+    caller = await caller_of(world, "same node", Doctor)
+    assert await caller.run(Doctor.ref(1, caller.node).names) == ("label", 7, "own")

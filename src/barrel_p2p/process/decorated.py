@@ -47,6 +47,12 @@ class _Checked(partial[Any]):
     def __get__(self, server: Any, owner: Any = None) -> Any:
         return self if server is None else MethodType(self, server)
 
+    def __eq__(self, other: object) -> bool:
+        return other is self or other == self.func  # a wrapper may use its function as a key
+
+    def __hash__(self) -> int:
+        return hash(self.func)
+
     def __getattr__(self, name: str) -> Any:
         return getattr(self.func, name)  # a wrapper may look at ``__code__``
 

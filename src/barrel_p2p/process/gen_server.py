@@ -65,6 +65,11 @@ class GenServer:
     def __init_subclass__(cls, **options: Any) -> None:
         super().__init_subclass__(**options)
         refuse_marks(cls, _NEEDED)
+        for name in ("request_id", "cancel_reminder"):  # a mixin may be older than these names, so it wins
+            owners = [base for base in cls.__mro__ if name in vars(base)]
+            mixin = next((base for base in owners if not base.__module__.startswith("barrel_p2p.")), None)
+            if mixin is not None and mixin is not owners[0]:
+                setattr(cls, name, vars(mixin)[name])
 
     async def init(self, *args: Any, **options: Any) -> Any:
         """Set up the state. ``start`` passes its arguments on, and waits until ``init`` is done.
