@@ -143,7 +143,9 @@ class EntitiesService(PeerListener, NodeService):
         )
         if may_remind(server):
             self.hosts[kind].table_reminders.start()
-        self._unready[kind] = may_need_state(server) or may_remind(server) or has_atomic_methods(server)
+        needs_state = may_need_state(server) or has_atomic_methods(server)
+        self.hosts[kind].states.has_only_reminders = may_remind(server) and not needs_state
+        self._unready[kind] = needs_state or may_remind(server)
         # With a quorum, this node may have promised support before it restarted.
         self._joining[kind] = self._start if quorum is None else self._start + lease_s
         if "join" in self._joins:

@@ -12,6 +12,7 @@ to, and goes on only if nobody has saved meanwhile. The replies of atomic method
 from __future__ import annotations
 
 import asyncio
+import logging
 from math import inf
 from typing import Any
 
@@ -26,6 +27,8 @@ from barrel_p2p.errors import StaleEpoch, StateUnavailable
 from barrel_p2p.process.gen_server import GenServer
 from barrel_p2p.storage.contract import MAX_RECORD, MAX_STATE, Claim
 from barrel_p2p.storage.due import due_of
+
+log = logging.getLogger("barrel_p2p.entities")
 
 
 class StateLease:
@@ -156,7 +159,7 @@ class StateLease:
 
     async def write(self, change: Change) -> None:
         """Change the record. Raises as ``Store.write`` does, or ``ValueError`` if it becomes too large."""
-        states = self._states
+        states, data = self._states, b""
         try:
             with self._waits.watch(self._key):
                 claim, asked = await self._claimed(), self._context.now()
@@ -171,6 +174,11 @@ class StateLease:
                 await (states.store.write(claim, data) if data else states.store.delete(claim))
         except StaleEpoch:
             self._is_closed = True
+            raise
+        except Exception:
+            if states.index is None and MAX_STATE < len(data) <= MAX_RECORD:  # the program's own store
+                text = "the Store of %s failed to write %d bytes. If its limit is 1 MiB, raise it to 2 MiB"
+                log.warning(text, states.kind, len(data))
             raise
         self.is_stored |= self._record is record
         if before.reminders or (data is not record.state and due_of(data) is not None):

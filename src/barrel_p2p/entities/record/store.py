@@ -67,6 +67,7 @@ class StateStore:
         self._has_saved: Callable[[], None] | None = has_saved
         self._disagreement: str | None = None
         self._has_warned = False
+        self.has_only_reminders = False  # The entities may set reminders, but take no state.
         self._check: StoreCheck | None = None
         self.stepped_at = -inf
         self.completed = 0  # So many requests of entities have succeeded.
@@ -173,7 +174,10 @@ class StateStore:
         return self._disagreement or self.unavailable_reason(probe_row(0))
 
     def unavailable_reason(self, row: bytes) -> str:
-        return (self._check and self._check.reason()) or self.store.obstacle(self.kind, row)
+        reason = (self._check and self._check.reason()) or self.store.obstacle(self.kind, row)
+        if self.embedded is not None and self.has_only_reminders:
+            return f'reminders need a majority unless the kind is registered with on_partition="serve": {reason}'
+        return reason
 
     # --- the other hosts ----------------------------------------------------------------------------------------------
 

@@ -186,12 +186,14 @@ class Router(Driver, Resolver):
         return CallTimeout._unsent(TIMEOUT, what, self._why_not(kind, owner))
 
     def _why_not(self, kind: str, owner: Atom | None) -> str:
+        advice = ". If its class has an attribute `quorum` for another purpose, pass quorum=None to register"
         if owner is not None:
-            return f"{owner} has not started it yet; its init may be slow, or it waits for a dead node or a quorum"
+            text = f"{owner} has not started it yet; its init may be slow, or it waits for a dead node or a quorum"
+            return text + advice
         text = f"no living node hosts {kind!r}: call node.entities.register on one, or on as many as its quorum"
         if not self._context.channels and not self._options.contact_nodes:
             text += ". If you have, this node can't know, because it has joined no cluster: give it contact_nodes"
-        return text
+        return text + advice
 
     def send_name(self, name: Any, sender: Process | None, message: Any) -> None:
         pid = self.known_pid(name)

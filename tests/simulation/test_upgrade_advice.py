@@ -1,0 +1,87 @@
+"""Where a program of 0.2.0 needs a change, the error or the log names it."""
+
+import asyncio
+
+import pytest
+
+from barrel_p2p import CallError, Entity, method
+from barrel_p2p.storage.contract import MAX_STATE, Claim, Store
+from harness.stories import story
+
+
+class Bell(Entity):
+    kind = "bell"
+
+    async def init(self, key):
+        pass
+
+    @method
+    async def set(self):
+        await self.remind_after("ring", 1000, payload=bytes(1000))
+
+    @method
+    async def fill(self):
+        await self.save(bytes(MAX_STATE - 100))
+
+    async def handle_reminder(self, name, payload):
+        pass
+
+
+@story
+async def test_an_attribute_that_is_taken_for_the_quorum(world):
+    class Vote(Bell):
+        quorum = 5
+
+    (host,) = await world.cluster(1)
+    await host.run(host.node.entities.register, Vote)
+    with pytest.raises(CallError, match="quorum=None"):
+        await host.run(Vote.ref(1, host.node).set)
+
+
+@story
+async def test_a_reminder_without_a_majority(world):
+    host, *others = await world.cluster(3)
+    for each in (host, *others):
+        await each.run(each.node.entities.register, Bell)
+    await asyncio.sleep(30)
+    await host.run(Bell.ref(1, host.node, timeout=60).set)
+    for each in others:
+        each.kill()
+    await asyncio.sleep(60)
+    with pytest.raises(CallError, match=r'reminders need.*on_partition="serve"'):
+        await host.run(Bell.ref(2, host.node).set)
+
+
+@story
+async def test_a_store_that_takes_only_one_mebibyte(world):
+    rows = {}
+
+    class Small(Store):
+        async def take(self, kind, key):
+            return Claim(kind, key, 1), rows.get((kind, key))
+
+        async def read(self, kind, key):
+            return rows.get((kind, key))
+
+        async def write(self, claim, data):
+            if len(data) > MAX_STATE:
+                raise ValueError("too long")
+            rows[claim.kind, claim.key] = data
+
+        async def delete(self, claim):
+            rows.pop((claim.kind, claim.key), None)
+
+        async def keys(self, kind):
+            for key in sorted(key for its, key in rows if its == kind):
+                yield key
+
+        async def holds(self, claim):
+            return True
+
+    (host,) = await world.cluster(1)
+    await host.run(lambda: host.node.entities.register(Bell, store=Small()))
+    bell = Bell.ref(1, host.node, timeout=60)
+    await host.run(bell.set)
+    with pytest.raises(CallError):
+        await host.run(bell.fill)
+    assert any("raise it to 2 MiB" in line.text for line in world.log)
