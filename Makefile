@@ -94,9 +94,10 @@ mutate: setup $(VENV)/.mutate  ## Small changes to a module that no test notices
 sim: setup  ## Simulated clusters of the protocol machines, faults included: the standard scenarios, as a table
 	$(BIN)/barrel sim --all
 
-sim-long: setup  ## The long forms, for a release: 200 whole nodes, and a day beside a malicious member
+sim-long: setup  ## The long forms, for a release: 200 whole nodes, a day beside a malicious member, 200 races for global names
 	$(BIN)/barrel sim services --nodes 200
 	$(BIN)/barrel sim tests/simulation/malicious_day.toml
+	TEST_NODES=100 TEST_SEEDS=200 $(PYTEST) -n auto tests/simulation/test_distant_nodes.py tests/simulation/test_global_names.py
 
 sim-states: setup  ## Saved states on simulated hosts with random faults (SEEDS=2000: some 90 minutes of CPU time)
 	TEST_SEEDS=$(or $(SEEDS),2000) $(BIN)/python -m pytest -n auto tests/simulation/test_histories.py

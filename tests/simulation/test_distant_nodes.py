@@ -1,6 +1,7 @@
 """The guarantees of the manual hold between members that are no neighbours, and idle features hold no connections."""
 
 import asyncio
+import os
 from statistics import median
 
 import pytest
@@ -233,14 +234,17 @@ async def test_monitor_node_reports_a_lost_node_and_no_idle_connection(world, en
 @pytest.mark.long
 @pytest.mark.timeout(1800)
 @story
-async def test_an_idle_cluster_of_100_has_few_connections(world):
+async def test_an_idle_cluster_has_few_connections(world):
+    """``make sim-long`` runs it with 100 nodes, which takes minutes."""
+    size = int(os.environ.get("TEST_NODES", "20"))
+
     async def use_everything(node):
         pid = await Adder.start(name=global_(("room", node.name)))
         node.registry.register("rooms", pid)
         node.maps.open("rooms")[node.name] = "open"
-        spawn(stand, node, "feed", 51)
+        spawn(stand, node, "feed", size // 2 + 1)
 
-    hosts = await world.cluster(100)
+    hosts = await world.cluster(size)
     await asyncio.sleep(LEASE_S)
     for host in hosts:
         await host.run(use_everything, host.node)
@@ -249,6 +253,6 @@ async def test_an_idle_cluster_of_100_has_few_connections(world):
     await asyncio.sleep(600)
     assert len(leaders(hosts, "feed")) == 1
     for host in hosts:
-        assert len(host.node.global_.registered_names()) == len(host.node.registry.lookup("rooms")) == 100
-        assert len(await host.run(host.node.maps.open, "rooms")) == 100
+        assert len(host.node.global_.registered_names()) == len(host.node.registry.lookup("rooms")) == size
+        assert len(await host.run(host.node.maps.open, "rooms")) == size
     assert connections(hosts) <= 8

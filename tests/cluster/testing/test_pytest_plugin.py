@@ -19,7 +19,7 @@ def pytest_on(directory: Path, **programs: str) -> str:
         (directory / f"{name}.py").write_text(text)
     (directory / "pytest.ini").write_text("[pytest]\n")
     done = subprocess.run(
-        [sys.executable, "-m", "pytest", "-q"], cwd=directory, capture_output=True, text=True, timeout=60
+        [sys.executable, "-m", "pytest", "-q", "--tb=auto"], cwd=directory, capture_output=True, text=True, timeout=60
     )
     return done.stdout + done.stderr
 
