@@ -101,8 +101,9 @@ def series(host, name):
 
 
 def problems(host):
+    """A blocked loop is measured on the real clock, so in a simulation it shows only a pause of the machine."""
     health = host.node._service(EntitiesService).hosts["account"].health
-    return {(each.what, each.key.term, each.method): each for each in health.problems()}
+    return {(each.what, each.key.term, each.method): each for each in health.problems() if each.what != "blocking"}
 
 
 def lines(world):
