@@ -17,12 +17,12 @@ from barrel_p2p.entities import wire
 from barrel_p2p.entities.hosting import events
 from barrel_p2p.entities.hosting.driver import HostDriver, leave
 from barrel_p2p.entities.hosting.machine import Host
-from barrel_p2p.entities.hosting.reminding import may_remind
 from barrel_p2p.entities.hosts.probes import StoreProbe
 from barrel_p2p.entities.hosts.table import HostTable, Opinion, host_service
 from barrel_p2p.entities.keys import next_owner, owners_of
 from barrel_p2p.entities.record.schema import has_atomic_methods, may_need_state
 from barrel_p2p.entities.record.store import StateStore
+from barrel_p2p.entities.reminders.own import may_remind
 from barrel_p2p.entities.routing.router import Router
 from barrel_p2p.entities.routing.routes import Moved
 from barrel_p2p.entities.wire import ENTITIES, PeerLost

@@ -8,7 +8,7 @@ from msgspec import Meta, Struct, msgpack
 
 from barrel_p2p.distribution.announcement import Feature
 from barrel_p2p.entities.admin.reports import EntityHost, Forgetting
-from barrel_p2p.entities.hosting.reminding import MAX_NAME
+from barrel_p2p.entities.reminders.own import MAX_NAME
 from barrel_p2p.storage.contract import MAX_KEY, MAX_RECORD
 from barrel_p2p.storage.embedded.roster.roster import MAX_VOTERS
 from barrel_p2p.term.types import Atom

@@ -14,13 +14,12 @@ from msgspec import Struct
 
 from barrel_p2p.cluster.reminders.service import RemindersService
 from barrel_p2p.distribution.context import ServiceContext
+from barrel_p2p.entities.atomic.host import AtomicMethods
 from barrel_p2p.entities.hosting import events
 from barrel_p2p.entities.hosting.admission import Admission
-from barrel_p2p.entities.hosting.atomic import AtomicMethods
 from barrel_p2p.entities.hosting.health import Health
 from barrel_p2p.entities.hosting.machine import END_SLICE, Host
 from barrel_p2p.entities.hosting.process import IDLE_CHECKS, EntityLoop, is_for_successor
-from barrel_p2p.entities.hosting.reminding import OwnReminders, may_remind
 from barrel_p2p.entities.hosting.timers import LeftTimers, OwnTimers
 from barrel_p2p.entities.hosts.probes import StoreProbe
 from barrel_p2p.entities.keys import Key
@@ -31,6 +30,7 @@ from barrel_p2p.entities.record.store import StateStore
 from barrel_p2p.entities.record.waits import StoreWaits
 from barrel_p2p.entities.reminders.alarms import Alarms
 from barrel_p2p.entities.reminders.migrate import TableReminders
+from barrel_p2p.entities.reminders.own import OwnReminders, may_remind
 from barrel_p2p.entities.routing.router import Router
 from barrel_p2p.entities.routing.routes import Moved
 from barrel_p2p.entities.wire import OVERLOADED, SendTo

@@ -23,19 +23,19 @@ from typing import Any, Final, Protocol
 from msgspec import Struct
 
 from barrel_p2p.distribution.context import ServiceContext
+from barrel_p2p.entities.atomic.host import AtomicMethods, atomic_method, stage
 from barrel_p2p.entities.atomic.running import AGAIN, Running, is_atomic
 from barrel_p2p.entities.hosting import events
 from barrel_p2p.entities.hosting.admission import Admission
-from barrel_p2p.entities.hosting.atomic import AtomicMethods, atomic_method, stage
 from barrel_p2p.entities.hosting.deadlines import SHED, Backlog, is_awaited, is_timed
 from barrel_p2p.entities.hosting.health import Activity, Health
-from barrel_p2p.entities.hosting.reminding import OwnReminders, is_reminder
 from barrel_p2p.entities.hosting.timers import Left, OwnTimers
 from barrel_p2p.entities.keys import Key
 from barrel_p2p.entities.record.lease import StateLease
 from barrel_p2p.entities.record.record import Change, Record
 from barrel_p2p.entities.record.schema import has_atomic_methods
 from barrel_p2p.entities.reminders.migrate import REMIND
+from barrel_p2p.entities.reminders.own import OwnReminders, is_reminder
 from barrel_p2p.errors import BarrelError, Refused, StaleEpoch
 from barrel_p2p.process.api import receive
 from barrel_p2p.process.call import GEN_CALL, SYSTEM, call_reference, reply_address

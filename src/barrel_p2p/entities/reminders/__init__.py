@@ -1,1 +1,1 @@
-"""The reminders that entities set for themselves: how a host finds those that are due, and those of 0.2.0."""
+"""The reminders of entities: setting and running them, finding those that are due, and reading those of 0.2.0."""

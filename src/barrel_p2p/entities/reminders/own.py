@@ -9,13 +9,13 @@ from __future__ import annotations
 import inspect
 from collections.abc import Callable
 from functools import lru_cache
-from typing import Any, Final
+from typing import Any, Final, Protocol
 
 from barrel_p2p.cluster.reminders.copy import MAX_PAYLOAD
 from barrel_p2p.cluster.reminders.timetable import advice_for
 from barrel_p2p.distribution.context import ServiceContext
-from barrel_p2p.entities.hosting.health import Health
-from barrel_p2p.entities.hosting.interface import EntityProcess
+from barrel_p2p.entities.atomic.interface import EntityProcess
+from barrel_p2p.entities.keys import Key
 from barrel_p2p.entities.record.layout import Layout
 from barrel_p2p.entities.record.record import Record, Reminder
 from barrel_p2p.entities.reminders.migrate import DONE, REMIND, TableReminders, stored_key
@@ -39,6 +39,14 @@ def may_remind(make: Callable[[], GenServer]) -> bool:
     """Whether the servers of a kind may have ``handle_reminder``. Nobody knows what a function will make."""
     is_class = isinstance(make, type) and issubclass(make, GenServer)
     return not is_class or getattr(make, "handle_reminder", None) is not GenServer.handle_reminder
+
+
+class Health(Protocol):
+    """Where a host notes how its reminders fare."""
+
+    def reminder_late(self, key: Key, name: str, seconds: float, /) -> None: ...
+    def reminder_failed(self, key: Key, name: str, refusal: Refused, /) -> None: ...
+    def reminder_done(self, key: Key, name: str, /) -> None: ...
 
 
 class OwnReminders:

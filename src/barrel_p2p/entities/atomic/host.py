@@ -14,8 +14,8 @@ from typing import Any, Final
 
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.entities.atomic import replies
+from barrel_p2p.entities.atomic.interface import EntityProcess
 from barrel_p2p.entities.atomic.running import AGAIN, ID_BYTES, NOT_ATOMIC, Running, Terms, read_terms, running
-from barrel_p2p.entities.hosting.interface import EntityProcess
 from barrel_p2p.entities.record.layout import Layout
 from barrel_p2p.entities.record.record import Change, Record
 from barrel_p2p.entities.record.record import Reply as StoredReply

@@ -6,7 +6,6 @@ from collections.abc import Awaitable
 from typing import Any, Protocol
 
 from barrel_p2p.entities.atomic.running import Running, RunningEntity
-from barrel_p2p.entities.hosting.health import Activity
 from barrel_p2p.entities.record.lease import StateLease
 from barrel_p2p.entities.record.record import Change
 from barrel_p2p.process.gen_server import GenServer
@@ -15,7 +14,7 @@ from barrel_p2p.process.results import Stop
 
 class EntityProcess(RunningEntity, Protocol):
     server: GenServer
-    activity: Activity
+    activity: Any  # It names the entity in messages.
     lease: StateLease
     is_starting: bool
     is_over: bool
