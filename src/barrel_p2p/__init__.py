@@ -28,7 +28,7 @@ __getattr__, __dir__, __all__ = exports(
             EncodeError Exit ExitReason HandshakeError InternalError MapClosed MessageTooLarge
             MigrationDisabled
             MigrationError MigrationTimeout NameTaken NodeDown NoProc NotConnected NotDialer
-            NotInProcess NotSupported ProtocolError ReceiveConflict Refused RemoteError StaleEpoch
+            NotInProcess NotSupported Overloaded ProtocolError ReceiveConflict Refused RemoteError StaleEpoch
             StartError StateUnavailable
             StoreError StreamClosed StreamError StreamLost StreamRefused StreamReset StreamStopped
             WorkerDied

@@ -194,6 +194,13 @@ class CallTimeout(CallError, TimeoutError):
     """No reply came within the timeout. A late reply is dropped and never reaches the caller."""
 
 
+class Overloaded(CallTimeout):
+    """A call of an entity was rejected, because it would have missed its timeout. Its method has not run.
+
+    Retry after a pause, with backoff. A web handler can answer 429.
+    """
+
+
 class StateUnavailable(CallTimeout):
     """The newest state of an entity is out of reach. The message says what is missing, and what an operator can do.
 

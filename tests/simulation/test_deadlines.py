@@ -139,7 +139,9 @@ async def test_a_hot_key_stays_at_its_capacity_and_recovers(world, place, load):
     late = outcomes[len(outcomes) // 2 :]
     assert sum(type(each) is int for each in late) >= 0.95 * 30 / SERVICE_S
     errors = [each for each in late if type(each) is not int]
-    assert all(type(each) is CallTimeout and "overloaded" in str(each) and "not sent" in str(each) for each in errors)
+    assert all(
+        isinstance(each, CallTimeout) and "overloaded" in str(each) and "not sent" in str(each) for each in errors
+    )
     assert begun == sorted(begun)
     assert not [number for number in begun if "overloaded" in str(outcomes[number])]
     await asyncio.sleep(2)

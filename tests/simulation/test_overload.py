@@ -105,7 +105,9 @@ async def offer(keys, rate=None, timeout=5.0):
 
 
 def are_refusals(errors):
-    return all(type(each) is CallTimeout and "overloaded" in str(each) and "not sent" in str(each) for each in errors)
+    return all(
+        isinstance(each, CallTimeout) and "overloaded" in str(each) and "not sent" in str(each) for each in errors
+    )
 
 
 @pytest.mark.long

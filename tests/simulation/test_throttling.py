@@ -85,7 +85,7 @@ async def offer(call, count, rate):
 
 
 def is_refusal(error):
-    return type(error) is CallTimeout and "overloaded" in str(error) and "not sent" in str(error)
+    return isinstance(error, CallTimeout) and "overloaded" in str(error) and "not sent" in str(error)
 
 
 @story

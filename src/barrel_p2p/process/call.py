@@ -25,6 +25,7 @@ from barrel_p2p.errors import (
     NodeDown,
     NoProc,
     NotInProcess,
+    Overloaded,
     Refused,
     StateUnavailable,
 )
@@ -195,10 +196,10 @@ def _timed_out(runtime: Runtime, to: Any, timeout: float | None, location: Any) 
     return error
 
 
-def overloaded(to: Any, location: Any = None) -> CallTimeout:
+def overloaded(to: Any, location: Any = None) -> Overloaded:
     """The error of a call that an entity or its host has shed."""
     what = f"{address_text(to)} or its host is overloaded"
-    return CallTimeout._unsent(TIMEOUT, what, "try again later", call=location)
+    return Overloaded._unsent(TIMEOUT, what, "try again later", call=location)
 
 
 def refusal_of(answer: Refused, location: Any) -> Refused:
@@ -251,7 +252,7 @@ async def _pass_gates(caller: Process, name: ServerName, timeout: float | None) 
         rest = await caller.pass_gates(timeout)
     except TimeoutError:
         what = f"this node is overloaded with messages that wait to leave before a call of {address_text(name)}"
-        raise CallTimeout._unsent(TIMEOUT, what, "send less at once, or check the connections") from None
+        raise Overloaded._unsent(TIMEOUT, what, "send less at once, or check the connections") from None
     return timeout if rest is None or timeout - rest <= WORTH_COUNTING else round(rest, 2)
 
 
