@@ -1,6 +1,6 @@
-"""Orders reserve stock and charge accounts. Each step takes effect once, whichever host dies meanwhile."""
+"""Orders reserve stock and charge accounts. An accepted order finishes, whichever caller or host dies meanwhile."""
 
-from barrel_p2p import Entity, Refused, method
+from barrel_p2p import Entity, idempotency_key, method
 
 
 class Balance(Entity):
@@ -20,7 +20,7 @@ class Balance(Entity):
     @method(atomic=True)
     async def take(self, amount: int) -> bool:
         if amount > self.amount:
-            return False  # a reply is stored, so a repetition gets the same one
+            return False  # a reply is stored, so a retry gets the same one
         await self.add(-amount)
         return True
 
@@ -32,18 +32,31 @@ class Order(Entity):
         self.status = state
 
     @method(atomic=True)
-    async def place(self, customer: str, product: str, price: int) -> str:
-        if self.status is not None:
-            raise Refused(f"the order is {self.status} already")
-        if not await self.step("reserve", product).take(1):
-            self.status = "sold out"
-        elif await self.step("charge", customer).take(price):
-            self.status = "paid"
-        else:
-            await self.step("release", product).add(1)
-            self.status = "declined"
-        await self.save(self.status)
+    async def place(self, customer: str, product: str, price: int) -> None:
+        if self.status is None:  # one write stores the order and its reminder
+            await self.remind_after("fulfil", 0, payload=(customer, product, price))
+            await self.set_status("accepted")
+
+    @method
+    async def get_status(self) -> str | None:
         return self.status
 
-    def step(self, name: str, balance: str) -> Balance:
-        return Balance.ref(balance, timeout=30, request_id=(self.request_id, name))
+    async def handle_reminder(self, name: str, payload: tuple[str, str, int]) -> None:
+        customer, product, price = payload  # this handler is retried until it returns
+        if self.status != "accepted":
+            return
+        if not await step("reserve", product).take(1):
+            await self.set_status("sold out")
+        elif await step("charge", customer).take(price):
+            await self.set_status("paid")
+        else:
+            await step("release", product).add(1)
+            await self.set_status("declined")
+
+    async def set_status(self, status: str) -> None:
+        self.status = status
+        await self.save(status)
+
+
+def step(name: str, balance: str) -> Balance:
+    return Balance.ref(balance, timeout=30, request_id=idempotency_key(name))

@@ -2,6 +2,7 @@
 
 from barrel_p2p import sync as sync
 from barrel_p2p.distribution.connect.migration import PathStats as PathStats
+from barrel_p2p.entities.atomic.running import idempotency_key as idempotency_key
 from barrel_p2p.entities.entity import Entity as Entity
 from barrel_p2p.errors import (
     AuthError as AuthError,

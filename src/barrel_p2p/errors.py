@@ -219,6 +219,9 @@ class Refused(CallError):
     A handler that doesn't catch the refusal of another server passes it on to its own caller.
 
     A subclass is a refusal too. The caller gets that class and its attributes if it has imported the class.
+
+    A refused atomic call has had no effect on its entity. ``reason`` is ``"request_id_reused"`` if the entity has had
+    the call's ``request_id`` with other arguments.
     """
 
     reason: Any = "refused"  # of a subclass whose ``__init__`` doesn't call this one, such as a dataclass

@@ -1,4 +1,4 @@
-"""The programs in ``examples/web``, ``examples/django`` and ``examples/pool``, run as their pages say."""
+"""The programs in ``examples/`` for the web, Django, the pool and orders, run as their pages say."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ import shutil
 import signal
 import subprocess
 import sys
+import time
 import urllib.error
 import urllib.request
 from collections.abc import Callable, Iterator
@@ -144,3 +145,22 @@ def test_django_calls_an_entity_from_forked_workers(tmp_path: Path, start: Start
     said, _ = server.communicate(timeout=60)
     assert "Traceback" not in said, said
     assert clients() == 0  # each worker has stopped its node
+
+
+@pytest.mark.long
+def test_orders_stay_exact_when_their_caller_and_a_host_are_killed_together(tmp_path: Path, start: Start) -> None:
+    for program in (ROOT / "examples" / "orders").glob("*.py"):
+        shutil.copy(program, tmp_path)
+    hosts = []
+    for name in "one", "two", "three":
+        options = "--app", "orders:Order,Balance", "--contact-nodes", "one@127.0.0.1"
+        hosts.append(start(*BARREL[1:], "start", f"{name}@127.0.0.1", *options))
+        line_with(hosts[-1], "is up")
+    shop = start("shop.py")
+    line_with(shop, "50 orders are placed")
+    hosts[1].send_signal(signal.SIGSTOP)  # Orders pile up in the middle of their steps.
+    time.sleep(1)
+    shop.kill()
+    hosts[1].kill()
+    paid, teas, spent = map(int, re.findall(r"\d+", line_with(start("shop.py", "count"), "orders are paid")))
+    assert paid > 0 and (teas, spent) == (paid, 10 * paid)

@@ -59,7 +59,7 @@ class Account(Entity):
             case "refuse":
                 raise Overdrawn("no")
             case "stop":
-                return Stop("normal")
+                raise Stop("normal")
             case "unsendable":
                 return lambda: None
             case "too large":
@@ -257,7 +257,7 @@ async def test_the_record_of_a_hot_key_follows_its_callers_and_not_their_calls(w
 
 @story
 async def test_a_key_remembers_its_last_outside_ids_and_makes_a_rush_wait(world, monkeypatch):
-    monkeypatch.setattr(replies, "MAX_OUTSIDE", 5)
+    monkeypatch.setattr(replies, "MAX_EXTERNAL", 5)
     monkeypatch.setattr(replies, "MAX_PINNED", 8)
     (host,) = await bank(world, size=1)
     for number in range(20):
@@ -437,7 +437,7 @@ async def test_two_chains_of_calls_with_one_outside_id_stay_apart(world):
 @pytest.mark.parametrize("others", ["many", "large"])
 @story
 async def test_pinned_replies_take_no_room_from_the_last_outside_ids(world, monkeypatch, others):
-    monkeypatch.setattr(replies, "MAX_OUTSIDE", 3)
+    monkeypatch.setattr(replies, "MAX_EXTERNAL", 3)
     monkeypatch.setattr(replies, "MAX_BYTES", 1000)
     gone, host, _ = await bank(world)
     if others == "many":
@@ -499,7 +499,7 @@ def test_mistakes_are_named():
 @pytest.mark.parametrize("restarts", [False, True], ids=["in one process", "in two"])
 @story
 async def test_a_caller_keeps_its_reply_when_another_one_with_its_id_is_done(world, monkeypatch, has_run, restarts):
-    monkeypatch.setattr(replies, "MAX_OUTSIDE", 2)
+    monkeypatch.setattr(replies, "MAX_EXTERNAL", 2)
     owner, other = owner_and_other(await bank(world), "ann")
     send, may_repeat = caller.gen_call, False
 
@@ -524,13 +524,15 @@ async def test_a_caller_keeps_its_reply_when_another_one_with_its_id_is_done(wor
         await owner.run(Account.ref("ann", request_id=number).add, 0)
     may_repeat = True
     assert await waiting == Receipt(1)
+    if restarts:  # An acknowledgement that no write has followed ends with its process.
+        await asyncio.sleep(60 + caller.MARGIN_S)
     await other.run(Account.ref("ann", request_id="next").add, 0)
     assert len((await record_of(owner, "ann")).replies) == 2
 
 
 @story
 async def test_an_id_with_very_many_callers_is_pinned_until_their_timeouts(world, monkeypatch):
-    monkeypatch.setattr(replies, "MAX_OUTSIDE", 1)
+    monkeypatch.setattr(replies, "MAX_EXTERNAL", 1)
     (host,) = await bank(world, size=1)
     add = Account.ref("ann", request_id="order").add
     await asyncio.gather(*(host.run(add, 1) for _ in range(5 * replies.MAX_CALLERS)))

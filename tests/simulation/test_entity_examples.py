@@ -4,9 +4,11 @@ import ast
 import asyncio
 import runpy
 from collections import Counter
+from contextlib import suppress
 
 import pytest
 
+from barrel_p2p import NodeDown
 from harness.paths import ROOT
 from harness.stories import story
 
@@ -15,7 +17,7 @@ def example(name):
     return runpy.run_path(str(ROOT / "examples" / name / f"{name}.py"))
 
 
-@pytest.mark.parametrize(("name", "most"), [("devices", 35), ("orders", 45)])
+@pytest.mark.parametrize(("name", "most"), [("devices", 35), ("orders", 60)])
 def test_an_example_is_short_and_has_no_loop(name, most):
     text = (ROOT / "examples" / name / f"{name}.py").read_text()
     assert sum(bool(line.strip()) for line in text.splitlines()) <= most
@@ -56,7 +58,12 @@ async def test_money_and_stock_stay_exact_through_kills_of_each_host(world):
     async def buy(customer, lane):
         while not is_calm or not statuses["sold out"]:
             key = f"{customer} {lane} {statuses.total()}"
-            status = await order.ref(key, timeout=120).place(customer, "tea", 10)
+            await order.ref(key, timeout=120).place(customer, "tea", 10)
+            status = "accepted"
+            while status == "accepted":
+                await asyncio.sleep(0.1)
+                with suppress(NodeDown):
+                    status = await order.ref(key, timeout=120).get_status()
             statuses[status] += 1
 
     buying = shop.run(lambda: asyncio.gather(*(buy(name, lane) for name in ("ann", "ben") for lane in range(3))))

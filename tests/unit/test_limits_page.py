@@ -71,7 +71,7 @@ LIMITS = {
     "global-locks": [global_core.MAX_LOCKS],
     "candidates": [candidates.MAX_CANDIDATES],
     "reminders": [reminders.MAX_REMINDERS, in_bytes(reminders.MAX_PAYLOAD), in_bytes(reminders.MAX_BYTES)],
-    "entity-reminders": [in_bytes(store_wire.MAX_RECORD), replies.MAX_OUTSIDE, replies.MAX_PINNED],
+    "entity-reminders": [in_bytes(store_wire.MAX_RECORD), replies.MAX_EXTERNAL, replies.MAX_PINNED, replies.MAX_HELD],
     "reminder-functions": [runs.MAX_RUNNING],
     "entity": [in_bytes(entity_keys.MAX_KEY), in_bytes(MAX_STATE)],
     "kind": [views.MAX_HOSTS, in_bytes(state_file.MAX_BYTES)],

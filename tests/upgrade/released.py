@@ -30,7 +30,13 @@ FILES: dict[str, dict[str, str]] = {
         "test_an_idle_process_ends_and_its_state_is_there_for_the_next_one": "reads the tables of host and router",
     },
     "cluster/entities/test_reminders.py": {},
-    "simulation/test_atomic_calls.py": {},
+    "simulation/test_atomic_calls.py": {
+        "test_a_method_that_fails_leaves_nothing_in_the_record_or_in_memory[stop": "expects a wrong result: no save",
+        "test_a_key_remembers_its_last_outside_ids_and_makes_a_rush_wait": "patches an internal limit",
+        "test_pinned_replies_take_no_room_from_the_last_outside_ids": "patches an internal limit",
+        "test_a_caller_keeps_its_reply_when_another_one_with_its_id_is_done": "patches an internal limit",
+        "test_an_id_with_very_many_callers_is_pinned_until_their_timeouts": "patches an internal limit",
+    },
     "simulation/test_drain.py": {},
     "simulation/test_entity_examples.py": {},
     "simulation/test_entity_reminders.py": {

@@ -52,7 +52,7 @@ class _RequestId:
         if entity is None:
             return self
         call = running.get()
-        if call is None or call.entity is not getattr(entity, "_loop", None):
+        if call is None or call.request_id is None or call.entity is not getattr(entity, "_loop", None):
             raise AttributeError(f"{entity._title} has a request_id only within a @method(atomic=True)")
         return call.request_id
 
@@ -80,7 +80,7 @@ class Entity(GenServer):
 
     #: The name of this kind of entity in the cluster and in the store. Each class sets it.
     kind: ClassVar[str]
-    #: Within an atomic method: the id of its call, which is the same in each repetition.
+    #: Within an atomic method: the id of its call, which is the same in each retry. See also ``idempotency_key``.
     request_id: Any = _RequestId()
 
     def __init_subclass__(cls, **options: Any) -> None:
@@ -110,7 +110,7 @@ class Entity(GenServer):
         Args:
             key: as for ``entity``. Type checkers compare it with the first parameter of ``init``.
             node: as for ``GenServer.at``.
-            timeout: as for ``GenServer.at``. A call of an atomic method is repeated for so long.
+            timeout: as for ``GenServer.at``. A call of an atomic method is retried for so long.
             request_id: for an atomic method. Calls to this key with the same id take effect once.
 
         Raises:

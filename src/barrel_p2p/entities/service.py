@@ -216,13 +216,16 @@ class EntitiesService(PeerListener, NodeService):
         """Hand all entities of this node over to others, because it stops."""
         self._joins.close()
         await self._stop_probes()
+        await self._router.atomic.finish()
         await leave(self._context, self.hosts)
         await self._router.finish()  # casts of this node, and what the processes have left to their successors
+        await self._router.atomic.finish()  # for the methods and reminders that have ended meanwhile
 
     async def stop(self) -> None:
         """The processes have ended."""
         await self._stop_probes()
         self.table.stop()
+        await self._router.atomic.close()
         self._router.stop()
         self._context.serve(ENTITIES, None)
         for host in self.hosts.values():

@@ -136,6 +136,8 @@ async def gen_call(
         target = None if missed or (process is not None and process.gates) else resolver.known_pid(to.name)
         if target is None:
             target, timeout = await _look_up(to, runtime, missed, timeout)
+            if timeout == 0 and (missed or allowed) and resolver.starts_processes:  # Nobody sends after its deadline.
+                raise _timed_out(runtime, to, allowed, _call_location(to, request, allowed))
         if target is not None and timeout is not None and kind is GEN_CALL:
             sent = resolver.with_timeout(target, request, timeout)
         found = runtime.loop.time()

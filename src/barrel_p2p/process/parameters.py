@@ -66,9 +66,9 @@ class Parameters:
 
     def __init__(self, function: Callable[..., Any]) -> None:
         self._function = function
-        self._signature = signature_of(function)
-        parameters = self._signature.parameters.values()
-        self.positional = positional_names(self._signature)
+        self.signature = signature_of(function)
+        parameters = self.signature.parameters.values()
+        self.positional = positional_names(self.signature)
         self._named = {each.name for each in parameters if each.kind == each.POSITIONAL_OR_KEYWORD}
         self.shapes: set[tuple[type, ...]] = set()
 
@@ -81,7 +81,7 @@ class Parameters:
 
     def check(self, request: tuple[Any, ...], keywords: dict[str, Any]) -> Arguments:
         """Return the arguments for the function, without ``self``. Raise TypeError if they are wrong."""
-        bound = self._signature.bind(*request, **keywords)  # the name stands in for ``self``
+        bound = self.signature.bind(*request, **keywords)  # the name stands in for ``self``
         is_usual = not keywords
         for name, value in bound.arguments.items():
             if (convert := self._converters.get(name)) is not None:
@@ -91,7 +91,7 @@ class Parameters:
             classes = self._classes.get(name)
             if classes is not None and not isinstance(value, classes):
                 is_usual = False
-                if value is not self._signature.parameters[name].default:
+                if value is not self.signature.parameters[name].default:
                     bound.arguments[name] = self._as_text(name, value)
         if is_usual and len(self.shapes) < MOST_SHAPES:
             self.shapes.add(tuple(map(type, request)))
@@ -113,7 +113,7 @@ class Parameters:
                 return value.decode()
         elif name in self._converters and allows(self._hints[name], value):  # it is ambiguous, which the log says
             return value
-        annotation = self._signature.parameters[name].annotation
+        annotation = self.signature.parameters[name].annotation
         wanted = annotation if isinstance(annotation, str) else inspect.formatannotation(annotation)
         raise TypeError(f"{name} must be {wanted}, not {shown(value, 100)}")
 
@@ -121,7 +121,7 @@ class Parameters:
     def _hints(self) -> dict[str, Any]:
         """The annotations of the bound arguments. The first call asks, because all names are defined by then."""
         hints, found = hints_of(self._function), {}
-        for each in list(self._signature.parameters.values())[1:]:
+        for each in list(self.signature.parameters.values())[1:]:
             if each.name in hints:
                 hint = hints[each.name]
                 if each.kind == each.VAR_POSITIONAL:

@@ -49,6 +49,7 @@ logger = logging.getLogger("barrel_p2p.process")
 ALREADY_STARTED: Final = Atom("already_started")
 #: Results that are no reply themselves. The hot path tests them by ``issubclass``, as a failing ``isinstance`` is slow.
 _ORDERS: Final = (Reply, Stop)
+REPLY_NOT_SENT: Final = "the request was handled, but the reply was not sent"  # Atomic callers look for this text.
 _NO_VALUES: Final = (*_ORDERS, Refused)  # the form of a refusal depends on the peer
 
 
@@ -329,7 +330,7 @@ class ServerLoop:
                     self._log("handle_call", request, fault)
                     raise Stop(reason_of(fault)) from None
                 # A caller with a low limit, or on an older node, must not end the server.
-                refusal = Refused(f"the request was handled, but the reply was not sent: {fault}")
+                refusal = Refused(f"{REPLY_NOT_SENT}: {fault}")
                 self.process.runtime.send_here(self.process, address, (tag, refusal))
 
     async def _run(self, callback: str, argument: Any) -> None:

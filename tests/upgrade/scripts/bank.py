@@ -52,6 +52,23 @@ class Account(Entity):
         await self.save((self.deposits, self.receipts))
 
 
+class Till(Entity):
+    kind = "till"
+
+    async def init(self, key, state=None):
+        self.total = state or 0
+
+    @method(atomic=True)
+    async def add(self, amount: int, note: str = "") -> int:
+        self.total += amount
+        await self.save(self.total)
+        return self.total
+
+    @method(atomic=True)
+    async def pay_all(self) -> list[int]:
+        return [await Till.ref(key, timeout=PATIENCE, request_id=(self.request_id, 1)).add(1, "") for key in KEYS]
+
+
 class Bank:
     def __init__(self, node):
         self.node = node
@@ -64,6 +81,18 @@ class Bank:
 
     async def host(self, store):
         self.node.entities.register(Account, store=store)
+
+    async def host_tills(self):
+        self.node.entities.register(Till)
+
+    async def owners_of_tills(self):
+        return sorted({str(self.node.entities.owner(Till, key)) for key in KEYS})
+
+    async def pay_all(self, request_id):
+        return [await Till.ref(key, timeout=PATIENCE, request_id=request_id).pay_all() for key in range(8)]
+
+    async def add(self, request_id):
+        return [await Till.ref(key, timeout=PATIENCE, request_id=request_id).add(1, "") for key in KEYS]
 
     async def ready(self):
         await until(lambda: self.node.ready, "the node is ready")

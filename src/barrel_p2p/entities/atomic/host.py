@@ -1,4 +1,4 @@
-"""The entity's side of an atomic call: it answers a repetition from the record, or runs the method and stores all.
+"""The entity's side of an atomic call: it answers a retry from the record, or runs the method and stores all.
 
 A method that fails may have changed the entity's attributes, so its process ends, and the next one starts from the
 record. That would make each refusal slow. So a method that has refused before gets a look at the attributes before it
@@ -8,25 +8,33 @@ runs, and a refusal that has left them alone ends nothing.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Hashable
+import logging
+from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
 from barrel_p2p.distribution.context import ServiceContext
-from barrel_p2p.entities.atomic import replies
-from barrel_p2p.entities.atomic.interface import EntityProcess
-from barrel_p2p.entities.atomic.running import AGAIN, ID_BYTES, NOT_ATOMIC, Running, Terms, read_terms, running
+from barrel_p2p.entities.atomic import wire
+from barrel_p2p.entities.atomic.arguments import normal_digest
+from barrel_p2p.entities.atomic.caller import AtomicCalls
+from barrel_p2p.entities.atomic.replies import Replies
+from barrel_p2p.entities.atomic.running import EntityProcess, Run, running
+from barrel_p2p.entities.atomic.wire import RETRY, CallHeader
 from barrel_p2p.entities.record.layout import Layout
 from barrel_p2p.entities.record.record import Change, Record
 from barrel_p2p.entities.record.record import Reply as StoredReply
-from barrel_p2p.errors import BarrelError, EncodeError, Refused, StaleEpoch, StateUnavailable
+from barrel_p2p.errors import EncodeError, Refused, StaleEpoch, StateUnavailable
 from barrel_p2p.process.gen_server import GenServer
 from barrel_p2p.process.methods import KEYWORDS, Method, methods_of
 from barrel_p2p.process.reasons import SHUTDOWN, is_signal
 from barrel_p2p.process.results import NOREPLY, Reply, Stop
+from barrel_p2p.storage.contract import unavailable
+from barrel_p2p.term.codec import is_term
+from barrel_p2p.term.refusals import with_class
 
-Replies = dict[bytes, StoredReply]
+log = logging.getLogger("barrel_p2p.entities")
 
+MAX_FENCED: Final = 10_000  # tickets of one kind, which take about 1 MB
 _OURS: Final = ("_loop", "key", "node")  # These attributes of an entity are the library's.
 
 
@@ -39,7 +47,7 @@ def atomic_method(server: GenServer, request: Any) -> Method | None:
     return method if method is not None and method.atomic else None
 
 
-async def stage(call: Running, change: Change) -> None:
+async def stage(call: Run, change: Change) -> None:
     """Add a change to the write of an atomic call. Another task's change may show what the method has done so far."""
     call.changes.append(change)
     if running.get() is not call:
@@ -52,127 +60,160 @@ async def stage(call: Running, change: Change) -> None:
 
 
 class AtomicMethods:
-    """Runs the atomic methods of one kind.
+    """Runs the atomic methods of one kind."""
 
-    Args:
-        acknowledge: Tells an entity that nobody will repeat some calls.
-    """
-
-    def __init__(
-        self, context: ServiceContext, layout: Layout, acknowledge: Callable[[Hashable, list[bytes]], None]
-    ) -> None:
+    def __init__(self, context: ServiceContext, layout: Layout, calls: AtomicCalls) -> None:
         self._context = context
         self._layout = layout
-        self._acknowledge = acknowledge
+        self._calls = calls
         self._has_refused: set[str] = set()
+        self._has_warned = False
+        # A second run was refused with these tickets. A late call of the first run must not succeed behind its back.
+        self._fenced: dict[bytes, bool] = {}
 
     async def call(self, entity: EntityProcess, term: Any, request: Any, from_: Any) -> Any:
-        """Return the result of a call. ``term`` is None if its caller doesn't repeat it, such as one in Erlang."""
-        method = atomic_method(entity.server, request)
+        """Return the result of a call. ``term`` is None if its caller doesn't retry it, such as one in Erlang."""
+        method, header = atomic_method(entity.server, request), wire.read_header(term)
         if method is None:
-            return Refused(NOT_ATOMIC)
-        terms = read_terms(term)
-        if terms is None and term is not None:
+            return Refused(wire.NOT_ATOMIC)
+        if header is None and term is not None:
+            return Refused("this is no atomic call")
+        normal = normal_digest(method, request) if header is not None and header.arguments else None
+        try:
+            await self._layout.require_records()
+            record = await entity.record()
+            if header is not None and (answer := await self._look_up(entity, record, header, term[1], normal)):
+                return self._context.codec.decode(answer) if isinstance(answer, bytes) else answer
+        except Exception as error:  # The store may be the user's. An earlier attempt may have taken effect.
+            return Stop(unavailable(str(error)).reason) if header is None else Refused((RETRY, str(error)))
+        own = header or CallHeader(self._context.rng.randbytes(wire.ID_BYTES))
+        request_id = own.id.hex() if term is None or term[1] is None else term[1]
+        run = Run(entity, own.id, own.is_first, request_id, own.is_external, self._context.now() + own.pinned_s)
+        return await self._run(run, method, request, from_, header, normal)
+
+    async def acknowledge(self, entity: EntityProcess, term: Any) -> Refused | None:
+        """Answer a call that carries only acknowledgements."""
+        if (header := wire.read_header(term)) is None:
             return Refused("this is no atomic call")
         try:
-            if not self._layout.has_records:
-                await self._layout.require_records()
-            record = await entity.record()
-            if terms is not None and terms.ticket:
-                await self._pin(entity, record, terms)
-        except BarrelError as error:
-            is_passing = terms is not None and isinstance(error, (StateUnavailable, StaleEpoch))
-            return error if isinstance(error, Refused) else Refused((AGAIN, str(error)) if is_passing else str(error))
-        now, kept, given = self._context.now(), None, term and term[1]
-        if terms is None:
-            terms = Terms(self._context.rng.randbytes(ID_BYTES), b"", False, True, 0, [])
-        elif (stored := record.replies.get(terms.id)) is not None:
-            if stored.arguments != terms.arguments:
-                return Refused(f"{entity.activity} has had the request_id {given!r:.200} with other arguments")
-            return self._context.codec.decode(stored.value)
-        else:
-            entity.pins = entity.pins or {}
-            if (
-                kept := replies.with_room(record.replies, terms, entity.pins, now, self._context.calendar.wall_ms())
-            ) is None:
-                return Refused((AGAIN, "it is overloaded: too many of its calls may still be repeated"))
-        return await self._run(
-            entity, Running(entity, terms, given, now + terms.pinned_s), method, request, from_, kept
-        )
+            replies = self._replies(entity, await entity.record())
+            is_burden = replies.is_burden() or not entity.lease.is_stored
+            replies.acknowledge(header.acknowledged)
+            if is_burden:
+                await entity.write(lambda record: self._replies(entity, record).store_in(record))
+        except Exception as error:  # The store may be the user's.
+            return Refused((RETRY, str(error)))
+        return None
 
-    async def _pin(self, entity: EntityProcess, record: Record, terms: Terms) -> None:
-        """A further caller of an id may lose its answer too, so the stored reply has to wait for that caller."""
-        stored, context = record.replies.get(terms.id), self._context
-        if stored is not None and stored.arguments == terms.arguments and terms.ticket not in stored.callers:
-            entity.pins = entity.pins or {}
-            kept = replies.with_caller(record.replies, terms, entity.pins, context.now(), context.calendar.wall_ms())
-            await entity.write(partial(_apply, [], kept))
+    async def _look_up(
+        self, entity: EntityProcess, record: Record, header: CallHeader, given: Any, normal: bytes | None
+    ) -> bytes | Refused | None:
+        """The stored reply to a call, or why it can't run. None if it may run."""
+        replies = self._replies(entity, record)
+        replies.acknowledge(header.acknowledged)
+        if (stored := record.replies.get(header.id)) is None:
+            if self._fenced.pop(header.ticket, False):  # A retry proves that its caller still has its claim.
+                return Refused((RETRY, "its caller may have been replaced"))
+            return None if replies.has_room(header) else Refused((RETRY, wire.FULL))
+        if {header.arguments, normal}.isdisjoint((stored.arguments, *stored.callers)):
+            return Refused(wire.ID_REUSED.format(entity.activity, f"{given!r:.200}"))
+        if not replies.is_pinned_for(header):  # A further caller of an id may lose its answer too.
+            await entity.write(partial(self._with_reply, entity, header, stored))
+        return stored.value
+
+    def _replies(self, entity: EntityProcess, record: Record) -> Replies:
+        if entity.replies is None or entity.replies.stored is not record.replies:
+            entity.replies = Replies(self._context, record.replies)
+        return entity.replies
+
+    def _with_reply(self, entity: EntityProcess, header: CallHeader, reply: StoredReply, record: Record) -> Record:
+        replies = self._replies(entity, record)
+        replies.pin(header, reply)
+        return replies.store_in(record)
 
     async def _run(
-        self, entity: EntityProcess, call: Running, method: Method, request: Any, from_: Any, kept: Replies | None
+        self, run: Run, method: Method, request: Any, from_: Any, header: CallHeader | None, normal: bytes | None
     ) -> Any:
+        entity, store = run.entity, partial(self._store, run, method, request, header, normal)
         before = self._memory_of(entity.server) if method.name in self._has_refused else None
-        entity.atomic, mark = call, running.set(call)
+        entity.atomic = run
         try:
-            try:
-                result = await entity.run_method(request, from_)
-            finally:
-                entity.atomic, call.is_open = None, False
-                running.reset(mark)
+            result = await run.perform(entity.run_method(request, from_))
             value = result.reply if isinstance(result, Stop) else result.value if isinstance(result, Reply) else result
-            if isinstance(result, Refused) and call.ended is None:
+            if isinstance(result, Stop) and value is NOREPLY:
+                if result.__traceback__ is not None:  # It was raised, and only returning commits.
+                    entity.start_again()
+                    return result
+                value = wire.STOPPED, result.reason if is_term(result.reason) else repr(result.reason)
+            if not isinstance(value, Refused):
+                entity.atomic = None
+                await store(value, run.changes)
+                run.is_stored = True
+                return result
+            if run.has_called:  # Other tasks still can't save meanwhile, as they would save what the method has left.
+                await store(with_class(value, is_term), [])
+            elif header is not None and header.pinned_s >= wire.HOLD_S and not header.is_first:
+                self._fenced[header.ticket] = True
+                if len(self._fenced) > MAX_FENCED:
+                    del self._fenced[next(iter(self._fenced))]
+            if result is value and run.ended is None:
                 if entity.has_wrong_arguments(request, from_):
                     return result
                 self._has_refused.add(method.name)
                 if before is not None and before == self._memory_of(entity.server):
                     return result
-            if isinstance(value, Refused) or (isinstance(result, Stop) and value is NOREPLY):
-                entity.start_again()
-                return result if isinstance(result, Stop) else Stop(SHUTDOWN, value)
-            await self._store(entity, call, method, request, value, kept)
+            entity.start_again()
+            return result if isinstance(result, Stop) else Stop(SHUTDOWN, value)
         except BaseException as end:
             entity.discard()
+            if not run.is_external:
+                self._calls.release(run, max(run.pinned_until - self._context.now(), 1))
             if isinstance(end, Stop) and entity.is_over:  # It was replaced, so its caller should ask the successor.
                 raise Stop(SHUTDOWN) from None
             raise
         finally:
-            if call.ended is not None:
-                call.ended.set()
-        return result
+            entity.atomic = None
+            if run.ended is not None:
+                run.ended.set()
 
     async def _store(
-        self, entity: EntityProcess, call: Running, method: Method, request: Any, value: Any, kept: Replies | None
+        self, run: Run, method: Method, request: Any, header: Any, normal: Any, value: Any, changes: list[Change]
     ) -> None:
-        terms = call.terms
+        entity = run.entity
         try:
-            if kept is not None:
-                kept[terms.id] = replies.new_reply(
-                    terms, self._context.codec.encode(value), self._context.calendar.wall_ms()
-                )
-                assert entity.pins is not None
-                entity.pins[terms.id] = call.pinned_until
-            if call.changes or kept is not None:
-                await entity.write(partial(_apply, call.changes, kept))
+            if header is not None:
+                digests = () if normal in (None, header.arguments) else (normal,)
+                reply = StoredReply(self._context.codec.encode(value), header.arguments, run.is_external, 0, 0, digests)
+                changes.append(partial(self._with_reply, entity, header, reply))
+            if changes:
+                await entity.write(partial(_apply, changes))
         except StaleEpoch:
             raise Stop(SHUTDOWN) from None
-        except Exception as error:  # the store may be the user's
-            fault = error.in_content() if isinstance(error, EncodeError) else error
+        except Exception as error:  # The store may be the user's. A ValueError says that the record is at fault.
+            fault = error if isinstance(error, (ValueError, StateUnavailable)) else unavailable(repr(error))
+            fault = fault.in_content() if isinstance(fault, EncodeError) else fault
             raise entity.crash("handle_call", method.function, request, fault) from None
-        call.is_stored = True
-        for address, ticket in call.nested:
-            self._acknowledge(address, [ticket])
+        self._calls.release(run)
 
     def _memory_of(self, server: GenServer) -> bytes | None:
         """Bytes that change with the attributes of a server. None if some of them can't be compared."""
-        if any(vars(base).get("__slots__") for base in type(server).__mro__):
-            return None
-        try:
-            return self._context.codec.encode([item for item in vars(server).items() if item[0] not in _OURS])
-        except EncodeError:
-            return None
+        attributes = [item for item in vars(server).items() if item[0] not in _OURS]
+        has_slots = any(vars(base).get("__slots__") for base in type(server).__mro__)
+        if not has_slots:
+            with suppress(EncodeError):
+                return self._context.codec.encode(attributes)
+        if not self._has_warned:
+            self._has_warned = True
+            names = ["__slots__"] if has_slots else [f"self.{name}" for name, value in attributes if not is_term(value)]
+            text = (
+                "each refusal of an atomic method restarts its %s, which is slow, because %s can't be checked for "
+                "changes. Keep such objects in the class or the module, or return a value instead of refusing"
+            )
+            log.warning(text, server._title, ", ".join(names) or "its large state")
+        return None
 
 
-def _apply(changes: list[Change], kept: Replies | None, record: Record) -> Record:
+def _apply(changes: list[Change], record: Record) -> Record:
     for change in changes:
         record = change(record)
-    return record if kept is None else Record(record.state, record.key, record.reminders, kept)
+    return record

@@ -1,101 +1,117 @@
-"""The form of an atomic call, and what its method has done so far.
-
-The request is ``{'$atomic', {Terms, Given}, Request}``. ``Terms`` is that class in MessagePack, and ``Given`` is the id
-as the program has given it, or None.
-"""
+"""One run of an atomic method or of ``handle_reminder``. Either may run again, and then repeats its own calls."""
 
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Awaitable
 from contextvars import ContextVar
-from typing import Annotated, Any, Final, Protocol
+from typing import Any, Final, Protocol
 
-from msgspec import DecodeError, Meta, Struct, field, msgpack
+from msgspec import Struct
 
+from barrel_p2p.entities.atomic.replies import Replies
+from barrel_p2p.entities.atomic.wire import digest
 from barrel_p2p.entities.keys import Key
+from barrel_p2p.entities.record.lease import StateLease
 from barrel_p2p.entities.record.record import Change, Record
+from barrel_p2p.errors import NotInProcess
+from barrel_p2p.process.current import current
+from barrel_p2p.process.gen_server import GenServer
 from barrel_p2p.process.process import Process
-from barrel_p2p.term.types import Atom
+from barrel_p2p.process.results import Stop
 
-ATOMIC: Final = Atom("$atomic")
-AGAIN: Final = Atom("$again")  # The refusal ``{AGAIN, Text}``: the method has not run, and the caller should repeat.
-NOT_ATOMIC: Final = Atom("$not_atomic")  # The refusal of a host whose version of the method is not atomic.
-ID_BYTES: Final = 16
-LONGEST_S: Final = 1 << 40
+KEY_PREFIX: Final = "bp2p-"
 
 
-class Terms(Struct, array_like=True, gc=False):
-    """What a caller says about its call.
+def idempotency_key(*parts: Any) -> str:
+    """Return an id for one step of the running atomic method or ``handle_reminder``.
 
-    Attributes:
-        id: The same in each repetition.
-        arguments: A digest of the request, if the id was given.
-        is_outside: The id may be used again after this caller has ended.
-        is_first: No other copy of this call can be under way.
-        pinned_s: The call may be repeated for so long.
-        done: The tickets of earlier calls to the key that their callers won't repeat.
-        ticket: It tells the callers of an id from outside apart. Any other id is its own ticket.
+    >>> await Account.ref(payer, request_id=idempotency_key("debit")).add(-amount)
+
+    The id is the same in each retry, and differs for any other call, reminder, key, kind or parts. It has 37 ASCII
+    characters. You can store it, or pass it to another system.
+
+    Args:
+        parts: values that can be sent. They tell the steps of one run apart.
+
+    Raises:
+        NotInProcess: no atomic method or ``handle_reminder`` of an entity is running.
     """
-
-    id: Annotated[bytes, Meta(min_length=ID_BYTES, max_length=ID_BYTES)]
-    arguments: Annotated[bytes, Meta(max_length=ID_BYTES)]
-    is_outside: bool
-    is_first: bool
-    pinned_s: Annotated[int, Meta(gt=0, le=LONGEST_S)]
-    done: list[bytes]
-    ticket: Annotated[bytes, Meta(max_length=ID_BYTES)] = b""
+    if (run := current_run()) is None:
+        raise NotInProcess("idempotency_key works only within a @method(atomic=True) or an entity's handle_reminder")
+    return KEY_PREFIX + digest((run.scope(), parts)).hex()
 
 
-encode_terms: Final = msgpack.Encoder().encode
-_decode_terms: Final = msgpack.Decoder(Terms).decode
-
-
-def is_atomic(request: Any) -> bool:
-    return type(request) is tuple and len(request) == 3 and type(request[0]) is Atom and request[0] == ATOMIC
-
-
-def read_terms(term: Any) -> Terms | None:
-    try:
-        return _decode_terms(term[0]) if type(term) is tuple and len(term) == 2 else None
-    except (DecodeError, TypeError, ValueError):
-        return None
-
-
-class RunningEntity(Protocol):
-    """What the calls of an atomic method need of its entity."""
+class EntityProcess(Protocol):
+    """What atomic methods and reminders need of the process of an entity. ``EntityLoop`` describes the members."""
 
     process: Process
     key: Key
+    server: GenServer
+    activity: Any  # It names the entity in messages.
+    lease: StateLease
+    is_starting: bool
+    is_over: bool
+    postponed: dict[str, tuple[float, bytes]]
+    atomic: Run | None
+    replies: Replies | None
 
     @property
     def kind(self) -> str: ...
     async def record(self, *, max_age_s: float = ...) -> Record: ...
+    def change(self, change: Change) -> Awaitable[None]: ...
+    async def write(self, change: Change) -> None: ...
+    def discard(self) -> None: ...
+    def start_again(self) -> None: ...
+    def run_method(self, request: Any, from_: Any) -> Awaitable[Any]: ...
+    def has_wrong_arguments(self, request: Any, from_: Any) -> bool: ...
+    def crash(self, callback: str, function: Any, about: Any, raised: BaseException) -> Stop: ...
+    async def _callback(self, callback: str, *arguments: Any) -> Any: ...
 
 
-class Running(Struct):
-    """An atomic method that runs.
+class Run(Struct):
+    """What a run has done so far.
 
     Attributes:
-        pinned_until: Its caller may repeat it until this time.
-        changes: What it has staged.
-        nested: The entities and tickets of the calls that it has made with ids derived from its own.
+        id: It identifies the call or the reminder within its entity.
+        is_first: No other process can have begun the same work.
+        request_id: ``Entity.request_id``. A reminder has none.
+        is_external: The work may be retried even after ``pinned_until``.
+        changes: What an atomic method has staged.
+        has_called: It has made an atomic call, whatever the outcome.
+        answered: The calls to acknowledge, each with its entity, its ticket and the seconds that it may be retried.
         ended: Tasks outside the method wait for it with their changes. It exists only if there are any.
     """
 
-    entity: RunningEntity
-    terms: Terms
-    given: Any
-    pinned_until: float
-    changes: list[Change] = field(default_factory=list)
-    nested: list[tuple[Any, bytes]] = field(default_factory=list)
+    entity: EntityProcess
+    id: Any
+    is_first: bool
+    request_id: Any = None
+    is_external: bool = True
+    pinned_until: float = 0.0
+    changes: list[Change] = []
+    has_called: bool = False
+    answered: list[tuple[Any, bytes, float]] = []
     ended: asyncio.Event | None = None
-    is_open: bool = True  # The method has not returned yet.
+    is_open: bool = True  # The handler has not returned yet.
     is_stored: bool = False
 
-    @property
-    def request_id(self) -> Any:
-        return self.terms.id.hex() if self.given is None else self.given
+    def scope(self) -> tuple[str, bytes, Any]:
+        return self.entity.kind, self.entity.key.row(), self.id
+
+    async def perform(self, handler: Awaitable[Any]) -> Any:
+        token = running.set(self)
+        try:
+            return await handler
+        finally:
+            self.is_open = False
+            running.reset(token)
 
 
-#: The tasks that a method starts inherit it.
-running: Final[ContextVar[Running | None]] = ContextVar("barrel_p2p_atomic_call", default=None)
+#: The tasks and processes that a handler starts inherit it.
+running: Final[ContextVar[Run | None]] = ContextVar("barrel_p2p_run", default=None)
+
+
+def current_run() -> Run | None:
+    run = running.get()
+    return run if run is not None and run.is_open and run.entity.process is current.get() else None

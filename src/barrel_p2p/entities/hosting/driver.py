@@ -105,8 +105,8 @@ class HostDriver(Driver):
         self._entity_ended = asyncio.Event()
         self.states = states
         self.table_reminders = TableReminders(context, reminders, states, machine.views.owner, self.edit)
-        self.reminders = OwnReminders(context, states.layout, self.table_reminders, self.health)
-        self.atomic = AtomicMethods(context, states.layout, router.atomic.acknowledge)
+        self.reminders = OwnReminders(context, states.layout, self.table_reminders, self.health, router.atomic)
+        self.atomic = AtomicMethods(context, states.layout, router.atomic)
         self.alarms = Alarms(context, states, machine.views, self.edit)
         states.due_changed = self.alarms.written
         self.alarms.removed = self.health.reminder_done

@@ -24,7 +24,9 @@ from msgspec import Struct
 
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.entities.atomic.host import AtomicMethods, atomic_method, stage
-from barrel_p2p.entities.atomic.running import AGAIN, Running, is_atomic
+from barrel_p2p.entities.atomic.replies import Replies
+from barrel_p2p.entities.atomic.running import Run
+from barrel_p2p.entities.atomic.wire import ACK, RETRY, is_atomic
 from barrel_p2p.entities.hosting import events
 from barrel_p2p.entities.hosting.admission import Admission
 from barrel_p2p.entities.hosting.deadlines import SHED, Backlog, is_awaited, is_timed
@@ -106,7 +108,7 @@ class EntityLoop(ServerLoop):
         left_timers: The same for timers.
         postponed: These reminders of ``init`` wait for a due one of their name, each with its seconds and payload.
         atomic: The atomic method that runs.
-        pins: Until when the callers of atomic methods may repeat their calls.
+        replies: The index of the replies to atomic calls.
     """
 
     __slots__ = (
@@ -128,8 +130,8 @@ class EntityLoop(ServerLoop):
         "key",
         "lease",
         "left_timers",
-        "pins",
         "postponed",
+        "replies",
         "timers",
         "unread",
         "watch",
@@ -144,8 +146,8 @@ class EntityLoop(ServerLoop):
         self._backlog: Backlog | None = None
         self._taken: dict[bytes, str | None] = {}  # These calls may be open. A deferred one has its name here.
         self.postponed: dict[str, tuple[float, bytes]] = {}
-        self.atomic: Running | None = None
-        self.pins: dict[bytes, float] | None = None
+        self.atomic: Run | None = None
+        self.replies: Replies | None = None
         self._has_atomic_methods = has_atomic_methods(type(server))
         self._is_discarded = self._starts_again = False
         self._quiet = -1  # So many idle checks in a row have found nothing to do.
@@ -185,7 +187,7 @@ class EntityLoop(ServerLoop):
             self._host.health.turned_away(self, self.key, _unwrapped(message[2]), "shed")
             why = f"the mailbox of {self.activity} is full, and the entity doesn't keep up"
             text = f"the request was not handled, because {why}: try again later"
-            refusal = Refused((AGAIN, why) if is_repeated else text)
+            refusal = Refused((RETRY, why) if is_repeated else text)
             with suppress(BarrelError):  # the channel closes, which the caller learns
                 process.runtime.send_here(None, reply_address(*message[1]), (message[1][1], refusal))
         else:
@@ -393,6 +395,9 @@ class EntityLoop(ServerLoop):
             self._taken[ref] = None
         if ref is not None and is_reminder(request):
             result = await self._host.reminders.handle(self, request)
+        elif terms is not None and type(request) is Atom and request == ACK:
+            self.timeout = self.last_timeout  # The server doesn't see this message.
+            result = await self._host.atomic.acknowledge(self, terms)
         else:
             health.begin(self, self.activity, callback, request)
             try:

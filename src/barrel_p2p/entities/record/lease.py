@@ -36,6 +36,7 @@ class StateLease:
 
     Attributes:
         needs_state: The ``init`` of the server takes the state, or the server has atomic methods.
+        inherited: The reminders that the claim has found. An earlier process may have begun to run them.
         is_stored: The last write has succeeded.
     """
 
@@ -55,6 +56,7 @@ class StateLease:
         "_turn",
         "_valid_until",
         "_waits",
+        "inherited",
         "is_stored",
         "needs_state",
     )
@@ -75,6 +77,7 @@ class StateLease:
         self._trust_s = context.options.lease_ms / 2000
         self._claim: Claim | None = None
         self._record = records.EMPTY  # as the claim has found it, with all changes that have begun
+        self.inherited = self._record.reminders
         self.is_stored = True
         self._valid_until = -inf
         self._turn: asyncio.Lock | None = None  # It exists only while it has takers.
@@ -225,6 +228,7 @@ class StateLease:
         asked = self._context.now()
         claim, data = await self._states.store.take(self._states.kind, self._row)
         self._record, self._claim = records.decode(data), claim
+        self.inherited = self._record.reminders
         if not self._record.is_bare:
             self._states.layout.note_records()
             self._states.due_changed(self._row, self._record.due_ms())  # A write that has failed may have changed it.

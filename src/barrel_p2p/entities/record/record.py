@@ -41,15 +41,17 @@ class Reply(Struct, frozen=True, array_like=True, gc=False):
 
     Attributes:
         arguments: A digest of the request, if the program has chosen the id.
-        is_outside: Others may use the id again, after its caller has ended.
-        pinned_s: Its caller may repeat the call for so long. 0: no longer.
+        is_external: Others may use the id again, after its caller has ended.
+        pinned_s: Its caller may retry the call for so long. 0: no longer.
         until_ms: After this time nobody needs it.
-        callers: The tickets of those who may repeat an id from outside. Any other id is the ticket of its one caller.
+        callers: The tickets of those who may retry an external id. Any other id is the ticket of its one caller.
+            An entry of 8 bytes is the digest of the request without its defaults. To a host of 0.3.0, it is a ticket
+            that nobody acknowledges.
     """
 
     value: bytes
     arguments: bytes
-    is_outside: bool
+    is_external: bool
     pinned_s: int
     until_ms: int
     callers: tuple[bytes, ...] = ()
@@ -99,7 +101,8 @@ class Record(Struct, frozen=True, array_like=True, gc=False):
         return replace(self, reminders={name: change(reminder) for name, reminder in self.reminders.items()})
 
     def without_old_replies(self, wall_ms: int) -> Record:
-        return replace(self, replies={id_: reply for id_, reply in self.replies.items() if reply.until_ms > wall_ms})
+        kept = {id_: reply for id_, reply in self.replies.items() if reply.until_ms > wall_ms}
+        return self if len(kept) == len(self.replies) else replace(self, replies=kept)
 
 
 Change = Callable[[Record], Record]

@@ -14,7 +14,8 @@ from typing import Any, Final, Protocol
 from barrel_p2p.cluster.reminders.copy import MAX_PAYLOAD
 from barrel_p2p.cluster.reminders.timetable import advice_for
 from barrel_p2p.distribution.context import ServiceContext
-from barrel_p2p.entities.atomic.interface import EntityProcess
+from barrel_p2p.entities.atomic.caller import AtomicCalls
+from barrel_p2p.entities.atomic.running import EntityProcess, Run
 from barrel_p2p.entities.keys import Key
 from barrel_p2p.entities.record.layout import Layout
 from barrel_p2p.entities.record.record import Record, Reminder
@@ -52,11 +53,14 @@ class Health(Protocol):
 class OwnReminders:
     """The reminders of the entities of one kind, on one host."""
 
-    def __init__(self, context: ServiceContext, layout: Layout, table: TableReminders, health: Health) -> None:
+    def __init__(
+        self, context: ServiceContext, layout: Layout, table: TableReminders, health: Health, calls: AtomicCalls
+    ) -> None:
         self._context = context
         self._layout = layout
         self._table = table
         self._health = health
+        self._calls = calls
 
     async def set(self, entity: EntityProcess, name: Any, seconds: Any, payload: Any) -> None:
         server = entity.server
@@ -123,13 +127,19 @@ class OwnReminders:
             if not entity.lease.is_stored:  # the store would go on finding the reminder
                 await entity.write(lambda record: record)
             return None
-        result = await self._run(entity, name, reminder)
+        if reminder.at_ms == self._context.calendar.wall_ms():
+            await self._context.sleep(0.001)  # The next reminder of this name needs another time, which is in its id.
+        run = Run(entity, (name, reminder.at_ms, reminder.payload), entity.lease.inherited.get(name) != reminder)
+        result = await run.perform(self._run(entity, name, reminder))
+        if isinstance(result, Refused):
+            return result
 
         def is_left(record: Record) -> bool:
             return record.reminders.get(name) is reminder
 
-        if not isinstance(result, Refused) and is_left(await entity.record()):
+        if is_left(await entity.record()) or (run.answered and not entity.lease.is_stored):
             await entity.write(lambda record: record.without_reminder(name) if is_left(record) else record)
+        self._calls.release(run)
         return result
 
     async def _run(self, entity: EntityProcess, name: str, reminder: Reminder) -> Any:

@@ -1,0 +1,68 @@
+"""When two requests with one id count as equal: if they differ only in arguments and fields that have their default."""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Mapping
+from contextlib import suppress
+from functools import lru_cache
+from typing import Any
+
+from msgspec import Struct
+
+from barrel_p2p.entities.atomic.wire import DIGEST_BYTES, digest
+from barrel_p2p.errors import ConfigError
+from barrel_p2p.process.methods import KEYWORDS, Method
+from barrel_p2p.process.reasons import is_signal
+from barrel_p2p.term import classes, models, plain_classes
+from barrel_p2p.term.keys import canonical
+
+
+def normal_digest(method: Method, request: Any) -> bytes | None:
+    """The digest of a request without its defaults. If it has none, that is the digest which its caller has sent."""
+    request, keywords = request[1:] if is_signal(request, KEYWORDS, 3) else (request, {})
+    signature = method.parameters.signature
+    try:
+        bound = signature.bind(*(request if type(request) is tuple else (request,)), **keywords)
+        defaults = {name: each.default for name, each in signature.parameters.items() if each.default is not each.empty}
+        bound.arguments = _without(defaults, bound.arguments)
+        return digest(method.request(bound.args[1:], bound.kwargs))[:DIGEST_BYTES]
+    except (TypeError, ValueError, RecursionError):  # Only the very same request is equal to this one.
+        return None
+
+
+def _without(defaults: Mapping[str, Any], fields: Mapping[Any, Any]) -> Any:
+    kept = {name: _normal(value) for name, value in fields.items()}
+    for name in defaults.keys() & kept.keys():
+        with suppress(ValueError):  # The default can't be sent.
+            if canonical(kept[name]) == canonical(_normal(defaults[name])):
+                del kept[name]
+    return kept
+
+
+def _normal(value: Any) -> Any:
+    kind: Any = type(value)
+    if kind in (list, tuple):
+        return kind(map(_normal, value))
+    if kind is dict:
+        return _without({}, value)
+    if (defaults := _defaults(kind)) is not None:
+        with suppress(ConfigError):  # The codec has a form of its own for this class.
+            struct = (classes.written.get(kind) or classes.of_plain_data(kind)[0])(value)
+            struct.pop(models.FIELDS_SET, None)
+            return _without(defaults, struct)
+    return value
+
+
+@lru_cache(maxsize=1024)
+def _defaults(kind: Any) -> dict[str, Any] | None:
+    """The defaults of a class with fields. A factory counts only if it is a class, as a function may have effects."""
+    if models.is_model(kind):
+        fields = [(name, each.default, each.default_factory) for name, each in kind.model_fields.items()]
+    elif issubclass(kind, Struct):
+        fields = [(name, each, getattr(each, "factory", None)) for name, each in plain_classes.defaults(kind).items()]
+    elif dataclasses.is_dataclass(kind):
+        fields = [(each.name, each.default, each.default_factory) for each in dataclasses.fields(kind)]
+    else:
+        return None
+    return {name: factory() if isinstance(factory, type) else default for name, default, factory in fields}

@@ -1,0 +1,70 @@
+"""The form of an atomic call, and of the answers that only its handle sees.
+
+The request is ``{'$atomic', {Header, Given}, Request}``. ``Header`` is a ``CallHeader`` in MessagePack, and ``Given``
+is the id as the program has given it, or None. The texts here are part of the protocol.
+"""
+
+from __future__ import annotations
+
+from hashlib import blake2b
+from typing import Annotated, Any, Final
+
+from msgspec import DecodeError, Meta, Struct, msgpack
+
+from barrel_p2p.term.keys import canonical
+from barrel_p2p.term.types import Atom
+
+ATOMIC: Final = Atom("$atomic")
+ACK: Final = Atom("$ack")  # This request only carries ``acknowledged``. A host of 0.3.0 answers ``NOT_ATOMIC``.
+RETRY: Final = Atom("$again")  # The refusal ``{RETRY, Text}``: the method has not run, and the caller should retry.
+NOT_ATOMIC: Final = Atom("$not_atomic")  # The refusal of a host whose version of the method is not atomic.
+STOPPED: Final = Atom("$stopped")  # ``{STOPPED, Reason}`` is stored for a method that has stopped without a reply.
+FULL: Final = "it is overloaded: too many of its calls may still be repeated"
+ID_REUSED: Final = "{} has had the request_id {} with other arguments"
+
+ID_BYTES: Final = 16
+DIGEST_BYTES: Final = 8  # of the arguments
+HOLD_S: Final = 86_400  # A reply that is pinned for this long is *held* for an entity that may run again.
+MAX_PINNED_S: Final = 1 << 40
+
+
+class CallHeader(Struct, array_like=True, gc=False):
+    """What a caller says about its call.
+
+    Attributes:
+        id: The same in each retry.
+        arguments: A digest of the request, if the id was given.
+        is_external: The id may be used again after this caller has ended.
+        is_first: No other copy of this call can be under way.
+        pinned_s: How long the call may be retried.
+        acknowledged: The tickets of earlier calls to the key that their callers won't retry.
+        ticket: It tells the callers of an external id apart. Any other id is its own ticket.
+    """
+
+    id: Annotated[bytes, Meta(min_length=ID_BYTES, max_length=ID_BYTES)]
+    arguments: Annotated[bytes, Meta(max_length=ID_BYTES)] = b""
+    is_external: bool = False
+    is_first: bool = True
+    pinned_s: Annotated[int, Meta(gt=0, le=MAX_PINNED_S)] = 1
+    acknowledged: list[bytes] = []
+    ticket: Annotated[bytes, Meta(max_length=ID_BYTES)] = b""
+
+
+encode_header: Final = msgpack.Encoder().encode
+_decode_header: Final = msgpack.Decoder(CallHeader).decode
+
+
+def is_atomic(request: Any) -> bool:
+    return type(request) is tuple and len(request) == 3 and type(request[0]) is Atom and request[0] == ATOMIC
+
+
+def read_header(term: Any) -> CallHeader | None:
+    try:
+        return _decode_header(term[0]) if type(term) is tuple and len(term) == 2 else None
+    except (DecodeError, TypeError, ValueError):
+        return None
+
+
+def digest(term: Any) -> bytes:
+    """Records and other systems store these digests, so they must be the same in every release."""
+    return blake2b(canonical(term), digest_size=ID_BYTES).digest()

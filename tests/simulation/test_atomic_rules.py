@@ -1,0 +1,312 @@
+"""The five rules of ``docs/reference/atomic.md``."""
+
+import asyncio
+from dataclasses import field, make_dataclass
+
+import msgspec
+import pydantic
+import pytest
+
+from barrel_p2p import (
+    CallError,
+    CallTimeout,
+    Entity,
+    NotInProcess,
+    Overloaded,
+    Refused,
+    StateUnavailable,
+    Stop,
+    idempotency_key,
+    method,
+    sendable,
+)
+from barrel_p2p.entities.atomic import caller, replies
+from barrel_p2p.entities.atomic.arguments import normal_digest
+from barrel_p2p.entities.atomic.wire import CallHeader, digest
+from barrel_p2p.entities.keys import Key
+from barrel_p2p.entities.record.record import EMPTY, Reply, decode
+from barrel_p2p.process.methods import methods_of
+from harness.costs import work_of
+from harness.stories import story
+
+
+class SoldOut(Refused):
+    pass
+
+
+class Stock(Entity):
+    kind = "stock"
+
+    async def init(self, key, state=None):
+        self.count = state or 0
+
+    @method(atomic=True)
+    async def add(self, amount, note="", *, padding=0):
+        if self.count + amount < 0:
+            raise SoldOut("sold out")
+        self.count += amount
+        await self.save(self.count)
+        return bytes(padding) or self.count
+
+
+class Job(Entity):
+    """Each test gives it a ``work``, which runs as an atomic method or as a reminder."""
+
+    kind = "job"
+
+    async def init(self, key, state=None):
+        pass
+
+    @method(atomic=True)
+    async def now(self):
+        return await self.work()
+
+    @method(atomic=True)
+    async def later(self):
+        await self.remind_after("work", 0)
+
+    async def handle_reminder(self, name):
+        await self.work()
+
+
+async def shop(world, work=None, size=1):
+    job = type("Job", (Job,), {"work": work})
+    hosts = await world.cluster(size, lambda node: [node.entities.register(kind) for kind in (Stock, job)])
+    return hosts[0] if size == 1 else hosts
+
+
+def tea(request_id=None, timeout=5):
+    return Stock.ref("tea", request_id=request_id, timeout=timeout)
+
+
+async def pinned(host):
+    store = host.node.entities._service.hosts["stock"].states.store
+    record = decode(await host.run(store.read, "stock", Key("tea").row()))
+    return sum(reply.pinned_s > 0 for reply in record.replies.values())
+
+
+def logged(world, text):
+    return sum(text in str(line) for line in world.log)
+
+
+@pytest.mark.parametrize("how", ["now", "later"])
+@story
+async def test_a_key_is_the_same_in_a_second_run_and_differs_otherwise(world, how):
+    runs = []
+
+    async def work(self):
+        runs.append((idempotency_key(), idempotency_key("a", "b"), idempotency_key("ab")))
+        if len(runs) % 2:
+            raise Stop("shutdown") if how == "now" else Refused("not yet")
+
+    host = await shop(world, work)
+    for key, request_id in (1, "x"), (2, "x"), (1, "y"), (1, None), (1, None):
+        await host.run(getattr(Job.ref(key, request_id=request_id), how))
+        await asyncio.sleep(3)
+    assert runs[::2] == runs[1::2] and len({key for run in runs for key in run}) == 15
+    with pytest.raises(NotInProcess, match="only within"):
+        await host.run(idempotency_key)
+
+
+@story
+async def test_a_key_has_no_scope_and_a_derived_id_gets_one_warning(world):
+    async def work(self):
+        await tea((self.request_id, "old")).add(10)
+        await tea(idempotency_key()).add(1)
+        return idempotency_key()
+
+    host = await shop(world, work)
+    keys = [await host.run(Job.ref(key, request_id="same").now) for key in (1, 2)]
+    await asyncio.sleep(60)
+    assert [await host.run(tea(key).add, 1) for key in keys] == [11, 22]
+    assert logged(world, "use idempotency_key()") == 1
+
+
+@story
+async def test_a_retry_is_refused_only_if_its_arguments_differ(world):
+    host = await shop(world)
+    assert await host.run(tea("id").add, 1, "") == 1
+    await host.run(tea().add, 1)
+    await host.restart()
+    assert await host.run(tea("id").add, 1) == await host.run(tea("id").add, padding=0, amount=1) == 1
+    with pytest.raises(Refused) as raised:
+        await host.run(tea("id").add, 1, "a note")
+    assert raised.value.reason == "request_id_reused"
+    host.disk.full = True
+    with pytest.raises(StateUnavailable):
+        await host.run(tea("new").add, 1)
+    with pytest.raises(StateUnavailable):
+        await host.run(tea("id").add, 1)
+
+
+@pytest.mark.parametrize("library", ["dataclasses", "msgspec", "pydantic"])
+def test_a_new_field_counts_only_if_it_differs_from_its_default(library):
+    def digest_with(size, **values):
+        factory = {"dataclasses": field, "msgspec": msgspec.field, "pydantic": pydantic.Field}[library]
+        fields = [("amount", int, 0), ("unit", str, "kg"), ("tags", list, factory(default_factory=list))][:size]
+        if library == "pydantic":
+            kind = pydantic.create_model("Line", **{name: (hint, default) for name, hint, default in fields})
+        else:
+            kind = (msgspec.defstruct if library == "msgspec" else make_dataclass)("Line", fields)
+        line = sendable(f"Rules.Line.{library}")(kind)(**values)
+        return normal_digest(methods_of(Stock)["add"], ("add", {"lines": [line]}))
+
+    assert digest_with(1, amount=5) == digest_with(2, amount=5, unit="kg") == digest_with(3, amount=5)
+    assert len({digest_with(3, amount=5), digest_with(3, amount=6), digest_with(3, amount=5, tags=[1])}) == 3
+
+
+@pytest.mark.parametrize("make_id", [idempotency_key, lambda: None])
+@story
+async def test_a_refusal_after_a_nested_call_is_final_and_stores_nothing_else(world, make_id):
+    async def work(self):
+        await self.save("placed")
+        await tea(make_id()).add(-1)
+
+    host = await shop(world, work)
+    for count in 1, 2:
+        with pytest.raises(SoldOut):
+            await host.run(Job.ref(1, request_id="order").now)
+        assert await host.run(tea().add, 1) == count
+    assert await host.run(host.node.entities.state, Job, 1) is None
+
+
+@story
+async def test_a_reply_is_held_until_its_reminder_has_finished_and_blocks_no_other_caller(world, monkeypatch):
+    for limit in "MAX_EXTERNAL", "MAX_PINNED", "MAX_HELD":
+        monkeypatch.setattr(replies, limit, 2)
+    may_finish = False
+
+    async def work(self):
+        await tea(idempotency_key()).add(1)
+        if not may_finish:
+            raise Refused("not yet")
+
+    host = await shop(world, work)
+    for key in 1, 2, 3:
+        await host.run(Job.ref(key).later)
+    await asyncio.sleep(20)
+    host.jump_clock(23 * 3600)
+    await host.restart()
+    assert [await host.run(tea(number).add, 0) for number in range(5)] == [2] * 5
+    may_finish = True
+    await asyncio.sleep(90)
+    assert await pinned(host) == 0 and await host.run(tea().add, 0) == 3
+
+
+@story
+async def test_one_run_may_make_more_calls_with_its_own_ids_than_a_key_can_hold(world, monkeypatch):
+    monkeypatch.setattr(replies, "MAX_HELD", 2)
+
+    async def work(self):
+        return [await tea(f"line {number}").add(1) for number in range(4)]
+
+    assert await (await shop(world, work)).run(Job.ref(1).now) == [1, 2, 3, 4]
+
+
+@pytest.mark.parametrize("amount", [1, -1], ids=["answered", "refused"])
+@story
+async def test_a_late_call_of_a_replaced_process_has_no_effect(world, monkeypatch, amount):
+    monkeypatch.setattr(replies, "MAX_EXTERNAL", 1)
+    send, delayed = caller.gen_call, []
+
+    async def delay_first(kind, to, request, *rest):
+        if to.name[0] == "stock" and not delayed:
+            delayed.append((kind, to, request, *rest))
+            await asyncio.Future()
+        return await send(kind, to, request, *rest)
+
+    async def work(self):
+        await asyncio.gather(tea(idempotency_key()).add(amount), return_exceptions=True)
+
+    monkeypatch.setattr(caller, "gen_call", delay_first)
+    host = await shop(world, work)
+    await host.run(Job.ref(1).later)
+    await world.until(lambda: delayed)
+    await host.run(host.node.entities.restart, Job, 1)
+    await asyncio.sleep(5)
+    *_, count = [await host.run(tea(number).add, 10) for number in range(3)]
+    await asyncio.gather(host.run(send, *delayed[0]), return_exceptions=True)
+    assert await host.run(tea().add, 0) == count == 30 + max(amount, 0)
+
+
+@pytest.mark.parametrize("end", ["waits", "stops", "dies"])
+@story
+async def test_a_caller_acknowledges_without_a_further_call(world, end):
+    host = await shop(world)
+    client = await world.client(contact_nodes=[host.name])
+    await client.run(tea(timeout=60).add, 1, padding=600_000)
+    if end == "dies":
+        client.kill()
+        with pytest.raises(Overloaded, match="too many of its calls"):
+            await host.run(tea().add, 1)
+    else:
+        await (client.stop() if end == "stops" else asyncio.sleep(2))
+        assert await pinned(host) == 0
+
+
+@story
+async def test_a_paused_caller_sends_nothing_after_its_deadline(world):
+    runs = []
+
+    async def work(self):
+        runs.append(world.now)
+        raise Stop("shutdown")
+
+    host = await shop(world, work)
+    client = await world.client(contact_nodes=[host.name])
+    for delay in 0.01, 0.03, 0.1, 0.5, 2:
+        call, began = client.run(Job.ref(1).now), world.now
+        await asyncio.sleep(delay)
+        client.block(6)
+        with pytest.raises(CallTimeout):
+            await call
+        await asyncio.sleep(1)
+        assert all(at < began + 5 for at in runs)
+    assert runs
+
+
+@pytest.mark.parametrize("reason", ["normal", "shutdown"])
+@story
+async def test_returning_stop_without_a_reply_commits(world, reason):
+    runs = []
+
+    async def work(self):
+        runs.append(self.key)
+        await self.save("closed")
+        return Stop(reason)
+
+    host = await shop(world, work)
+    for _ in range(2):
+        with pytest.raises(CallError) as raised:
+            await host.run(Job.ref(1, request_id="close").now)
+        assert type(raised.value) is CallError and str(raised.value.reason) == reason
+    assert runs == [1] and await host.run(host.node.entities.state, Job, 1) == "closed"
+
+
+@story
+async def test_an_attribute_that_makes_refusals_slow_is_named_once(world, monkeypatch):
+    async def init(self, key, state=None):
+        self.count, self.lock = 0, asyncio.Lock()
+
+    monkeypatch.setattr(Stock, "init", init)
+    host = await shop(world)
+    for _ in range(4):
+        with pytest.raises(SoldOut):
+            await host.run(tea().add, -1)
+    assert logged(world, "because self.lock can") == 1
+
+
+@story
+async def test_the_work_for_a_call_does_not_grow_with_the_ids_of_its_key(world):
+    table, work = replies.Replies((await shop(world)).node._kernel, {}), []
+
+    def call():
+        header = CallHeader(digest(len(work)), is_external=True, ticket=digest(-len(work)))
+        assert table.has_room(header)
+        table.pin(header, Reply(b"reply", b"", True, 0, 0))
+        table.store_in(EMPTY)
+        table.acknowledge([header.ticket])
+
+    for _ in range(1000):
+        work.append(work_of(call).calls)
+    assert len(table.stored) == replies.MAX_EXTERNAL and min(work[-10:]) < 1.5 * min(work[:10])
