@@ -61,7 +61,7 @@ class Client:
     """
 
     def __init__(self, name: str | None = None, /, **options: Unpack[NodeOptions]) -> None:
-        self._new_node: Callable[[], Node] = lambda: AsyncClient(**options) if name is None else Node(name, **options)
+        self._name, self._options = name, options
         self._new_node()  # reports a wrong option now, and not in the first request
         # By OS process. A forked child keeps its parent's entry untouched, so that no finalizer of that node runs.
         # Changes of the dictionary are atomic. A lock could be held by another thread at the moment of a fork.
@@ -122,6 +122,9 @@ class Client:
         if (thread := self._threads.get(os.getpid())) is not None:
             thread.close()
 
+    def _new_node(self) -> Node:
+        return AsyncClient(**self._options) if self._name is None else Node(self._name, **self._options)
+
     def _running(self) -> _NodeThread:
         process = os.getpid()
         thread = self._threads.get(process)
@@ -151,6 +154,16 @@ class Client:
         finally:
             has_resumed = True
             future.cancel()  # if a signal handler has raised an exception
+
+
+class _AdapterClient(Client):
+    """The client of ``contrib``. Its node hosts no entities, so it leaves the slots with states to the hosts."""
+
+    def _new_node(self) -> Node:
+        node = super()._new_node()
+        if node._slot is not None:
+            node._slot.is_adapter = True
+        return node
 
 
 class _NodeThread(threading.Thread):

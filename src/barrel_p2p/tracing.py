@@ -77,13 +77,13 @@ def propagate(node: Node, on: bool = True) -> None:
         return partial(within, found) if found else None
 
     node.propagation.headers, node.propagation.within = headers, within
-    node.propagation.capture, node.propagation.spans = capture, _Spans(str(node.name))
+    node.propagation.capture, node.propagation.spans = capture, _Spans(node)
 
 
 class _Spans:
     """The spans of entities. Those of calls follow OpenTelemetry's semantic conventions for RPC servers."""
 
-    def __init__(self, node: str) -> None:
+    def __init__(self, node: Node) -> None:
         from opentelemetry import context, trace
 
         self._context, self._trace = context, trace
@@ -99,7 +99,7 @@ class _Spans:
         return self._start(f"save {kind}", self._trace.SpanKind.INTERNAL, kind, key, {})
 
     def _start(self, name: str, role: Any, kind: str, key: str, attributes: dict[str, str]) -> _Span:
-        ours = {"barrel_p2p.node": self._node, "barrel_p2p.entity.kind": kind, "barrel_p2p.entity.key": key}
+        ours = {"barrel_p2p.node": str(self._node.name), "barrel_p2p.entity.kind": kind, "barrel_p2p.entity.key": key}
         try:
             span = self._tracer.start_span(name, kind=role, attributes=attributes | ours)
         except Exception:  # A faulty sampler or processor must not end the entity.

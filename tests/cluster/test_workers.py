@@ -16,6 +16,7 @@ from itertools import count
 
 import pytest
 
+from harness.paths import ROOT
 from harness.waiting import block_until
 
 pytestmark = pytest.mark.timeout(240)
@@ -23,11 +24,10 @@ pytestmark = pytest.mark.timeout(240)
 SHOP = """
 import os
 
-from starlette.applications import Starlette
-from starlette.responses import JSONResponse
-from starlette.routing import Route
+from fastapi import FastAPI, Response
 
 from barrel_p2p import Entity, Node, method
+from barrel_p2p.metrics import CONTENT_TYPE, prometheus_text
 from barrel_p2p.node.config import load
 
 
@@ -44,14 +44,15 @@ class Cart(Entity):
         return {"items": self.items, "host": self.node.name, "pid": os.getpid()}
 
 
-async def add(request):
-    user, item = request.path_params.values()
-    return JSONResponse(await Cart.ref(user, node=node, timeout=40).add(item))
-
-
 node = Node("web-{slot}@127.0.0.1", **load())
-app = Starlette(routes=[Route("/{user:int}/{item:int}", add, methods=["POST"])], lifespan=node.lifespan(Cart))
+app = FastAPI(lifespan=node.lifespan(Cart))
+
+
+@app.post("/{user}/{item}")
+async def add(user: int, item: int):
+    return await Cart.ref(user, node=node, timeout=40).add(item)
 """
+METRICS = re.findall(r"### Several workers.*?```python(.*?)```", (ROOT / "docs/how-to/observe.md").read_text(), re.S)[0]
 USERS = range(24)
 
 
@@ -63,7 +64,7 @@ class Shop:
         self.server = None
         self.confirmed = defaultdict(list)
         self.items = count()
-        (directory / "shop.py").write_text(SHOP)
+        (directory / "shop.py").write_text(SHOP + METRICS)
 
     def start(self, slots, *words):
         environ = os.environ | {"BARREL_SLOTS": str(slots), "BARREL_COOKIE": "secret", "HOME": str(self.directory)}
@@ -128,12 +129,17 @@ def shop(tmp_path):
 
 
 @pytest.mark.long
-def test_each_user_has_one_cart_while_the_workers_of_uvicorn_die_reload_and_restart(shop):
+def test_each_user_has_one_cart_while_the_workers_of_uvicorn_die_reload_and_change_in_number(shop):
     # A new worker must start within the timeout. But uvicorn waits as long if its ping meets a dying worker.
-    words = ("uvicorn", "--port", "0", "--workers", "4", "--timeout-worker-healthcheck", "20", "--no-access-log")
-    shop.start(4, *words)
+    words = ("uvicorn", "--port", "0", "--timeout-worker-healthcheck", "20", "--no-access-log", "--workers")
+    shop.start(4, *words, "4")
     first = shop.shop_until(4)
     assert sorted(first) == [f"web-{slot}@127.0.0.1" for slot in range(4)]
+
+    for slot in range(8):
+        with urllib.request.urlopen(f"{shop.url}/metrics/{slot}", timeout=60) as page:
+            names = set(re.findall(r'{node="(.*?)"', page.read().decode()))
+        assert names == first.keys() & {f"web-{slot}@127.0.0.1"}
 
     os.kill(victim := first["web-0@127.0.0.1"], signal.SIGKILL)
     healed = shop.shop_until(4, gone=[victim])
@@ -143,9 +149,11 @@ def test_each_user_has_one_cart_while_the_workers_of_uvicorn_die_reload_and_rest
     reloaded = shop.shop_until(4, gone=healed.values())
     assert "web-4@127.0.0.1" in reloaded
 
-    shop.stop()
-    shop.start(4, *words)
-    assert shop.shop_until(4).keys() == reloaded.keys()
+    for workers in (1, 3, 2):
+        shop.stop()
+        print(shop.log())
+        shop.start(4, *words, str(workers))
+        shop.shop_until(workers)
 
 
 @pytest.mark.long

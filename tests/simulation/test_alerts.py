@@ -120,3 +120,17 @@ async def test_a_host_is_behind_after_a_partition_until_it_has_caught_up(world):
     await asyncio.sleep(60)
     assert await signs() == (0, False)
     assert len(away.disk.open["entities/note.db"].execute("SELECT id FROM states")) == 201
+
+
+@story
+async def test_one_block_of_eight_seconds_fires_the_alert_for_a_blocked_loop(world):
+    ((name, limit),) = re.findall(r"blocked loop \| `increase\((\w+)\[5m\]\)` \| above (\d+) s", PAGE)
+    (host,) = await world.cluster(1)
+
+    async def total():
+        await asyncio.sleep(150)
+        return float(re.findall(rf"{name}\S* (.*)", await host.run(prometheus_text, host.node))[0])
+
+    before = await total()
+    host.freeze(8)
+    assert before < int(limit) < await total() - before

@@ -65,7 +65,7 @@ class DataDir:
             os.close(handle)
             raise DirectoryInUse(
                 f"the data directory {self.path} is in use by another node (process {holder}): give each node its own "
-                "data_dir"
+                'data_dir. The workers of a web server need slots instead, as in Node("web-{slot}@127.0.0.1", slots=4)'
             ) from None
         except OSError as error:
             _log.warning("can't lock %s (%s): make sure that no other node uses it", self.path, error.strerror)

@@ -16,6 +16,7 @@ from barrel_p2p.distribution.channel import Channel, Urgency
 from barrel_p2p.distribution.connect.connections import PeerListener
 from barrel_p2p.distribution.remote.exports import Exports
 from barrel_p2p.metrics.telemetry import Telemetry
+from barrel_p2p.net.discovery.slots import Slot
 from barrel_p2p.options import Options
 from barrel_p2p.process.runtime import Runtime
 from barrel_p2p.support.clock import Calendar, Clock
@@ -120,6 +121,13 @@ class ServiceContext(Clock, Protocol):
 
     def is_connected(self, peer: Atom) -> bool:
         """Return whether ``send`` reaches a peer without a dial. Its channel may be about to close for idleness."""
+
+    def refusal(self, peer: Atom) -> str | None:
+        """Say why the last dial failed, if the peer has answered and an operator must fix something."""
+
+    @property
+    def slot(self) -> Slot | None:
+        """The slot of this node, if it is a worker."""
 
     @property
     def channels(self) -> Mapping[Atom, Channel]:

@@ -93,6 +93,7 @@ class Kernel:
         self.rng: Final = rng
         self.wall_ms: Final = wall_ms
         self.calendar: Final = calendar
+        self.slot: Final = carrier.slot
         self.carrier: Final = carrier
         self.exports: Final = exports
         self.telemetry: Final = telemetry
@@ -212,6 +213,9 @@ class Kernel:
     @property
     def incompatible_peers(self) -> Collection[Atom]:
         return self.connections.incompatible
+
+    def refusal(self, peer: Atom) -> str | None:
+        return self.connections.away(peer) if self.connections.refused_by(peer) else None
 
     def is_connected(self, peer: Atom) -> bool:
         return self.connections.existing(peer) is not None

@@ -72,6 +72,7 @@ class EntitiesService(PeerListener, NodeService):
         self.name = context.name
         self._runtime = context.runtime
         self._registry = registry
+        self._overlay = overlay
         self._start = self._context.now()
         self.hosts: dict[str, HostDriver] = {}
         self._stores = stores
@@ -85,7 +86,7 @@ class EntitiesService(PeerListener, NodeService):
         self._joins = Timers(context)  # They delay what this node tells the registry.
         self._variables = copy_context()
         self._variables.run(current.set, None)
-        self._router = Router(context, self.owner, self.send)
+        self._router = Router(context, self.owner, self.send, self._why_not)
         registry.watch(self._services_changed)
         self.table = HostTable(
             context, overlay, membership, registry, changed=self._hosts_changed, lost=self._router.give_up_on
@@ -221,6 +222,12 @@ class EntitiesService(PeerListener, NodeService):
         await self._router.finish()  # casts of this node, and what the processes have left to their successors
         await self._router.atomic.finish()  # for the methods and reminders that have ended meanwhile
 
+    def awaited(self) -> str:
+        """Say for whom ``drain`` waits."""
+        busy = [f"{kind} {shown(keys, 200)}" for kind, host in self.hosts.items() if (keys := host.machine.running())]
+        others = {node for kind in self.hosts for node in self.table.living(kind)} - {self.name}
+        return ", ".join(busy or sorted(others)) or "no other host has come yet"
+
     async def stop(self) -> None:
         """The processes have ended."""
         await self._stop_probes()
@@ -246,6 +253,25 @@ class EntitiesService(PeerListener, NodeService):
             return None
         owner = owners_of(hosts)[part]
         return owner if owner != avoid else next_owner(hosts, part, owner)
+
+    def _why_not(self, kind: str, owner: Atom | None) -> str:
+        """Name the first cause for which an entity has not started."""
+        if not self._overlay.active and (refusal := self._overlay.refusal()):
+            return refusal
+        opinion = self.table.opinion(kind)
+        settings = self._settings(kind) if kind in self.hosts else next(iter(opinion.settings.values()), {})
+        living = len(opinion.living) + (kind in self._joining)
+        if isinstance(quorum := settings.get("quorum"), int) and living < quorum:
+            return (
+                f"{kind!r} has only {living} of the {quorum} hosts of its quorum: start more hosts. If its class has "
+                "an attribute `quorum` for another purpose, pass quorum=None to register"
+            )
+        if owner is not None:
+            return f"{owner} has not started it yet; its init may be slow, or it waits for a dead node or a quorum"
+        text = f"no living node hosts {kind!r}: call node.entities.register on one, or on as many as its quorum"
+        if not self._context.channels and not self._context.options.contact_nodes:
+            text += ". If you have, this node can't know, because it has joined no cluster: give it contact_nodes"
+        return text
 
     def _hosts_changed(self) -> None:
         self.table.refresh(list(self.hosts), self._apply)

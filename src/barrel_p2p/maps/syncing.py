@@ -96,7 +96,8 @@ class Syncing:
                 if not (self._overlay.active or torn_by in merged or self._has_ended(torn_by)):
                     missing = [torn_by]  # this node may be the one that is cut off
             elif not self.has_joined:
-                self._overlay.check_contacts()
+                if refusal := self._overlay.refusal():
+                    raise NotConnected(refusal)
                 self.news.clear()
                 await self.news.wait()
                 continue

@@ -68,7 +68,7 @@ def _observe(one: Instrument, provider: Provider, options: CallbackOptions) -> I
     """Ask the latest node of each name. The SDK calls only the first callback that an instrument got."""
     with _active_lock:
         candidates = list(_active)
-    latest = {each._node["node"]: each for each in candidates if each._reports_to(provider())}
+    latest = {each._node.name: each for each in candidates if each._reports_to(provider())}
     return [observation for each in latest.values() for observation in each._observations(one)]
 
 
@@ -78,7 +78,7 @@ class Instrumentation:
     def __init__(self, node: Measured, meter: Meter, observation: type[Observation], provider: Provider) -> None:
         self._provider = provider
         self._telemetry = node.telemetry
-        self._node: dict[str, str] = {"node": str(node.name)}
+        self._node = node  # A worker gets its name only when it starts.
         self._readings = _Readings(node.telemetry)
         self._observation = observation
         self._histograms: dict[Instrument, Any] = {}
@@ -127,7 +127,7 @@ class Instrumentation:
             histogram.record(value, self._attributes(one, values))
 
     def _attributes(self, one: Instrument, values: Values) -> dict[str, str]:
-        return self._node | {name: str(value) for name, value in zip(one.attributes, values, strict=True)}
+        return dict(zip(("node", *one.attributes), map(str, (self._node.name, *values)), strict=True))
 
 
 class _Readings:

@@ -181,9 +181,9 @@ class Node:
         telemetry.start()
         self._task_processes = TaskProcesses(kernel.runtime)
         self._serves = True
-        if self._slot is not None:
-            self._slot.await_readiness(lambda: self.ready)
-            services.drain_steps.insert(0, Step("the wait for new workers", self._slot.await_successors, 20))
+        if (slot := self._slot) is not None:
+            slot.await_readiness(lambda: self.ready)
+            services.drain_steps.insert(0, Step("the wait for new workers", slot.await_successors, 20, slot.starting))
 
     def _set_running(self, runtime: Runtime | None) -> None:
         self._runs_in = self.streams._runtime = runtime

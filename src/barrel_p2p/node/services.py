@@ -152,7 +152,7 @@ async def assemble(
         Step("its readiness", readiness_log.drain, 20),
         # The functions of reminders may call entities, and a last host has no successor.
         Step("running reminders", reminders.runner.finish, 20),
-        Step("the hand-over of its entities", entities.drain, 20),
+        Step("the hand-over of its entities", entities.drain, 20, entities.awaited),
         Step("the delivery of reminders", reminders.drain, 19),
         Step("published messages", pubsub.drain, 18),
         Step("running calls", withdrawal.drain, 13),

@@ -20,15 +20,17 @@ log = logging.getLogger("barrel_p2p.node")
 BEYOND_DRAIN_S: Final = 55.0  # With the default ``drain_timeout`` this is five seconds less than the manual allows.
 CLOSING_S: Final = 7.0  # The last messages and the files get this time.
 PROCESSES_S: Final = 5.0  # Processes have at most so long to end, and as long again after their kill.
+SILENT_S: Final = 4.0  # A step that takes longer says what it waits for.
 SHORTEST_S: Final = 1.0  # A step gets this time even after the deadline, which a blocked event loop may have passed.
 
 
 class Step(Struct, frozen=True):
-    """A step of a stop. It must leave ``reserve_s`` seconds to the later steps."""
+    """A step of a stop. It must leave ``reserve_s`` seconds to the later steps. ``whom`` names who holds it up."""
 
     what: str
     run: Callable[[], Awaitable[None]]
     reserve_s: float
+    whom: Callable[[], str] | None = None
 
 
 class StopDeadline:
@@ -40,6 +42,7 @@ class StopDeadline:
         self._end = context.now() + self._seconds
 
     async def take(self, step: Step) -> None:
+        report = self._context.call_at(self._context.now() + SILENT_S, self._report, step)
         try:
             async with self._context.timeout(self._left(step.reserve_s)) as limit:
                 await step.run()
@@ -48,6 +51,12 @@ class StopDeadline:
                 raise
             text = "%s gives up %s, because its stop must end within %g s. A longer drain_timeout allows more time"
             log.warning(text, self._context.name, step.what, self._seconds)
+        finally:
+            report.cancel()
+
+    def _report(self, step: Step) -> None:
+        whom = f": {step.whom()}" if step.whom else ""
+        log.warning("the stop of %s is held up by %s%s", self._context.name, step.what, whom)
 
     def for_processes(self) -> float:
         """The seconds after which processes are killed."""

@@ -161,10 +161,10 @@ class Overlay(PeerDriver, PeerListener, NodeService):
         finally:
             self._joins.pop(joined, None)
 
-    def check_contacts(self) -> None:
-        """Raise NotConnected if all contacts refuse this node."""
-        if self._contacted and all(map(self._connections.refused_by, self._contacted)):
-            raise NotConnected(f"no contact lets this node in: {self._failures()}")
+    def refusal(self) -> str | None:
+        """Say why all contacts refuse this node, if they do."""
+        is_refused = self._contacted and all(map(self._connections.refused_by, self._contacted))
+        return f"no contact lets this node in: {self._failures()}" if is_refused else None
 
     def _failures(self) -> str:
         return "; ".join(map(self._connections.away, self._contacted)) or "no name in contact_nodes has an address"
@@ -204,10 +204,8 @@ class Overlay(PeerDriver, PeerListener, NodeService):
             self.tell(events.PeerLost(peer))
 
     def peer_unreachable(self, peer: Atom) -> None:
-        try:
-            self.check_contacts()
-        except NotConnected as error:
-            self._settle(error, None)
+        if refusal := self.refusal():
+            self._settle(NotConnected(refusal), None)
         self.tell(events.ConnectFailed(peer))
 
     def received(self, channel: Channel, term: Any) -> None:

@@ -84,7 +84,11 @@ class Router(Driver, Resolver):
     forgets_the_dead = starts_processes = True
 
     def __init__(
-        self, context: ServiceContext, owner: Callable[[str, int, Atom | None], Atom | None], send: Send
+        self,
+        context: ServiceContext,
+        owner: Callable[[str, int, Atom | None], Atom | None],
+        send: Send,
+        why_not: Callable[[str, Atom | None], str],
     ) -> None:
         self._routes = Routes(context.name, owner)
         super().__init__(self._routes, context)
@@ -93,6 +97,7 @@ class Router(Driver, Resolver):
         self._options = context.options
         self._owner = owner
         self._send = send
+        self._why_not = why_not
         self._bytes = 0  # of waiting messages
         self._gate = Gate()
         self._waiting: dict[_Message, None] = {}
@@ -184,16 +189,6 @@ class Router(Driver, Resolver):
         if reason := self._routes.unavailable_reason(kind, key, self._context.now()):
             return StateUnavailable._unsent(TIMEOUT, what, reason)
         return CallTimeout._unsent(TIMEOUT, what, self._why_not(kind, owner))
-
-    def _why_not(self, kind: str, owner: Atom | None) -> str:
-        advice = ". If its class has an attribute `quorum` for another purpose, pass quorum=None to register"
-        if owner is not None:
-            text = f"{owner} has not started it yet; its init may be slow, or it waits for a dead node or a quorum"
-            return text + advice
-        text = f"no living node hosts {kind!r}: call node.entities.register on one, or on as many as its quorum"
-        if not self._context.channels and not self._options.contact_nodes:
-            text += ". If you have, this node can't know, because it has joined no cluster: give it contact_nodes"
-        return text + advice
 
     def send_name(self, name: Any, sender: Process | None, message: Any) -> None:
         pid = self.known_pid(name)

@@ -1,4 +1,4 @@
-"""Members dial a lost contact every second or two, because it may return with an empty disk.
+"""Members and clients dial a lost contact every second or two, because it may return with an empty disk.
 
 Such a contact knows nobody, so it can't look for its cluster. New nodes that join through it would begin another one.
 """
@@ -19,6 +19,7 @@ from barrel_p2p.net.discovery.contacts import can_change
 from barrel_p2p.overlay.hyparview.events import Left, Notification, PeerUp
 from barrel_p2p.overlay.service import Overlay
 from barrel_p2p.support.clock import Timers
+from barrel_p2p.term.node_name import is_visitor
 from barrel_p2p.term.types import Atom
 
 PAUSE: Final = 0.25  # between two dials, in units of ``contact_retry_ms``: 1.25 s
@@ -51,6 +52,8 @@ class Redials(PeerListener):
         self._pause = PAUSE * kernel.options.contact_retry_ms / 1000
         self._met_at = kernel.now()
         self.find_s = min(FIND_S, 2 * self._pause)
+        if is_visitor(kernel.name):  # its ``contact_retry_ms`` is a second by default
+            self._pause /= PAUSE
 
     def start(self) -> None:
         self._is_running = True

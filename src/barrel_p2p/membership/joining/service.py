@@ -17,6 +17,7 @@ from barrel_p2p.membership.joining.machine import GRACE, Joining, is_seed
 from barrel_p2p.membership.joining.redials import Redials
 from barrel_p2p.membership.lease_table import NodeAlive, NodeDead
 from barrel_p2p.membership.service import Membership
+from barrel_p2p.net.discovery.slots import READY
 from barrel_p2p.overlay.hyparview.events import Left, Notification, PeerUp
 from barrel_p2p.overlay.service import Overlay
 from barrel_p2p.support.machine import Driver
@@ -82,7 +83,7 @@ class JoiningService(Driver, PeerListener, NodeService):
             self._overlay.listen(self._view_changed)
             self._overlay.watch_contacts(self._contacts_found)
             self._membership.watch(self._lease_changed)
-            self.redials.start()
+        self.redials.start()
 
     async def stop(self) -> None:  # type: ignore[override]
         super().stop()
@@ -137,6 +138,10 @@ class JoiningService(Driver, PeerListener, NodeService):
 
     def _contacts_found(self, contacts: Sequence[Atom]) -> None:
         members = [peer for peer in contacts if peer != self._kernel.name and self._membership.table.alive(peer)]
+        # The ready workers of a machine are in one cluster. So one of them suffices, and the others may be suspended.
+        ready = set(self._kernel.slot.others(READY) if self._kernel.slot else ())
+        if ready.intersection(members):
+            contacts = [peer for peer in contacts if peer in members or peer not in ready]
         self.tell(events.ContactsFound(tuple(contacts), tuple(members)))
 
     def _lease_changed(self, change: NodeAlive | NodeDead) -> None:

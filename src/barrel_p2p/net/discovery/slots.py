@@ -3,7 +3,8 @@
 A worker holds its slot by a lock on a file, which ends with its OS process. The file has the state of the
 worker. These rules keep the saved states within reach of the workers:
 
-- A worker takes the free slot that was in use last. After a stop of all workers, that slot has the newest states.
+- Workers hand their states over in turns, so the last one to stop has all of them, and is the only voter.
+- A worker takes the free slot with states that was in use last. An adapter hosts nothing, so it takes no such slot.
 - Each slot has a spare. A reload starts new workers before the old ones stop. A new worker must not wait for a slot
   then, or uvicorn abandons the reload.
 - gunicorn stops the old workers without waiting for the new ones. So a new worker waits for the slot of a stopping
@@ -18,8 +19,9 @@ import fcntl
 import logging
 import os
 import re
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from dataclasses import replace
+from itertools import count, filterfalse, islice
 from pathlib import Path
 from typing import Final
 
@@ -37,8 +39,10 @@ SLOT: Final = "{slot}"
 SLOTS: Final = "slots:"  # begins the entry of ``contact_nodes`` that stands for the workers of this machine
 #: The states of a worker have one length, so that a write replaces the one before. From ``JOINING`` on it listens.
 STARTING, JOINING, READY, STOPPING = b"starting", b"joining ", b"ready   ", b"stopping"
+HANDING_OVER: Final = b"handover"  # follows ``STOPPING``, for one worker at a time
 TAKE_S: Final = 120.0  # for a slot to become free; longer than a stop takes with default options
 SUCCESSORS_S: Final = 15.0  # for new workers to become ready; gunicorn kills an old worker after 30 s
+ADAPTER_WAIT_S: Final = 1.0  # for a stopping worker, which is a poor contact; an adapter needs nothing from it
 POLL_INTERVAL_S: Final = 0.1
 
 
@@ -61,6 +65,9 @@ class Slot:
     Args:
         pattern: The name of the node, with ``{slot}``.
         options: The options that all workers share.
+
+    Attributes:
+        is_adapter: The node will host no entities. Set it before ``take``.
     """
 
     def __init__(self, pattern: str, options: Options) -> None:
@@ -71,6 +78,7 @@ class Slot:
         self._root = Path(options.data_dir or Path("data") / pattern.replace(SLOT, "slot")).absolute()
         self._locks = self._root / "slots"
         self._order = self._root / "slots.order"  # the numbers of the slots, the one that was in use last first
+        self.is_adapter = False
         self._number = 0
         self._handle: int | None = None
         self._earlier: list[int] = []  # held when this worker came; they stay its contacts until it is ready
@@ -94,21 +102,22 @@ class Slot:
         make_directory(self._locks)
         require_own(self._locks)
         loop = asyncio.get_running_loop()
-        end = loop.time() + TAKE_S
-        if not self._try_to_take(is_patient=True):
+        began = loop.time()
+        if not self._try_to_take(waited_s=0):
             log.info("%s waits for the slot of a worker that stops", self._pattern)
-            await wait_until(lambda: self._try_to_take(is_patient=loop.time() < end), POLL_INTERVAL_S)
+            await wait_until(lambda: self._try_to_take(loop.time() - began), POLL_INTERVAL_S)
         name, options = self._name(self._number), self._options
         # The first worker has nobody to wait for. Each later one finds it.
         contacts = (*options.contact_nodes, SLOTS + self._pattern) if self._earlier or options.contact_nodes else ()
-        data_dir = self._root / str(self._number) if options.data_dir else self._root.parent / name
+        data_dir = self._data_dir(self._number)
         return name, replace(options, contact_nodes=contacts, data_dir=data_dir, listen_port=self.port_of(name))
 
-    def _try_to_take(self, *, is_patient: bool) -> bool:
+    def _try_to_take(self, waited_s: float) -> bool:
         with self._alone():
             held = self._held_by_others()
-            free = [number for number in (*self._read_order(), *range(self._count)) if number not in held]
-            if is_patient and (not free or STOPPING in held.values()):
+            free = [number for number in self._preferred() if number not in held]
+            patience_s = ADAPTER_WAIT_S if self.is_adapter and free else TAKE_S
+            if waited_s < patience_s and (not free or {STOPPING, HANDING_OVER} & {*held.values()}):
                 return False
             if not free:
                 raise ConfigError(f"other workers hold all slots of {self._pattern}: raise the option slots", "slots")
@@ -119,6 +128,19 @@ class Slot:
             self._say(STARTING)
             self._write_order()
             return True
+
+    def _preferred(self) -> list[int]:
+        """The slots in the order in which workers take them."""
+        if self.is_adapter:
+            return list(islice(filterfalse(self._has_states, count()), self._count))
+        return sorted(dict.fromkeys([*self._read_order(), *range(self._count)]), key=self._has_states, reverse=True)
+
+    def workers_for(self, hosts: Collection[str]) -> int:
+        """How many workers have to start, so that these hosts run. 0 if no free slot has the states of one."""
+        with contextlib.suppress(ConfigError), self._alone():
+            held, slots = {self._number, *self._held_by_others()}, filter(self._has_states, self._preferred())
+            return max((i for i, n in enumerate(slots, 1) if n not in held and self._name(n) in hosts), default=0)
+        return 0
 
     def await_readiness(self, is_ready: Callable[[], bool]) -> None:
         """Tell the other workers when this one is ready. The first look leaves the program time to register kinds."""
@@ -138,18 +160,28 @@ class Slot:
     async def await_successors(self) -> None:
         """Keep this slot for the next worker, and wait until the workers that have started meanwhile are ready."""
         self._stop_timer()
+        with contextlib.suppress(OSError):  # the node must stop in order all the same
+            self._say(STOPPING)
+        if not await wait_until(lambda: not self.starting(), POLL_INTERVAL_S, SUCCESSORS_S):
+            log.warning("%s stops, although the new worker %s isn't ready", self._name(self._number), self.starting())
 
-        def starting() -> list[int]:
-            with self._alone():
-                self._say(STOPPING)
-                return [n for n, state in self._held_by_others().items() if state in (STARTING, JOINING)]
+    def starting(self) -> str:
+        return ", ".join(self.others(STARTING, JOINING))
 
-        try:
-            if not await wait_until(lambda: not starting(), POLL_INTERVAL_S, SUCCESSORS_S) and (late := starting()):
-                text = "%s stops, although the new worker %s isn't ready"
-                log.warning(text, self._name(self._number), self._name(late[0]))
-        except ConfigError as error:  # the node must stop in order all the same
-            log.warning("%s", error)
+    async def await_turn(self) -> None:
+        """Wait until no other worker hands its states over. The turn lasts until ``release``.
+
+        Hosts that stop together keep their roster, and a smaller number of workers would have no majority of it.
+        """
+
+        def take_turn() -> bool:
+            with contextlib.suppress(ConfigError), self._alone():  # ``release`` logs such an error
+                if HANDING_OVER in self._held_by_others().values():
+                    return False
+                self._say(HANDING_OVER)
+            return True
+
+        await wait_until(take_turn, POLL_INTERVAL_S)
 
     def release(self) -> None:
         """Idempotent."""
@@ -171,11 +203,15 @@ class Slot:
     # --- finding other workers ----------------------------------------------------------------------------------------
 
     def workers(self) -> list[Atom]:
-        """The names of the workers of this machine, including this one. Empty if they can't be read."""
+        """The names of the workers of this machine, including this one."""
+        listening = self.others(JOINING, READY, STOPPING, HANDING_OVER)
+        return sorted({*map(self._name, (self._number, *self._earlier)), *listening})
+
+    def others(self, *states: bytes) -> list[Atom]:
+        """The other workers that are in one of these states. Empty if they can't be read."""
         try:
             with self._alone():
-                listening = [number for number, state in self._held_by_others().items() if state != STARTING]
-            return [self._name(number) for number in sorted({self._number, *self._earlier, *listening})]
+                return [self._name(number) for number, state in self._held_by_others().items() if state in states]
         except ConfigError as error:
             log.warning("%s", error)
             return []
@@ -191,6 +227,12 @@ class Slot:
         return Atom(self._pattern.replace(SLOT, str(number)))
 
     # --- the files ----------------------------------------------------------------------------------------------------
+
+    def _data_dir(self, number: int) -> Path:
+        return self._root / str(number) if self._options.data_dir else self._root.parent / self._name(number)
+
+    def _has_states(self, number: int) -> bool:
+        return os.path.isdir(self._data_dir(number) / "entities")
 
     @contextlib.contextmanager
     def _alone(self) -> Iterator[None]:

@@ -6,7 +6,7 @@ No waiting can tell a new cluster from a partition. So with ``auto_init=False`` 
 from __future__ import annotations
 
 import logging
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from typing import Final
 
 from barrel_p2p.distribution.context import ServiceContext
@@ -173,7 +173,7 @@ class Founding:
             return None
         return (
             f"{self._context.name} has lost {', '.join(missing)}, which may be saving states behind a partition. "
-            f"Start these nodes, or mend the network. If they are gone for good, run: {forget_command(self._driver)}"
+            f"Start these nodes, or mend the network{advice(self._driver, missing)}"
         )
 
     def give_up(self) -> None:
@@ -183,16 +183,17 @@ class Founding:
 
     def _missing_evidence(self, *, waits_for_join: bool) -> str | None:
         driver, record, name = self._driver, self._machine.record, self._context.name
-        advice = f"If they are gone for good, run: {forget_command(driver)}"
         if refused := sorted({*self._refused, *refused_nodes(self._context)}):
             return (
                 f"{', '.join(refused)} may have states, but can't work with this release: see the log. Stop them, "
-                f"and start them upgraded with their data directories. {advice}"
+                "and start them upgraded with their data directories"
             )
         if contacts := self._joining.absent_contacts:
+            if refusals := [text for contact in contacts if (text := self._context.refusal(Atom(contact)))]:
+                return f"{name} was refused by a contact that may have saved states: {refusals[0]}"
             return (
                 f"{name} can't tell whether {', '.join(contacts)} may have saved states. Start these nodes, mend the "
-                f"network, or take them out of contact_nodes. {advice}"
+                f"network, or take them out of contact_nodes{advice(driver, contacts)}"
             )
         if waits_for_join and self._is_searching():
             return f"{name} is still looking for the other nodes of its cluster, which may have saved states"
@@ -211,7 +212,7 @@ class Founding:
         if absent and not record.generation:  # Otherwise 0.2.0 has given up that roster for a host of 0.1.0.
             return (
                 f"the states were last on {', '.join(absent)}. Start these hosts with their data directories, or "
-                f"mend the network. {advice}"
+                f"mend the network{advice(driver, absent, lost_disks=statuses)}"
             )
         if holders is None or self._unanswered():
             return (
@@ -228,6 +229,23 @@ class Founding:
 
     def stop(self) -> None:
         self._timers.close()
+
+
+def advice(driver: RosterDriver, missing: Collection[str], lost_disks: Collection[str] = ()) -> str:
+    """The last sentence of an error about missing hosts. ``forget-host`` can lose states, so it is the last resort.
+
+    Args:
+        lost_disks: These hosts run, but without the files that they had.
+    """
+    context, hosts = driver.context, [Atom(host) for host in missing if host not in lost_disks]
+    if refusal := next(filter(None, map(context.refusal, hosts)), None):
+        return f". A connection was refused: {refusal}"
+    if context.slot is not None and (count := context.slot.workers_for(hosts)):
+        return f". Their files are on this machine: start {count} workers once, and stop them gracefully"
+    heard = [host for host in hosts if not driver.machine.peers.is_silent(host, context.now())]
+    if context.name in hosts or any(map(context.is_connected, heard)):
+        return ""
+    return f". If their disks are gone for good, run: {forget_command(driver)}"
 
 
 def forget_command(driver: RosterDriver) -> str:

@@ -11,7 +11,7 @@ from barrel_p2p.membership.table import MembershipTable
 from barrel_p2p.storage.contract import PARTS
 from barrel_p2p.storage.embedded.catch_up import catch_up
 from barrel_p2p.storage.embedded.driver import TICK_S, RosterDriver
-from barrel_p2p.storage.embedded.founding import Founding, forget_command
+from barrel_p2p.storage.embedded.founding import Founding, advice
 from barrel_p2p.storage.embedded.orders import DropParts
 from barrel_p2p.storage.embedded.register import Registers
 from barrel_p2p.storage.embedded.repair import Repair
@@ -44,6 +44,7 @@ class KindStore:
         self._catching_up: asyncio.Task[None] | None = None
         self._is_last_copy = False  # Only clients hold the states.
         self._stall: tuple[Voters, str] | None = None  # These voters have had to wait with a change, for this reason.
+        self.is_throwaway = False  # The test kit is about to delete the files of all hosts.
         self.driver = driver
         self.machine = driver.machine
         self.founding = founding
@@ -124,6 +125,10 @@ class KindStore:
     async def leave(self) -> None:
         """Hand the states over, and leave the roster if it can spare a voter. This goes on while other hosts copy."""
         machine, context = self.machine, self._context
+        if self.is_throwaway:
+            return
+        if context.slot is not None:
+            await context.slot.await_turn()
         self.driver.tell(events.Leave())
         progress, voters = context.now(), None
         while not self._has_left():
@@ -217,17 +222,16 @@ class KindStore:
                 return f"the first save waits until {', '.join(awaited)} can vote. Check the disks and the network"
             return "the replicas of the state have not answered yet"
         replicas = [voter for voter in roster.voters() if any(voter.voter_id in group for group in groups)]
+        absent = {one.name: one.voter_id for one in replicas if one.voter_id not in answering - reasons.keys()}
         missing = [
-            f"{voter.name} ({reasons[voter.voter_id]})"
-            if voter.voter_id in reasons
-            else self._absence(voter.name, voter.voter_id)
-            for voter in replicas
-            if voter.voter_id not in answering or voter.voter_id in reasons
+            f"{name} ({reasons[voter_id]})" if voter_id in reasons else self._absence(name, voter_id)
+            for name, voter_id in absent.items()
         ]
+        lost_disks = [voter.name for voter in replicas if peers.has_other_disk(voter)]
         return (
             f"the state is on {', '.join(voter.name for voter in replicas)}, and a majority of them has to answer. "
             f"Missing: {', '.join(missing)}. Start these hosts with their data directories, or mend the network or "
-            f"the disk. If they are gone for good, run: {forget_command(driver)}"
+            f"the disk{advice(driver, absent, lost_disks)}"
         )
 
     def _absence(self, name: str, voter_id: int) -> str:
