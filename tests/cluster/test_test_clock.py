@@ -2,6 +2,7 @@
 
 import asyncio
 import logging
+import time
 from datetime import timedelta
 from itertools import pairwise
 
@@ -116,3 +117,29 @@ async def test_the_clock_waits_for_a_failover():
             (await cluster.restart(node)).entities.register(Job)
         await cluster.advance(60)
         assert set(runs) == set(range(12))
+
+
+@pytest.mark.parametrize("is_date_frozen", [False, True])
+async def test_the_real_time_of_handlers_and_concurrent_methods_does_not_count(is_date_frozen, monkeypatch):
+    if is_date_frozen:
+        monkeypatch.setattr(time, "time_ns", lambda now=time.time_ns(): now)  # noqa: B008
+    runs, calls = [], []
+
+    class Meter(Entity):
+        kind = "meter"
+
+        @method(concurrent=True)
+        async def plan(self):
+            await asyncio.sleep(0.02)
+            await self.remind_after("read", 10)
+
+        async def handle_reminder(self, name):
+            await asyncio.sleep(0.02)
+            runs.append(name)
+            calls.append(asyncio.create_task(Meter.ref("gas", timeout=30).plan()))
+
+    async with LocalCluster(1) as cluster:
+        cluster.nodes[0].entities.register(Meter)
+        await Meter.ref("gas", timeout=30).plan()
+        await cluster.advance(200)
+        assert len(runs) == 20

@@ -92,7 +92,7 @@ class Sender(Driver):
     async def finish(self) -> None:
         """Wait for the acknowledgements, for as long as any arrive."""
         polls, progress = 0, self.outbox.progress
-        while not self.outbox.is_delivered and polls < PATIENCE_POLLS:
+        while not self.outbox.is_delivered and polls < PATIENCE_POLLS and not self._stopped:
             await self._context.sleep(POLL_S)
             polls, progress = polls + 1 if progress == self.outbox.progress else 0, self.outbox.progress
         for peer, count in self.outbox.undelivered().items():

@@ -2,6 +2,7 @@
 
 The nodes share one ``Calendar`` that runs ahead of the real clocks. Leases, timeouts and the transport keep real time.
 So a skip may only happen when the work of the present moment is done, which this file finds out from the nodes.
+The calendar stands still between two skips, so the real time of that work has no effect on what is due.
 """
 
 from __future__ import annotations
@@ -42,17 +43,19 @@ class SkippingCalendar(Calendar):
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         super().__init__(loop, wall_ms)
-        self._skipped_ms = 0
+        self._ahead_s, self._ahead_ms = 0.0, 0  # of the monotonic clock, and of the wall clock
+        self._held: tuple[float, float] | None = None  # ``now`` and ``wall_ms`` during ``advance``
+        self._advancing = asyncio.Lock()
         self._timers: list[tuple[float, int, _Timer]] = []
         self._compact_at = 1000
         self._numbers = count()
         self._alarm: asyncio.TimerHandle | None = None
 
     def now(self) -> float:
-        return self._loop.time() + self._skipped_ms / 1000
+        return self._held[0] if self._held else self._loop.time() + self._ahead_s
 
     def wall_ms(self) -> int:
-        return wall_ms() + self._skipped_ms
+        return round(self._held[1]) if self._held else wall_ms() + self._ahead_ms
 
     def call_at(self, when: float, callback: Callable[..., Any], /, *args: Any) -> _Timer:
         if len(self._timers) >= self._compact_at:
@@ -74,8 +77,10 @@ class SkippingCalendar(Calendar):
     def _set_alarm(self) -> None:
         if self._alarm is not None:
             self._alarm.cancel()
-        when = self._next()
-        self._alarm = None if when == inf else self._loop.call_later(when - self.now(), self._run_due)
+        delay = self._next() - self.now()
+        self._alarm = (
+            None if delay == inf or (self._held and delay > 0) else self._loop.call_later(delay, self._run_due)
+        )
 
     def _run_due(self) -> None:
         now = self.now()
@@ -92,19 +97,26 @@ class SkippingCalendar(Calendar):
         work = _Work(nodes)
         await asyncio.sleep(GOSSIP_S)
         await work.until_done()
-        end = self.now() + seconds
         self.skips_until_ms = self.wall_ms() + ceil(seconds * 1000)
         for node in nodes:
             for host in node._service(EntitiesService).hosts.values():
                 host.alarms.search()
         await work.until_done()
-        while (when := self._next()) <= end + GOSSIP_S:  # Timers are set a little late, so that none is early.
-            self._skip_to(when)
-            await work.until_done()
-        self._skip_to(end)
+        async with self._advancing:
+            end = self.now() + seconds
+            try:
+                while (when := self._next()) <= end + GOSSIP_S:  # Timers are set a little late, so that none is early.
+                    self._skip_to(when)
+                    await work.until_done()
+                self._skip_to(end)
+            finally:
+                self._ahead_s, self._ahead_ms = self.now() - self._loop.time(), self.wall_ms() - wall_ms()
+                self._held = None
+                self._set_alarm()
 
     def _skip_to(self, when: float) -> None:
-        self._skipped_ms += max(0, ceil((when - self.now()) * 1000) + 1)
+        now, wall = self._held or (self.now(), self.wall_ms())
+        self._held = max(now, when), wall + max(0, when - now) * 1000
         self._run_due()
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import tempfile
 from collections.abc import Iterable
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, suppress
 from math import inf
 from pathlib import Path
 from types import TracebackType
@@ -14,11 +14,14 @@ from typing import Any
 from barrel_p2p.node.node import Node
 from barrel_p2p.process.current import current
 from barrel_p2p.process.process import Process
+from barrel_p2p.storage.embedded.service import EmbeddedStore
+from barrel_p2p.support.tasks import cancel_and_wait, start_task
 from barrel_p2p.term.types import Atom
 from barrel_p2p.testing.memory import directory_in_memory
 from barrel_p2p.testing.outages import Outages
 
 COOKIE = "a cookie for tests"
+GRACE_S = 0.75  # A throwaway cluster gets this time to drain, and as much again to stop.
 
 
 class LocalCluster:
@@ -38,6 +41,7 @@ class LocalCluster:
         size: The number of nodes at the start.
         names: Their names before the ``@``. Default: node1, node2, ...
         directory: The directory for keys and ports. Default: a temporary one, which is removed at the end.
+            Nodes that don't stop within about a second are then killed. With a directory, they stop gracefully.
         options: Options for every node, such as ``proto_dist``.
 
     Raises:
@@ -50,6 +54,7 @@ class LocalCluster:
         self._names = list(names) or [f"node{i + 1}" for i in range(size)]
         self._options = options
         self._directory = directory
+        self._is_throwaway = directory is None
         self._stack = AsyncExitStack()
         self._outages = Outages()
         self._added: dict[Atom, dict[str, Any]] = {}  # the own options of each node that has ever run
@@ -73,8 +78,21 @@ class LocalCluster:
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> bool | None:
+        nodes = self.nodes.copy() if self._is_throwaway else []
         self.nodes.clear()
-        return await self._stack.__aexit__(kind, error, trace)
+        for node in nodes:
+            for store in node._service(EmbeddedStore).kinds.values():
+                store.is_throwaway = True
+        killer = start_task(self._kill_late(nodes))
+        self._stack.push_async_callback(_drain, nodes)
+        try:
+            return await self._stack.__aexit__(kind, error, trace)
+        finally:
+            await cancel_and_wait(killer)
+
+    async def _kill_late(self, nodes: list[Node]) -> None:
+        await asyncio.sleep(2 * GRACE_S)
+        await asyncio.gather(*(self._outages.sever(node) for node in nodes if node._running))
 
     async def add(self, name: str, *, join: bool = True, **options: Any) -> Node:
         """Start one more node, which joins through the first one. ``options`` are for this node only.
@@ -228,3 +246,8 @@ class LocalCluster:
             return
         if self.nodes and all(node._runtime is not block.runtime for node in self.nodes):
             self._block = self._stack.enter_context(self.nodes[0]._runtime.block())
+
+
+async def _drain(nodes: list[Node]) -> None:
+    with suppress(TimeoutError):
+        await asyncio.wait_for(asyncio.gather(*(node._drain() for node in nodes)), GRACE_S)

@@ -26,6 +26,7 @@ from barrel_p2p.node.node import Node
 from barrel_p2p.options import Address, Options, Way
 from barrel_p2p.process.current import caller_in
 from barrel_p2p.process.reasons import KILLED
+from barrel_p2p.pubsub.service import PubSubService
 from barrel_p2p.term.types import Atom
 from barrel_p2p.testing.calendar import SkippingCalendar
 
@@ -55,6 +56,11 @@ class Outages(LocalEnvironment):
 
     async def kill(self, node: Node) -> None:
         """End a node. Nothing that it does from now on reaches a peer, and no server gets to ``terminate``."""
+        await self.sever(node)
+        await node.stop()
+
+    async def sever(self, node: Node) -> None:
+        """Take the processes and the sockets of a node away, so that its stop has nothing to wait for."""
         kernel = node._kernel
         runtime = kernel.runtime
         assert isinstance(kernel.carrier, _Breakable)
@@ -63,12 +69,13 @@ class Outages(LocalEnvironment):
             caller.links = None  # the test goes on
         for host in node._service(EntitiesService).hosts.values():
             host.health.stop()  # a dead node reports no crashes
+        if (sender := node._service(PubSubService)._sender) is not None:
+            sender.stop()  # and waits for no acknowledgements
         for process in list(runtime.processes.values()):
             if process.coro is not None and process is not caller:
                 runtime.terminate(process, KILLED, hard=True)
         await kernel.carrier.vanish()
         await kernel.connections.close()  # else services would wait for answers to their last words
-        await node.stop()
 
     def cut(self, some: Iterable[Atom], others: Collection[Atom]) -> None:
         if sys.platform != "linux":

@@ -36,7 +36,7 @@ def barrel_cluster() -> Callable[..., Any]:
 
         barrel_cluster(story, size=3, limit=60.0, **options)
 
-    ``limit`` is the time limit for everything, in seconds. The other arguments are those of ``LocalCluster``.
+    ``limit`` is the seconds for the start and the story. The other arguments are those of ``LocalCluster``.
     """
     from barrel_p2p.testing.local import LocalCluster
 
@@ -47,7 +47,11 @@ def barrel_cluster() -> Callable[..., Any]:
                     told = story(cluster)
                     if not isawaitable(told):
                         raise TypeError(f"the story must be an async def, not {story!r}")
-                    return await told
+                    try:
+                        return await told
+                    finally:  # a timeout of the teardown would hide the story's own failure
+                        if not timer.expired():
+                            timer.reschedule(None)
             except TimeoutError as error:
                 if timer.expired():  # the traceback of the cancellation shows where the story was waiting
                     raise TimeoutError(f"the story took longer than its limit of {limit:g} s") from error.__cause__

@@ -307,7 +307,13 @@ class HostDriver(Driver):
     def work_in_progress(self) -> list[Hashable]:
         """What the test clock waits for."""
         busy = [(each, each.process.taken) for each in self._entities.values() if each.is_busy()]
-        return [*busy, *self.alarms.work_in_progress(), *((self, key) for key in self.machine.keys_in_transit())]
+        calls = [call for each in self._entities.values() if each.methods for call in each.methods.running]
+        return [
+            *busy,
+            *calls,
+            *self.alarms.work_in_progress(),
+            *((self, key) for key in self.machine.keys_in_transit()),
+        ]
 
     def busiest(self) -> list[tuple[Key, float]]:
         """The keys with the most messages a second."""

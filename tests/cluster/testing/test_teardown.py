@@ -1,0 +1,64 @@
+"""A throwaway cluster ends without waiting for its entities or for absent nodes."""
+
+import asyncio
+
+import pytest
+
+from barrel_p2p import Entity, GenServer, method, process_flag, spawn
+from barrel_p2p.testing import LocalCluster
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("fault", ["none", "kill", "partition"])
+async def test_the_end_of_a_cluster_neither_waits_nor_hides_the_failure(fault, caplog, monkeypatch):
+    monkeypatch.setattr("barrel_p2p.pubsub.sender.PATIENCE_POLLS", 10**6)
+    hangs = asyncio.Event()
+
+    class Agent(Entity):
+        kind = "agent"
+        drain_timeout = 3600
+
+        async def init(self, key, state=None):
+            await self.save("started")
+
+        @method
+        async def hang(self):
+            hangs.set()
+            await asyncio.Event().wait()
+
+    async def call():
+        await asyncio.gather(Agent.ref("ann", timeout=3600).hang(), return_exceptions=True)
+
+    with pytest.raises(LookupError):
+        async with LocalCluster(3) as cluster:
+            first, *others = cluster.nodes
+            first.pubsub.subscribe("news")
+            for node in cluster.nodes:
+                node.entities.register(Agent)
+            spawn(call)
+            await hangs.wait()
+            if fault == "kill":
+                await cluster.kill(first)
+            elif fault == "partition":
+                cluster.partition(first, others)
+            for node in others:
+                node.pubsub.broadcast("news", "undelivered")
+            raise LookupError
+    assert not [text for text in ("taken over", "has moved", "hand-over") if text in caplog.text]
+
+
+async def test_servers_still_terminate(monkeypatch):
+    monkeypatch.setattr("barrel_p2p.testing.local.GRACE_S", 60)  # for a pause of the machine
+    reasons = []
+
+    class Server(GenServer):
+        async def init(self):
+            process_flag("trap_exit", True)
+
+        async def terminate(self, reason):
+            reasons.append(reason)
+
+    async with LocalCluster(2) as cluster:
+        for node in cluster.nodes:
+            await Server.start(node=node)
+    assert reasons == ["shutdown"] * 2
