@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 import json
 import re
+import subprocess
+import sys
 from contextlib import AsyncExitStack
 
 import pytest
@@ -222,3 +224,35 @@ def test_a_layer_whose_workers_would_each_be_alone_is_refused():
         ChannelLayer(cookie="secret")
     with pytest.raises(ConfigError, match="no option 'hosts'"):
         ChannelLayer("web@127.0.0.1", hosts=[])
+
+
+async def test_a_lone_sender_warns_and_a_dropped_layer_stops_its_node(tmp_path, caplog):
+    layer = ChannelLayer("web-{slot}@127.0.0.1", slots=1, cookie="secret", data_dir=tmp_path, discovery_dir=tmp_path)
+    for _ in range(2):
+        await layer.group_send("room", END)
+        await layer.send("jobs", END)
+    loop = state(layer).loop
+    del layer
+    await until(loop.is_closed)
+    assert (
+        caplog.text.count("finds no other node") == caplog.text.count("2 messages for the channel jobs are lost") == 1
+    )
+
+
+LATE = """
+import asyncio, threading
+from barrel_p2p.contrib.channels import ChannelLayer
+
+def send_late():
+    threading.main_thread().join()
+    asyncio.run(layer.group_send("room", {}))
+
+layer = ChannelLayer("web-{slot}@127.0.0.1", slots=1, cookie="secret")
+asyncio.run(layer.new_channel())
+threading.Thread(target=send_late).start()
+"""
+
+
+def test_a_send_after_the_end_of_the_main_thread_warns(tmp_path):
+    done = subprocess.run([sys.executable, "-c", LATE], cwd=tmp_path, capture_output=True, text=True, timeout=60)
+    assert done.stderr.startswith("a message to room is lost")

@@ -10,8 +10,11 @@ import sys
 from contextlib import ExitStack
 
 import pytest
+import socketio
 from websockets.sync.client import connect
 
+from barrel_p2p import ConfigError
+from barrel_p2p.contrib.socketio import Manager
 from harness.waiting import block_until
 
 OPTIONS = '"web-{slot}@127.0.0.1", slots=4, cookie="secret"'
@@ -98,3 +101,10 @@ def test_rooms_and_acknowledgements_cross_workers_and_ctrl_c_is_quiet(tmp_path):
             server.send_signal(signal.SIGINT)
             server.wait(60)
             assert all(line.startswith("INFO:") for line in log.read_text()[before:].splitlines())
+
+
+def test_the_manager_takes_a_json_module_and_refuses_a_blocking_server():
+    manager = Manager("web-{slot}@127.0.0.1", slots=4, cookie="secret", json=(module := object()))
+    assert manager.json is module
+    with pytest.raises(ConfigError, match="AsyncServer"):
+        socketio.Server(async_mode="threading", client_manager=manager)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import weakref
 from collections.abc import Mapping
 from typing import Any, Final
 
@@ -35,7 +36,7 @@ class ChannelLayer(BaseChannelLayer):  # type: ignore[misc]
         prefix: Separates layers that share a cluster.
         expiry: Seconds after which an unread message is dropped.
         group_expiry: Seconds after its latest ``group_add`` at which a channel leaves a group.
-        capacity: The number of unread messages that a channel holds.
+        capacity: The number of unread messages at which a channel is full.
         channel_capacity: Other capacities, by glob or compiled pattern of the channel's name.
         options: The options of ``Node``.
 
@@ -62,9 +63,12 @@ class ChannelLayer(BaseChannelLayer):  # type: ignore[misc]
         super().__init__(expiry=expiry, capacity=capacity)
         self.channel_capacity = self.compile_capacities(channel_capacity or {})
         self.group_expiry = group_expiry
-        self._layer = Layer(
-            name, options, prefix=prefix, capacity_of=self.get_capacity, expiry=expiry, group_expiry=group_expiry
-        )
+        owner = weakref.ref(self)
+
+        def capacity_of(channel: str) -> int:
+            return capacity if (layer := owner()) is None else layer.get_capacity(channel)
+
+        self._layer = Layer(self, name, options, prefix, capacity_of, expiry=expiry, group_expiry=group_expiry)
 
     async def new_channel(self, prefix: str = "specific") -> str:
         return await self._layer.new_channel(prefix)
@@ -97,7 +101,7 @@ class ChannelLayer(BaseChannelLayer):  # type: ignore[misc]
         await self._layer.flush()
 
     async def close(self) -> None:
-        """Stop the node, which ends its channels. The end of the main thread does so too."""
+        """Stop the node, which ends its channels. So does dropping the layer, or the end of the main thread."""
         await self._layer.close()
 
 

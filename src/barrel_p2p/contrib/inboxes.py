@@ -8,6 +8,11 @@ import threading
 import time
 from collections import deque
 from collections.abc import Callable, Iterable
+from math import inf
+from typing import Final
+
+STUCK_S: Final = 1.0  # Senders don't wait for a reader that has taken nothing for so long.
+BACKLOG: Final = 1000  # Room beyond the capacity, for what 20 senders have under way before they wait.
 
 
 class Inboxes:
@@ -24,20 +29,26 @@ class Inboxes:
         self._lock = threading.Lock()
         self._queues: dict[str, deque[tuple[float, bytes]]] = {}  # each message with the time of its expiry
         self._readers: dict[str, list[asyncio.Future[None]]] = {}
+        self._read_at: dict[str, float] = {}  # when a reader last took a message, or was woken for one
 
-    def put(self, channels: Iterable[str], message: bytes) -> int:
-        """Append a message to each channel that has room. Return how many had none."""
+    def put(self, channels: Iterable[str], message: bytes, *, can_retry: bool = False) -> int:
+        """Append a message to each channel that has room. Return how many had none.
+
+        A channel with a reader takes a backlog, unless the sender ``can_retry``.
+        """
         now, full = time.monotonic(), 0
         entry = (now + self._expiry, message)
         woken: dict[asyncio.AbstractEventLoop, list[asyncio.Future[None]]] = {}
         with self._lock:
             for channel in channels:
                 queue = self._unexpired(channel, now)
-                if len(queue) >= self._capacity_of(channel):
+                backlog = BACKLOG if channel in self._read_at and not can_retry else 0
+                if len(queue) >= self._capacity_of(channel) + backlog:
                     full += 1
                     continue
                 self._queues.setdefault(channel, queue).append(entry)
                 for reader in self._readers.pop(channel, ()):
+                    self._read_at[channel] = now
                     woken.setdefault(reader.get_loop(), []).append(reader)
         for loop, readers in woken.items():  # one system call for a whole group
             with contextlib.suppress(RuntimeError):  # that loop is closed
@@ -48,7 +59,8 @@ class Inboxes:
         """Wait for the oldest message. A reader that is cancelled takes none."""
         while True:
             with self._lock:
-                if queue := self._unexpired(channel, time.monotonic()):
+                if queue := self._unexpired(channel, now := time.monotonic()):
+                    self._read_at[channel] = now
                     if len(queue) == 1:
                         del self._queues[channel]
                     return queue.popleft()[1]
@@ -71,13 +83,25 @@ class Inboxes:
     def has_reader(self, channel: str) -> bool:
         return channel in self._readers
 
+    def is_stuck(self, channel: str) -> bool:
+        return time.monotonic() - self._read_at.get(channel, -inf) > STUCK_S
+
+    def is_behind(self, channel: str) -> bool:
+        """Whether a channel is full, and its reader is making room."""
+        return len(self._queues.get(channel, ())) >= self._capacity_of(channel) and not self.is_stuck(channel)
+
+    def channels(self) -> list[str]:
+        """The channels that have messages."""
+        return list(self._queues)
+
     def drop_expired(self) -> bool:
-        """Return whether messages are left."""
+        """Return whether something is left that can expire."""
         with self._lock:
             now = time.monotonic()
             for channel in list(self._queues):
                 self._unexpired(channel, now)
-            return bool(self._queues)
+            self._read_at = {channel: at for channel, at in self._read_at.items() if now - at < self._expiry}
+            return bool(self._queues or self._read_at)
 
     def clear(self) -> None:
         with self._lock:

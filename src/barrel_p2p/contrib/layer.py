@@ -7,28 +7,39 @@ which a node could start.
 from __future__ import annotations
 
 import asyncio
+import contextlib
+import logging
 import os
 import secrets
+import threading
+import weakref
 from collections.abc import Callable, Coroutine
 from typing import Any, Final, TypeVar
 
 from barrel_p2p import ConfigError, Node, spawn
 from barrel_p2p.contrib.exchange import Exchange, token_in
 from barrel_p2p.contrib.inboxes import Inboxes
-from barrel_p2p.sync import Client
+from barrel_p2p.sync import _AdapterClient
+
+log = logging.getLogger("barrel_p2p.contrib")
 
 MAX_SWEEP_S: Final = 30.0
+WINDOW: Final = 50  # After so many messages to a group, its senders wait for the members.
+MAX_WINDOWS: Final = 10_000  # Messages are counted for so many groups.
 Result = TypeVar("Result")
 
 
 class Layer:
-    """Starts a node at its first use in each OS process. Messages are bytes."""
+    """Starts a node at its first use in each OS process. Messages are bytes.
+
+    The node stops when ``owner`` is collected, so ``capacity_of`` must not refer to it strongly.
+    """
 
     def __init__(
         self,
+        owner: object,
         name: str | None,
         options: dict[str, Any],
-        *,
         prefix: str,
         capacity_of: Callable[[str], int],
         expiry: float,
@@ -39,27 +50,40 @@ class Layer:
                 'the workers could not find each other: give them a name with slots, as in name="web-{slot}@127.0.0.1" '
                 "and slots=8, or the contact_nodes of a cluster"
             )
-        self._client = Client(name, **options)
+        self._client = _AdapterClient(name, **options)
         sweep_s = min(expiry, group_expiry, MAX_SWEEP_S)
         self._new_exchange: Callable[[Node], Exchange] = lambda node: Exchange(
             node, Inboxes(capacity_of, expiry), prefix, group_expiry, sweep_s
         )
         self._latest: Exchange | None = None
         self._joined: dict[int, Exchange] = {}  # by OS process, because a forked child needs its own
+        self._unpaced: dict[str, int] = {}
+        self._may_be_alone = False  # It has readers of its own, or it has warned.
+        _layers.add(self)
+        weakref.finalize(owner, self._drop).atexit = False
 
     async def new_channel(self, prefix: str) -> str:
+        self._may_be_alone = True
         return f"{prefix}.{(await self._exchange()).token}!{secrets.token_hex(12)}"
 
     async def send(self, channel: str, message: bytes) -> bool:
         """Return False if the channel is full."""
+        if token_in(channel):
+            self._warn_if_lost(await self._exchange(), channel)
         return await self._run(lambda exchange: exchange.send(channel, message))
 
     async def receive(self, channel: str) -> bytes:
         """A reader goes on waiting when the node stops, so that its loop needs no special case for that."""
         exchange = await self._exchange()
-        if token_in(channel) is None:
-            exchange.loop.call_soon_threadsafe(exchange.note_reader, channel)
-        return await exchange.inboxes.get(channel)
+        if token_in(channel) or exchange.has_left:
+            return await exchange.inboxes.get(channel)
+        exchange.loop.call_soon_threadsafe(exchange.note_reader, channel)
+        try:
+            return await exchange.inboxes.get(channel)
+        except asyncio.CancelledError:
+            with contextlib.suppress(RuntimeError):  # the node's loop is closed
+                exchange.loop.call_soon_threadsafe(exchange.forget_reader, channel)
+            raise
 
     async def group_add(self, group: str, channel: str) -> None:
         await self._run(lambda exchange: exchange.add(group, channel))
@@ -69,17 +93,46 @@ class Layer:
 
     async def group_send(self, group: str, message: bytes) -> None:
         exchange = await self._exchange()
+        self._warn_if_lost(exchange, group)
+        if exchange.has_left:
+            return
         exchange.node.pubsub.broadcast(exchange.topic_of(group), (group, message))
         if group in exchange.normal_members:
-            exchange.loop.call_soon_threadsafe(exchange.send_to_normal_members, group, message)
+            await self._run(lambda exchange: exchange.send_to_normal_members(group, message))
+        if len(self._unpaced) > MAX_WINDOWS:
+            self._unpaced.clear()
+        count = self._unpaced[group] = self._unpaced.get(group, 0) + 1
+        if count >= WINDOW:
+            await self._run(lambda exchange: exchange.pace(group))
+            self._unpaced.pop(group, None)
         await asyncio.sleep(0)  # so that a loop of sends leaves time for the readers
+
+    def _warn_if_lost(self, exchange: Exchange, to: str) -> None:
+        if exchange.has_left:
+            log.warning("a message to %s is lost, because the layer was closed or the main thread has ended", to)
+        elif not (self._may_be_alone or exchange.node.active_view() or to in exchange.normal_members):
+            self._may_be_alone = True
+            text = "%s finds no other node, so nobody gets its message to %s: start the site, and run in its directory"
+            log.warning(text, exchange.node.name, to)
 
     async def flush(self) -> None:
         await self._run(Exchange.flush)
 
     async def close(self) -> None:
+        await asyncio.to_thread(self._stop)
         self._joined.pop(os.getpid(), None)
-        await asyncio.to_thread(self._client.close)
+
+    def _stop(self) -> None:
+        if (exchange := self._joined.get(os.getpid())) is not None:
+            with exchange.leaving:  # the program may exit while a dropped layer stops
+                if not exchange.has_left:
+                    self._client.run(exchange.leave())
+        self._client.close()
+
+    def _drop(self) -> None:
+        """The garbage collector may run in the node's own thread, which can't wait for its stop."""
+        if (exchange := self._joined.get(os.getpid())) is not None and not exchange.has_left:
+            threading.Thread(target=self._stop).start()
 
     async def _run(self, work: Callable[[Exchange], Coroutine[Any, Any, Result]]) -> Result:
         exchange = await self._exchange()
@@ -101,3 +154,13 @@ class Layer:
         exchange = self._latest
         await exchange.started.wait()
         return exchange
+
+
+def _stop_all() -> None:
+    for layer in list(_layers):
+        layer._stop()
+
+
+_layers: weakref.WeakSet[Layer] = weakref.WeakSet()
+# These hooks run in reverse order, so this one comes before ``barrel_p2p.sync`` stops the nodes.
+threading._register_atexit(_stop_all)  # type: ignore[attr-defined]

@@ -10,6 +10,7 @@ from typing import Any, Final
 
 from socketio.async_pubsub_manager import AsyncPubSubManager
 
+from barrel_p2p import ConfigError
 from barrel_p2p.contrib.layer import Layer
 
 __all__ = ["Manager"]
@@ -31,6 +32,7 @@ class Manager(AsyncPubSubManager):  # type: ignore[misc]
         channel: Separates servers that share a cluster.
         write_only: Only emit, as a program without a server does.
         logger: Default: that of the server.
+        json: A module with ``dumps`` and ``loads``, for ``write_only``. A server replaces it with its own.
         options: The options of ``Node``.
 
     Raises:
@@ -46,15 +48,19 @@ class Manager(AsyncPubSubManager):  # type: ignore[misc]
         channel: str = "socketio",
         write_only: bool = False,
         logger: Any = None,
+        json: Any = None,
         **options: Any,
     ) -> None:
-        super().__init__(channel=channel, write_only=write_only, logger=logger)
-        self._layer = Layer(
-            name, options, prefix="socketio", capacity_of=lambda _: CAPACITY, expiry=EXPIRY_S, group_expiry=math.inf
-        )
+        super().__init__(channel=channel, write_only=write_only, logger=logger, json=json)
+        self._layer = Layer(self, name, options, "socketio", lambda _: CAPACITY, expiry=EXPIRY_S, group_expiry=math.inf)
         self._inbox = ""
         self._subscribing = asyncio.Lock()
         self._subscribed = asyncio.Event()
+
+    def set_server(self, server: Any) -> None:
+        if not server.is_asyncio_based():
+            raise ConfigError("a blocking server can't await this manager: use socketio.AsyncServer")
+        super().set_server(server)
 
     def initialize(self) -> None:
         self.host_id = uuid.uuid4().hex  # Forked workers would share it, and take each other's messages for their own.

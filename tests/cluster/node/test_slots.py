@@ -3,12 +3,17 @@
 from __future__ import annotations
 
 import asyncio
+import shutil
 import socket
 from contextlib import AsyncExitStack
 
 import pytest
+from opentelemetry.sdk.metrics import MeterProvider
+from opentelemetry.sdk.metrics.export import InMemoryMetricReader
 
-from barrel_p2p import ConfigError, Node, client
+from barrel_p2p import ConfigError, Entity, Node, StateUnavailable, client, method
+from barrel_p2p.contrib.channels import ChannelLayer
+from barrel_p2p.metrics import instrument
 from barrel_p2p.net.discovery import slots
 from harness.waiting import until
 
@@ -98,3 +103,82 @@ def test_wrong_slots_are_refused(name, options, advice):
 
 def test_a_client_ignores_the_slots_of_its_machine():
     assert client(slots=4).options.slots is None
+
+
+class Counter(Entity):
+    kind = "counter"
+
+    async def init(self, key, state=None):
+        self.count = state or 0
+
+    @method
+    async def add(self):
+        self.count += 1
+        await self.save(self.count)
+        return self.count
+
+
+async def hosts(stack, nodes):
+    for node in nodes:
+        (await started(stack, node)).entities.register(Counter)
+    return nodes
+
+
+def add(node, timeout=40):
+    return Counter.ref("visits", node=node, timeout=timeout).add()
+
+
+@pytest.mark.long
+async def test_after_a_crash_the_error_says_how_many_workers_bring_the_states_back(worker, tmp_path):
+    async with AsyncExitStack() as stack:
+        nodes = await hosts(stack, [worker() for _ in range(3)])
+        await add(nodes[0])
+        await until(lambda: all(node.ready for node in nodes))
+        await add(nodes[0])
+        crashed = shutil.copytree(tmp_path / "web", tmp_path / "crashed")
+    async with AsyncExitStack() as stack:
+        (first,) = await hosts(stack, [worker(data_dir=crashed)])
+        with pytest.raises(StateUnavailable, match=r"start 3 workers once, and stop them gracefully$"):
+            await add(first, 5)
+        others = await hosts(stack, [worker(data_dir=crashed) for _ in range(2)])
+        assert await add(first) == 3
+        await asyncio.gather(*(node.stop() for node in (first, *others)))
+        assert await add(*await hosts(stack, [worker(data_dir=crashed)])) == 4
+
+
+async def test_an_adapter_leaves_the_states_to_the_host_whichever_starts_first(worker, tmp_path):
+    layer = ChannelLayer(NAME, slots=2, cookie="secret", data_dir=tmp_path / "web", discovery_dir=tmp_path / "found")
+    async with worker().lifespan(Counter)(None):
+        assert await add(None) == 1
+    await layer.new_channel()
+    assert layer._layer._latest.node.name == "web-1@127.0.0.1"
+    await layer.close()
+    async with worker().lifespan(Counter)(None):
+        assert await add(None) == 2
+
+
+async def test_a_new_worker_needs_only_one_of_the_ready_workers(worker):
+    silent = worker()._slot  # holds its slot and never joins, as a suspended worker does
+    async with worker() as first, AsyncExitStack() as stack:
+        stack.callback(silent.release)
+        name, _ = await silent.take()
+        silent._say(slots.READY)
+        hole = stack.enter_context(socket.socket(type=socket.SOCK_DGRAM))
+        hole.bind(("127.0.0.1", 0))
+        new = await started(stack, worker(peers={name: hole.getsockname()}, setup_timeout_ms=60_000))
+        await until(lambda: new.ready)
+        assert new.members() == [first.name, new.name]
+
+
+async def test_metrics_have_the_name_of_the_slot(worker):
+    node, reader = worker(), InMemoryMetricReader()
+    instrument(node, MeterProvider([reader]))
+    async with node:
+        metrics = reader.get_metrics_data().resource_metrics[0].scope_metrics[0].metrics
+    assert {point.attributes["node"] for each in metrics for point in each.data.data_points} == {"web-0@127.0.0.1"}
+
+
+async def test_a_second_worker_without_slots_hears_of_them(cluster):
+    await cluster.node("web")
+    with pytest.raises(ConfigError, match="need slots"):
+        await cluster.node("web")
