@@ -309,4 +309,5 @@ async def test_the_work_for_a_call_does_not_grow_with_the_ids_of_its_key(world):
 
     for _ in range(1000):
         work.append(work_of(call).calls)
+    assert list(decode(table.store_in(EMPTY).encode()).replies.items()) == list(table.stored.items())
     assert len(table.stored) == replies.MAX_EXTERNAL and min(work[-10:]) < 1.5 * min(work[:10])

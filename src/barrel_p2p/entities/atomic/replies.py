@@ -18,7 +18,7 @@ from msgspec.structs import replace
 
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.entities.atomic.wire import DIGEST_BYTES, HOLD_S, CallHeader
-from barrel_p2p.entities.record.record import Record, Reply
+from barrel_p2p.entities.record.record import EncodedReplies, Record, Reply, encode_entry
 
 SKEW_MS: Final = 3_600_000
 EXTERNAL_MS: Final = 86_400_000  # An external id is remembered for a day,
@@ -60,6 +60,7 @@ class Replies:
         self._context = context
         self.stored = stored
         self._all: dict[bytes, Reply] = {}
+        self._entries: dict[bytes, bytes] = {}  # The same replies, encoded.
         self._deadlines: dict[bytes, float] = {}  # of pinned and held replies
         self._ids: dict[bytes, bytes] = {}  # by ticket
         self._recent, self._pinned, self._held = _Group(MAX_EXTERNAL), _Group(MAX_PINNED), _Group(MAX_HELD)
@@ -101,7 +102,7 @@ class Replies:
                 if others == _digests(reply):
                     self._unpin(id_)
                 else:
-                    self._all[id_] = replace(reply, callers=others)
+                    self._set(id_, replace(reply, callers=others))
 
     def store_in(self, record: Record) -> Record:
         recent, wall_ms = self._recent, self._context.calendar.wall_ms()
@@ -110,15 +111,18 @@ class Replies:
                 break
             recent.discard(oldest)
             if oldest not in self._deadlines:
-                del self._all[oldest]
-        self.stored = self._all.copy()
+                del self._all[oldest], self._entries[oldest]
+        self.stored = EncodedReplies(self._all, self._entries.values())
         return Record(record.state, record.key, record.reminders, self.stored)
 
     def _group(self, pinned_s: int) -> _Group:
         return self._held if pinned_s >= HOLD_S else self._pinned
 
+    def _set(self, id_: bytes, reply: Reply) -> None:
+        self._all[id_], self._entries[id_] = reply, encode_entry(id_, reply)
+
     def _put(self, id_: bytes, reply: Reply) -> None:
-        self._all[id_] = reply
+        self._set(id_, reply)
         if reply.is_external and reply.pinned_s < HOLD_S:
             self._recent.add(id_, reply)
         else:
@@ -136,8 +140,9 @@ class Replies:
 
     def _unpin(self, id_: bytes) -> None:
         """A held reply becomes the most recent external one, because its entity may have passed the id on."""
-        is_recent = id_ in self._recent.sizes
-        reply = self._all[id_] if is_recent else self._all.pop(id_)
+        reply, is_recent = self._all[id_], id_ in self._recent.sizes
+        if not is_recent:
+            del self._all[id_], self._entries[id_]
         self._unindex(id_, reply)
         if is_recent or (reply.is_external and reply.pinned_s >= HOLD_S):
             self._put(id_, replace(reply, pinned_s=0, callers=_digests(reply)))

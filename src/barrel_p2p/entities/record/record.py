@@ -6,7 +6,7 @@ MessagePack. The header is that of ``storage.due`` if the record needs attention
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Final
 
 import msgspec
@@ -20,6 +20,7 @@ UNTIMED: Final = b"BR1-"  # A state begins with the byte 131.
 #: A restore *holds* its reminders until all states are stored, by adding this to their times. No program can set a
 #: time beyond half of it.
 HOLD_MS: Final = 1 << 61
+_MAP_32: Final = b"\xdf"  # The tag of a map in MessagePack.
 _NONE: Final[Mapping[Any, Any]] = {}
 
 
@@ -57,6 +58,24 @@ class Reply(Struct, frozen=True, array_like=True, gc=False):
     callers: tuple[bytes, ...] = ()
 
 
+class EncodedReplies(dict[bytes, Reply]):
+    """Replies with their MessagePack, so that a write doesn't encode all of them again.
+
+    Args:
+        entries: The result of ``encode_entry`` for each reply.
+    """
+
+    __slots__ = ("raw",)
+
+    def __init__(self, replies: dict[bytes, Reply], entries: Iterable[bytes]) -> None:
+        super().__init__(replies)
+        self.raw = msgspec.Raw(_MAP_32 + len(replies).to_bytes(4) + b"".join(entries))
+
+
+def encode_entry(id_: bytes, reply: Reply) -> bytes:
+    return _encode(id_) + _encode(reply)
+
+
 class Record(Struct, frozen=True, array_like=True, gc=False):
     """``key`` is the stored term of a key that its row would give back with other types. Reminders wake that key."""
 
@@ -84,7 +103,8 @@ class Record(Struct, frozen=True, array_like=True, gc=False):
         if self.is_bare:
             return self.state
         due_ms = self.due_ms()
-        return (UNTIMED if due_ms is None else due.header(due_ms)) + _encode(self)
+        fields = self.state, self.key, self.reminders, getattr(self.replies, "raw", self.replies)
+        return (UNTIMED if due_ms is None else due.header(due_ms)) + _encode(fields)
 
     def with_state(self, state: bytes) -> Record:
         return Record(state, self.key, self.reminders, self.replies)
