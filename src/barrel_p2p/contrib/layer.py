@@ -24,6 +24,7 @@ from barrel_p2p.sync import _AdapterClient
 log = logging.getLogger("barrel_p2p.contrib")
 
 MAX_SWEEP_S: Final = 30.0
+DROP_S: Final = 2.0  # for the stop of a dropped layer, which usually takes a fraction of a second
 WINDOW: Final = 50  # After so many messages to a group, its senders wait for the members.
 MAX_WINDOWS: Final = 10_000  # Messages are counted for so many groups.
 Result = TypeVar("Result")
@@ -130,9 +131,14 @@ class Layer:
         self._client.close()
 
     def _drop(self) -> None:
-        """The garbage collector may run in the node's own thread, which can't wait for its stop."""
+        """Wait for the stop, because a test may remove the node's directory next.
+
+        The wait is bounded: the garbage collector may run in the node's own thread, or under a lock that it needs.
+        """
         if (exchange := self._joined.get(os.getpid())) is not None and not exchange.has_left:
-            threading.Thread(target=self._stop).start()
+            stopping = threading.Thread(target=self._stop)
+            stopping.start()
+            stopping.join(DROP_S)
 
     async def _run(self, work: Callable[[Exchange], Coroutine[Any, Any, Result]]) -> Result:
         exchange = await self._exchange()
