@@ -4,6 +4,7 @@ import asyncio
 import enum
 import functools
 import threading
+from collections import defaultdict, namedtuple
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 
@@ -445,3 +446,20 @@ async def test_a_mixin_keeps_its_names_and_a_decorator_finds_its_function(world)
 
     caller = await caller_of(world, "same node", Doctor)
     assert await caller.run(Doctor.ref(1, caller.node).names) == ("label", 7, "own")
+
+
+@story
+async def test_a_copy_on_one_node_keeps_named_tuples_and_defaultdicts(world):
+    class Echo(Entity):
+        kind = "echo"
+
+        async def handle_call(self, request, from_):
+            return self.key.x, request
+
+    point = namedtuple("point", "x y")
+    sent = defaultdict(list, {point(1, 2): [point(3, [])]})
+    caller = await caller_of(world, "same node", Echo)
+    x, got = await caller.run(call, entity("echo", point(5, 6)), sent)
+    ((key, (part,)),) = got.items()
+    assert (x, key.x, part.x, got["new"]) == (5, 1, 3, [])
+    assert part.y is not sent[key][0].y and "new" not in sent

@@ -2,22 +2,26 @@
 
 A caller can't choose the node of an entity. So a value takes the way through the codec on one node too. Neither side
 sees the other's later changes, and the value arrives with the types that it would have on another node.
+Only named tuples and ``defaultdict`` keep their classes, because programs for one node rely on that.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
+from collections import defaultdict
 from typing import Any, Final
 
 from barrel_p2p._native import Waiter
 from barrel_p2p.errors import DecodeError, EncodeError, Refused
 from barrel_p2p.term.codec import Codec, is_term
 from barrel_p2p.term.refusals import with_class
+from barrel_p2p.term.types import Atom
 
 log = logging.getLogger("barrel_p2p.entities")
 
 _UNCHANGING: Final = frozenset({type(None), bool, int, str, bytes})
+_LEAVES: Final = _UNCHANGING | {float, Atom}
 
 
 class Isolation:
@@ -37,7 +41,7 @@ class Isolation:
             return value
         try:
             term = with_class(value, is_term) if isinstance(value, Refused) else value
-            return self._codec.decode(self._codec.encode(term))
+            copy = self._codec.decode(self._codec.encode(term))
         except (EncodeError, DecodeError) as error:
             if not self._has_warned:
                 self._has_warned = True
@@ -47,6 +51,26 @@ class Isolation:
                 )
                 log.warning(text, self._kind, error)
             return value
+        try:
+            return _with_classes(value, copy)
+        except RecursionError:  # the codec takes deeper values than Python does
+            return copy
+
+
+def _with_classes(value: Any, copy: Any) -> Any:
+    """Give the parts of a copy the classes of the original's named tuples and ``defaultdict``."""
+    plain = type(copy)
+    if plain not in (tuple, list, dict) or not isinstance(value, plain) or len(value) != len(copy):
+        return copy
+    if plain is dict:
+        if not (_LEAVES.issuperset(map(type, copy)) and _LEAVES.issuperset(map(type, copy.values()))):
+            copy = copy | {key: _with_classes(part, copy[key]) for key, part in value.items() if key in copy}
+            keys = {key: key for key in value}
+            copy = {_with_classes(keys.get(key), key): part for key, part in copy.items()}
+        return defaultdict(value.default_factory, copy) if type(value) is defaultdict else copy
+    if not _LEAVES.issuperset(map(type, copy)):
+        copy = plain(map(_with_classes, value, copy))
+    return value._make(copy) if plain is tuple and hasattr(value, "_make") else copy
 
 
 class CopyingWaiter:
