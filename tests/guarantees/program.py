@@ -342,6 +342,10 @@ async def remind_all(node: Node, keys: list[Any], seconds: float, payload: Any =
         await node.reminders.remind_after(key, seconds, payload)
 
 
+def stored_reminders(node: Node) -> list[Any]:
+    return [entry.key for entry in node.reminders._service.copy.entries()]
+
+
 def tick_each_second(node: Node) -> None:
     """Every tenth run fails at its first attempt on each node."""
     failed = set()

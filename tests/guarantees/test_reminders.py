@@ -65,8 +65,9 @@ async def test_reminders_outlive_their_owner_and_then_the_whole_cluster(site):
     await writer.do(remind_all, ["the cluster has settled"], 0)
     await all_fire(survivors, ["the cluster has settled"])
     await writer.do(remind_all, KEYS, 3)
-    await writer.do(remind_all, ["the earlier ones have left"], 0)
-    await all_fire(survivors, ["the earlier ones have left"])
+    async with asyncio.timeout(60):  # Broadcasts have no order, so a later reminder can't show that these have arrived.
+        while not {*await survivors[0].do(program.stored_reminders), *fired(*survivors)} >= set(KEYS):
+            await asyncio.sleep(0.05)
     await writer.kill()
     await all_fire(survivors, KEYS)
 

@@ -17,7 +17,7 @@ from typing import Any
 
 import pytest
 
-from barrel_p2p import Atom, Node, Pid, spawn
+from barrel_p2p import Atom, Node, Pid, receive, register, self_pid, spawn
 from barrel_p2p.distribution.connect.handshake import Connected
 from barrel_p2p.errors import EncodeError
 from barrel_p2p.overlay.hyparview import wire as hyparview_wire
@@ -143,6 +143,7 @@ def test_a_node_over_tcp_does_so_with_a_node_of_its_own_kind(
                     await peer.writer.drain()
                     assert await alice.ping(bob.name)
                     assert EVE in alice.nodes(), "her channel is closed for what is well-formed"
+            await has_read_all(alice, lambda name: peer.message((6, me, Atom(""), name), 0))
             peer.close()
             await others_are_served(alice, bob, prices, copy)
 
@@ -179,9 +180,26 @@ async def attack(alice: Node, bob: Node, eve: ForeignNode) -> None:
         if sent % 50 == 0:
             await drain(eve, ears)
             assert await alice.ping(bob.name)
+    await has_read_all(alice, lambda name: eve.send((6, eve.pid(), Atom(""), name), 0))
     assert len(ears.heard) >= 4, "she has heard little of the protocols"
     assert alice.statistics().overlay.dropped and alice.statistics().overlay.refused
     await others_are_served(alice, bob, prices, copy)
+
+
+async def has_read_all(node: Node, send) -> None:
+    """Her terms may still be queued. Each member that they invent holds up global names for one more lease."""
+    listens, heard = asyncio.Event(), asyncio.Event()
+
+    async def listener():
+        register("last_word", self_pid())
+        listens.set()
+        await receive()
+        heard.set()
+
+    spawn(listener, node=node)
+    await listens.wait()
+    send(Atom("last_word"))
+    await heard.wait()
 
 
 async def dial(eve: ForeignNode, alice: Node) -> None:
