@@ -16,6 +16,7 @@ PARTS: Final = 256  # The first byte of a key is its partition. Ten hosts get eq
 MAX_KEY: Final = 4200  # bytes of an entity's key and its partition
 MAX_STATE: Final = 1 << 20  # bytes, as of a value in a map
 MAX_RECORD: Final = 2 * MAX_STATE  # bytes of a state with its reminders and replies
+ONE_PLACE: Final = "Let the URL name one place: postgresql://user@host:port/database?search_path=schema"
 
 
 @dataclass(frozen=True)
@@ -94,10 +95,12 @@ class Identity:
     Attributes:
         id: A random text. A replica or a dump of the store has the same one.
         is_unused: No key of the kind has been taken in this store.
+        is_foreign: Its URL names another place first, and these tables were made from another URL.
     """
 
     id: str
     is_unused: bool
+    is_foreign: bool = False
 
 
 class IdentifiedStore(Store):

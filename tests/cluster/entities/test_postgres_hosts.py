@@ -95,7 +95,7 @@ async def test_hosts_erase_deleted_keys_from_the_database(cluster, monkeypatch):
 
 
 @pytest.mark.parametrize("parameter", ["dbname=shop1", "search_path=staging,public"])
-async def test_misplaced_tables_stay_in_use_with_a_warning(cluster, caplog, parameter):
+async def test_misplaced_tables_serve_only_the_cluster_that_has_used_them(cluster, caplog, parameter):
     async def host(name, url):
         node = await cluster.node(name)
         node.entities.register("cart", Cart, store=url)
@@ -111,7 +111,14 @@ async def test_misplaced_tables_stay_in_use_with_a_warning(cluster, caplog, para
         live = await host("live", f"{url}?{parameter}")
         assert await call(entity("cart", "ann"), "milk", 30, node=live) == ["tea", "milk"]
         assert "psql would make them elsewhere" in caplog.text
-        await live.stop()
+        other = await host("other", f"{url}?{parameter}")
+        await until(lambda: "may belong to another cluster" in caplog.text, 60)
+        assert not other.ready
+        await other.join(live.name)
+        await until(lambda: other.ready, 60)
+        for node in other, live:
+            await node.stop()
+        server.sql("COMMENT ON TABLE barrel_entities IS NULL", "shop0")  # as 0.3.0 has made them
         new = await host("new", f"{url}?{parameter}")  # as in a container without a volume
         assert await call(entity("cart", "ann"), "jam", 30, node=new) == ["tea", "milk", "jam"]
         await new.stop()

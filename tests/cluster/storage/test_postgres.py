@@ -192,7 +192,7 @@ async def test_new_tables_are_where_psql_finds_them(server, new_store, relay, mo
         monkeypatch.setenv("PGDATABASE", database)
     first = f"127.0.0.1:{relay.port if '{port}' in form else server.port}"
     url = "postgresql://" + form.format(password=PASSWORD, server=first, database=database, port=server.port)
-    await new_store(url).identify("cart")
+    assert not (await new_store(url).identify("cart")).is_foreign
     query = [programs() / "psql", "-XAt", url, "-c", "SELECT current_database(), version FROM barrel_entities_version"]
     assert await asyncio.to_thread(subprocess.check_output, query, text=True) == f"{database}|1\n"
 

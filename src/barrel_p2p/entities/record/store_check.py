@@ -18,7 +18,7 @@ from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.entities.keys import LAYOUT_ROW, describe, probe_row
 from barrel_p2p.errors import StateUnavailable, StoreError
 from barrel_p2p.storage import listing
-from barrel_p2p.storage.contract import Claim, IdentifiedStore, Identity, Store, unavailable
+from barrel_p2p.storage.contract import ONE_PLACE, Claim, IdentifiedStore, Identity, Store, unavailable
 from barrel_p2p.storage.embedded.driver import file_name
 from barrel_p2p.storage.service import is_marked, keys_on_disk, mark_name, marked_identity
 from barrel_p2p.support.clock import Timers
@@ -66,6 +66,7 @@ class StoreCheck:
         self._stage = UNMOVED if not self._was_marked and context.disk.exists(file_name(kind)) else CHECKING
         self._is_identified = False
         self._is_open = False
+        self._may_be_foreign = False  # Only another host can tell that the states in the store are this cluster's.
         self._refusal: str | None = None  # from this host's own evidence
         self._conflict: str | None = None  # Other hosts have another store.
         self._unmoved: str | None = None  # Other hosts have states on their disks.
@@ -108,6 +109,7 @@ class StoreCheck:
             self._announce(remembered or ELSEWHERE, self._stage)
             await asyncio.Event().wait()
         self._is_identified = True
+        self._may_be_foreign = found is not None and found.is_foreign and not (found.is_unused or self._was_marked)
         self._announce(identity, self._stage)
         if self._stage == UNMOVED:
             await self._retry(self._wait_for_restore)
@@ -205,6 +207,11 @@ class StoreCheck:
             self._conflict = (
                 f"{name} has another database for {kind!r} than {', '.join(others)}, so it starts no key. Give all "
                 "hosts the same database. To move the states, back them up, stop all hosts, and restore the backup"
+            )
+        elif self._may_be_foreign and not is_confirmed:
+            self._conflict = (
+                f"{name} has found states of {kind!r} in another database or schema than psql would choose for its "
+                f"URL. They may belong to another cluster, so it starts no key. {ONE_PLACE}"
             )
         if unmoved and not self._was_marked:  # otherwise the move is long over, and these hosts have missed it
             self._unmoved = (

@@ -58,9 +58,11 @@ class Address:
     Attributes:
         connect_timeout: Seconds, if the URL sets them.
         warning: What the user should know about the URL.
+        is_foreign: The tables in use are not where psql would make them, and another URL has made them.
     """
 
     def __init__(self, url: str) -> None:
+        self.is_foreign = False
         self._for_psql = _as_psql(url)
         self._read(url)
 

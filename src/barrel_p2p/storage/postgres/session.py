@@ -16,6 +16,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from barrel_p2p.errors import ConfigError
+from barrel_p2p.storage.contract import ONE_PLACE
 from barrel_p2p.storage.postgres import sql
 from barrel_p2p.storage.postgres.address import Address
 from barrel_p2p.support.threads import make_way
@@ -31,7 +32,6 @@ SLOWEST_ANSWER_S: Final = 12.0  # for the attempt after a timeout, because the d
 _BUSY: Final = ("55P03", "40")  # a lock timeout; a deadlock with another program
 # Errors of the connection, the rights, the tables or the server's resources. Any other error may be that of one row.
 _GENERAL: Final = ("08", "0A", "25", "26", "28", "3D", "3F", "42", "53", "55", "57", "58")
-ONE_PLACE: Final = "Let the URL name one place: postgresql://user@host:port/database?search_path=schema"
 _NO_ENTRY: Final = ("28", "3D", "42501")  # The server has no such login or database.
 
 
@@ -150,7 +150,7 @@ class Session:
     async def _prepare(self, connection: Any) -> None:
         asyncpg = self._driver
         connection.add_log_listener(self._notice)
-        pid, is_writable, has_tables, flushes, are_in_first_schema = await connection.fetchrow(sql.INSPECT)
+        pid, is_writable, has_tables, flushes, are_in_first_schema, has_comment = await connection.fetchrow(sql.INSPECT)
         if not is_writable:  # the driver has asked at the login, which a pooler answers from memory
             raise _Unusable("it accepts no writes")
         self._is_pooled = pid != connection.get_server_pid()  # a pooler makes up the pid of its login message
@@ -185,11 +185,9 @@ class Session:
         if not flushes and not self._seen_tables:
             log.warning("%s runs with fsync=off. A power failure can lose saved states.", self._address)
         if has_tables and not self._seen_tables and (self._address.differs_from_psql or not are_in_first_schema):
+            self._address.is_foreign = has_comment
             log.warning(
-                "%s: the store uses existing tables, but psql would make them elsewhere. "
-                "They may belong to another cluster. %s.",
-                self._address,
-                ONE_PLACE,
+                "%s: the store uses existing tables, but psql would make them elsewhere. %s.", self._address, ONE_PLACE
             )
         self._seen_tables = True
 

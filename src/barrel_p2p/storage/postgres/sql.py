@@ -52,10 +52,15 @@ SELECT pg_terminate_backend(pid) FROM pg_stat_activity
 WHERE application_name = $1 AND usename = session_user AND pid <> pg_backend_pid()
 """
 
-INSPECT: Final = """
+# Tables with this comment were made where psql would make them. A URL that psql reads otherwise is not that of their
+# cluster. Tables without it may have been made from such a URL by an earlier release.
+_COMMENT: Final = "'The saved states of one barrel_p2p cluster'"
+
+INSPECT: Final = f"""
 SELECT pg_backend_pid(), current_setting('transaction_read_only') = 'off',
     to_regclass('barrel_entities_version') IS NOT NULL, current_setting('fsync') = 'on',
-    to_regclass(quote_ident(current_schema()) || '.barrel_entities_version') IS NOT NULL
+    to_regclass(quote_ident(current_schema()) || '.barrel_entities_version') IS NOT NULL,
+    obj_description(to_regclass('barrel_entities'), 'pg_class') IS NOT DISTINCT FROM {_COMMENT}
 """
 
 # These hold for one transaction, so neither a pooler nor a reload of the configuration affects them.
@@ -80,7 +85,8 @@ CREATE TABLE barrel_entities (
     key bytea NOT NULL,
     state bytea,
     PRIMARY KEY (kind, head, hash)
-) WITH (fillfactor = 80)
+) WITH (fillfactor = 80);
+COMMENT ON TABLE barrel_entities IS {_COMMENT}
 """
 
 GET_GRANT: Final = """

@@ -104,7 +104,7 @@ class PostgresStore(IdentifiedStore):
         """Return the random identity of the database, which hosts compare. The first call makes it."""
         request = Request(sql.IDENTIFY, (next(self._tags), secrets.token_hex(16).encode(), kind), sql.IDENTITY_ROW)
         (found,) = await self._batches.ask(request, _deadline())
-        return Identity(found["state"].decode(), found["is_unused"])
+        return Identity(found["state"].decode(), found["is_unused"], self._address.is_foreign)
 
     async def collect(self, kind: str, keep: bytes) -> None:
         """Delete the rows of a kind that have no state, except that of the key ``keep``. Hosts do this regularly."""
