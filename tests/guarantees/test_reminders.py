@@ -66,7 +66,7 @@ async def test_reminders_outlive_their_owner_and_then_the_whole_cluster(site):
     await all_fire(survivors, ["the cluster has settled"])
     await writer.do(remind_all, KEYS, 3)
     async with asyncio.timeout(60):  # Broadcasts have no order, so a later reminder can't show that these have arrived.
-        while not {*await survivors[0].do(program.stored_reminders), *fired(*survivors)} >= set(KEYS):
+        while not {*await survivors[0].do(program.stored_reminders), *fired(*survivors)} >= set(KEYS):  # noqa: ASYNC110
             await asyncio.sleep(0.05)
     await writer.kill()
     await all_fire(survivors, KEYS)

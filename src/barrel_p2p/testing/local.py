@@ -21,7 +21,7 @@ from barrel_p2p.testing.memory import directory_in_memory
 from barrel_p2p.testing.outages import Outages
 
 COOKIE = "a cookie for tests"
-GRACE_S = 0.75  # A throwaway cluster gets this time to drain, and as much again to stop.
+GRACE_S = 0.75  # A broken throwaway cluster gets this time to drain, and as much again to stop.
 
 
 class LocalCluster:
@@ -41,7 +41,7 @@ class LocalCluster:
         size: The number of nodes at the start.
         names: Their names before the ``@``. Default: node1, node2, ...
         directory: The directory for keys and ports. Default: a temporary one, which is removed at the end.
-            Nodes that don't stop within about a second are then killed. With a directory, they stop gracefully.
+            After an error, a kill or a partition, its nodes are killed if they don't stop within about a second.
         options: Options for every node, such as ``proto_dist``.
 
     Raises:
@@ -83,6 +83,8 @@ class LocalCluster:
         for node in nodes:
             for store in node._service(EmbeddedStore).kinds.values():
                 store.is_throwaway = True
+        if error is None and not self._outages.has_broken:  # a slow ``terminate`` may be what the test is about
+            return await self._stack.__aexit__(kind, error, trace)
         killer = start_task(self._kill_late(nodes))
         self._stack.push_async_callback(_drain, nodes)
         try:

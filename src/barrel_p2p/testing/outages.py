@@ -43,6 +43,7 @@ class Outages(LocalEnvironment):
         self._cuts: set[frozenset[Atom]] = set()
         self._healed = asyncio.Event()
         self._calendar: SkippingCalendar | None = None
+        self.has_broken = False  # a node or a link
 
     def calendar(self) -> SkippingCalendar:
         self._calendar = self._calendar or SkippingCalendar(asyncio.get_running_loop())
@@ -56,6 +57,7 @@ class Outages(LocalEnvironment):
 
     async def kill(self, node: Node) -> None:
         """End a node. Nothing that it does from now on reaches a peer, and no server gets to ``terminate``."""
+        self.has_broken = True
         await self.sever(node)
         await node.stop()
 
@@ -81,6 +83,7 @@ class Outages(LocalEnvironment):
         if sys.platform != "linux":
             raise NotSupported("a partition needs the socket filters of Linux")
         self._cuts.update(frozenset((one, other)) for one in some for other in others)
+        self.has_broken = True
         self._healed.clear()
         self.set_filters()
 
