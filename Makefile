@@ -151,7 +151,7 @@ bench-saves: setup postgres  ## Saves of entities beside a bare UPDATE in Postgr
 bench-handover: setup  ## One of three hosts stops with 40,000 live entities, under light load (some two minutes)
 	$(BIN)/python benchmarks/handover.py
 
-bench-load: setup postgres  ## Three hosts at up to ten times their capacity (some 18 minutes; ONLY=embedded-new takes three)
+bench-load: setup postgres  ## Three hosts at three times their capacity (some ten minutes; ONLY=embedded-new-1 takes one)
 	@$(PIP) matplotlib || echo "the benchmark goes on without a plot"
 	$(BIN)/python benchmarks/load.py $(if $(ONLY),--only $(ONLY))
 

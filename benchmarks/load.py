@@ -1,34 +1,27 @@
-"""Goodput and latency of three hosts that get up to ten times the calls that they can answer, and their recovery.
+"""Goodput and latency of three hosts that get three times the calls that they can answer, and their recovery.
 
-    python benchmarks/load.py [--only embedded-new,embedded-hot,embedded-running,postgres-new,...] [--seconds 12]
+    python benchmarks/load.py [--only embedded-hot-1,postgres-few-8,...] [--seconds 12]
 
-Each call saves 1,000 bytes, and has the default timeout. It goes to a new key, to one hot key, or to one of 3,000
-running ones. The capacity is the rate of 50 or 500 callers that wait for their answers, whichever is higher at first.
-A rush offers a multiple of it at a fixed rate, see ``offering.py``. A third of the capacity follows each rush.
-Capacity, goodput and latency are those of the calls that succeed in the second half of their time.
+Each call saves 1,000 bytes, and has the default timeout. It goes to one hot key, to one of 200, or to a new one. One or
+eight nodes call. They share one core, and the hosts and PostgreSQL share another. Each combination has new hosts.
 
-The speed of a shared machine can change by half within a minute. So the capacity is measured before and after each
-rush, and the rush is compared with the mean of both. The target's load runs three times, and its row is the median.
-The results list all capacities in their order, which would show if a rush had lowered them for good.
+The capacity is the best goodput at any load: that of 50 and 500 callers that wait for their answers, measured before
+and after the rush, and that of the rush itself. So no goodput exceeds 100 %. A rush has a fixed rate, see
+``offering.py``, and a third of the capacity follows it. Only the second half of each stretch counts.
 
-The load generator is a fourth node, with a core of its own. The hosts and PostgreSQL share another core. Each
-combination starts new hosts, and has its own entry in the results, so it can run alone.
-
-``pool-new`` is the rival: the generator writes to PostgreSQL itself, through a pool of asyncpg, with the same timeout.
+``pool-new-1`` is the rival. It writes to PostgreSQL itself, through a pool of asyncpg, with the same timeout.
 """
 
 from __future__ import annotations
 
 import argparse
 import contextlib
-import itertools
 import json
 import math
 import os
-import statistics
 import sys
 from collections.abc import Iterator
-from operator import itemgetter
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any, Final
 
@@ -39,10 +32,10 @@ from publishing import Record, has_defaults
 from report import rounded, show
 from saves import LIMIT_S, STORES, Site, ask, file_system
 
-KEYS: Final = {"new": None, "hot": 1, "running": 3000}
-PARTS: Final = (*(f"{store}-{keys}" for store in STORES for keys in KEYS), "pool-new")
-LOADS: Final = (0.5, 1, 3, 3, 3, 10)  # times the capacity
-RIVAL_LOADS: Final = (0.5, 1, 3)  # The rival needs minutes to recover from the last.
+KEYS: Final = {"new": None, "hot": 1, "few": 200}
+PARTS: Final = tuple(f"{store}-{keys}-{nodes}" for store in STORES for keys in KEYS for nodes in (1, 8))
+RIVAL: Final = "pool-new-1"
+LIGHT_LOAD: Final = 0.75  # times the capacity. No call may fail.
 IDLE_S: Final = (
     1.0  # the ``idle_timeout`` of new keys, so that later rushes don't find more live entities than earlier ones
 )
@@ -67,7 +60,7 @@ def on_core(core: int) -> Iterator[None]:
 
 
 def measure(part: str, given: argparse.Namespace) -> dict[str, Any]:
-    store, keys = part.split("-")
+    store, keys, nodes = part.split("-")
     cores, seconds = sorted(os.sched_getaffinity(0)), given.seconds
     with contextlib.ExitStack() as stack:
         site = Site(stack, given.directory)
@@ -76,46 +69,44 @@ def measure(part: str, given: argparse.Namespace) -> dict[str, Any]:
             if store in STORES:
                 site.start_hosts({store: url}, LIMIT_S if KEYS[keys] else IDLE_S)
         with on_core(cores[-1]):
-            generator = site.start_node() if store in STORES else site.start(0, "pooled", str(url))
-        ask(generator, "aim", store, KEYS[keys])
+            generators = [
+                site.start_node() if store in STORES else site.start(0, "pooled", str(url)) for _ in range(int(nodes))
+            ]
+        threads, count = stack.enter_context(ThreadPoolExecutor(int(nodes))), int(nodes)
+        list(threads.map(lambda at: ask(generators[at], "aim", store, KEYS[keys], at, count), range(count)))
 
-        def capacity_of(callers: int) -> float:
-            (capacity,) = ask(generator, "capacity", callers, max(seconds / 2, 0.5))
-            if not capacity:
-                sys.exit(f"{part}: no call has succeeded, so there is no capacity to measure against")
-            return capacity
+        def ask_all(*command: Any) -> list[tuple[float, ...]]:
+            return list(zip(*threads.map(lambda each: ask(each, *command), generators), strict=True))
 
-        first, callers = max((capacity_of(callers), callers) for callers in CALLERS)
-        rushes, capacities = [], [first]
-        for load in LOADS if store in STORES else RIVAL_LOADS:
-            times = (seconds, given.rest, seconds / 4) if load >= 1 else (seconds / 2, 0, 0)  # less is no rush
-            figures = ask(generator, "rush", before := capacities[-1], load, *times)
-            capacities.append(capacity_of(callers) if store in STORES else first)
-            rushes.append(row_of(before, capacities[-1], load, figures))
-            print(line_of(rushes[-1]), flush=True)
+        def capacity() -> float:
+            return max(sum(ask_all("capacity", callers // count, max(seconds / 6, 0.5))[0]) for callers in CALLERS)
+
+        def offer(load: float, *times: float) -> list[float]:
+            """The latencies are those of the slowest node."""
+            offered, answered, median, slow, *counts = ask_all("rush", before / count, load, *times)
+            return [sum(offered), sum(answered), max(median), max(slow), *map(sum, counts)]
+
+        if not (before := capacity()):
+            sys.exit(f"{part}: no call has succeeded, so there is no capacity to measure against")
+        light, rush = offer(LIGHT_LOAD, seconds / 2, 0, 0), offer(GOODPUT_LOAD, seconds, given.rest, seconds / 6)
+        capacities = [before, rush[1], capacity()]
+    rows = [row_of(before, max(capacities), *each) for each in ((LIGHT_LOAD, light), (GOODPUT_LOAD, rush))]
+    print(*map(line_of, rows), sep="\n")
     return {
         "file_system": file_system(given.directory),
         "versions": {"loop": event_loop.name(), "extension": "optimized" if PGO else "not optimized"},
         "network": "namespaces" if site.has_namespaces else "loopback",
         "generator_has_own_core": len(cores) > 1,
         "seconds": seconds,
-        "capacity_s": rounded(statistics.median(capacities)),
+        "capacity_s": rounded(max(capacities)),
         "capacities_s": list(map(rounded, capacities)),
-        "rows": [median_of(list(rows)) for _, rows in itertools.groupby(rushes, key=itemgetter("load"))],
+        "rows": rows,
     }
 
 
-def median_of(rows: list[Row]) -> Row:
-    """The rush with the median goodput, but with the worst recovery of all."""
-    goodputs = sorted(row["goodput"] for row in rows)
-    median = next(row for row in rows if row["goodput"] == statistics.median_low(goodputs))
-    return median | {"goodputs": goodputs, "recovered": min((row["recovered"] for row in rows), key=lambda x: x or 0)}
-
-
-def row_of(before: float, after: float, load: float, figures: list[float]) -> Row:
-    """``offered`` and ``goodput`` are multiples of the capacity. A figure that no call gave is None."""
-    offered, answered, median, slow, checked, succeeded = figures
-    capacity = (before + after) / 2
+def row_of(before: float, capacity: float, load: float, figures: list[float]) -> Row:
+    """``offered`` is a multiple of the capacity ``before`` the rush. A figure that no call gave is None."""
+    offered, answered, median, slow, checked, succeeded, failed = figures
     return {
         "load": load,
         "capacity_s": rounded(capacity),
@@ -124,6 +115,7 @@ def row_of(before: float, after: float, load: float, figures: list[float]) -> Ro
         "goodput": rounded(answered / capacity),
         "p50_ms": None if math.isnan(median) else rounded(1000 * median),
         "p99_ms": None if math.isnan(slow) else rounded(1000 * slow),
+        "failed": int(failed),
         "recovered": succeeded / checked if checked else None,
     }
 
@@ -149,6 +141,8 @@ def targets(rows: list[Row]) -> Iterator[str]:
             return f"NOT PROVEN ({figure:.1%}, but the load was {', '.join(short)})"
         return f"met ({figure:.1%})"
 
+    failed = sum(row["failed"] for row in rows if row["load"] < 1)
+    yield f"target: no call fails at {LIGHT_LOAD:.0%} of the capacity: " + (f"MISSED ({failed})" if failed else "met")
     (row,) = (row for row in rows if row["load"] == GOODPUT_LOAD)
     text = verdict(row["goodput"], GOODPUT, [row])
     yield f"target: goodput of at least {GOODPUT:.0%} at {GOODPUT_LOAD} times the capacity: {text}"
@@ -176,8 +170,8 @@ def options() -> argparse.Namespace:
     given = parser.parse_args()
     given.full_size = has_defaults(parser, given, but=("only", "directory"))
     given.only, given.directory, given.rest = given.only.split(","), given.directory.absolute(), REST_S
-    if not set(given.only) <= set(PARTS):
-        parser.error(f"the combinations are {', '.join(PARTS)}")
+    if not set(given.only) <= {*PARTS, RIVAL}:
+        parser.error(f"the combinations are {', '.join(PARTS)} and {RIVAL}")
     if given.seconds <= 0:
         parser.error("--seconds must be above 0")
     if not given.directory.is_dir():

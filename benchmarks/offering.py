@@ -58,7 +58,7 @@ class Generator:
         """Offer ``load`` times the capacity. Then offer a calm rate for ``rest_s``, and for ``check_s`` more.
 
         Return the calls a second that were offered and answered, their median and 99th percentile in seconds, and
-        how many calls began and succeeded in the check.
+        how many calls began and succeeded in the check. The last figure counts the failed calls of the rush.
         """
         counted_s = seconds * COUNTED
         early = await self._offer(capacity * load, seconds - counted_s)
@@ -69,7 +69,8 @@ class Generator:
         times = sorted(late.counted(counted_s, early))
         median, slow = (times[len(times) * percent // 100] if times else math.nan for percent in (50, 99))
         offered = min(early.begun / (seconds - counted_s), late.begun / counted_s)
-        return offered, len(times) / counted_s, median, slow, check.begun, len(check.answers)
+        failed = sum(each.begun - len(each.answers) for each in (early, late))
+        return offered, len(times) / counted_s, median, slow, check.begun, len(check.answers), failed
 
     async def _offer(self, rate: float, seconds: float) -> Stretch:
         began = time.perf_counter()

@@ -213,13 +213,13 @@ class Caller:
     def __init__(self, request: Callable[[str, str, bytes], Awaitable[Any]]) -> None:
         self._request = request
 
-    async def aim(self, kind: str, keys: int | None) -> Figures:
+    async def aim(self, kind: str, keys: int | None, place: int, nodes: int) -> Figures:
         """Call so many keys in turn, or a new one each time. Wait until the hosts answer, and those keys run."""
         self._generator = Generator(
-            lambda number: self._request(kind, key(number % keys if keys else number), state(number))
+            lambda number: self._request(kind, key(number % keys if keys else number * nodes + place), state(number))
         )
         async with asyncio.timeout(PATIENCE_S):
-            while not await self._generator.capacity(max(CALLERS), 0.5) or self._generator.begun < (keys or 0):
+            while not await self._generator.capacity(max(CALLERS) // nodes, 0.5) or self._generator.begun < (keys or 0):
                 pass
         return ()
 

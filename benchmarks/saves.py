@@ -82,14 +82,15 @@ class Site:
 
     def start_node(self) -> Child:
         number = len(self.hosts)
+        machine = min(number, HOSTS)  # All further nodes share the fourth machine.
         options = {
-            "name": f"host{number}@{self._machines[number][0]}",
+            "name": f"host{number}@{self._machines[machine][0]}",
             "cookie": "bench",
             "contact_nodes": [f"host0@{self._machines[0][0]}"],
             "data_dir": str(self.directory / f"host{number}"),
             "discovery_dir": str(self.directory / "discovery"),
         }
-        self.hosts.append(self.start(number, "host", json.dumps(options)))
+        self.hosts.append(self.start(machine, "host", json.dumps(options)))
         return self.hosts[-1]
 
     def start_hosts(self, stores: dict[str, str | None], idle_timeout: float) -> None:

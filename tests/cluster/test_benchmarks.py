@@ -23,7 +23,7 @@ def measured(program: str, *arguments: str, into: Path) -> dict[str, Any]:
     assert done.returncode == 0, done.stdout + done.stderr
     document: dict[str, Any] = json.loads(into.read_text())
     assert document.get("failures", []) == []
-    first = document.get("speed") or document.get("embedded-hot", document)
+    first = document.get("speed") or document.get("embedded-hot-1", document)
     assert first["command"].startswith(f"python benchmarks/{program} {arguments[0]}")
     return document
 
@@ -86,9 +86,9 @@ def test_saves_are_measured_beside_their_rival_and_a_part_keeps_the_results_of_t
 
 @pytest.mark.long
 def test_each_load_is_offered_and_a_rate_that_was_not_kept_is_marked(tmp_path: Path) -> None:
-    part = measured("load.py", "--tiny", "--only", "embedded-hot", into=tmp_path / "load.json")["embedded-hot"]
-    assert part["capacity_s"] > 0 and [len(row["goodputs"]) for row in part["rows"]] == [1, 1, 3, 1]
-    assert [row["load"] for row in part["rows"]] == [0.5, 1, 3, 10]
+    part = measured("load.py", "--tiny", "--only", "embedded-hot-1", into=tmp_path / "load.json")["embedded-hot"]
+    assert part["capacity_s"] > 0 and part["rows"][1]["goodput"] <= 1
+    assert [row["load"] for row in part["rows"]] == [0.75, 3]
     assert all(row["kept_rate"] for row in part["rows"] if row["offered"] >= row["load"])
     assert not any(row["kept_rate"] for row in part["rows"] if row["offered"] < 0.9 * row["load"])
 
