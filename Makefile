@@ -73,7 +73,7 @@ collect: setup  ## Load each stage of .ci/run in its own environment, and run no
 	@$(PYTEST_UPGRADE) $(COLLECT)
 	@$(BIN)/python -c "import runpy; runpy.run_path('examples/demo/demo.py')"
 	@$(BIN)/python rust/fuzz/run.py --help > /dev/null
-	@$(BIN)/python benchmarks/run.py --help > /dev/null
+	@$(BIN)/python -m benchmarks messages --help > /dev/null
 	@.ci/newest install
 	@$(PYTEST_NEWEST_ERLANG) $(COLLECT)
 	@$(PYTEST_NEWEST_PYTHON) $(COLLECT)
@@ -127,33 +127,29 @@ pubsub-million: setup  ## A million published messages to three hosts, of which 
 
 optimized: $(VENV)/.optimized  ## Build the extension as fast as that of a wheel, with a profile (some five minutes)
 
-bench: optimized bench-rivals  ## The whole benchmark, between machines (as root) and on loopback (some 17 minutes); writes benchmarks/results
-	$(BIN)/python benchmarks/run.py
+bench: optimized bench-rivals  ## Messages beside OTP, between machines (as root) and on loopback (some eight minutes); writes benchmarks/results
+	$(BIN)/python -m benchmarks messages
 
 bench-hosts: optimized bench-rivals  ## Only the table between machines, with its targets (some five minutes)
-	$(BIN)/python benchmarks/run.py --table hosts
+	$(BIN)/python -m benchmarks messages --table hosts
 
 bench-one-core: optimized bench-rivals  ## The table of loopback on one core, to see what a slow machine does to the ratios
-	$(BIN)/python benchmarks/run.py --one-core
+	$(BIN)/python -m benchmarks messages --one-core
 
 bench-quick: setup erlang  ## A short run beside the rivals that are installed, compared with the committed results as ratios
-	$(BIN)/python benchmarks/run.py --quick
+	$(BIN)/python -m benchmarks messages --quick
 
-bench-curves: optimized bench-rivals  ## How the figures move with more bytes, pairs, callers, peers (some 15 minutes)
-	$(BIN)/python benchmarks/curves.py
+bench-durable: optimized postgres restate  ## Durable calls beside replicated PostgreSQL and Restate (under three minutes)
+	$(BIN)/python -m benchmarks durable
 
-bench-network: setup  ## Congestion controllers and TCP on a long link that loses packets (root only, some 30 minutes)
-	$(BIN)/python benchmarks/network.py
-
-bench-saves: setup postgres  ## Saves of entities beside a bare UPDATE in PostgreSQL, and 200,000 keys (ONLY=speed takes under a minute)
-	$(BIN)/python benchmarks/saves.py $(if $(ONLY),--only $(ONLY))
+bench-channels: optimized bench-rivals  ## group_send of Django Channels beside channels_redis (some 90 seconds)
+	$(BIN)/python -m benchmarks group_send
 
 bench-handover: setup  ## One of three hosts stops with 40,000 live entities, under light load (some two minutes)
-	$(BIN)/python benchmarks/handover.py
+	$(BIN)/python -m benchmarks handover
 
 bench-load: setup postgres  ## Three hosts at three times their capacity (some ten minutes; ONLY=embedded-new-1 takes one)
-	@$(PIP) matplotlib || echo "the benchmark goes on without a plot"
-	$(BIN)/python benchmarks/load.py $(if $(ONLY),--only $(ONLY))
+	$(BIN)/python -m benchmarks load $(if $(ONLY),--only $(ONLY))
 
 ##@ A release
 
@@ -259,6 +255,10 @@ bench-rivals: erlang $(VENV)/.rivals
 	@.ci/newest install || echo "the rival is the Erlang of the PATH"
 	@(PATH="$$PATH:/usr/sbin"; command -v nats-server && command -v redis-server) >/dev/null || \
 	    ./.ci/install-debian "NATS and Redis" nats-server redis-server || echo "the benchmark goes on without them"
+
+restate: $(VENV)/.rivals  # without the install scripts, which would send analytics
+	@npm install --prefix .cache/restate --silent --ignore-scripts --no-audit --no-fund @restatedev/restate-server@1.8.1 \
+	    || echo "the benchmark goes on without Restate, which needs npm"
 
 $(VENV)/.rivals: pyproject.toml $(VENV)/.packages  # where they can't be had, the benchmark names them and goes on
 	@echo "installing the rivals of the benchmark into $(VENV)"

@@ -1,6 +1,6 @@
 """``group_send`` of Django Channels: our layer beside both layers of channels_redis, on loopback.
 
-    python benchmarks/group_send.py [--messages 5000] [--rounds 5] [--json PATH]
+    python -m benchmarks group_send [--messages 5000] [--rounds 5] [--json PATH]
 
 One OS process awaits ``group_send`` for messages of 100 bytes. Two others each have 1 or 50 channels in the group, with
 a task for each. A figure is the messages a second from the first send until every channel has all of them. The larger
@@ -18,7 +18,6 @@ import importlib.util
 import json
 import shutil
 import socket
-import statistics
 import sys
 import tempfile
 import time
@@ -29,8 +28,10 @@ from typing import Any
 
 import uvloop
 
-from child import Child, Daemon
-from publishing import Record, has_defaults
+from benchmarks import page
+from benchmarks.support.child import Child, Daemon, python
+from benchmarks.support.figures import summary
+from benchmarks.support.publishing import Record, has_defaults, our_version
 
 MEMBERS = (1, 50)  # of each of the two receivers
 MESSAGE = {"type": "chat.line", "text": "x" * 100}
@@ -106,7 +107,7 @@ def main(messages: int, rounds: int) -> dict[str, Any]:
         workers: dict[str, list[Child]] = {}
         for name, (backend, config) in layers.items():
             for _ in range(3):
-                child = Child(name, [sys.executable, __file__, "--worker", backend, json.dumps(config)])
+                child = Child(name, python("group_send", "--worker", backend, json.dumps(config)))
                 stack.callback(child.stop)
                 child.wait_ready()
                 workers.setdefault(name, []).append(child)
@@ -117,13 +118,9 @@ def main(messages: int, rounds: int) -> dict[str, Any]:
                 for name in layers:
                     sample = rate(workers[name], f"room-{number}-{members}", members, count)
                     samples.setdefault((members, name), []).append(sample)
-    rows = [
-        {"channels": 2 * members, "system": name, "median": round(statistics.median(values))}
-        | {"min": round(min(values)), "max": round(max(values))}
-        for (members, name), values in samples.items()
-    ]
+    rows = [{"channels": 2 * members, "system": name, **summary(values)} for (members, name), values in samples.items()]
     packages = ["channels", *(["channels_redis", "redis"] if "redis" in layers else [])]
-    versions = {package: version(package) for package in packages}
+    versions = {"barrel_p2p": our_version()} | {package: version(package) for package in packages}
     return {"unit": "messages/s", "runs": rounds, "versions": versions, "rows": rows}
 
 
@@ -138,6 +135,5 @@ if __name__ == "__main__":
     given = parser.parse_args()
     record = Record("group_send", given.json, full_size=has_defaults(parser, given))
     figures = main(given.messages, given.rounds)
-    for row in figures["rows"]:
-        print("{channels:>4} channels  {system:<13}{median:>7} messages/s  ({min} .. {max})".format(**row))
+    print(page.group_send(figures))
     record.write(figures)

@@ -1,180 +1,115 @@
-"""``results/README.md`` and the plots, made from the JSON beside them and nothing else.
-
-    python benchmarks/page.py
-
-A full run does it at its end; do it by hand after a change of this file or of ``plots.py``.
-"""
+"""Write ``results/README.md`` from the JSON files beside it. A run that publishes its figures does so too."""
 
 from __future__ import annotations
 
+import argparse
 import json
-import sys
+from collections.abc import Mapping
 from pathlib import Path
-from typing import Any
+from typing import Any, Final
 
-sys.path.insert(0, str(Path(__file__).parent))
+from benchmarks.messages.plan import HOST_TARGETS, ROWS, TARGETS, TITLES, Target
+from benchmarks.support.figures import markdown, named, show, spread
 
-from plan import ROWS
-from report import headline, judged, medians, named, show, verdict
+RESULTS: Final = Path(__file__).resolve().parent / "results"
+DURABLE_SYSTEMS: Final = {
+    "ours": "barrel_p2p on three hosts",
+    "postgres": "PostgreSQL with two standbys",
+    "restate": "Restate on three nodes",
+}
+LAYERS: Final = {"ours": "barrel_p2p", "redis": "channels_redis", "redis_pubsub": "channels_redis, Pub/Sub layer"}
+STORES: Final = {"embedded": "embedded", "postgres": "PostgreSQL", "pool": "asyncpg without entities"}
+KEYS: Final = {"hot": "one key", "few": "200 keys", "new": "new keys"}
 
-RESULTS = Path(__file__).parent / "results"
-SOURCES = ("latest", "one-core", "curves", "hosts", "saves", "load", "group_send")
-
-
-def write(results: Path = RESULTS) -> str:
-    """Makes the page and the plots; returns a line that says what was made."""
-    latest, one_core, curves, *others = documents(results)
-    (results / "README.md").write_text(page(latest, one_core, curves, *others))
-    try:
-        import plots
-    except ImportError as fault:
-        return f"made README.md; no plots: {fault}"
-    plots.bars(latest, results / "latest.svg")
-    if curves is not None:
-        plots.curves(curves, results / "curves.svg")
-    return "made README.md and the plots"
+Document = dict[str, Any]
 
 
-def documents(results: Path = RESULTS) -> tuple[Any, ...]:
-    """What the page is made from. Only the first must exist."""
-    paths = [results / f"{name}.json" for name in SOURCES]
-    return tuple(json.loads(path.read_text()) if path.exists() else None for path in paths)
+def write() -> None:
+    (RESULTS / "README.md").write_text(text())
 
 
-def page(
-    latest: dict[str, Any],
-    one_core: dict[str, Any] | None,
-    curves: dict[str, Any] | None,
-    hosts: dict[str, Any] | None,
-    saves: dict[str, Any] | None = None,
-    load: dict[str, Any] | None = None,
-    group_send: dict[str, Any] | None = None,
-) -> str:
-    """The text of ``results/README.md``."""
+def text(results: Path = RESULTS) -> str:
+    sections = {
+        "hosts": ("Messages between hosts", lambda document: messages(document, HOST_TARGETS)),
+        "loopback": ("Messages on loopback", lambda document: messages(document, TARGETS)),
+        "durable": ("Durable calls", durable),
+        "load": ("Overload", overload),
+        "group_send": ("Django Channels", group_send),
+    }
     parts = [
         "# Results",
-        "Made by `benchmarks/page.py` from the JSON files beside it; edits are lost. "
-        "How to read them and how they were taken: [../README.md](../README.md).",
-        *_entities(saves or {}),
-        *_overload(load or {}),
-        *_channels(group_send),
-        *_between_hosts(hosts),
-        *_conditions(latest),
-        "## Targets",
-        _targets(latest),
-        "![Our figures as multiples of the targets](latest.svg)",
-        *_on_one_core(one_core),
-        "## All figures",
-        "Median (minimum to maximum).",
-        _figures(latest),
+        "`python -m benchmarks page` writes this page from the JSON files beside it. "
+        "A figure with a range is a median, with its minimum and maximum. "
+        "All programs share one machine. See the [method](../README.md).",
     ]
-    if curves is not None:
-        parts += ["## As the work grows", *_conditions(curves), "![Curves](curves.svg)"]
+    for name, (title, table) in sections.items():
+        if (path := results / f"{name}.json").exists():
+            document = json.loads(path.read_text())
+            runs = document.values() if name == "load" else [document]
+            parts += [f"## {title}", table(document), *dict.fromkeys(map(_conditions, runs))]
     return "\n\n".join(parts) + "\n"
 
 
-def _entities(saves: dict[str, Any]) -> list[str]:
-    parts = []
-    titles = {"speed": "Calls and saves of entities", "calls": "What an entity costs", "failover": "Failover"}
-    for name, title in titles.items():
-        if (document := saves.get(name)) is not None:
-            systems = list(next(iter(document["rows"].values())))
-            lines = [f"| row | {' | '.join(systems)} |", "|---" * (1 + len(systems)) + "|"]
-            for row, figures in document["rows"].items():
-                lines.append(f"| `{row}` | {' | '.join(_spread(figures[system]) for system in systems)} |")
-            parts += [f"## {title}", _origin(document), "\n".join(lines)]
-    return parts
+def messages(document: Document, targets: tuple[Target, ...]) -> str:
+    titles = {name: f"{row.about} ({row.unit})" for name, row in ROWS.items()}
+    medians = {(row["work"], row["system"]): row["median"] for row in document["rows"]}
+    verdicts = [
+        (ROWS[target.row].about, TITLES[target.system], target.text(), target.verdict(medians))
+        for target in targets
+        if (target.row, target.system) in medians
+    ]
+    figures = _by_system(document["network"], document["rows"], "work", titles, TITLES)
+    return f"{figures}\n\n{markdown(['workload', 'system', 'target', 'result'], verdicts)}"
 
 
-def _overload(load: dict[str, Any]) -> list[str]:
-    if not load:
-        return []
-    loads = [row["load"] for row in next(iter(load.values()))["rows"]]
-    lines = [f"| system | capacity, calls/s | {' | '.join(f'{each:g}x' for each in loads)} | commit |"]
-    lines.append("|---" * (3 + len(loads)) + "|")
-    for name, part in load.items():
-        cells = " | ".join([*map(_goodput, part["rows"]), *[""] * (len(loads) - len(part["rows"]))])
-        lines.append(f"| `{name}` | {show(part['capacity_s'])} | {cells} | {part['commit']} |")
-    about = "The calls that succeed, as a share of the capacity, at each load. Hosts and database share one core."
-    return ["## Goodput under overload", about, "\n".join(lines), "![Goodput and latency](load.svg)"]
-
-
-def _goodput(row: dict[str, Any]) -> str:
-    runs = row.get("goodputs", ())
-    spread = f" ({runs[0]:.0%} to {runs[-1]:.0%})" if len(runs) > 1 else ""
-    return f"{row['goodput']:.0%}{spread}" + ("" if row["kept_rate"] else f" at {row['offered']:.1f}x")
-
-
-def _channels(document: dict[str, Any] | None) -> list[str]:
-    if document is None:
-        return []
-    rival = {row["channels"]: row["median"] for row in document["rows"] if row["system"] == "redis"}
-    lines = ["| channels in the group | layer | `group_send` a second | times `redis` |", "|---|---|---|---|"]
-    for row in document["rows"]:
-        ratio = f"{row['median'] / rival[row['channels']]:.1f}" if rival else ""
-        lines.append(f"| {row['channels']} | `{row['system']}` | {_spread(row)} | {ratio} |")
-    return ["## Django Channels", _origin(document), "\n".join(lines)]
-
-
-def _origin(document: dict[str, Any]) -> str:
-    machine, disk = document["machine"], f", {document['file_system']}" if "file_system" in document else ""
+def durable(document: Document) -> str:
+    titles = {row["work"]: row["work"] for row in document["rows"]}
+    table = _by_system("calls per second", document["rows"], "work", titles, DURABLE_SYSTEMS)
     return (
-        f"`{document['command']}`, commit {document['commit']}, {document['runs']} runs: median (minimum to maximum). "
-        f"{machine['cpu']}, {machine['cores']} cores{disk}. {named(document['versions'])}."
+        f"{table}\n\nEach key has 1,000 bytes, and each save waits for two flushed copies. All run on loopback. "
+        "PostgreSQL runs one statement without an application server. Restate also journals each call."
     )
 
 
-def _spread(figure: dict[str, float]) -> str:
-    return f"{show(figure['median'])} ({show(figure['min'])} to {show(figure['max'])})"
+def overload(document: Document) -> str:
+    headings = ["store", "keys", "calling nodes", "capacity, calls per second", "failed calls below the capacity"]
+    headings += ["load of the rush, times the capacity", "goodput in the rush"]
+    lines = []
+    for name, part in document.items():
+        store, keys, nodes = name.split("-")
+        light, rush = part["rows"]
+        figures = [show(part["capacity_s"]), str(light["failed"]), f"{rush['offered']:.1f}", f"{rush['goodput']:.0%}"]
+        lines.append([STORES[store], KEYS[keys], nodes, *figures])
+    about = "Goodput is the rate of successful calls, as a share of the capacity. Hosts and database share one core."
+    return f"{markdown(headings, lines)}\n\n{about}"
 
 
-def _between_hosts(document: dict[str, Any] | None) -> list[str]:
-    if document is None:
-        return []
-    about = f"Medians, measured {document['network']}."
-    rest = ["## On loopback", "All figures from here on are of loopback."]
-    return ["## Between machines", about, *_conditions(document), headline(document), _figures(document), *rest]
+def group_send(document: Document) -> str:
+    titles = {row["channels"]: f"to a group of {row['channels']} channels" for row in document["rows"]}
+    return _by_system("messages per second", document["rows"], "channels", titles, LAYERS)
 
 
-def _on_one_core(document: dict[str, Any] | None) -> list[str]:
-    if document is None:
-        return []
-    about = (
-        "Here the two nodes of a pair share one core with the benchmark. "
-        "The table shows the ratios on a slow or a busy machine."
-    )
-    return ["## On one core", about, *_conditions(document), _targets(document)]
+def _by_system(
+    corner: str, rows: list[Document], field: str, titles: Mapping[Any, str], systems: dict[str, str]
+) -> str:
+    """A line for each measured value of ``field``, and a column for each measured system."""
+    figures = {(row[field], row["system"]): row for row in rows}
+    columns = [system for system in systems if any((name, system) in figures for name in titles)]
+    lines = [[title, *(spread(figures.get((name, system))) for system in columns)] for name, title in titles.items()]
+    return markdown([corner, *(systems[system] for system in columns)], [line for line in lines if any(line[1:])])
 
 
-def _conditions(document: dict[str, Any]) -> list[str]:
-    machine = document["machine"]
-    versions = named(document["versions"])
-    runs = sorted({row["runs"] for row in document["rows"]})
-    load = ", ".join(str(value) for value in machine["load_before"])
+def _conditions(document: Document) -> str:
+    machine, disk = document["machine"], f", {document['file_system']}" if "file_system" in document else ""
     lines = [
-        f"{document.get('date', 'no date')}, commit {document['commit']}, {' or '.join(map(str, runs))} runs. "
-        f"{machine['cpu']}, {machine['cores']} cores, {machine['memory_gib']} GiB, {machine['kernel']}; load average "
-        f"before the start {load}. {versions}."
+        f"`{document['command']}` at commit {document['commit']}. {machine['cpu']}, {machine['cores']} cores, "
+        f"{machine['memory_gib']} GiB{disk}, {machine['kernel']}. {named(document['versions'])}."
     ]
     lines += [f"Left out: {system}: {why}" for system, why in document.get("left_out", {}).items()]
-    lines += [f"FAILED: {text.splitlines()[0]}" for text in document.get("failures", [])]
-    return lines
-
-
-def _targets(latest: dict[str, Any]) -> str:
-    lines = ["| row | ours | target | is |", "|---|---|---|---|"]
-    for target, figure in judged(medians(latest)):
-        lines.append(f"| `{target.row}` | `{target.system}` | {target.text()} | {verdict(target, figure)} |")
-    return "\n".join(lines)
-
-
-def _figures(latest: dict[str, Any]) -> str:
-    lines = ["| row | unit | system | figure |", "|---|---|---|---|"]
-    for row in ROWS:
-        for found in (found for found in latest["rows"] if found["work"] == row):
-            lines.append(f"| `{row}` | {found['unit']} | `{found['system']}` | {_spread(found)} |")
-    return "\n".join(lines)
+    lines += [f"FAILED: {failure.splitlines()[0]}" for failure in document.get("failures", [])]
+    return "\n\n".join(lines)
 
 
 if __name__ == "__main__":
-    print(write())
+    argparse.ArgumentParser(description=__doc__).parse_args()
+    write()

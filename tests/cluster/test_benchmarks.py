@@ -10,37 +10,37 @@ from typing import Any
 
 import pytest
 
+from harness import needs
 from harness.net.wire import why_no_namespaces
 from harness.paths import ROOT
-
-BENCHMARKS = ROOT / "benchmarks"
 
 
 def measured(program: str, *arguments: str, into: Path) -> dict[str, Any]:
     done = subprocess.run(
-        [sys.executable, str(BENCHMARKS / program), *arguments, "--json", str(into)], capture_output=True, text=True
+        [sys.executable, "-m", "benchmarks", program, *arguments, "--json", str(into)],
+        cwd=ROOT,
+        capture_output=True,
+        text=True,
     )
     assert done.returncode == 0, done.stdout + done.stderr
     document: dict[str, Any] = json.loads(into.read_text())
     assert document.get("failures", []) == []
-    first = document.get("speed") or document.get("embedded-hot-1", document)
-    assert first["command"].startswith(f"python benchmarks/{program} {arguments[0]}")
+    first = document.get("embedded-hot-1", document)
+    assert first["command"].startswith(f"python -m benchmarks {program} {arguments[0]}")
     return document
 
 
 @pytest.mark.tools
 def test_every_system_does_all_its_works_or_is_left_out_by_name(tmp_path: Path) -> None:
-    document = measured("run.py", "--tiny", into=tmp_path / "tiny.json")
+    document = measured("messages", "--tiny", into=tmp_path / "tiny.json")
     rows = {(row["work"], row["system"]) for row in document["rows"]}
     ours = {
         "ours_quic": ["oneway_1", "oneway_10", "pingpong_p99_us", "call_1", "call_50", "message_1mib_mb_s",
-                      "setup_p50_ms", "stream_mb_s", "idle_cpu", "peer_bytes"],
+                      "setup_p50_ms", "stream_mb_s"],
         "ours_typed": ["call_1", "call_50_cpu_us"],
-        "ours_local": ["local_flood", "local_pingpong", "spawn_s", "idle_bytes"],
-        "ours_native": ["etf_small_enc_us", "etf_small_dec_us", "etf_maps1000_enc_us", "etf_maps1000_dec_us"],
     }  # fmt: skip
     assert [(work, system) for system, works in ours.items() for work in works if (work, system) not in rows] == []
-    rivals = {"otp_tcp", "otp_tls", "ours_tcp", "asyncio_msgpack", "zmq_aio", "grpc_aio", "ray", "aioquic"}
+    rivals = {"otp_tcp", "otp_tls", "ours_tcp", "asyncio_msgpack", "ray"}
     assert rivals <= {system for _, system in rows} | set(document["left_out"])
     assert all(reason for reason in document["left_out"].values())
 
@@ -48,7 +48,7 @@ def test_every_system_does_all_its_works_or_is_left_out_by_name(tmp_path: Path) 
 @pytest.mark.tools
 def test_the_table_between_hosts_names_its_network_and_its_erlang(tmp_path: Path) -> None:
     chosen = ("--table", "hosts", "--only", "message_16kib,pubsub,stuck", "--systems", "ours_quic,otp_tls,nats,redis")
-    document = measured("run.py", "--tiny", *chosen, into=tmp_path / "hosts.json")
+    document = measured("messages", "--tiny", *chosen, into=tmp_path / "hosts.json")
     assert ("loopback" if why_no_namespaces() else "MTU 1,500") in document["network"]
     ours = [row["work"] for row in document["rows"] if row["system"] == "ours_quic"]
     assert ours == ["message_16kib_mb_s", "pubsub_msg_s", "stuck_memory"]
@@ -57,36 +57,23 @@ def test_the_table_between_hosts_names_its_network_and_its_erlang(tmp_path: Path
 
 
 @pytest.mark.tools
-def test_the_curves_have_a_point_for_every_step(tmp_path: Path) -> None:
-    chosen = ("--only", "callers,peers,stalls", "--systems", "ours_quic")
-    document = measured("curves.py", "--quick", *chosen, into=tmp_path / "curves.json")
-    points = [(row["work"], row["x"]) for row in document["rows"]]
-    assert points == [
-        *[("callers_calls_s", callers) for callers in (1, 10, 50)],
-        ("peers_msg_s", 5),
-        ("peers_cpu_us", 5),
-        *[("stall_ms", 1000), ("gc_pause_ms", 1000)] * 11,
-    ]
+def test_durable_calls_have_five_rows_for_each_system(tmp_path: Path) -> None:
+    needs.program("initdb")
+    document = measured("durable", "--tiny", into=tmp_path / "durable.json")
+    systems = ["ours", "postgres", *({"restate"} - set(document["left_out"]))]
+    assert sorted(row["system"] for row in document["rows"] if row["min"] > 0) == sorted(systems * 5)
 
 
 @pytest.mark.tools
-def test_saves_are_measured_beside_their_rival_and_a_part_keeps_the_results_of_the_others(tmp_path: Path) -> None:
-    results = tmp_path / "saves.json"
-    results.write_text('{"postgres": "of an earlier run"}')
-    document = measured("saves.py", "--tiny", "--only", "speed,calls,embedded", into=results)
-    assert list(document["speed"]["rows"]["keys_50_saves_s"]) == [
-        *("embedded", "postgres"),
-        *("update_pool_10", "update_pool_50"),
-    ]
-    assert all(row["baseline"]["ratio"] == 1 < row["entities"]["min"] for row in document["calls"]["rows"].values())
-    copies = document["embedded"]["rows"]["join_copy_bytes"]
-    assert len(copies) == 4 and min(copies) > 1000
-    assert document["postgres"] == "of an earlier run"
+@pytest.mark.parametrize("name", ["messages", "durable", "load", "group_send", "handover", "join", "overlay", "page"])
+def test_each_benchmark_has_its_own_help(name: str) -> None:
+    text = subprocess.check_output([sys.executable, "-m", "benchmarks", name, "--help"], cwd=ROOT, text=True)
+    assert text.startswith("usage: ") and "NAME --help" not in text
 
 
 @pytest.mark.long
 def test_each_load_is_offered_and_a_rate_that_was_not_kept_is_marked(tmp_path: Path) -> None:
-    part = measured("load.py", "--tiny", "--only", "embedded-hot-1", into=tmp_path / "load.json")["embedded-hot"]
+    part = measured("load", "--tiny", "--only", "embedded-hot-1", into=tmp_path / "load.json")["embedded-hot-1"]
     assert part["capacity_s"] > 0 and part["rows"][1]["goodput"] <= 1
     assert [row["load"] for row in part["rows"]] == [0.75, 3]
     assert all(row["kept_rate"] for row in part["rows"] if row["offered"] >= row["load"])
@@ -95,5 +82,5 @@ def test_each_load_is_offered_and_a_rate_that_was_not_kept_is_marked(tmp_path: P
 
 @pytest.mark.tools
 def test_every_channel_layer_delivers_to_both_groups(tmp_path: Path) -> None:
-    rows = measured("group_send.py", "--messages", "50", "--rounds", "1", into=tmp_path / "group_send.json")["rows"]
+    rows = measured("group_send", "--messages", "50", "--rounds", "1", into=tmp_path / "group_send.json")["rows"]
     assert [row["channels"] for row in rows if row["system"] == "ours"] == [2, 100]

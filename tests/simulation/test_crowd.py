@@ -1,4 +1,4 @@
-"""Many nodes join one contact at once. ``benchmarks/join.py`` does it with real nodes."""
+"""Many nodes join one contact at once. ``python -m benchmarks join`` does it with real nodes."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
 """A thousand nodes: the shape of the overlay, mass crashes, and the broadcast tree.
 
-``benchmarks/overlay.py`` has ten thousand.
+``python -m benchmarks overlay`` has ten thousand.
 """
 
 from __future__ import annotations

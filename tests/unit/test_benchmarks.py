@@ -17,37 +17,38 @@ from harness.paths import ROOT
 pytestmark = pytest.mark.slow
 
 BENCHMARKS = ROOT / "benchmarks"
-PAGE = "import page; print(page.page(*page.documents()), end='')"
+PAGE = "from benchmarks import page; print(page.text(), end='')"
 
 
 def test_the_page_of_results_is_made_from_their_json() -> None:
-    made = subprocess.run([sys.executable, "-c", PAGE], cwd=BENCHMARKS, capture_output=True, text=True, check=True)
-    assert made.stdout == (BENCHMARKS / "results" / "README.md").read_text(), "run: python benchmarks/page.py"
+    made = subprocess.run([sys.executable, "-c", PAGE], cwd=ROOT, capture_output=True, text=True, check=True)
+    assert made.stdout == (BENCHMARKS / "results" / "README.md").read_text(), "run: python -m benchmarks page"
 
 
 def test_the_documentation_names_every_row_and_system() -> None:
     text = (BENCHMARKS / "README.md").read_text()
-    names = "import plan, run; print(*plan.ROWS, *{system.name for system in run.known()})"
-    known = subprocess.run([sys.executable, "-c", names], cwd=BENCHMARKS, capture_output=True, text=True, check=True)
+    names = "from benchmarks.messages import plan, run; print(*plan.ROWS, *{system.name for system in run.known()})"
+    known = subprocess.run([sys.executable, "-c", names], cwd=ROOT, capture_output=True, text=True, check=True)
     assert [name for name in known.stdout.split() if f"`{name}`" not in text] == []
 
 
 def test_a_target_is_judged_by_the_side_on_which_better_lies() -> None:
     program = """
 import json
-from plan import HOST_TARGETS, TARGETS
+from benchmarks.messages.plan import HOST_TARGETS, TARGETS
 for target in HOST_TARGETS + TARGETS:
     print(json.dumps([target.row, target.text(), target.met(target.times * 0.9), target.met(target.times * 1.1)]))
 """
-    done = subprocess.run([sys.executable, "-c", program], cwd=BENCHMARKS, capture_output=True, text=True, check=True)
+    done = subprocess.run([sys.executable, "-c", program], cwd=ROOT, capture_output=True, text=True, check=True)
     judged = {row: rest for row, *rest in map(json.loads, done.stdout.splitlines())}
-    assert judged["oneway_10"] == [">= 1x otp_tls", False, True]
-    assert judged["pingpong_p99_us"] == ["<= 1x otp_tls", True, False]
-    assert judged["stuck_memory"] == ["< 100 % of send_hard_limit", True, False]
+    assert judged["oneway_10"] == ["at least 1 × OTP over TLS", False, True]
+    assert judged["pingpong_p99_us"] == ["at most 1 × OTP over TLS", True, False]
+    assert judged["stuck_memory"] == ["at most 100 % of the send limit", True, False]
 
 
 SCRIPT = """
-import argparse, os, pathlib, publishing
+import argparse, os, pathlib
+from benchmarks.support import publishing
 busy = iter(os.environ["BUSY_CORES"].split())
 publishing.busy_cores = lambda: float(next(busy))  # the machine of the tests is never quiet
 parser = argparse.ArgumentParser()
@@ -60,34 +61,34 @@ publishing.Record("latest", options.json, full_size=publishing.has_defaults(pars
 
 def test_only_a_clean_commit_on_a_quiet_machine_is_published(tmp_path: Path) -> None:
     copy = tmp_path / "benchmarks"
-    (copy / "results").mkdir(parents=True)
-    for name in ("publishing.py", "report.py", "plan.py", "results/latest.json"):
-        shutil.copy(BENCHMARKS / name, copy / name)
-    (copy / "script.py").write_text(SCRIPT)
+    shutil.copytree(BENCHMARKS, copy, ignore=shutil.ignore_patterns("__pycache__", "local", "README.md"))
+    (copy / "results" / "latest.json").write_text("")
+    (copy / "group_send.py").write_text(SCRIPT)
     (tmp_path / "library.py").write_text("")
 
     def said(*command: str, busy: str = "") -> str:
         environment = os.environ | {"BUSY_CORES": busy}
-        return subprocess.run(command, cwd=copy, env=environment, capture_output=True, text=True, check=True).stdout
+        return subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True, check=True).stdout
 
     def answer(*arguments: str, busy: str = "0.1 0.1") -> str:
         """``busy`` has the busy cores before the run and after it."""
-        return said(sys.executable, "script.py", *arguments, busy=busy)
+        return said(sys.executable, "-m", "benchmarks", "group_send", *arguments, busy=busy)
 
     published, local = copy / "results" / "latest.json", "results/local/latest.json\n"
-    said(needs.program("git"), "init", "..")
+    said(needs.program("git"), "init", ".")
     assert "doesn't know the commit" in answer()
-    said("git", "add", "..")
+    said("git", "add", ".")
     said("git", "-c", "user.name=a", "-c", "user.email=a@example.org", "-c", "commit.gpgsign=false", "commit", "-m.")
     published.write_text("the table before must not stop the next one")
     assert answer("--size", "10") == f"written: {published}\n"
     document = json.loads(published.read_text())
-    assert document["command"] == "python benchmarks/script.py --size 10"
+    assert document["command"] == "python -m benchmarks group_send --size 10"
     assert document["commit"] == said("git", "rev-parse", "--short=12", "HEAD").strip()
     assert document["date"] and document["machine"]["cpu"] and document["rate"] == 5
+    assert published.with_name("README.md").exists()
 
     assert answer("--size", "1").endswith(local)
-    assert answer("--size", "1", "--json", "results/latest.json").endswith(local)
+    assert answer("--size", "1", "--json", str(published)).endswith(local)
     for busy in ("1.5 0", "0 1.5"):
         assert "1.5 cores busy" in (text := answer(busy=busy)) and text.endswith(local)
     (tmp_path / "library.py").write_text("changed")
@@ -96,21 +97,23 @@ def test_only_a_clean_commit_on_a_quiet_machine_is_published(tmp_path: Path) -> 
 
 
 HOSTS_PAGE = """
-import page, plan, report
-results = report.Results("between machines", plan.HOST_TARGETS, versions={"otp": "29"}, machine=report.machine())
+from benchmarks import page
+from benchmarks.messages import plan, report
+results = report.Results("between machines", plan.HOST_TARGETS)
 for system, rate in {"nats": 50_000, "ours_quic": 150_000}.items():
     results.add("pubsub_msg_s", system, rate)
-print(page.page(*page.documents()[:3], report.as_json(results)))
+results.add("call_1", "ours_quic", 9_000)
+print(page.messages(report.as_json(results), results.targets))
 """
 
 
-def test_the_page_begins_with_the_table_between_hosts() -> None:
+def test_a_table_has_words_as_headings_and_judges_only_what_was_measured() -> None:
     command = [sys.executable, "-c", HOSTS_PAGE]
-    done = subprocess.run(command, cwd=BENCHMARKS, capture_output=True, text=True, check=True)
-    first = " ".join(done.stdout.partition("## On loopback")[0].split())
-    assert "otp 29" in first
-    assert "| pubsub_msg_s | msg/s | 150,000 | 50,000 | >= 2x nats | 3.00x, met |" in first
-    assert "| >= 1x otp_tls | not measured |" in first
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=True)
+    assert "| between machines | barrel_p2p | NATS |" in done.stdout
+    assert "| calls, one caller (calls/s) | 9,000 (9,000 to 9,000) |  |" in done.stdout
+    assert "| publish/subscribe | barrel_p2p | at least 2 × NATS | 3.00, met |" in done.stdout
+    assert "| at least 1 × OTP over TLS | not measured |" in done.stdout
 
 
 HANGS = """
@@ -125,11 +128,11 @@ for line in sys.stdin:
 ONE_ROUND = """
 import sys
 from dataclasses import replace
-import run
-from child import Child
-from plan import TINY
-from report import Results
-from systems.pair import Pair
+from benchmarks.messages import run
+from benchmarks.support.child import Child
+from benchmarks.messages.plan import TINY
+from benchmarks.messages.report import Results
+from benchmarks.messages.systems.pair import Pair
 
 class Rival:
     name, works, alone = "rival", ("pingpong", "call_1"), False
@@ -147,11 +150,11 @@ print(results.samples, len(results.failures))
 def test_a_rival_that_hangs_costs_only_its_row() -> None:
     """The next work must not get the late answer to the first one."""
     command = [sys.executable, "-c", ONE_ROUND, HANGS]
-    done = subprocess.run(command, cwd=BENCHMARKS, capture_output=True, text=True, check=True)
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=True)
     assert done.stdout == "{('call_1', 'rival'): [3.0]} 1\n"
 
 
 def test_both_sides_of_a_target_get_the_same_number_of_samples() -> None:
-    program = "from plan import repeated; print(*sorted(repeated('pingpong')), len(repeated('peers')))"
-    done = subprocess.run([sys.executable, "-c", program], cwd=BENCHMARKS, capture_output=True, text=True, check=True)
+    program = "from benchmarks.messages.plan import repeated as r; print(*sorted(r('pingpong')), len(r('stream')))"
+    done = subprocess.run([sys.executable, "-c", program], cwd=ROOT, capture_output=True, text=True, check=True)
     assert done.stdout == "otp_tls ours_quic 0\n"

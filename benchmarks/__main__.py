@@ -1,0 +1,27 @@
+"""Run one benchmark, from the root of the checkout: ``python -m benchmarks NAME [OPTIONS]``."""
+
+import argparse
+import runpy
+import sys
+from typing import Final
+
+BENCHMARKS: Final = {
+    "messages": ("messages.run", "messages and calls beside Erlang/OTP, between hosts and on loopback"),
+    "durable": ("durable.run", "durable calls beside replicated PostgreSQL and Restate"),
+    "load": ("load.run", "three hosts that get more calls than they can answer"),
+    "group_send": ("group_send", "the layer for Django Channels beside channels_redis"),
+    "handover": ("scale.handover", "a host stops with 40,000 live entities"),
+    "join": ("scale.join", "200 real nodes join one contact at once"),
+    "overlay": ("scale.overlay", "membership and broadcast with 10,000 simulated nodes"),
+    "page": ("page", "measure nothing, and write results/README.md from the JSON files"),
+}
+
+parser = argparse.ArgumentParser(
+    prog="python -m benchmarks",
+    description="\n".join(f"{name:12}{about}" for name, (_, about) in BENCHMARKS.items()),
+    formatter_class=argparse.RawDescriptionHelpFormatter,
+)
+parser.add_argument("name", choices=BENCHMARKS, metavar="NAME", help="NAME --help lists the options of a benchmark")
+name = parser.parse_args(sys.argv[1:2] or ["--help"]).name
+sys.argv[:2] = [f"{parser.prog} {name}"]  # for usage messages, and for the command in a result file
+runpy.run_module(f"benchmarks.{BENCHMARKS[name][0]}", run_name="__main__")

@@ -1,0 +1,1 @@
+"""Durable calls beside replicated PostgreSQL and Restate."""

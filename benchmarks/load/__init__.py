@@ -1,0 +1,1 @@
+"""Hosts of entities under overload."""

@@ -1,0 +1,1 @@
+"""Messages and calls beside Erlang/OTP, brokers and other Python libraries."""

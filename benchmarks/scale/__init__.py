@@ -1,0 +1,1 @@
+"""Checks of large sizes. They have no rival, and publish no figures."""

@@ -1,0 +1,1 @@
+"""Programs, hosts and result files, for all benchmarks."""
