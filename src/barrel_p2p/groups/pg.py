@@ -29,7 +29,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Hashable, Iterable
 from contextlib import suppress
-from typing import Any, ClassVar, Final
+from typing import Any, Final
 
 from msgspec import Struct, field
 
@@ -54,7 +54,7 @@ from barrel_p2p.groups.pg_events import (
     Watch,
 )
 from barrel_p2p.groups.pg_wire import decode
-from barrel_p2p.support.machine import StartTimer, TableMachine, TimerFired
+from barrel_p2p.support.machine import TableMachine, TimerFired
 from barrel_p2p.term.keys import term_key
 from barrel_p2p.term.size import fits, weigh
 from barrel_p2p.term.types import Atom, Pid
@@ -99,7 +99,6 @@ class Pg(TableMachine[Event, Action]):
         self._local = local
         self._max_bytes = max_bytes
         self._nodes: dict[Atom, None] = {}  # all that are connected
-        self._asks_again = False  # whether the timer runs
         self._peers: dict[Atom, _Peer] = {}
         self.refused: dict[str, int] = {}  # messages and members of peers, by reason
 
@@ -113,31 +112,26 @@ class Pg(TableMachine[Event, Action]):
 
     # --- this node ----------------------------------------------------------------------------------------------------
 
-    def _node_up(self, event: NodeUp) -> None:
+    def _on_node_up(self, event: NodeUp) -> None:
         self._nodes[event.node] = None
         self._discover([event.node])
 
-    def _node_down(self, event: NodeDown) -> None:
+    def _on_node_down(self, event: NodeDown) -> None:
         self._nodes.pop(event.node, None)
 
-    def _timer_fired(self, event: TimerFired) -> None:
-        self._asks_again = False
+    def _on_timer_fired(self, event: TimerFired) -> None:
+        self._wakes.clear()
         self._discover([node for node in self._nodes if node not in self._peers])
 
     def _discover(self, nodes: list[Atom]) -> None:
         self._out += [Send(node, Discover(self._process)) for node in nodes]
         if nodes:
-            self._ask_again()
+            self._wake_at(DISCOVER, self._now + DISCOVER_S)
 
-    def _ask_again(self) -> None:
-        if not self._asks_again:
-            self._asks_again = True
-            self._out.append(StartTimer(DISCOVER, self._now + DISCOVER_S))
-
-    def _joined(self, event: Joined) -> None:
+    def _on_joined(self, event: Joined) -> None:
         self._tell_all(Join(self._process, event.group, [event.pid]))
 
-    def _left(self, event: Left) -> None:
+    def _on_left(self, event: Left) -> None:
         self._tell_all(Leave(self._process, [event.pid], event.groups))
 
     def _tell_all(self, message: Join | Leave) -> None:
@@ -145,7 +139,7 @@ class Pg(TableMachine[Event, Action]):
 
     # --- peers --------------------------------------------------------------------------------------------------------
 
-    def _received(self, event: Received) -> None:
+    def _on_received(self, event: Received) -> None:
         message = decode(event.message, event.source)
         if message is None:
             self._refuse("unknown_message")
@@ -180,11 +174,11 @@ class Pg(TableMachine[Event, Action]):
         self._out.append(Watch(scope))
         return peer
 
-    def _scope_down(self, event: ScopeDown) -> None:
+    def _on_scope_down(self, event: ScopeDown) -> None:
         peer = self._peers.get(event.peer.node)
         if peer is not None and peer.scope == event.peer:
             self._forget(peer)
-            self._ask_again()
+            self._wake_at(DISCOVER, self._now + DISCOVER_S)
 
     def _forget(self, peer: _Peer) -> None:
         del self._peers[peer.scope.node]
@@ -275,13 +269,3 @@ class Pg(TableMachine[Event, Action]):
         if not group.times:
             del peer.groups[key]
             peer.size -= group.size
-
-    _handlers: ClassVar[dict[type, Callable[[Any, Any], None]]] = {
-        NodeUp: _node_up,
-        NodeDown: _node_down,
-        Received: _received,
-        ScopeDown: _scope_down,
-        Joined: _joined,
-        Left: _left,
-        TimerFired: _timer_fired,
-    }

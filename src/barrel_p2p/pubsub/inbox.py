@@ -12,9 +12,8 @@ chunks. So only chunks from before the publisher's knowledge are taken, and the 
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Callable
 from math import inf
-from typing import Any, ClassVar, Final
+from typing import Final
 
 from msgspec import Struct
 
@@ -66,7 +65,7 @@ class Inbox(TableMachine[Arrived, Deliver | Answer]):
         super().__init__()
         self._publishers: OrderedDict[Run, _Publisher] = OrderedDict()
 
-    def _arrived(self, event: Arrived) -> None:
+    def _on_arrived(self, event: Arrived) -> None:
         frame, to = event.frame, event.frame.to[0]
         publisher = self._publisher(frame.publisher)
         offset = self._offset(publisher, frame, event.epoch_ms)
@@ -103,5 +102,3 @@ class Inbox(TableMachine[Arrived, Deliver | Answer]):
             publisher.offset, publisher.measured_at, publisher.epochs_ms = measured, self._now, epochs_ms
             best = measured
         return best + 2 * STEP_S
-
-    _handlers: ClassVar[dict[type, Callable[[Any, Any], None]]] = {Arrived: _arrived}

@@ -19,7 +19,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from math import inf
-from typing import Any, ClassVar, Final
+from typing import Final
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -135,7 +135,6 @@ class Interests(TableMachine[Event, Action]):
         self._borders: dict[Run, None] = {}  # of present nodes
         self._neighbours: dict[Atom, NeighbourUp] = {}
         self._news: dict[Run, list[tuple[Interest, Atom | None]]] = {}  # to be flooded, with the peer that has it
-        self._due: dict[str, None] = {}  # timers that run
         self._flooded_at = -inf
 
     @property
@@ -151,7 +150,7 @@ class Interests(TableMachine[Event, Action]):
 
     # --- this node ----------------------------------------------------------------------------------------------------
 
-    def _topic_changed(self, event: TopicChanged) -> None:
+    def _on_topic_changed(self, event: TopicChanged) -> None:
         count = self._keys[event.key] = self._keys.get(event.key, 0) + (1 if event.subscribed else -1)
         if not count:
             del self._keys[event.key]
@@ -199,22 +198,22 @@ class Interests(TableMachine[Event, Action]):
         added = (key for key in self._touched if key in self._keys)
         return Change(joined(added), joined(key for key in self._touched if key not in self._keys))
 
-    def _outdated(self, event: Outdated) -> None:
+    def _on_outdated(self, event: Outdated) -> None:
         own = self._current()
         changes = None if self.topics is None else self.topics.changes_after(event.version)
         self._out += tellings(event.peer, changes or [own])
 
-    def _stopping(self, event: Stopping) -> None:
+    def _on_stopping(self, event: Stopping) -> None:
         if self._keys or self.own.keys != b"":
             self._keys.clear()
             self._own_changed()
         self._flood()
-        if "broadcast" in self._due:
+        if "broadcast" in self._wakes:
             self._out.append(Tell(None, [self._current()]))
 
     # --- neighbours ---------------------------------------------------------------------------------------------------
 
-    def _neighbour_up(self, event: NeighbourUp) -> None:
+    def _on_neighbour_up(self, event: NeighbourUp) -> None:
         self._neighbours[event.peer] = event
         self._set_left(False)
         self._check_border()
@@ -225,7 +224,7 @@ class Interests(TableMachine[Event, Action]):
         else:
             self._broadcast_soon()
 
-    def _neighbour_down(self, event: NeighbourDown) -> None:
+    def _on_neighbour_down(self, event: NeighbourDown) -> None:
         if event.peer is None:
             self._neighbours.clear()
             self._set_left(True)
@@ -246,7 +245,7 @@ class Interests(TableMachine[Event, Action]):
 
     # --- other nodes --------------------------------------------------------------------------------------------------
 
-    def _heard(self, event: Heard) -> None:
+    def _on_heard(self, event: Heard) -> None:
         for interest in event.interests:
             name, creation = run = interest.run
             if name == self.own.run[0]:
@@ -274,7 +273,7 @@ class Interests(TableMachine[Event, Action]):
             self._forget(next(iter(self._absent)))
         return self._count < MAX_NODES
 
-    def _node_changed(self, event: NodeChanged) -> None:
+    def _on_node_changed(self, event: NodeChanged) -> None:
         if event.arrived:
             self._broadcast_soon()
         for interest in list(self._known.get(event.node, {}).values()):
@@ -295,7 +294,7 @@ class Interests(TableMachine[Event, Action]):
                 self._borders[run] = None
         elif run not in self._absent:
             self._absent[run] = self._now
-            self._start("forget", self._now + FORGET_S)
+            self._wake_at("forget", self._now + FORGET_S, relaxed=True)
         if self.mixed != was_mixed:
             self._check_border()
             self._broadcast_soon()
@@ -320,7 +319,7 @@ class Interests(TableMachine[Event, Action]):
         self._flood_soon()
 
     def _flood_soon(self) -> None:
-        self._start("flood", max(self._now, self._flooded_at + PAUSE_S))
+        self._wake_at("flood", max(self._now, self._flooded_at + PAUSE_S))
 
     def _flood(self) -> None:
         self._current()
@@ -333,36 +332,20 @@ class Interests(TableMachine[Event, Action]):
 
     def _broadcast_soon(self) -> None:
         if self.mixed:
-            self._start("broadcast", self._now + BROADCAST_PAUSE_S)
+            self._wake_at("broadcast", self._now + BROADCAST_PAUSE_S)
 
-    def _start(self, timer: str, at: float) -> None:
-        if timer not in self._due:
-            self._due[timer] = None
-            self._out.append(StartTimer(timer, at, relaxed=timer == "forget"))
-
-    def _timer_fired(self, event: TimerFired) -> None:
+    def _on_timer_fired(self, event: TimerFired) -> None:
         if event.timer == "flood":
             self._flood()  # while its timer still counts as running, so that it starts no other
-        del self._due[event.timer]
+        del self._wakes[event.timer]
         if event.timer == "broadcast":
             self._out.append(Tell(None, [self._current()]))
         elif event.timer == "forget":
             for run, since in list(self._absent.items()):
                 if self._now < since + FORGET_S:
-                    self._start("forget", since + FORGET_S)
+                    self._wake_at("forget", since + FORGET_S, relaxed=True)
                     break
                 self._forget(run)
-
-    _handlers: ClassVar[dict[type, Callable[[Any, Any], None]]] = {
-        TopicChanged: _topic_changed,
-        NeighbourUp: _neighbour_up,
-        NeighbourDown: _neighbour_down,
-        Heard: _heard,
-        NodeChanged: _node_changed,
-        Outdated: _outdated,
-        Stopping: _stopping,
-        TimerFired: _timer_fired,
-    }
 
 
 def tellings(peer: Atom, interests: list[Interest]) -> list[Tell]:

@@ -10,7 +10,7 @@ A client passes changes on, but asks for topics only once it publishes.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, ClassVar, Final
+from typing import Final
 
 from msgspec import Struct, field
 
@@ -101,7 +101,7 @@ class KnownTopics(TableMachine[Event, Action]):
         node = self._nodes.get(run)
         return None if node is None else node.topics
 
-    def _changed(self, event: Changed) -> None:
+    def _on_changed(self, event: Changed) -> None:
         interest = event.interest
         node = self._nodes.get(interest.run)
         if node is None:
@@ -111,7 +111,7 @@ class KnownTopics(TableMachine[Event, Action]):
             self._out.append(Wanted(node.topics, node.present, ()))
         self._check(node)
 
-    def _repeated(self, event: Repeated) -> None:
+    def _on_repeated(self, event: Repeated) -> None:
         node = self._nodes.get(event.interest.run)
         if node is not None and self._take(node, event.interest):
             self._check(node)
@@ -150,13 +150,13 @@ class KnownTopics(TableMachine[Event, Action]):
             len(node.topics.keys or ()) + len(node.pieces) // KEY_BYTES for node in self._nodes.values()
         )
 
-    def _forgotten(self, event: Forgotten) -> None:
+    def _on_forgotten(self, event: Forgotten) -> None:
         if self._nodes.pop(event.run, None) is not None:
             self._out += [StopTimer(event.run), event]
 
     # --- asking -------------------------------------------------------------------------------------------------------
 
-    def _publishing(self, event: Publishing) -> None:
+    def _on_publishing(self, event: Publishing) -> None:
         self._is_needed = True
         for node in self._nodes.values():
             self._check(node)
@@ -178,7 +178,7 @@ class KnownTopics(TableMachine[Event, Action]):
         self._out.append(Request(peer, Ask(topics.run, 0 if topics.keys is None else topics.version)))
         self._out.append(StartTimer(topics.run, self._now + node.wait_s))
 
-    def _timer_fired(self, event: TimerFired) -> None:
+    def _on_timer_fired(self, event: TimerFired) -> None:
         node = self._nodes.get(event.timer)
         if node is None or node.asked is None:
             return
@@ -194,7 +194,7 @@ class KnownTopics(TableMachine[Event, Action]):
             name = node.topics.run[0]
             self._ask(node, self._helper(name) if node.asked == name else name)
 
-    def _piece_received(self, event: PieceReceived) -> None:
+    def _on_piece_received(self, event: PieceReceived) -> None:
         piece = event.piece
         node = self._nodes.get(piece.run)
         if node is None or node.asked != event.peer:
@@ -217,12 +217,3 @@ class KnownTopics(TableMachine[Event, Action]):
                 node.asked = None  # changes may have passed the pieces
                 self._out.append(StopTimer(piece.run))
                 self._check(node)
-
-    _handlers: ClassVar[dict[type, Callable[[Any, Any], None]]] = {
-        Changed: _changed,
-        Repeated: _repeated,
-        Forgotten: _forgotten,
-        Publishing: _publishing,
-        PieceReceived: _piece_received,
-        TimerFired: _timer_fired,
-    }

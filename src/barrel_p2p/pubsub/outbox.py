@@ -21,7 +21,7 @@ from collections import deque
 from collections.abc import Callable, Collection, Iterable
 from heapq import merge
 from operator import attrgetter
-from typing import Any, ClassVar, Final, Literal
+from typing import Final, Literal
 
 from msgspec import Struct, field
 
@@ -137,7 +137,6 @@ class Outbox(TableMachine[Event, Action]):
         self._readers: dict[Run, _Reader] = {}
         self._routes: dict[int, list[_Reader]] = {}
         self._in_tree: dict[_Reader, None] = {}  # their next frame is a broadcast
-        self._due: dict[str, None] = {}  # timers that run
 
     @property
     def is_delivered(self) -> bool:
@@ -151,7 +150,7 @@ class Outbox(TableMachine[Event, Action]):
 
     # --- events -------------------------------------------------------------------------------------------------------
 
-    def _published(self, event: Published) -> None:
+    def _on_published(self, event: Published) -> None:
         touched: dict[_Reader, None] = {}
         for chunk in event.chunks:
             held = self.history.add(chunk)
@@ -166,12 +165,12 @@ class Outbox(TableMachine[Event, Action]):
             self._serve_tree()
         while self.history.total > self._max_bytes and self._shed():
             pass
-        self._start("tick", TICK_S)
+        self._wake_at("tick", self._now + TICK_S)
 
-    def _joined(self, event: Joined) -> None:
+    def _on_joined(self, event: Joined) -> None:
         self.history.erase_past()
 
-    def _wanted(self, event: Wanted) -> None:
+    def _on_wanted(self, event: Wanted) -> None:
         topics, added = event.topics, event.added
         reader = self._readers.get(topics.run)
         if reader is None:
@@ -202,7 +201,7 @@ class Outbox(TableMachine[Event, Action]):
         if after != before:
             self._replace_queue(reader, after)
 
-    def _forgotten(self, event: Forgotten) -> None:
+    def _on_forgotten(self, event: Forgotten) -> None:
         reader = self._readers.pop(event.run, None)
         if reader is None:
             return
@@ -211,13 +210,13 @@ class Outbox(TableMachine[Event, Action]):
         self._replace_queue(reader, [])
         self._serve(reader)
 
-    def _acknowledged(self, ack: Ack) -> None:
-        reader = self._readers.get(ack.reader)
+    def _on_ack(self, event: Ack) -> None:
+        reader = self._readers.get(event.reader)
         if reader is None:
             return
-        reader.cursor = max(reader.cursor, ack.cursor)
+        reader.cursor = max(reader.cursor, event.cursor)
         for queue in (reader.flying, reader.waiting):
-            while queue and queue[0].end <= ack.cursor:
+            while queue and queue[0].end <= event.cursor:
                 held = queue.popleft()
                 self._release(reader, held)
                 reader.bytes -= held.size
@@ -225,11 +224,11 @@ class Outbox(TableMachine[Event, Action]):
                     reader.flying_bytes -= held.size
                 reader.silent, reader.has_lost = 0, False
                 self.progress += 1
-        if ack.again and ack.round == reader.round:
+        if event.again and event.round == reader.round:
             self._rewind(reader)
         self._serve_soon(reader)
 
-    def _link_changed(self, event: LinkChanged) -> None:
+    def _on_link_changed(self, event: LinkChanged) -> None:
         reader = self._readers.get(event.run)
         if reader is not None:
             reader.unreachable = not event.up
@@ -239,7 +238,7 @@ class Outbox(TableMachine[Event, Action]):
                     self._out.append(Send([_address(reader)], [], broadcast=False))
             self._serve_soon(reader)
 
-    def _refused(self, event: Refused) -> None:
+    def _on_refused(self, event: Refused) -> None:
         reader = self._readers.get(event.run)
         if reader is not None:
             queue = [*reader.flying, *reader.waiting]
@@ -247,8 +246,8 @@ class Outbox(TableMachine[Event, Action]):
             self._replace_queue(reader, [held for held in queue if held.chunk is not event.chunk])
             self._serve_soon(reader)
 
-    def _timer_fired(self, event: TimerFired) -> None:
-        del self._due[event.timer]
+    def _on_timer_fired(self, event: TimerFired) -> None:
+        del self._wakes[event.timer]
         if event.timer == "tick":
             self._tick()
         self._serve_tree()
@@ -275,7 +274,7 @@ class Outbox(TableMachine[Event, Action]):
         if far:
             self._out.append(Send(far, [], broadcast=True))
         if busy or self.history:
-            self._start("tick", TICK_S)
+            self._wake_at("tick", self._now + TICK_S)
 
     # --- sending ------------------------------------------------------------------------------------------------------
 
@@ -290,9 +289,9 @@ class Outbox(TableMachine[Event, Action]):
     def _serve_soon(self, reader: _Reader) -> None:
         self._serve(reader)
         if self._in_tree:
-            self._start("tree", TREE_PAUSE_S)
+            self._wake_at("tree", self._now + TREE_PAUSE_S)
         if reader.bytes:
-            self._start("tick", TICK_S)
+            self._wake_at("tick", self._now + TICK_S)
 
     def _serve(self, reader: _Reader) -> None:
         """Send what the window of a reader allows, or choose the way there."""
@@ -365,11 +364,6 @@ class Outbox(TableMachine[Event, Action]):
         self._awaited += held.size * (bool(held.present_holders + change) - bool(held.present_holders))
         held.present_holders += change
 
-    def _start(self, timer: str, seconds: float) -> None:
-        if timer not in self._due:
-            self._due[timer] = None
-            self._out.append(StartTimer(timer, self._now + seconds))
-
     # --- dropping -----------------------------------------------------------------------------------------------------
 
     def _shed(self) -> bool:
@@ -395,17 +389,6 @@ class Outbox(TableMachine[Event, Action]):
         if count := _messages(lost):
             self._out.append(Dropped(reader.topics.run[0], count, reason, not reader.has_lost))
             reader.has_lost = True
-
-    _handlers: ClassVar[dict[type, Callable[[Any, Any], None]]] = {
-        Published: _published,
-        Joined: _joined,
-        Wanted: _wanted,
-        Forgotten: _forgotten,
-        Ack: _acknowledged,
-        LinkChanged: _link_changed,
-        Refused: _refused,
-        TimerFired: _timer_fired,
-    }
 
 
 def _address(reader: _Reader) -> Addressee:

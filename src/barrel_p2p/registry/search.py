@@ -19,7 +19,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Hashable, Sequence
 from random import Random
-from typing import Any, ClassVar, Final, Literal
+from typing import Any, Final, Literal
 
 from msgspec import Struct, field
 
@@ -155,7 +155,7 @@ class Search(TableMachine[Event, Action]):
         self.asks: dict[Hashable, _Search] = {}
         self.serving = 0
 
-    def _sought(self, event: Sought) -> None:
+    def _on_sought(self, event: Sought) -> None:
         key = (term_key(event.name), self._name)
         search = self._searches.get(key)
         if search is not None:
@@ -164,7 +164,7 @@ class Search(TableMachine[Event, Action]):
         request = Request(event.name, TTL - 1, self._name, (self._name,))
         self._begin(_Search(key, request, sorted(event.neighbours), tokens={event.token: None}), WAIT_S)
 
-    def _requested(self, event: Requested) -> None:
+    def _on_requested(self, event: Requested) -> None:
         asked = event.request
         key = (term_key(asked.name), asked.origin)
         answer: Where | Failure | None = event.here
@@ -201,7 +201,7 @@ class Search(TableMachine[Event, Action]):
         if not search.asks:
             self._end(search, None)
 
-    def _answered(self, event: Answered) -> None:
+    def _on_answered(self, event: Answered) -> None:
         search = self.asks.pop(event.ref, None)
         if search is None:
             return
@@ -211,13 +211,13 @@ class Search(TableMachine[Event, Action]):
         else:
             self._end(search, event.where)
 
-    def _lost(self, event: PeerLost) -> None:
+    def _on_peer_lost(self, event: PeerLost) -> None:
         for search in list(self._searches.values()):
             search.left = [peer for peer in search.left if peer != event.peer]
             for ref in [ref for ref, peer in search.asks.items() if peer == event.peer]:
-                self._answered(Answered(ref, None))
+                self._on_answered(Answered(ref, None))
 
-    def _abandoned(self, event: Abandoned) -> None:
+    def _on_abandoned(self, event: Abandoned) -> None:
         for search in self._searches.values():
             if event.token in search.tokens:
                 del search.tokens[event.token]
@@ -225,7 +225,7 @@ class Search(TableMachine[Event, Action]):
                     self._end(search, None)
                 return
 
-    def _timed_out(self, event: TimerFired) -> None:
+    def _on_timer_fired(self, event: TimerFired) -> None:
         self._end(self._searches[event.timer], None)
 
     def _end(self, search: _Search, where: Where | None) -> None:
@@ -237,15 +237,6 @@ class Search(TableMachine[Event, Action]):
         if search.request.origin != self._name:
             self.serving -= 1
             self._out.append(Reply(search.reply_to, where or "not_found"))
-
-    _handlers: ClassVar[dict[type, Callable[[Search, Any], None]]] = {
-        Sought: _sought,
-        Abandoned: _abandoned,
-        Requested: _requested,
-        Answered: _answered,
-        PeerLost: _lost,
-        TimerFired: _timed_out,
-    }
 
 
 # --- messages as terms ------------------------------------------------------------------------------------------------

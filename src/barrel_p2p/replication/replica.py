@@ -228,17 +228,17 @@ class Replica(TableMachine[Event, Action]):
 
     # --- writes and merges --------------------------------------------------------------------------------------------
 
-    def _write_asked(self, event: WriteAsked) -> None:
+    def _on_write_asked(self, event: WriteAsked) -> None:
         self._follow_up(self._state.write(event.operation, self._wall_ms))
         if type(event.operation) is Commit:
             stamp = event.operation.entry.stamp
             self.unconfirmed = min(self.unconfirmed or stamp, stamp)
 
-    def _delivery_asked(self, event: DeliveryAsked) -> None:
+    def _on_delivery_asked(self, event: DeliveryAsked) -> None:
         assert self._map is not None
         self._send(event.peer, self._syncs(self._map.written_since(event.since)))
 
-    def _broadcast_received(self, event: BroadcastReceived) -> None:
+    def _on_broadcast_received(self, event: BroadcastReceived) -> None:
         payload = event.payload
         kind = payload[0] if payload.__class__ is tuple and len(payload) == 3 else None
         if kind.__class__ is Atom and kind == "delta":
@@ -275,7 +275,7 @@ class Replica(TableMachine[Event, Action]):
 
     # --- neighbours and timers ----------------------------------------------------------------------------------------
 
-    def _started(self, event: Started) -> None:
+    def _on_started(self, event: Started) -> None:
         self._started_at = self._now
         self._out.append(StartTimer(TIDY, self._now + TIDY_S, relaxed=True))
         self._start_anti_entropy()
@@ -285,7 +285,7 @@ class Replica(TableMachine[Event, Action]):
             wait = self._period * self._rng.uniform(0.75, 1.25)
             self._out.append(StartTimer(ANTI_ENTROPY, self._now + wait, relaxed=self._period >= ANTI_ENTROPY_S))
 
-    def _timer_fired(self, event: TimerFired) -> None:
+    def _on_timer_fired(self, event: TimerFired) -> None:
         if event.timer == TIDY:
             if self._pulls is not None:
                 self._pulls.expire(self._now)
@@ -316,7 +316,7 @@ class Replica(TableMachine[Event, Action]):
             self._spread_at = self._now + self._spread_delay
             self._out.append(StartTimer(SPREAD, self._spread_at))
 
-    def _partners_changed(self, event: PartnersChanged) -> None:
+    def _on_partners_changed(self, event: PartnersChanged) -> None:
         before, self.partners = self.partners, {peer: self.partners.get(peer) for peer in event.partners}
         if self.partners.keys() - before.keys():
             self._compare_with_partners()
@@ -332,7 +332,7 @@ class Replica(TableMachine[Event, Action]):
             else:
                 self._out.append(Dial(peer))
 
-    def _peer_up(self, event: PeerUp) -> None:
+    def _on_peer_up(self, event: PeerUp) -> None:
         peer = event.peer
         if peer == self._name:
             return
@@ -345,7 +345,7 @@ class Replica(TableMachine[Event, Action]):
             self._send_whole(peer)
             self._request_sync(peer)
 
-    def _peer_down(self, event: PeerDown) -> None:
+    def _on_peer_down(self, event: PeerDown) -> None:
         self._peers.pop(event.peer, None)
         self._rounds.pop(event.peer, None)
         self._queues.drop(event.peer)
@@ -354,14 +354,14 @@ class Replica(TableMachine[Event, Action]):
 
     # --- pulls --------------------------------------------------------------------------------------------------------
 
-    def _pull_asked(self, event: PullAsked) -> None:
+    def _on_pull_asked(self, event: PullAsked) -> None:
         assert self._pulls is not None
         self._pulls.add(event.peer, event.ticket, self._now)
 
-    def _copy_asked(self, event: CopyAsked) -> None:
+    def _on_copy_asked(self, event: CopyAsked) -> None:
         self._request_sync(event.peer)
 
-    def _caught_up(self, event: CaughtUp) -> None:
+    def _on_caught_up(self, event: CaughtUp) -> None:
         assert self._pulls is not None
         self._pulls.is_complete = True
 
@@ -401,7 +401,7 @@ class Replica(TableMachine[Event, Action]):
 
     # --- messages -----------------------------------------------------------------------------------------------------
 
-    def _direct_received(self, event: DirectReceived) -> None:
+    def _on_direct_received(self, event: DirectReceived) -> None:
         peer, message = event.peer, event.message
         kind = None
         if message.__class__ is tuple and message and message[0].__class__ is Atom:
@@ -637,24 +637,9 @@ class Replica(TableMachine[Event, Action]):
     def _send(self, peer: Atom, messages: Iterator[Message]) -> None:
         self._out += self._queues.send(peer, messages)
 
-    def _drained(self, event: Drained) -> None:
+    def _on_drained(self, event: Drained) -> None:
         self._out += self._queues.drained(event.peer)
 
-    _handlers: ClassVar[dict[type, Callable[[Any, Any], None]]] = {
-        Started: _started,
-        WriteAsked: _write_asked,
-        BroadcastReceived: _broadcast_received,
-        DirectReceived: _direct_received,
-        PeerUp: _peer_up,
-        PeerDown: _peer_down,
-        Drained: _drained,
-        PullAsked: _pull_asked,
-        CopyAsked: _copy_asked,
-        CaughtUp: _caught_up,
-        PartnersChanged: _partners_changed,
-        DeliveryAsked: _delivery_asked,
-        TimerFired: _timer_fired,
-    }
     _of_rounds: ClassVar[dict[Any, Callable[..., None]]] = {
         ("digest", 5): _digest,
         ("agreed", 4): _agreed,

@@ -11,8 +11,8 @@ from __future__ import annotations
 import logging
 from collections import deque
 from collections.abc import Callable, Sequence
-from math import ceil
-from typing import Any, ClassVar, Final, Generic, Protocol, TypeVar
+from math import ceil, inf
+from typing import Any, ClassVar, Final, Generic, Protocol, TypeVar, cast, get_args, get_type_hints
 
 from msgspec import Struct
 
@@ -72,16 +72,25 @@ class Machine(Protocol):
 
 
 class TableMachine(Generic[EventT, ActionT]):
-    """A machine with a method for each type of event, in the table ``_handlers``. The methods add actions to
-    ``_out``."""
+    """A machine with a method for each type of event. The methods add actions to ``_out``.
 
-    __slots__ = ("_now", "_out")
+    A method whose name begins with ``_on_`` handles the type that its ``event`` is annotated with, as with
+    ``functools.singledispatch``. That type may be a union. A class can also list handlers in ``_handlers``.
+    """
 
-    _handlers: ClassVar[dict[type, Callable[[Any, Any], None]]]
+    _handlers: ClassVar[dict[type, Callable[[Any, Any], None]]] = {}
+
+    def __init_subclass__(cls) -> None:
+        super().__init_subclass__()
+        for name, method in list(vars(cls).items()):
+            if name.startswith("_on_"):
+                event = get_type_hints(method)["event"]
+                cls._handlers = cls._handlers | dict.fromkeys(get_args(event) or [event], method)
 
     def __init__(self) -> None:
         self._out: list[ActionT] = []
         self._now = 0.0
+        self._wakes: dict[str, float] = {}  # when the timers of ``_wake_at`` fire
 
     def handle(self, event: EventT, *, now: float) -> list[ActionT]:
         out: list[ActionT] = []
@@ -89,6 +98,12 @@ class TableMachine(Generic[EventT, ActionT]):
         self._now = now
         self._handlers[type(event)](self, event)
         return out
+
+    def _wake_at(self, timer: str, at: float, *, relaxed: bool = False) -> None:
+        """Start a timer, unless it fires by then anyway. The handler of the timer removes it from ``_wakes``."""
+        if at < self._wakes.get(timer, inf):
+            self._wakes[timer] = at
+            self._out.append(cast("ActionT", StartTimer(timer, at, relaxed)))
 
 
 class Driver:

@@ -29,7 +29,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Hashable, Sequence
 from random import Random
-from typing import Any, ClassVar, Final
+from typing import Any, Final
 
 from msgspec import Struct, field
 
@@ -216,12 +216,12 @@ class Votes(TableMachine[Event, Action]):
 
     # --- candidates ---------------------------------------------------------------------------------------------------
 
-    def _candidacy_started(self, event: CandidacyStarted) -> None:
+    def _on_candidacy_started(self, event: CandidacyStarted) -> None:
         key = term_key(event.name)
         self._bids[key] = _Bid(event.name, event.pid, event.quorum, MajorityLease(event.quorum, self._lease))
         self._attempt(key, self._bids[key])
 
-    def _resigned(self, event: Resigned) -> None:
+    def _on_resigned(self, event: Resigned) -> None:
         key = term_key(event.name)
         bid = self._bids.get(key)
         if bid is not None:
@@ -229,7 +229,7 @@ class Votes(TableMachine[Event, Action]):
             del self._bids[key]
             self._out += [StopTimer((what, key)) for what in ("attempt", "end", "renew")]
 
-    def _leader_lost(self, event: LeaderLost) -> None:
+    def _on_leader_lost(self, event: LeaderLost) -> None:
         key = term_key(event.name)
         bid = self._bids.get(key)
         if bid is not None and not bid.leads:
@@ -334,7 +334,7 @@ class Votes(TableMachine[Event, Action]):
         for table in (bid.lease, bid.voters, bid.refusals):
             table.clear()
 
-    def _timer_fired(self, event: TimerFired) -> None:
+    def _on_timer_fired(self, event: TimerFired) -> None:
         what, key = event.timer
         bid = self._bids[key]
         if what == "attempt":
@@ -348,7 +348,7 @@ class Votes(TableMachine[Event, Action]):
 
     # --- voters -------------------------------------------------------------------------------------------------------
 
-    def _heard(self, event: Heard) -> None:
+    def _on_heard(self, event: Heard) -> None:
         peer, message = event.peer, event.message
         if not _is_well_formed(message):
             self._refuse("malformed")
@@ -384,7 +384,7 @@ class Votes(TableMachine[Event, Action]):
         else:
             self._out.append(SendTo(asker, answer))
 
-    def _reserved(self, event: Reserved) -> None:
+    def _on_reserved(self, event: Reserved) -> None:
         self._floor, self._limit = max(self._floor, event.floor), event.limit
         waiting, self._waiting = self._waiting, {}
         for (_, asker), question in waiting.items():
@@ -428,15 +428,6 @@ class Votes(TableMachine[Event, Action]):
         ballot = self._ballots.get(key)
         if ballot is not None and ballot.holder == pid and ballot.number <= number:
             ballot.until = self._now
-
-    _handlers: ClassVar[dict[type, Callable[[Any, Any], None]]] = {
-        CandidacyStarted: _candidacy_started,
-        Resigned: _resigned,
-        LeaderLost: _leader_lost,
-        Heard: _heard,
-        Reserved: _reserved,
-        TimerFired: _timer_fired,
-    }
 
 
 _SHAPES: Final[dict[Any, tuple[type, ...]]] = {

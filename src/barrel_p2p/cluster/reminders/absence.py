@@ -20,7 +20,7 @@ import logging
 from collections.abc import Callable, Sequence
 from itertools import islice
 from math import inf
-from typing import Any, ClassVar, Final
+from typing import Final
 
 from msgspec import Struct
 
@@ -114,7 +114,7 @@ class Absence(TableMachine[Event, Action]):
         self._met = inf  # since when there has been a member
         self._warned = False
 
-    def _start(self, event: Started) -> None:
+    def _on_started(self, event: Started) -> None:
         self._started, self._next_ask = self._now, self._now + ASK_S
         if event.has_reminders:
             self._look()
@@ -144,18 +144,18 @@ class Absence(TableMachine[Event, Action]):
         self._ended = {peer: min(until, self._now + REMEMBER_S) for peer, until in self._ended.items()}
         self._remember()
 
-    def _dialled(self, event: Dialled) -> None:
+    def _on_dialled(self, event: Dialled) -> None:
         if event.peer in self._silent:
             self._silent[event.peer] = event.runs
 
-    def _member_up(self, event: NodeAlive) -> None:
+    def _on_node_alive(self, event: NodeAlive) -> None:
         if not self._alive:
             self._met = self._now
         self._alive[event.node] = None
         self._ended.pop(event.node, None)
         self._remember()
 
-    def _member_down(self, event: NodeDead) -> None:
+    def _on_node_dead(self, event: NodeDead) -> None:
         self._alive.pop(event.node, None)
         if event.node in self._remembered:
             self._ended[event.node] = self._now + REMEMBER_S
@@ -171,20 +171,12 @@ class Absence(TableMachine[Event, Action]):
         if (first := min(self._ended.values(), default=inf)) < inf:
             self._out.append(StartTimer("forget", first))
 
-    def _timer_fired(self, event: TimerFired) -> None:
+    def _on_timer_fired(self, event: TimerFired) -> None:
         if event.timer == "look":
             self._look()
         else:
             self._ended = {peer: until for peer, until in self._ended.items() if until > self._now}
             self._remember()
-
-    _handlers: ClassVar[dict[type, Callable[[Any, Any], None]]] = {
-        Started: _start,
-        Dialled: _dialled,
-        NodeAlive: _member_up,
-        NodeDead: _member_down,
-        TimerFired: _timer_fired,
-    }
 
 
 class AbsenceDriver(Driver, PeerListener):

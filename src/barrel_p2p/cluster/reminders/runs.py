@@ -18,7 +18,7 @@ from collections.abc import Callable, Hashable, Iterable
 from heapq import heapify, heappop, heappush, merge
 from itertools import islice
 from math import inf
-from typing import Any, ClassVar, Final
+from typing import Final
 
 from msgspec import Struct, field
 
@@ -129,19 +129,21 @@ class Runs(TableMachine[Event, Action]):
         self._backoff: dict[Hashable, float] = {}  # of jobs that have failed, for their next failure
         self._running: dict[Hashable, float] = {}  # since when
         self._claims: dict[Hashable, float] = {}  # when the run was last seen
-        self._timers: dict[str, float] = {}
 
     def handle(self, event: Event, *, now: float, wall_ms: int) -> list[Action]:  # type: ignore[override]
         """As for every machine. ``wall_ms`` is the wall time in Unix milliseconds."""
         self._wall_ms = wall_ms
         return super().handle(event, now=now)
 
-    def _set(self, event: Set) -> None:
+    def _on_set(self, event: Set) -> None:
         job = event.job
         if self._jobs.get(job.index) != job:
             self._forget(job.index)
             self._jobs[job.index] = job
             self._arm(job, job.at_ms)
+
+    def _on_dropped(self, event: Dropped) -> None:
+        self._forget(event.index)
 
     def _forget(self, index: Hashable) -> None:
         self._backoff.pop(index, None)
@@ -168,19 +170,17 @@ class Runs(TableMachine[Event, Action]):
 
     def _wake(self, timer: str, seconds: float) -> None:
         """Start a timer, unless it comes earlier anyway."""
-        if self._now + seconds < self._timers.get(timer, inf):
-            self._timers[timer] = self._now + seconds
-            self._out.append(StartTimer(timer, self._now + seconds))
+        self._wake_at(timer, self._now + seconds)
 
     # --- owners -------------------------------------------------------------------------------------------------------
 
-    def _owned(self, event: Owned) -> None:
+    def _on_owned(self, event: Owned) -> None:
         kind = self._kinds.setdefault(event.kind, _Kind())
         kind.ours = {part: kind.ours.get(part, self._now + HANDOVER_S) for part in event.parts}
         if kind.due:
             self._wake("turn", 0)
 
-    def _joined(self, event: Joined) -> None:
+    def _on_joined(self, event: Joined) -> None:
         for kind in self._kinds.values():
             kind.ours = dict.fromkeys(kind.ours, self._now + HANDOVER_S)
 
@@ -216,7 +216,7 @@ class Runs(TableMachine[Event, Action]):
                 self._out.append(Run(job, self._backoff.get(job.index, BACKOFF.first)))
         return len(alarms)
 
-    def _ended(self, event: Ended) -> None:
+    def _on_ended(self, event: Ended) -> None:
         job, kind = event.job, self._kinds[event.job.kind]
         kind.running -= 1
         del self._running[job.index]
@@ -241,18 +241,9 @@ class Runs(TableMachine[Event, Action]):
         if self._running or self._claims:
             self._wake("claims", CLAIM_S)
 
-    def _timer_fired(self, event: TimerFired) -> None:
-        self._timers.pop(event.timer, None)
+    def _on_timer_fired(self, event: TimerFired) -> None:
+        self._wakes.pop(event.timer, None)
         if event.timer == "turn":
             self._turn()
         else:
             self._renew_claims()
-
-    _handlers: ClassVar[dict[type, Callable[[Any, Any], None]]] = {
-        Set: _set,
-        Dropped: lambda self, event: self._forget(event.index),
-        Owned: _owned,
-        Joined: _joined,
-        Ended: _ended,
-        TimerFired: _timer_fired,
-    }

@@ -43,8 +43,8 @@ Events of connections that are in no table are ignored. Such a connection is clo
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Hashable
-from typing import Any, ClassVar, Final, TypeVar
+from collections.abc import Hashable
+from typing import Any, Final, TypeVar
 
 from msgspec import Struct
 
@@ -126,7 +126,7 @@ class Arbiter(TableMachine[events.Event, events.Action]):
 
     # --- our own attempts ---------------------------------------------------------------------------------------------
 
-    def _want(self, event: events.Wanted) -> None:
+    def _on_wanted(self, event: events.Wanted) -> None:
         name = event.name
         if name in self._wanted or name in self._channels:
             return
@@ -171,36 +171,36 @@ class Arbiter(TableMachine[events.Event, events.Action]):
         self._stop_timer(name)
         self._out.append(events.GiveUp(name, error))
 
-    def _dial_named(self, event: events.DialNamed) -> None:
+    def _on_dial_named(self, event: events.DialNamed) -> None:
         outgoing = self._outgoing.get(event.name)
         if outgoing is not None and outgoing.number == event.number:
             outgoing.named = True
 
-    def _dial_up(self, event: events.DialUp) -> None:
+    def _on_dial_up(self, event: events.DialUp) -> None:
         if _ended(self._outgoing, event) is None:
             self._out.append(events.Close(event.number, "this node gave up the attempt"))
         else:
             self._up(event.name, _Channel(event.number, event.creation, self._last_number))
 
-    def _dial_yielded(self, event: events.DialYielded) -> None:
+    def _on_dial_yielded(self, event: events.DialYielded) -> None:
         if _ended(self._outgoing, event) is not None:
             self._timers.add(event.name)
             self._out.append(StartTimer(event.name, self._now + self._patience))
 
-    def _timer_fired(self, event: TimerFired) -> None:
+    def _on_timer_fired(self, event: TimerFired) -> None:
         if event.timer in self._timers:
             self._timers.remove(event.timer)
             text = f"{event.timer} refuses our dial in favour of a connection of its own that never comes"
             self._dial_again(event.timer, NotConnected(text))
 
-    def _dial_failed(self, event: events.DialFailed) -> None:
+    def _on_dial_failed(self, event: events.DialFailed) -> None:
         outgoing = _ended(self._outgoing, event)
         if outgoing is not None:
             (self._dial_again if outgoing.awaited else self._give_up)(event.name, event.error)
 
     # --- attempts of peers --------------------------------------------------------------------------------------------
 
-    def _peer_named(self, event: events.PeerNamed) -> None:
+    def _on_peer_named(self, event: events.PeerNamed) -> None:
         name, number = event.name, event.number
         incoming, channel = self._incoming.get(name), self._channels.get(name)
         same = channel is not None and channel.creation == event.creation
@@ -249,7 +249,7 @@ class Arbiter(TableMachine[events.Event, events.Action]):
         if entry is not None:
             self._out.append(events.Drop(entry.number, why))
 
-    def _probed(self, event: events.Probed) -> None:
+    def _on_probed(self, event: events.Probed) -> None:
         channel = self._channels.get(event.name)
         if channel is None or channel.number != event.number:
             return
@@ -268,7 +268,7 @@ class Arbiter(TableMachine[events.Event, events.Action]):
             incoming.on_hold = False
             self._out.append(events.LetIn(incoming.number))
 
-    def _accept_up(self, event: events.AcceptUp) -> None:
+    def _on_accept_up(self, event: events.AcceptUp) -> None:
         incoming = _ended(self._incoming, event)
         if incoming is None:
             self._out.append(events.Close(event.number, "another connection took its place"))
@@ -276,7 +276,7 @@ class Arbiter(TableMachine[events.Event, events.Action]):
         self._close(event.name, "replaced by a newer connection of the same node", "connection_closed")
         self._up(event.name, _Channel(event.number, incoming.creation, last_unaware=event.number))
 
-    def _accept_failed(self, event: events.AcceptFailed) -> None:
+    def _on_accept_failed(self, event: events.AcceptFailed) -> None:
         if _ended(self._incoming, event) is not None and event.name in self._wanted:
             self._dial_again(event.name, NotConnected(f"{event.name} dials this node and fails, again and again"))
 
@@ -293,12 +293,12 @@ class Arbiter(TableMachine[events.Event, events.Action]):
         if channel is not None:
             self._out += [events.Close(channel.number, why), events.Down(name, why, reason)]
 
-    def _channel_lost(self, event: events.ChannelLost) -> None:
+    def _on_channel_lost(self, event: events.ChannelLost) -> None:
         if _ended(self._channels, event) is not None:
             self._out.append(events.Down(event.name, event.why, event.reason))
             self._end_hold(event.name)
 
-    def _disconnect_asked(self, event: events.DisconnectAsked) -> None:
+    def _on_disconnect_asked(self, event: events.DisconnectAsked) -> None:
         self._close(event.name, "disconnected on request", "disconnect")
         self._end_hold(event.name)
 
@@ -307,10 +307,10 @@ class Arbiter(TableMachine[events.Event, events.Action]):
             self._timers.remove(name)
             self._out.append(StopTimer(name))
 
-    def _leave(self, event: events.Leaves) -> None:
+    def _on_leaves(self, event: events.Leaves) -> None:
         self._leaves = True
 
-    def _stop(self, event: events.Stopped) -> None:
+    def _on_stopped(self, event: events.Stopped) -> None:
         """End everything. From now on nothing is let in or dialled."""
         self._stopped = True
         why = f"{self._name} stops"  # both sides log it
@@ -320,23 +320,6 @@ class Arbiter(TableMachine[events.Event, events.Action]):
             if name in self._wanted:
                 self._give_up(name, NotConnected(f"{self._name} stopped"))
             self._close(name, why, "net_kernel_terminated")
-
-    _handlers: ClassVar[dict[type, Callable[[Arbiter, Any], None]]] = {
-        events.Wanted: _want,
-        events.DialNamed: _dial_named,
-        events.DialUp: _dial_up,
-        events.DialYielded: _dial_yielded,
-        events.DialFailed: _dial_failed,
-        events.PeerNamed: _peer_named,
-        events.AcceptUp: _accept_up,
-        events.AcceptFailed: _accept_failed,
-        events.ChannelLost: _channel_lost,
-        events.Probed: _probed,
-        events.DisconnectAsked: _disconnect_asked,
-        events.Leaves: _leave,
-        events.Stopped: _stop,
-        TimerFired: _timer_fired,
-    }
 
 
 def _ended(table: dict[Atom, Entry], event: Any) -> Entry | None:

@@ -27,9 +27,9 @@ succeeds, or that node tries its contact again.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from random import Random
-from typing import Any, ClassVar, Final, Literal
+from typing import Final, Literal
 
 from msgspec import Struct
 
@@ -83,7 +83,6 @@ class Joining(TableMachine[events.Event, events.Action]):
         self._is_contact = False
         self._looked_up = False
         self._looking = False  # the first look has begun
-        self._linking = False  # the timer runs
         self._left = False
         self._alone = True  # it has never met a member
         self._started = 0.0
@@ -113,13 +112,13 @@ class Joining(TableMachine[events.Event, events.Action]):
         """The contacts that have never been members: those of the latest lookup, or else those of the option."""
         return [str(contact) for contact in self._contacts if contact not in self._met]
 
-    def _start(self, event: events.Started) -> None:
+    def _on_started(self, event: events.Started) -> None:
         self._started = self._now
         for member in event.former[-MAX_FORMER:]:
             if self._is_seed and member.name != self._name:
                 self._former[member.name] = member
                 self._sought[member.name] = _Sought(member.address)
-                self._member_down(events.MemberDown(member.name))
+                self._on_member_down(events.MemberDown(member.name))
         if self._is_seed and event.pinned:
             self._pinned = frozenset(event.pinned)
             for peer in self._rng.sample(event.pinned, min(len(event.pinned), MAX_PINNED)):
@@ -128,7 +127,7 @@ class Joining(TableMachine[events.Event, events.Action]):
         if self._sought or not self._is_seed:
             self._out.append(StartTimer("look", self._now + FIRST_LOOK))
 
-    def _moved(self, event: events.Moved) -> None:
+    def _on_moved(self, event: events.Moved) -> None:
         self._left |= event.left
         self._end_wait()
         if self._is_seed or event.left:
@@ -136,7 +135,7 @@ class Joining(TableMachine[events.Event, events.Action]):
             for peer in [*self._sought, *self._former]:
                 self._forget(peer)
 
-    def _timer_fired(self, event: TimerFired) -> None:
+    def _on_timer_fired(self, event: TimerFired) -> None:
         if event.timer == "look":
             self._look()
         elif event.timer == "link":
@@ -181,7 +180,7 @@ class Joining(TableMachine[events.Event, events.Action]):
             self._out.append(events.LookUp())
         self._out.append(StartTimer("look", self._now + min(age, MAX_PAUSE)))
 
-    def _contacts_found(self, event: events.ContactsFound) -> None:
+    def _on_contacts_found(self, event: events.ContactsFound) -> None:
         self._looked_up = True
         if self._is_seed or self._left or not event.peers:  # a lookup that failed says nothing
             return
@@ -194,7 +193,7 @@ class Joining(TableMachine[events.Event, events.Action]):
             if peer != self._name and peer not in self._sought:
                 self._sought[peer] = _Sought(step="due" if self._looking else "done")
         for peer in event.members:
-            self._member_up(events.MemberUp(peer))
+            self._on_member_up(events.MemberUp(peer))
 
     def _dial_due(self) -> None:
         free = MAX_DIALS - sum(sought.step == "dialling" for sought in self._sought.values())
@@ -204,7 +203,7 @@ class Joining(TableMachine[events.Event, events.Action]):
             sought.step, sought.dialled = "dialling", True
             self._out.append(events.Dial(peer, sought.address))
 
-    def _answered(self, event: events.Answered) -> None:
+    def _on_answered(self, event: events.Answered) -> None:
         sought = self._sought.get(event.peer)
         if sought is None or sought.state == "member":
             return
@@ -216,9 +215,9 @@ class Joining(TableMachine[events.Event, events.Action]):
             self._forget(event.peer)
         elif self._looking:
             sought.step = "to_link"
-            self._link_soon()
+            self._wake_at("link", self._now + LINK_PAUSE)
 
-    def _dial_failed(self, event: events.DialFailed) -> None:
+    def _on_dial_failed(self, event: events.DialFailed) -> None:
         sought = self._sought.get(event.peer)
         if sought is None or sought.state == "member":
             return
@@ -226,22 +225,17 @@ class Joining(TableMachine[events.Event, events.Action]):
         if self._is_seed and not self._pinned and event.failure in ("closed", "refuses"):
             self._forget(event.peer)  # its next run finds the seed by itself
 
-    def _link_soon(self) -> None:
-        if not self._linking:
-            self._linking = True
-            self._out.append(StartTimer("link", self._now + LINK_PAUSE))
-
     def _link(self) -> None:
         """Ask one peer at a time. A link may cost another node its place, and one link merges two clusters."""
-        self._linking = False
+        self._wakes.pop("link", None)
         peers = [peer for peer, sought in self._sought.items() if sought.step == "to_link"]
         if peers:
             peer = self._rng.choice(peers)
             self._sought[peer].step = "done"
             self._out.append(events.Link(peer))
-            self._link_soon()
+            self._wake_at("link", self._now + LINK_PAUSE)
 
-    def _member_up(self, event: events.MemberUp) -> None:
+    def _on_member_up(self, event: events.MemberUp) -> None:
         self._alone = False
         if event.peer in self._contacts:
             self._met.add(event.peer)
@@ -269,7 +263,7 @@ class Joining(TableMachine[events.Event, events.Action]):
             if sought.state != "member" and peer not in kept and peer not in self._former:
                 self._forget(peer)
 
-    def _neighbour_up(self, event: events.NeighbourUp) -> None:
+    def _on_neighbour_up(self, event: events.NeighbourUp) -> None:
         if not self._remembers:
             return
         member = event.member
@@ -279,7 +273,7 @@ class Joining(TableMachine[events.Event, events.Action]):
         if len(self._former) > MAX_FORMER:
             self._forget(next(iter(self._dead or self._former)))
 
-    def _member_down(self, event: events.MemberDown) -> None:
+    def _on_member_down(self, event: events.MemberDown) -> None:
         """Keep the name for a while, because this node may be the one that is cut off."""
         if event.peer in self._former and event.peer not in self._dead:
             if not self._dead:
@@ -305,18 +299,6 @@ class Joining(TableMachine[events.Event, events.Action]):
         if not self._unsaved:
             self._unsaved = True
             self._out.append(StartTimer("save", self._now + SAVE_DELAY))
-
-    _handlers: ClassVar[dict[type, Callable[[Joining, Any], None]]] = {
-        events.Started: _start,
-        events.ContactsFound: _contacts_found,
-        events.Answered: _answered,
-        events.DialFailed: _dial_failed,
-        events.MemberUp: _member_up,
-        events.MemberDown: _member_down,
-        events.NeighbourUp: _neighbour_up,
-        events.Moved: _moved,
-        TimerFired: _timer_fired,
-    }
 
 
 def is_seed(name: str, contacts: Sequence[str]) -> bool:

@@ -77,32 +77,6 @@ class _Pending(Struct):
 class Links(TableMachine[Event, Action]):
     """The state of ``HyParView``, and what its handlers have in common."""
 
-    __slots__ = (
-        "_active",
-        "_channels",
-        "_chosen_at",
-        "_contact_wait",
-        "_contacted",
-        "_contacts",
-        "_failed_at",
-        "_failures",
-        "_insisted",
-        "_lingering",
-        "_lost",
-        "_pace",
-        "_passive",
-        "_pending",
-        "_pending_at",
-        "_ranks",
-        "_refusals",
-        "_rng",
-        "_round",
-        "_running",
-        "_sent",
-        "config",
-        "name",
-    )  # fmt: skip
-
     def __init__(self, name: str, config: MembershipOptions, *, rng: Random) -> None:
         super().__init__()
         self.name = name
@@ -113,7 +87,6 @@ class Links(TableMachine[Event, Action]):
         self._active: dict[str, Kind] = {}
         self._passive = PassiveView(config, rng)
         self._pending: dict[str, _Pending] = {}
-        self._pending_at: float | None = None  # when the timer ``pending`` fires
         self._lingering: dict[str, None] = {}
         self._lost = LostNeighbours(rng)
         self._pace = Pace(config)
@@ -150,7 +123,7 @@ class Links(TableMachine[Event, Action]):
             self._ask(peer)
         else:
             self._out.append(Connect(peer))
-            self._wake_at(pending.deadline)
+            self._wake_at("pending", pending.deadline)
 
     def _ask(self, peer: str) -> None:
         """Ask a connected peer to be our neighbour (rule 3)."""
@@ -167,7 +140,7 @@ class Links(TableMachine[Event, Action]):
                 self._add(peer)
                 return
         pending.deadline = self._now + NEIGHBOR_TIMEOUT
-        self._wake_at(pending.deadline)
+        self._wake_at("pending", pending.deadline)
 
     def _refused(self, peer: str, why: str) -> None:
         """Handle a peer that refused or didn't reply."""
@@ -182,7 +155,7 @@ class Links(TableMachine[Event, Action]):
         elif pending.rounds < NAME_ROUNDS:  # rule 1
             pending.rounds += 1
             pending.deadline = self._now + NAME_ROUND
-            self._wake_at(pending.deadline)
+            self._wake_at("pending", pending.deadline)
             self._ask_for_names(peer)
         elif not channel.joined:
             channel.joined = True
@@ -202,20 +175,15 @@ class Links(TableMachine[Event, Action]):
             self._lost.failed(peer, self._now)
         self._release(peer)
 
-    def _wake_at(self, deadline: float) -> None:
-        if self._pending_at is None or deadline < self._pending_at:
-            self._pending_at = deadline
-            self._out.append(StartTimer("pending", deadline))
-
     def _pending_tick(self) -> None:
-        self._pending_at = None
+        self._wakes.pop("pending", None)
         for peer in self.overdue(self._now):
             if peer in self._channels:
                 self._refused(peer, "it does not answer")
             else:
                 self._attempt_failed(peer, "it could not be reached in time")
         if self._pending:
-            self._wake_at(min(pending.deadline for pending in self._pending.values()))
+            self._wake_at("pending", min(pending.deadline for pending in self._pending.values()))
         self._fill()
 
     def _fill(self, *, desperate: bool = False) -> None:

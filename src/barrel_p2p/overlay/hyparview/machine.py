@@ -126,22 +126,22 @@ class HyParView(Links):
 
     # --- events of the node -------------------------------------------------------------------------------------------
 
-    def _start(self, event: Started) -> None:
+    def _on_started(self, event: Started) -> None:
         self._running = True
         self._start_shuffles()
         self._try_contacts_in(CONTACT_AT_START)
 
-    def _join_requested(self, event: JoinRequested) -> None:
+    def _on_join_requested(self, event: JoinRequested) -> None:
         if not self._running:
-            self._start(Started())
+            self._on_started(Started())
         if event.peer != self.name and event.peer not in self._active:
             self._attempt(event.peer, "join")
 
-    def _link_requested(self, event: LinkRequested) -> None:
+    def _on_link_requested(self, event: LinkRequested) -> None:
         if self._running and event.peer != self.name and event.peer not in self._active:
             self._attempt(event.peer, "rejoin" if self._active or self._pending else "join")
 
-    def _leave(self, event: LeaveRequested) -> None:
+    def _on_leave_requested(self, event: LeaveRequested) -> None:
         for peer, kind in self._active.items():
             if kind == "python":
                 self._send(peer, Disconnect())
@@ -155,27 +155,27 @@ class HyParView(Links):
         self._passive.clear()
         self._lingering.clear()
         self._pending.clear()
-        self._pending_at = None
+        self._wakes.clear()
         self._lost.clear()
         self._contacted = None
         self._running = False
         self._out += [StopTimer("shuffle"), StopTimer("contact"), StopTimer("fill"), StopTimer("pending")]
         self._out.append(Notify(Left()))
 
-    def _peer_connected(self, event: PeerConnected) -> None:
+    def _on_peer_connected(self, event: PeerConnected) -> None:
         if event.peer not in self._channels:
             self._channels[event.peer] = Channel(event.kind)
             if event.peer in self._pending:
                 self._ask(event.peer)
 
-    def _connect_failed(self, event: ConnectFailed) -> None:
+    def _on_connect_failed(self, event: ConnectFailed) -> None:
         if event.peer in self._pending:
             self._dial_failed()
             self._pace.count(self._now)
             self._attempt_failed(event.peer, "no connection could be made")
             self._fill()
 
-    def _peer_lost(self, event: PeerLost) -> None:
+    def _on_peer_lost(self, event: PeerLost) -> None:
         peer = event.peer
         self._channels.pop(peer, None)
         self._lingering.pop(peer, None)
@@ -190,10 +190,10 @@ class HyParView(Links):
                 self._lost.add(peer, self._now)
         self._fill()
 
-    def _client_ended(self, event: ClientEnded) -> None:
+    def _on_client_ended(self, event: ClientEnded) -> None:
         self._passive.bury(event.peer, self._now)
 
-    def _traffic_seen(self, event: TrafficSeen) -> None:
+    def _on_traffic_seen(self, event: TrafficSeen) -> None:
         peer = event.peer
         channel = self._channels.get(peer)
         if channel is None or channel.kind == "python" or peer in self._active or peer in self._pending:
@@ -204,7 +204,7 @@ class HyParView(Links):
 
     # --- messages -----------------------------------------------------------------------------------------------------
 
-    def _received(self, event: MessageReceived) -> None:
+    def _on_message_received(self, event: MessageReceived) -> None:
         message = event.message
         peer = event.peer
         if peer not in self._channels:
@@ -350,7 +350,7 @@ class HyParView(Links):
 
     # --- timers -------------------------------------------------------------------------------------------------------
 
-    def _timer_fired(self, event: TimerFired) -> None:
+    def _on_timer_fired(self, event: TimerFired) -> None:
         if not self._running:
             return
         if event.timer == "shuffle":
@@ -406,24 +406,10 @@ class HyParView(Links):
         wait = self._pace.next_period(self._now) * (0.9 + self._rng.random() / 5)
         self._out.append(StartTimer("shuffle", self._now + wait, relaxed=True))
 
-    def _contacts_found(self, event: ContactsFound) -> None:
+    def _on_contacts_found(self, event: ContactsFound) -> None:
         self._contacts = event.peers
         self._ranks = {peer: rank for rank, peer in enumerate(event.later, 1)}
 
-    _handlers: ClassVar[dict[type, Callable[[HyParView, Any], None]]] = {
-        Started: _start,
-        JoinRequested: _join_requested,
-        LinkRequested: _link_requested,
-        ContactsFound: _contacts_found,
-        PeerConnected: _peer_connected,
-        ConnectFailed: _connect_failed,
-        PeerLost: _peer_lost,
-        ClientEnded: _client_ended,
-        MessageReceived: _received,
-        TrafficSeen: _traffic_seen,
-        TimerFired: _timer_fired,
-        LeaveRequested: _leave,
-    }
     _messages: ClassVar[dict[type, Callable[[HyParView, str, Any], None]]] = {
         Join: _join,
         ForwardJoin: _forward_join,

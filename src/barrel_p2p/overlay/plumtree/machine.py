@@ -136,24 +136,6 @@ def new_id(rng: Random) -> bytes:
 class Plumtree(TableMachine[Event, Action]):
     """The broadcasts of one node."""
 
-    __slots__ = (
-        "_cached",
-        "_cached_bytes",
-        "_eager",
-        "_grafts_due",
-        "_lateness",
-        "_lazy",
-        "_missing",
-        "_owned",
-        "_received_at",
-        "_recent",
-        "_seen",
-        "_since_lot",
-        "_wake",
-        "config",
-        "name",
-    )  # fmt: skip
-
     def __init__(self, name: str, config: PlumtreeConfig) -> None:
         super().__init__()
         self.name = name
@@ -170,7 +152,6 @@ class Plumtree(TableMachine[Event, Action]):
         self._missing: dict[bytes, _Missing] = {}
         self._owned: dict[str, int] = {}  # how many of the missing broadcasts count against a peer's quota
         self._grafts_due: list[tuple[float, bytes]] = []  # a heap
-        self._wake: float | None = None  # when the timer ``graft`` fires
         self._lateness = Lateness(config.least_graft_ms / 1000, config.graft_ms / 1000, config.first_graft_ms / 1000)
 
     @property
@@ -192,7 +173,7 @@ class Plumtree(TableMachine[Event, Action]):
 
     # --- events of the membership -------------------------------------------------------------------------------------
 
-    def _peer_up(self, event: PeerUp) -> None:
+    def _on_peer_up(self, event: PeerUp) -> None:
         self._lazy.pop(event.peer, None)
         self._eager[event.peer] = event.kind
         if event.kind == "python":
@@ -202,24 +183,24 @@ class Plumtree(TableMachine[Event, Action]):
         else:
             self._out.append(Send(event.peer, Graft(NO_ID)))
 
-    def _peer_down(self, event: PeerDown | PeerLost) -> None:
+    def _on_peer_down(self, event: PeerDown | PeerLost) -> None:
         self._eager.pop(event.peer, None)
         self._lazy.pop(event.peer, None)
 
-    def _peer_lingers(self, event: PeerLingers) -> None:
+    def _on_peer_lingers(self, event: PeerLingers) -> None:
         if event.peer not in self._eager and len(self._lazy) < self.config.max_strangers:
             self._lazy[event.peer] = "erlang"
 
-    def _left(self, event: Left) -> None:
+    def _on_left(self, event: Left) -> None:
         self._eager.clear()
         self._lazy.clear()
 
-    def _ignore(self, event: JoinFailed) -> None:
+    def _on_join_failed(self, event: JoinFailed) -> None:
         pass
 
     # --- broadcasts ---------------------------------------------------------------------------------------------------
 
-    def _broadcast(self, event: BroadcastRequested) -> None:
+    def _on_broadcast_requested(self, event: BroadcastRequested) -> None:
         if event.id not in self._seen:
             self._take(Gossip(event.id, event.tag, event.payload, event.size, event.packed), None)
 
@@ -356,14 +337,14 @@ class Plumtree(TableMachine[Event, Action]):
             self._out.append(Missed(peer, "forgotten"))
 
     def _graft_tick(self) -> None:
-        self._wake = None
+        self._wakes.pop("graft", None)
         while self._grafts_due and self._grafts_due[0][0] <= self._now:
             _, id = heappop(self._grafts_due)
             entry = self._missing.get(id)
             if entry is not None:
                 self._request(id, entry)
         if self._grafts_due:
-            self._wake_at(self._grafts_due[0][0])
+            self._wake_at("graft", self._grafts_due[0][0])
 
     def _request(self, id: bytes, entry: _Missing) -> None:
         if entry.grafts >= self.config.max_grafts:
@@ -389,12 +370,7 @@ class Plumtree(TableMachine[Event, Action]):
     def _graft_after(self, id: bytes, seconds: float) -> None:
         at = self._now + seconds
         heappush(self._grafts_due, (at, id))
-        self._wake_at(at)
-
-    def _wake_at(self, at: float) -> None:
-        if self._wake is None or at < self._wake:
-            self._wake = at
-            self._out.append(StartTimer("graft", at))
+        self._wake_at("graft", at)
 
     def _drop_missing(self, id: bytes) -> _Missing | None:
         entry = self._missing.pop(id, None)
@@ -415,27 +391,16 @@ class Plumtree(TableMachine[Event, Action]):
 
     # --- dispatch -----------------------------------------------------------------------------------------------------
 
-    def _received(self, event: MessageReceived) -> None:
+    def _on_message_received(self, event: MessageReceived) -> None:
         message = event.message
         self._messages[type(message)](self, event.peer, message)
 
-    def _timer_fired(self, event: TimerFired) -> None:
+    def _on_timer_fired(self, event: TimerFired) -> None:
         if event.timer == "graft":
             self._graft_tick()
         else:
             self._cleanup_tick()
 
-    _handlers: ClassVar[dict[type, Callable[[Plumtree, Any], None]]] = {
-        PeerUp: _peer_up,
-        PeerDown: _peer_down,
-        PeerLost: _peer_down,
-        PeerLingers: _peer_lingers,
-        JoinFailed: _ignore,
-        Left: _left,
-        BroadcastRequested: _broadcast,
-        MessageReceived: _received,
-        TimerFired: _timer_fired,
-    }
     _messages: ClassVar[dict[type[Message], Callable[[Plumtree, str, Any], None]]] = {
         Gossip: _gossip,
         IHave: _ihave,
