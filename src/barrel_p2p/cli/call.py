@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 import argparse
-import asyncio
 import sys
 from typing import Any
 
 from barrel_p2p import Atom, RemoteError, call
 from barrel_p2p.cli.arguments import Parser
-from barrel_p2p.cli.client import add_arguments, client
+from barrel_p2p.cli.client import client, client_parser
 from barrel_p2p.cli.exits import FAILED, OK, Usage
 from barrel_p2p.cli.terms import as_json, parse, show
 from barrel_p2p.support.shown import printable
@@ -33,8 +32,7 @@ EXAMPLES = (
 
 
 def parser(name: str) -> Parser:
-    made = Parser(name, TEXT, EXAMPLES)
-    add_arguments(made)
+    made = client_parser(name, TEXT, EXAMPLES)
     made.add_argument(
         "words",
         metavar="WORD",
@@ -47,25 +45,14 @@ def parser(name: str) -> Parser:
     return made
 
 
-def run(arguments: argparse.Namespace) -> int:
+async def run(arguments: argparse.Namespace) -> int:
     words = arguments.words
     if arguments.server is not None and len(words) != 1:
         raise Usage("barrel call: --server takes one request: write a list or a tuple for several values")
     if arguments.server is None and len(words) < 2:
         raise Usage("barrel call: a MODULE and a FUNCTION are needed, or --server NAME and a request")
     texts = words if arguments.server is not None else words[2:]
-    return asyncio.run(_call(arguments, [_value(number, text) for number, text in enumerate(texts, 1)]))
-
-
-def _value(number: int, text: str) -> Any:
-    try:
-        return parse(text)
-    except ValueError as error:
-        hint = f"""; for the string {text} write '"{text}"'""" if text.isprintable() and text[:1].isalpha() else ""
-        raise Usage(f"barrel call: argument {number}: {error}{hint}") from None
-
-
-async def _call(arguments: argparse.Namespace, args: list[Any]) -> int:
+    args = [_value(number, text) for number, text in enumerate(texts, 1)]
     sys.set_int_max_str_digits(0)  # the result may be an integer of any length, and is printed whole
     async with client(arguments) as visitor:
         await visitor.connect()
@@ -80,6 +67,14 @@ async def _call(arguments: argparse.Namespace, args: list[Any]) -> int:
                 return FAILED
     print(as_json(result) if arguments.json else show(result))
     return OK
+
+
+def _value(number: int, text: str) -> Any:
+    try:
+        return parse(text)
+    except ValueError as error:
+        hint = f"""; for the string {text} write '"{text}"'""" if text.isprintable() and text[:1].isalpha() else ""
+        raise Usage(f"barrel call: argument {number}: {error}{hint}") from None
 
 
 def _failure(error: RemoteError, called: str, node: str) -> str:

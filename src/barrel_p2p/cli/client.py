@@ -5,7 +5,7 @@ from __future__ import annotations
 import argparse
 import asyncio
 import contextlib
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -48,10 +48,12 @@ _TEXTS = dict.fromkeys(_ARGUMENTS - _IN_HELP, argparse.SUPPRESS) | {
 }
 
 
-def add_arguments(parser: Parser) -> None:
-    """Add the arguments of every command that connects to a node."""
+def client_parser(name: str, text: str, examples: Sequence[str]) -> Parser:
+    """Return the parser of a command that connects to the node NODE."""
+    parser = Parser(name, text, examples)
     parser.add_argument("node", metavar="NODE", help="the node's name, such as bob@127.0.0.1")
     add_options(parser)
+    return parser
 
 
 def add_options(parser: Parser, *, without: frozenset[str] = frozenset()) -> None:

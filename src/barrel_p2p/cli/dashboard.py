@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from barrel_p2p import Atom, NodeDown
 from barrel_p2p.cli.arguments import Parser
-from barrel_p2p.cli.client import Client, add_arguments, client
+from barrel_p2p.cli.client import Client, client, client_parser
 from barrel_p2p.cli.exits import OK, Usage
 from barrel_p2p.observe.crawl import Source, crawl
 from barrel_p2p.web.extra import App, make_app, needs_extra
@@ -35,8 +35,7 @@ PORT: Final = 8369  # any number would do; a fixed one keeps bookmarks and tunne
 
 
 def parser(name: str) -> Parser:
-    made = Parser(name, TEXT, EXAMPLES)
-    add_arguments(made)
+    made = client_parser(name, TEXT, EXAMPLES)
     made.add_argument("--port", type=int, help=f"port of the page ({PORT}, or a free one if that is in use)")
     made.add_argument(
         "--host", metavar="ADDRESS", default="127.0.0.1", help="listen at this address (127.0.0.1: this machine only)"
@@ -48,11 +47,7 @@ def parser(name: str) -> Parser:
     return made
 
 
-def run(arguments: argparse.Namespace) -> int:
-    return asyncio.run(_dashboard(arguments))
-
-
-async def _dashboard(arguments: argparse.Namespace) -> int:
+async def run(arguments: argparse.Namespace) -> int:
     async with client(arguments) as visitor:
         source = _persistent(visitor)
         app = make_app(source, arguments.allow_host)

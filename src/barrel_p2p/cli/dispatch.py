@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import re
 import sys
 from collections.abc import Callable, Mapping
@@ -26,7 +27,8 @@ def run(words: list[str], modules: Mapping[str, str], *, imported: Callable[[], 
         module = import_module(f"barrel_p2p.cli.{modules[name]}")
         imported()
         parser: Parser = module.parser(name)
-        status: int = module.run(parser.read(rest))
+        result = module.run(parser.read(rest))
+        status: int = asyncio.run(result) if asyncio.iscoroutine(result) else result
         return status
     except (Usage, ConfigError) as error:
         return _complain(error, USAGE)

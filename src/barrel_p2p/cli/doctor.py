@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import argparse
-import asyncio
 import time
 from typing import Any
 
@@ -12,7 +11,7 @@ from barrel_p2p.auth.fingerprint import fingerprint
 from barrel_p2p.cli.advice import Advice, advise
 from barrel_p2p.cli.arguments import Parser
 from barrel_p2p.cli.checklist import Checklist
-from barrel_p2p.cli.client import Client, add_arguments, client
+from barrel_p2p.cli.client import Client, client, client_parser
 from barrel_p2p.cli.exits import NOT_CONNECTED, OK
 from barrel_p2p.distribution.flags import DEFAULT, MANDATORY, Flags, explain
 from barrel_p2p.net.discovery.epmd import Epmd
@@ -45,16 +44,10 @@ MAX_NAMES = 20  # shown of those that epmd knows
 
 
 def parser(name: str) -> Parser:
-    made = Parser(name, TEXT, EXAMPLES)
-    add_arguments(made)
-    return made
+    return client_parser(name, TEXT, EXAMPLES)
 
 
-def run(arguments: argparse.Namespace) -> int:
-    return asyncio.run(_doctor(arguments))
-
-
-async def _doctor(arguments: argparse.Namespace) -> int:
+async def run(arguments: argparse.Namespace) -> int:
     try:
         async with client(arguments) as visitor:
             over_tcp = visitor.options.over_tcp

@@ -12,7 +12,7 @@ from typing import Any
 
 from barrel_p2p import BarrelError, DecodeError
 from barrel_p2p.cli.arguments import Parser
-from barrel_p2p.cli.client import add_arguments, client
+from barrel_p2p.cli.client import client, client_parser
 from barrel_p2p.cli.exits import FAILED, OK, Usage
 from barrel_p2p.cli.python_values import as_python
 from barrel_p2p.cli.terms import as_json, parse, show
@@ -68,9 +68,8 @@ def parser(name: str) -> Parser:
     command = name.removeprefix("entities ")
     text, example = TEXTS[command]
     node, example = ("member", example) if command == "init" else ("host of the kind", f" cart{example}")
-    made = Parser(name, text + ACCESS.format(node), [f"barrel {name} bob@127.0.0.1{example}"])
+    made = client_parser(name, text + ACCESS.format(node), [f"barrel {name} bob@127.0.0.1{example}"])
     made.set_defaults(command=command)
-    add_arguments(made)
     if command != "init":
         made.add_argument("kind", metavar="KIND", help="the kind of the entities")
     if command == "delete":
@@ -91,7 +90,7 @@ def parser(name: str) -> Parser:
     return made
 
 
-def run(arguments: argparse.Namespace) -> int:
+async def run(arguments: argparse.Namespace) -> int:
     if "kind" in arguments and not 0 < len(arguments.kind) <= 100:
         raise Usage("barrel entities: KIND has 1 to 100 characters")
     if "key" in arguments:
@@ -100,7 +99,10 @@ def run(arguments: argparse.Namespace) -> int:
         pipe = sys.stdout if arguments.command == "backup" else sys.stdin
         if pipe is None or pipe.isatty():
             raise Usage(f"barrel entities {arguments.command}: - stands for a pipe or a redirection, not a terminal")
-    return asyncio.run(_run(arguments))
+    sys.set_int_max_str_digits(0)  # a state is printed whole
+    async with client(arguments) as visitor:
+        await visitor.connect()
+        return await _COMMANDS[arguments.command](visitor.node.entities, arguments)
 
 
 def _key(text: str) -> Any:
@@ -109,13 +111,6 @@ def _key(text: str) -> Any:
     except ValueError as error:
         hint = f"""; for the string {text} write '"{text}"'""" if text.isprintable() and text[:1].isalnum() else ""
         raise Usage(f"barrel entities: KEY: {error}{hint}") from None
-
-
-async def _run(arguments: argparse.Namespace) -> int:
-    sys.set_int_max_str_digits(0)  # a state is printed whole
-    async with client(arguments) as visitor:
-        await visitor.connect()
-        return await _COMMANDS[arguments.command](visitor.node.entities, arguments)
 
 
 async def _init(entities: Entities, arguments: argparse.Namespace) -> int:

@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 import argparse
-import asyncio
 from pathlib import Path
 
 from barrel_p2p.cli.arguments import Parser
-from barrel_p2p.cli.client import add_arguments, client
+from barrel_p2p.cli.client import client, client_parser
 from barrel_p2p.cli.drawing import draw
 from barrel_p2p.cli.exits import OK, Usage
 from barrel_p2p.observe.crawl import Source, crawl
@@ -29,8 +28,7 @@ EXAMPLES = (
 
 
 def parser(name: str) -> Parser:
-    made = Parser(name, TEXT, EXAMPLES)
-    add_arguments(made)
+    made = client_parser(name, TEXT, EXAMPLES)
     made.add_argument(
         "--output", metavar="FILE", type=Path, help="write the picture to this file; default: standard output"
     )
@@ -38,15 +36,11 @@ def parser(name: str) -> Parser:
     return made
 
 
-def run(arguments: argparse.Namespace) -> int:
+async def run(arguments: argparse.Namespace) -> int:
     if arguments.max_nodes < 1:
         raise Usage("barrel graph: --max-nodes must be at least 1")
     if arguments.output is not None and not arguments.output.parent.is_dir():
         raise Usage(f"barrel graph: there is no directory {arguments.output.parent}")
-    return asyncio.run(_graph(arguments))
-
-
-async def _graph(arguments: argparse.Namespace) -> int:
     async with client(arguments) as visitor:
         await visitor.connect()
         cluster = await crawl(Source.through(visitor.node, visitor.target), arguments.max_nodes)

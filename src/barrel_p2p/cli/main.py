@@ -10,7 +10,8 @@ from collections.abc import Sequence
 from barrel_p2p.cli.exits import FAILED, OK, USAGE
 from barrel_p2p.support.version import __version__
 
-#: Each command with its summary and the module that has its ``parser(name)`` and ``run(arguments)``.
+#: Each command with its summary and the module that has its ``parser(name)`` and ``run(arguments)``, which may be
+#: ``async``.
 COMMANDS = {
     "start": ("run a node", "start"),
     "ping": ("check that a node answers", "ping"),

@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 import argparse
-import asyncio
 import time
 
 from barrel_p2p import NotConnected
 from barrel_p2p.cli.arguments import Parser
-from barrel_p2p.cli.client import add_arguments, client
+from barrel_p2p.cli.client import client, client_parser
 from barrel_p2p.cli.exits import OK
 
 TEXT = "Connect to a node and check that it answers (net_adm:ping). Exit status 0 if it does, 3 if not."
@@ -20,16 +19,10 @@ EXAMPLES = (
 
 
 def parser(name: str) -> Parser:
-    made = Parser(name, TEXT, EXAMPLES)
-    add_arguments(made)
-    return made
+    return client_parser(name, TEXT, EXAMPLES)
 
 
-def run(arguments: argparse.Namespace) -> int:
-    return asyncio.run(_ping(arguments))
-
-
-async def _ping(arguments: argparse.Namespace) -> int:
+async def run(arguments: argparse.Namespace) -> int:
     async with client(arguments) as visitor:
         await visitor.connect()
         started = time.perf_counter()

@@ -25,7 +25,7 @@ from typing import Any, Final
 import barrel_p2p
 from barrel_p2p import Node
 from barrel_p2p.cli.arguments import Parser
-from barrel_p2p.cli.client import add_arguments, client
+from barrel_p2p.cli.client import client, client_parser
 from barrel_p2p.cli.exits import FAILED, OK, USAGE
 from barrel_p2p.process.current import current
 
@@ -51,9 +51,7 @@ Run = Callable[[Coroutine[Any, Any, Any]], Any]
 
 
 def parser(name: str) -> Parser:
-    made = Parser(name, TEXT, EXAMPLES)
-    add_arguments(made)
-    return made
+    return client_parser(name, TEXT, EXAMPLES)
 
 
 def run(arguments: argparse.Namespace) -> int:

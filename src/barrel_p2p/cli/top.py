@@ -12,7 +12,7 @@ from pathlib import Path
 
 from barrel_p2p import Atom, BarrelError, NodeDown
 from barrel_p2p.cli.arguments import Parser
-from barrel_p2p.cli.client import add_arguments, client
+from barrel_p2p.cli.client import client, client_parser
 from barrel_p2p.cli.exits import OK, Usage
 from barrel_p2p.cli.top_screen import Screen
 from barrel_p2p.cli.top_view import ORDERS, View, picture
@@ -39,8 +39,7 @@ ROWS = 10  # of each table, where nobody can scroll
 
 
 def parser(name: str) -> Parser:
-    made = Parser(name, TEXT, EXAMPLES)
-    add_arguments(made)
+    made = client_parser(name, TEXT, EXAMPLES)
     made.add_argument("--interval", metavar="SECONDS", type=float, default=2.0, help="time between two views (2)")
     made.add_argument("--once", action="store_true", help="print one view after one interval, and exit")
     made.add_argument("--svg", metavar="FILE", type=Path, help="with --once: write the view to this file, as a picture")
@@ -51,17 +50,13 @@ def parser(name: str) -> Parser:
     return made
 
 
-def run(arguments: argparse.Namespace) -> int:
+async def run(arguments: argparse.Namespace) -> int:
     if arguments.interval < 0.1 or (arguments.rows or 1) < 1 or arguments.max_nodes < 1:
         raise Usage("barrel top: --interval must be at least 0.1, --rows and --max-nodes at least 1")
     if arguments.svg is not None and not arguments.once:
         raise Usage("barrel top: --svg needs --once")
     if arguments.svg is not None and not arguments.svg.parent.is_dir():
         raise Usage(f"barrel top: there is no directory {arguments.svg.parent}")
-    return asyncio.run(_top(arguments))
-
-
-async def _top(arguments: argparse.Namespace) -> int:
     async with client(arguments) as visitor:
         await visitor.connect()
         source = Source.through(visitor.node, visitor.target)

@@ -10,7 +10,6 @@ import sys
 import termios
 import time
 import tty
-from types import TracebackType
 from typing import Any, Final
 
 from barrel_p2p import Atom
@@ -58,9 +57,7 @@ class Screen:
         print(_OTHER_SCREEN, end="")
         return self
 
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    def __exit__(self, *_: object) -> None:
         print(_OWN_SCREEN, end="", flush=True)
         if self._before is not None:
             asyncio.get_running_loop().remove_reader(sys.stdin)
