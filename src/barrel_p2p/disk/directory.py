@@ -6,7 +6,6 @@ import fcntl
 import logging
 import os
 from pathlib import Path
-from types import TracebackType
 
 from barrel_p2p.disk.files import PRIVATE_FILE, make_directory, require_own, unusable
 from barrel_p2p.errors import ConfigError
@@ -91,7 +90,5 @@ class DataDir:
     def __enter__(self) -> DataDir:
         return self if self._handle is not None else self.lock()
 
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    def __exit__(self, *_: object) -> None:
         self.release()

@@ -117,25 +117,26 @@ def remove_file(path: Path) -> None:
         raise unusable(path, "remove", error) from None
 
 
+def flush_path(path: Path) -> None:
+    """Wait until a file or a directory is on the disk. Raises OSError."""
+    handle = os.open(path, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)
+    try:
+        flush_to_disk(handle)
+    finally:
+        os.close(handle)
+
+
 def sync_file(path: Path) -> None:
     """Make a file that was written without ``sync`` survive a power failure, if the file system can."""
     with contextlib.suppress(OSError):  # such as a file that is gone again
-        handle = os.open(path, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)
-        try:
-            flush_to_disk(handle)
-        finally:
-            os.close(handle)
+        flush_path(path)
     sync_directory(path.parent)
 
 
 def sync_directory(path: Path) -> None:
     """Make renames and removals in ``path`` survive a power failure, if the file system can."""
     with contextlib.suppress(OSError):
-        handle = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
-        try:
-            flush_to_disk(handle)
-        finally:
-            os.close(handle)
+        flush_path(path)
 
 
 def make_private_directory(path: Path) -> None:

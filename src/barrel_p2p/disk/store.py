@@ -25,12 +25,12 @@ from msgspec import Struct
 
 from barrel_p2p.disk.checkpoints import Checkpoints
 from barrel_p2p.disk.database import BEGIN, COMMIT, Code, Database, SqlError, Statement
-from barrel_p2p.disk.files import PRIVATE_FILE, make_directory, remedy, stamped, unusable
+from barrel_p2p.disk.files import PRIVATE_FILE, flush_path, make_directory, remedy, stamped, unusable
 from barrel_p2p.disk.formats import Format
 from barrel_p2p.disk.locks import lock_in_use
 from barrel_p2p.errors import ConfigError, StoreError
 from barrel_p2p.support.forks import keep_from_children
-from barrel_p2p.support.platform import LINUX, flush_to_disk
+from barrel_p2p.support.platform import LINUX
 
 log = logging.getLogger("barrel_p2p.disk")
 
@@ -261,11 +261,7 @@ class Store:
     def sync(self) -> None:
         """Wait for the disk, so that a power failure undoes none of the writes so far. Any thread may call this."""
         with contextlib.suppress(FileNotFoundError):  # without a write-ahead log, each write waits by itself
-            handle = os.open(f"{self.path}-wal", os.O_RDONLY | os.O_CLOEXEC)
-            try:
-                flush_to_disk(handle)
-            finally:
-                os.close(handle)
+            flush_path(Path(f"{self.path}-wal"))
 
     def note(self, name: str) -> bytes | None:
         """Return the note that ``write`` has set under a name."""
@@ -333,8 +329,7 @@ def delete_files(path: Path) -> bool:
     """Delete a store that is not open. Returns False if there was none."""
     existed = path.exists()
     for suffix in ("", "-wal", "-shm"):
-        with contextlib.suppress(FileNotFoundError):
-            os.unlink(f"{path}{suffix}")
+        Path(f"{path}{suffix}").unlink(missing_ok=True)
     return existed
 
 

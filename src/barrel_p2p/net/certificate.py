@@ -22,7 +22,6 @@ from cryptography.hazmat.primitives.serialization import (
     Encoding,
     NoEncryption,
     PrivateFormat,
-    PublicFormat,
     load_pem_private_key,
 )
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
@@ -186,13 +185,9 @@ def _parse(directory: Path, cert_pem: bytes, key_pem: bytes) -> tuple[x509.Certi
         raise ConfigError(f"{key_path} is not a complete PEM private key without a password. {remedy}") from None
     if not isinstance(key, ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey):
         raise ConfigError(f"{key_path} is neither an EC nor an RSA key: Erlang peers accept no other. {remedy}")
-    if _public(certificates[0]) != key.public_key().public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo):
+    if certificates[0].public_key() != key.public_key():
         raise ConfigError(f"{key_path} is not the key of {cert_path}. {remedy}")
     return certificates[0], key
-
-
-def _public(certificate: x509.Certificate) -> bytes:
-    return certificate.public_key().public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)
 
 
 def _is_ours(certificate: x509.Certificate) -> bool:

@@ -9,6 +9,7 @@ from collections.abc import Callable
 from typing import Final
 
 from barrel_p2p.net.readers import Readers
+from barrel_p2p.support.clock import LoopClock, Timers
 from barrel_p2p.support.forks import keep_from_children
 from barrel_p2p.support.platform import LINUX
 
@@ -27,7 +28,7 @@ class HostWatch:
         self._loop = asyncio.get_running_loop()
         self._readers = Readers(self._loop)
         self._socket: socket.socket | None = None
-        self._timer: asyncio.TimerHandle | None = None
+        self._timers = Timers(LoopClock(self._loop))
         if LINUX:
             with contextlib.suppress(OSError):  # some sandboxes refuse such sockets
                 self._open()
@@ -47,16 +48,11 @@ class HostWatch:
         with contextlib.suppress(OSError):  # nothing more, or reports were lost: this one tells enough
             while self._socket.recv(65536):
                 pass
-        if self._timer is None:
-            self._timer = self._loop.call_later(SETTLE_SECONDS, self._report)
-
-    def _report(self) -> None:
-        self._timer = None
-        self._changed()
+        if "report" not in self._timers:
+            self._timers.start("report", SETTLE_SECONDS, self._changed)
 
     def close(self) -> None:
-        if self._timer is not None:
-            self._timer.cancel()
+        self._timers.close()
         if self._socket is not None:
             self._readers.clear()
             self._socket.close()
@@ -66,12 +62,10 @@ class HostWatch:
 def source_address(peer: tuple[str, int]) -> str | None:
     """The address from which this host would send to ``peer`` now, or None if there is no way."""
     family = socket.AF_INET6 if ":" in peer[0] else socket.AF_INET
-    with socket.socket(family, socket.SOCK_DGRAM) as probe:
-        try:
-            probe.connect(peer)
-        except OSError:
-            return None
+    with contextlib.suppress(OSError), socket.socket(family, socket.SOCK_DGRAM) as probe:
+        probe.connect(peer)  # sends nothing
         return str(probe.getsockname()[0])
+    return None
 
 
 def has_address(address: str) -> bool:

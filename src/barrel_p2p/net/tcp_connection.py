@@ -52,6 +52,9 @@ class TcpConnection(Connection):
         "setup_seconds",
     )
 
+    streams = 0
+    keeps_order = True
+
     def __init__(
         self, sock: socket.socket, transport: Transport, *, is_dialer: bool, high_water: int, tick_time_ms: int
     ) -> None:
@@ -88,10 +91,6 @@ class TcpConnection(Connection):
         if self._handler is None and not self.closed:  # before there is a handler, the data stays in the socket
             self._transport.loop.add_reader(self._fd, self._readable)
         self._handler = handler
-
-    @property
-    def streams(self) -> int:
-        return 0
 
     @property
     def queued(self) -> int:
@@ -138,10 +137,6 @@ class TcpConnection(Connection):
         if received:
             transport.loop.call_soon(self._feed, received)
         self._watch_silence()
-
-    @property
-    def keeps_order(self) -> bool:
-        return True
 
     def send_urgent(self, control: tuple[Any, ...], message: Any) -> None:
         if self._native is not None:

@@ -12,7 +12,6 @@ import contextlib
 import ipaddress
 import os
 import shutil
-import socket
 import tempfile
 import time
 from collections.abc import Iterable, Mapping
@@ -24,6 +23,7 @@ from barrel_p2p.auth.keys import Identity, KeyStore
 from barrel_p2p.disk.directory import DataDir
 from barrel_p2p.errors import ConfigError
 from barrel_p2p.groups.service import GROUPS
+from barrel_p2p.net.host_watch import source_address
 from barrel_p2p.node.config import without_those_of_the_node
 from barrel_p2p.node.node import Node
 from barrel_p2p.node.node_options import NodeOptions
@@ -158,11 +158,7 @@ async def await_services_and_groups(node: Node) -> None:
 
 def own_address(target: str) -> str | None:
     """The address of this host that packets to an IP address leave from. None if there is no route."""
-    family = socket.AF_INET6 if ":" in target else socket.AF_INET
-    with contextlib.suppress(OSError), socket.socket(family, socket.SOCK_DGRAM) as probe:
-        probe.connect((target, 9))  # sends nothing
-        return str(probe.getsockname()[0])
-    return None
+    return source_address((target, 9))
 
 
 def _own_host(options: Mapping[str, Any]) -> str:

@@ -6,7 +6,6 @@ the template. If an escape were missing, the content security policy would still
 
 from __future__ import annotations
 
-import ipaddress
 from collections.abc import Sequence
 from importlib.resources import files
 from pathlib import Path
@@ -24,6 +23,7 @@ from starlette.staticfiles import StaticFiles
 
 from barrel_p2p.errors import BarrelError
 from barrel_p2p.metrics import CONTENT_TYPE, prometheus_text
+from barrel_p2p.net.discovery.lookup import is_ip
 from barrel_p2p.node.node import Node
 from barrel_p2p.observe.crawl import Source
 from barrel_p2p.web.view import view
@@ -110,13 +110,7 @@ class Guard:
             await PlainTextResponse(text, 421)(scope, receive, send_with_headers)
 
     def _allows(self, host: str) -> bool:
-        if host == "localhost" or host in self._hosts:
-            return True
-        try:
-            ipaddress.ip_address(host)
-        except ValueError:
-            return False
-        return True
+        return host == "localhost" or host in self._hosts or is_ip(host)
 
 
 def _host(header: str) -> str:

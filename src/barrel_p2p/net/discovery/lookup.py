@@ -21,7 +21,7 @@ import functools
 import inspect
 import ipaddress
 import logging
-from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator, Mapping, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
@@ -128,18 +128,30 @@ class Discovery:
         Raises:
             ConfigError: ``name`` is not a node name.
         """
-        for place, look in self._places(validate_node_name(name)):
-            entries = await look()
-            if isinstance(entries, str):
-                yield Answer(place, entries)
-                continue
-            found: dict[Address, None] = {}
-            for (_, port), addresses in zip(entries, await self._all_resolved(entries[:MAX_ADDRESSES]), strict=False):
-                found |= {(address, port): None for address in addresses}
-            text = f"says {', '.join(f'{host}:{port}' for host, port in entries[:3])}"
-            if not found:
-                text += f", but the DNS name {entries[0][0]} does not resolve"
-            yield Answer(place, text, tuple(found)[:MAX_ADDRESSES])
+        node = validate_node_name(name)
+        host = host_of(node)
+        listed = self._static.get(node)
+        yield await self._answer("the static table", "does not list it" if listed is None else [listed])
+        if self._backend is not None:
+            yield await self._answer("the discover function", await _of_backend(self._backend, node))
+        if self._files is not None and (path := self._files.path(node)) is not None:
+            entry = self._files.read(path)
+            yield await self._answer(str(path), entry if isinstance(entry, str) else [entry])
+        if self._services is not None and not is_ip(host):
+            yield await self._answer(f"the DNS record {SERVICE}.{host}", await _of_services(self._services, node))
+        yield await self._answer(NAME, [(host, self._port_of(node) or DEFAULT_PORT)])
+
+    async def _answer(self, place: str, entries: Sequence[Address] | str) -> Answer:
+        """Resolve the entries of a place. A text says why it has none."""
+        if isinstance(entries, str):
+            return Answer(place, entries)
+        found: dict[Address, None] = {}
+        for (_, port), addresses in zip(entries, await self._all_resolved(entries[:MAX_ADDRESSES]), strict=False):
+            found |= {(address, port): None for address in addresses}
+        text = f"says {', '.join(f'{host}:{port}' for host, port in entries[:3])}"
+        if not found:
+            text += f", but the DNS name {entries[0][0]} does not resolve"
+        return Answer(place, text, tuple(found)[:MAX_ADDRESSES])
 
     async def _all_resolved(self, entries: Sequence[Address]) -> list[list[str]]:
         """Resolve the hosts at the same time, because each can take seconds."""
@@ -174,48 +186,26 @@ class Discovery:
 
     # --- the places: each returns hosts and ports, or a text that says why it has none --------------------------------
 
-    def _places(self, node: Atom) -> Iterator[tuple[str, Callable[[], Awaitable[Sequence[Address] | str]]]]:
-        yield "the static table", lambda: self._in_table(node)
-        if self._backend is not None:
-            yield "the discover function", lambda: self._of_backend(node)
-        if self._files is not None and (path := self._files.path(node)) is not None:
-            yield str(path), lambda: self._in_file(path)
-        if self._services is not None and not _is_ip(host_of(node)):
-            yield f"the DNS record {SERVICE}.{host_of(node)}", lambda: self._of_services(node)
-        yield NAME, lambda: self._of_name(node)
 
-    async def _in_table(self, node: Atom) -> Sequence[Address] | str:
-        entry = self._static.get(node)
-        return "does not list it" if entry is None else [entry]
+async def _of_backend(backend: Backend, node: Atom) -> Sequence[Address] | str:
+    try:
+        found = backend(node)
+        if inspect.isawaitable(found):
+            found = await asyncio.wait_for(found, BACKEND_TIMEOUT)
+        return [checked_address(node, entry) for entry in found or ()] or "does not know it"
+    except TimeoutError:
+        return f"gave no answer within {BACKEND_TIMEOUT:g} s"
+    except Exception as error:  # a fault in the user's code must not crash the dial
+        _log.warning("the discover function failed for %s", node, exc_info=error)
+        return f"failed: {error!r}"
 
-    async def _of_backend(self, node: Atom) -> Sequence[Address] | str:
-        assert self._backend is not None
-        try:
-            found = self._backend(node)
-            if inspect.isawaitable(found):
-                found = await asyncio.wait_for(found, BACKEND_TIMEOUT)
-            return [checked_address(node, entry) for entry in found or ()] or "does not know it"
-        except TimeoutError:
-            return f"gave no answer within {BACKEND_TIMEOUT:g} s"
-        except Exception as error:  # a fault in the user's code must not crash the dial
-            _log.warning("the discover function failed for %s", node, exc_info=error)
-            return f"failed: {error!r}"
 
-    async def _in_file(self, path: Path) -> Sequence[Address] | str:
-        assert self._files is not None
-        entry = self._files.read(path)
-        return entry if isinstance(entry, str) else [entry]
-
-    async def _of_services(self, node: Atom) -> Sequence[Address] | str:
-        assert self._services is not None
-        try:
-            found = await asyncio.wait_for(self._services.lookup(f"{SERVICE}.{host_of(node)}"), RESOLVE_TIMEOUT)
-        except TimeoutError:
-            return f"gave no answer within {RESOLVE_TIMEOUT:g} s"
-        return found if isinstance(found, str) else list(found) or "does not exist"
-
-    async def _of_name(self, node: Atom) -> Sequence[Address] | str:
-        return [(host_of(node), self._port_of(node) or DEFAULT_PORT)]
+async def _of_services(services: ServiceRecords, node: Atom) -> Sequence[Address] | str:
+    try:
+        found = await asyncio.wait_for(services.lookup(f"{SERVICE}.{host_of(node)}"), RESOLVE_TIMEOUT)
+    except TimeoutError:
+        return f"gave no answer within {RESOLVE_TIMEOUT:g} s"
+    return found if isinstance(found, str) else list(found) or "does not exist"
 
 
 def _published(name: str, address: Address) -> tuple[Atom, Address]:
@@ -242,7 +232,7 @@ async def addresses_of(host: str, port: int, resolve: Resolver) -> list[Address]
     return [(address, port) for address in found[:MAX_ADDRESSES]]
 
 
-def _is_ip(host: str) -> bool:
+def is_ip(host: str) -> bool:
     with contextlib.suppress(ValueError):
         ipaddress.ip_address(host)
         return True
