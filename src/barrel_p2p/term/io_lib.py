@@ -211,10 +211,8 @@ def _write(text: _Text, term: Any, strings: bool, unicode: bool, depth: int) -> 
         items: Any = term.elements if isinstance(term, ImproperList) else term
         opening, closing = "{}" if isinstance(term, tuple) else "[]"
         text.add(opening)
-        comma = ""
-        for item in items:
-            text.add(comma)
-            comma = ","
+        for at, item in enumerate(items):
+            text.add("," if at else "")
             _write(text, item, strings, unicode, depth - 1)
         if isinstance(term, ImproperList):
             text.add("|")
@@ -222,20 +220,16 @@ def _write(text: _Text, term: Any, strings: bool, unicode: bool, depth: int) -> 
         text.add(closing)
     elif isinstance(term, Mapping):
         text.add("#{")
-        comma = ""
-        for key, value in term.items():
-            text.add(comma)
-            comma = ","
+        for at, (key, value) in enumerate(term.items()):
+            text.add("," if at else "")
             _write(text, key, strings, unicode, depth - 1)
             text.add(" => ")
             _write(text, value, strings, unicode, depth - 1)
         text.add("}")
     elif isinstance(term, NativeRecord):
         text.add(f"#{_atom(term.module, unicode)}:{_atom(term.name, unicode)}{{")
-        comma = ""
-        for name, value in zip(term.names, term.values, strict=True):
-            text.add(f"{comma}{_atom(name, unicode)} = ")
-            comma = ","
+        for at, (name, value) in enumerate(zip(term.names, term.values, strict=True)):
+            text.add(f"{',' if at else ''}{_atom(name, unicode)} = ")
             _write(text, value, strings, unicode, depth - 1)
         text.add("}")
     elif isinstance(term, Export):

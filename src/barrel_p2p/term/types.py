@@ -102,7 +102,19 @@ class Pid:
         return (Pid, (self.node, self.id, self.serial, self.creation))
 
 
-class Port:
+class _Value:
+    """A term that is compared and hashed by what ``__reduce__`` returns: its class and its parts."""
+
+    __slots__ = ()
+
+    def __eq__(self, other: object) -> bool:
+        return self.__reduce__() == other.__reduce__() if isinstance(other, _Value) else NotImplemented
+
+    def __hash__(self) -> int:
+        return hash(self.__reduce__()[1])
+
+
+class Port(_Value):
     """An Erlang port. Only Erlang nodes create ports. ``id`` has 64 bits, ``creation`` has 32."""
 
     __slots__ = ("creation", "id", "node")
@@ -111,14 +123,6 @@ class Port:
         self.node: Final = node
         self.id: Final = id
         self.creation: Final = creation
-
-    def __eq__(self, other: object) -> bool:
-        if not isinstance(other, Port):
-            return NotImplemented
-        return (self.node, self.id, self.creation) == (other.node, other.id, other.creation)
-
-    def __hash__(self) -> int:
-        return hash((self.node, self.id, self.creation, "port"))
 
     def __repr__(self) -> str:
         return f"#Port<{printable(self.node)}.{self.id}>"
@@ -174,7 +178,7 @@ class Reference:
         return (Reference, (self.node, self.creation, self.ids))
 
 
-class BitString:
+class BitString(_Value):
     """A bit string whose length is no multiple of 8.
 
     >>> bits = BitString(b"\\xe0", 3)                      # <<7:3>> in Erlang
@@ -190,14 +194,6 @@ class BitString:
             raise ValueError("a BitString needs at least one byte and 1 to 7 bits used in its last byte")
         self.data: Final = data[:-1] + bytes([data[-1] & (0xFF00 >> bits) & 0xFF])
         self.bits: Final = bits
-
-    def __eq__(self, other: object) -> bool:
-        if not isinstance(other, BitString):
-            return NotImplemented
-        return self.bits == other.bits and self.data == other.data
-
-    def __hash__(self) -> int:
-        return hash((self.data, self.bits))
 
     def __repr__(self) -> str:
         return f"BitString({self.data!r}, {self.bits})"
@@ -236,7 +232,7 @@ class ImproperList:
         return (ImproperList, (self.elements, self.tail))
 
 
-class Export:
+class Export(_Value):
     """A reference to an Erlang function.
 
     >>> Export(Atom("lists"), Atom("reverse"), 1)
@@ -250,14 +246,6 @@ class Export:
         self.function: Final = function
         self.arity: Final = arity
 
-    def __eq__(self, other: object) -> bool:
-        if not isinstance(other, Export):
-            return NotImplemented
-        return (self.module, self.function, self.arity) == (other.module, other.function, other.arity)
-
-    def __hash__(self) -> int:
-        return hash((self.module, self.function, self.arity))
-
     def __repr__(self) -> str:
         return printable(f"fun {self.module}:{self.function}/{self.arity}")
 
@@ -265,7 +253,7 @@ class Export:
         return (Export, (self.module, self.function, self.arity))
 
 
-class Fun:
+class Fun(_Value):
     """A closure of an Erlang node. Python can store it, compare it and send it back, but can't run it.
 
     ``data`` is its encoding.
@@ -275,14 +263,6 @@ class Fun:
 
     def __init__(self, data: bytes) -> None:
         self.data: Final = data
-
-    def __eq__(self, other: object) -> bool:
-        if not isinstance(other, Fun):
-            return NotImplemented
-        return self.data == other.data
-
-    def __hash__(self) -> int:
-        return hash((self.data, "fun"))
 
     def __repr__(self) -> str:
         return f"#Fun<{len(self.data)} bytes>"
