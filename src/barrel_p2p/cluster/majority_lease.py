@@ -10,6 +10,7 @@ from __future__ import annotations
 from math import inf
 from typing import Final
 
+from barrel_p2p.support.bounded import put_newest
 from barrel_p2p.term.types import Atom
 
 CLOCK_DRIFT_FACTOR: Final = 0.95  # allows clocks that differ by 5 %; quartz differs by 0.01 %
@@ -46,9 +47,7 @@ class MajorityLease:
 
     def ask(self, question: int, now: float, *, remember: int) -> None:
         """Note a question. Only answers to the latest ``remember`` questions count."""
-        self._questions[question] = now
-        while len(self._questions) > remember:
-            del self._questions[next(iter(self._questions))]
+        put_newest(self._questions, question, now, remember)
 
     def has_asked(self, question: int) -> bool:
         return question in self._questions

@@ -17,6 +17,7 @@ from msgspec import Struct
 from barrel_p2p.global_names.coroutines import TIMEOUT, Answers, Scheduler
 from barrel_p2p.global_names.events import Call, Cast, Forget, Log, NameChanged, Send
 from barrel_p2p.global_names.wire import GLOBAL, MAX_KNOWN, MAX_NAMES, WITHDRAW, LockId, is_name, key_of, lock_id
+from barrel_p2p.support.bounded import put_newest
 from barrel_p2p.term.size import fits, weigh
 from barrel_p2p.term.types import Atom, Pid
 
@@ -353,9 +354,7 @@ class Core(Scheduler):
             key, by = key_of(name), source.node
             # The names of a node's own processes go with the node, whoever has heard of the change.
             if self._changes.pop(key, None) or any(pid is not None and pid.node != by for pid in (before, after)):
-                self._changes[key] = (name, by)
-                if len(self._changes) > MAX_CHANGES:
-                    del self._changes[next(iter(self._changes))]
+                put_newest(self._changes, key, (name, by), MAX_CHANGES)
 
     def unfinished(self, node: Atom) -> list[Any]:
         """The names that a lost node was the last to change. Other nodes may have missed the change."""

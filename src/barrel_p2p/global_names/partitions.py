@@ -27,6 +27,7 @@ from barrel_p2p.global_names.core import Core
 from barrel_p2p.global_names.coroutines import sleep
 from barrel_p2p.global_names.events import Disconnect
 from barrel_p2p.global_names.wire import MIN_VERSION
+from barrel_p2p.support.bounded import put_newest
 from barrel_p2p.support.shown import printable
 from barrel_p2p.term.types import Atom
 
@@ -57,10 +58,7 @@ class Partitions:
 
     def gone(self, node: Atom) -> None:
         """A node is no longer known."""
-        self._gone.pop(node, None)
-        self._gone[node] = self._core.now
-        if len(self._gone) > MAX_REPORTS:
-            del self._gone[next(iter(self._gone))]
+        put_newest(self._gone, node, self._core.now, MAX_REPORTS)
 
     def lost(self, node: Atom) -> None:
         """This node has lost a node of this library."""
@@ -99,9 +97,7 @@ class Partitions:
         count, since = self._partings.pop(source, (0, now))
         if since <= now - REMEMBER_SECONDS:
             count, since = 0, now
-        self._partings[source] = (min(count + 1, MAX_PARTINGS), since)
-        if len(self._partings) > MAX_REPORTS:
-            del self._partings[next(iter(self._partings))]
+        put_newest(self._partings, source, (min(count + 1, MAX_PARTINGS), since), MAX_REPORTS)
         return count < MAX_PARTINGS
 
     async def _insist(self, node: Atom) -> None:

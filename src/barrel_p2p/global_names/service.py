@@ -10,10 +10,7 @@ from barrel_p2p.distribution.kernel import Kernel
 from barrel_p2p.global_names.api import Global, deadline
 from barrel_p2p.global_names.driver import SERVER, GlobalDriver, GlobalNameServer
 from barrel_p2p.global_names.members.names import MemberNames
-from barrel_p2p.membership.joining.service import JoiningService
-from barrel_p2p.membership.service import Membership
 from barrel_p2p.process.names import Resolver
-from barrel_p2p.replication.service import Replication
 from barrel_p2p.term.types import Pid
 
 
@@ -28,16 +25,9 @@ async def start_name_server(kernel: Kernel) -> GlobalDriver:
 class GlobalService(NodeService, Resolver):
     forgets_the_dead = True
 
-    def __init__(
-        self,
-        kernel: Kernel,
-        driver: GlobalDriver,
-        replication: Replication,
-        membership: Membership,
-        joining: JoiningService,
-    ) -> None:
+    def __init__(self, kernel: Kernel, driver: GlobalDriver, names: MemberNames) -> None:
         self._kernel = kernel
-        self._names = MemberNames(kernel, driver, replication, membership, joining)
+        self._names = names
         self.api = Global(kernel, driver, self._names)
         kernel.runtime.name_resolvers["global"] = self
 

@@ -100,15 +100,12 @@ class Pg(TableMachine[Event, Action]):
         self._max_bytes = max_bytes
         self._nodes: dict[Atom, None] = {}  # all that are connected
         self._peers: dict[Atom, _Peer] = {}
-        self.refused: dict[str, int] = {}  # messages and members of peers, by reason
+        self.refused: Counter[str] = Counter()  # messages and members of peers, by reason
 
     @property
     def peers(self) -> list[Atom]:
         """The nodes that take part."""
         return list(self._peers)
-
-    def _refuse(self, reason: str) -> None:
-        self.refused[reason] = self.refused.get(reason, 0) + 1
 
     # --- this node ----------------------------------------------------------------------------------------------------
 
@@ -142,7 +139,7 @@ class Pg(TableMachine[Event, Action]):
     def _on_received(self, event: Received) -> None:
         message = decode(event.message, event.source)
         if message is None:
-            self._refuse("unknown_message")
+            self.refused["unknown_message"] += 1
             return
         peer = self._peers.get(event.source)
         if peer is not None and peer.scope != message.peer:
@@ -192,7 +189,7 @@ class Pg(TableMachine[Event, Action]):
         for name, pids in groups:
             room -= GROUP_BYTES
             if room < 0:
-                self._refuse("share_full")
+                self.refused["share_full"] += 1
                 break
             key = self._key(name)
             if key is not None:
@@ -213,7 +210,7 @@ class Pg(TableMachine[Event, Action]):
         """Count processes once more or once less in a group, for each ``(group, pids, 1 or -1)``."""
         steps = [step for step in steps if step[1]]
         if sum(len(pids) for _, pids, _ in steps) > MAX_CHANGES:
-            self._refuse("too_many")
+            self.refused["too_many"] += 1
             return
         shown = []
         for name, pids, step in steps:
@@ -233,7 +230,7 @@ class Pg(TableMachine[Event, Action]):
         if fits(name, MAX_NAME):
             with suppress(ValueError):
                 return term_key(name)
-        self._refuse("bad_group")
+        self.refused["bad_group"] += 1
         return None
 
     def _set(self, peer: _Peer, key: Hashable, name: Any, pid: Pid, times: int) -> bool:
@@ -241,7 +238,7 @@ class Pg(TableMachine[Event, Action]):
         group = peer.groups.get(key)
         old = 0 if group is None else group.times[pid]
         if times > MAX_TIMES:
-            self._refuse("too_often")
+            self.refused["too_often"] += 1
         elif not times and group is not None and old:
             self._remove(peer, key, group, pid)
             return True
@@ -256,7 +253,7 @@ class Pg(TableMachine[Event, Action]):
         group = peer.groups.get(key) or _Group(name, GROUP_BYTES + weigh(name))
         size = MEMBER_BYTES if group.times else MEMBER_BYTES + group.size
         if peer.size + size > self._max_bytes:
-            self._refuse("share_full")
+            self.refused["share_full"] += 1
             return False
         peer.size += size
         peer.groups[key] = group

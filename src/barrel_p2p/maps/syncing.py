@@ -13,6 +13,7 @@ import asyncio
 import logging
 from collections.abc import Collection
 from contextlib import suppress
+from dataclasses import dataclass
 from typing import Final
 
 from barrel_p2p.distribution.announcement import Feature
@@ -37,6 +38,7 @@ RETRY: Final = Backoff(0.25, 4.0)  # after all remaining holders have failed
 STOP_PATIENCE_S: Final = 3.0  # A stopping node gives up a peer that is silent for this time.
 
 
+@dataclass(eq=False, repr=False)
 class Syncing:
     """The exchanges of one node's maps.
 
@@ -44,21 +46,14 @@ class Syncing:
         news: Set it when members, neighbours or maps have changed, or a dial has failed.
     """
 
-    def __init__(
-        self,
-        kernel: Kernel,
-        overlay: Overlay,
-        replication: Replication,
-        table: MembershipTable,
-        joining: JoiningService,
-        holders: Holders,
-    ) -> None:
-        self._kernel = kernel
-        self._overlay = overlay
-        self._replication = replication
-        self._table = table
-        self._joining = joining
-        self._holders = holders
+    _kernel: Kernel
+    _overlay: Overlay
+    _replication: Replication
+    _table: MembershipTable
+    _joining: JoiningService
+    _holders: Holders
+
+    def __post_init__(self) -> None:
         self.news = asyncio.Event()
 
     @property

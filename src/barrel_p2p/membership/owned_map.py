@@ -35,6 +35,7 @@ from barrel_p2p.replication.hlc import Clock, pack
 from barrel_p2p.replication.map_state import MapState, Put, Remove
 from barrel_p2p.replication.ormap import Change
 from barrel_p2p.replication.wire import Rules, delta_parts
+from barrel_p2p.support.bounded import put_newest
 from barrel_p2p.term.codec import untrack
 from barrel_p2p.term.keys import is_same, term_key
 from barrel_p2p.term.node_name import is_visitor
@@ -321,9 +322,7 @@ class OwnedMap:
             del self._hidden[node]
             if not entries and is_visitor(node):
                 continue
-            self._gone[node] = None
-            if len(self._gone) > MAX_GONE:
-                del self._gone[next(iter(self._gone))]
+            put_newest(self._gone, node, None, MAX_GONE)
         return applied
 
     # --- copies -------------------------------------------------------------------------------------------------------

@@ -25,6 +25,7 @@ from typing import Any, Final
 from barrel_p2p.membership.erlang_leases import TTL_MS, ErlangLeases
 from barrel_p2p.membership.lease_table import MAX_NODES
 from barrel_p2p.membership.node_leases import NodeLeases
+from barrel_p2p.support.bounded import put_newest
 from barrel_p2p.term.node_name import is_visitor
 from barrel_p2p.term.types import Atom, Pid
 
@@ -201,7 +202,7 @@ class MembershipTable:
         if self._ran < self._grace.setdefault(node, self._grace_until):
             return False
         del self._alive[node], self._grace[node]
-        _put(self._lease_ends, node, now, MAX_NODES)
+        put_newest(self._lease_ends, node, now, MAX_NODES)
         return True
 
     def keep_lease_ends(self, nodes: Container[Atom]) -> None:
@@ -229,13 +230,13 @@ class MembershipTable:
 
     def record_loss(self, node: Atom, now: float) -> list[Atom]:
         """Return the nodes whose ``lost_at`` has changed."""
-        return [*_put(self._lost, node, now, MAX_LOST), node]
+        return [*put_newest(self._lost, node, now, MAX_LOST), node]
 
     def clear_loss(self, node: Atom) -> bool:
         return self._lost.pop(node, None) is not None
 
     def record_closed_port(self, node: Atom, creation: int) -> None:
-        _put(self._closed_ports, node, creation, MAX_LOST)
+        put_newest(self._closed_ports, node, creation, MAX_LOST)
 
     def clear_closed_port(self, node: Atom) -> bool:
         return (self._closed_ports.pop(node, None), self._closed_dials.pop(node, None)) != (None, None)
@@ -245,7 +246,7 @@ class MembershipTable:
         creation = self._node_leases.creation(node)
         if creation is None or not self.alive(node) or self._closed_dials.get(node, (None,))[0] == creation:
             return False
-        _put(self._closed_dials, node, (creation, self._node_leases.heartbeat(node)), MAX_LOST)
+        put_newest(self._closed_dials, node, (creation, self._node_leases.heartbeat(node)), MAX_LOST)
         return True
 
     def review_closed_dials(self) -> list[Atom]:
@@ -259,16 +260,5 @@ class MembershipTable:
         """Return whether ``creation`` may have changed since the last call."""
         creation = self.creation(node)
         changed = node not in self._creations or self._creations[node] != creation
-        _put(self._creations, node, creation, MAX_NODES)
+        put_newest(self._creations, node, creation, MAX_NODES)
         return changed
-
-
-def _put(table: dict[Atom, Any], node: Atom, value: Any, limit: int) -> list[Atom]:
-    """Add the newest row. Return the node whose row had to make room, if any."""
-    table.pop(node, None)
-    table[node] = value
-    if len(table) <= limit:
-        return []
-    oldest = next(iter(table))
-    del table[oldest]
-    return [oldest]

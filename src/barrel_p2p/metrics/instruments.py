@@ -106,13 +106,12 @@ TURNED_AWAY = _counter(
     "reason",
 )
 STRANGERS = _gauge("dist.strangers", "{connection}", "Inbound connections that are not authenticated yet")
-HANDSHAKE_DURATION = Instrument(
-    "barrel_p2p.dist.handshake.duration",
-    "histogram",
-    "s",
+HANDSHAKE_DURATION = _seconds(
+    "dist.handshake.duration",
     "Time from the transport connection to the end of the handshake",
-    ("role", "outcome"),
     SECONDS,
+    "role",
+    "outcome",
 )
 ACTIVE = _gauge("hyparview.active", "{node}", "Neighbours in the overlay")
 PASSIVE = _gauge("hyparview.passive", "{node}", "Nodes in reserve, as replacements for neighbours")
@@ -157,14 +156,7 @@ LAGGING_REPLICAS = _gauge(
     "entities.replicas.lagging", "{node}", "Voters that miss saves: absent, failing, or this node catching up", "kind"
 )
 DAMAGED_ROWS = _gauge("entities.rows.damaged", "{row}", "Damaged rows on this node that are not restored yet", "kind")
-LOOP_LAG = Instrument(
-    "barrel_p2p.loop.lag",
-    "histogram",
-    "s",
-    "Delay of the event loop, measured every two seconds",
-    (),
-    SECONDS,
-)
+LOOP_LAG = _seconds("loop.lag", "Delay of the event loop, measured every two seconds", SECONDS)
 
 CATALOGUE: Final[tuple[Instrument, ...]] = tuple(
     value for value in list(globals().values()) if isinstance(value, Instrument)

@@ -145,7 +145,7 @@ class _Readings:
             return {}
         with self._lock:
             if time.monotonic() - self._read_at > FRESH:
-                if _is_running_here(loop):
+                if asyncio._get_running_loop() is loop:
                     self._read()
                 else:
                     self._read_there(loop)
@@ -167,10 +167,3 @@ class _Readings:
 
     def _read(self) -> None:
         self._last = self._telemetry.metrics()
-
-
-def _is_running_here(loop: Any) -> bool:
-    try:
-        return asyncio.get_running_loop() is loop
-    except RuntimeError:
-        return False

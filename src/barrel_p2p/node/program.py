@@ -12,7 +12,7 @@ import signal
 import sys
 import threading
 from collections.abc import Awaitable, Callable
-from types import FrameType, TracebackType
+from types import FrameType
 from typing import Any, Final, TypeVar, Unpack
 
 from barrel_p2p.errors import Exit
@@ -183,9 +183,7 @@ class Signals:
             os.register_at_fork(after_in_child=self._restore)  # else ``multiprocessing`` couldn't end its workers
         return self
 
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    def __exit__(self, *_: object) -> None:
         if self._limit is not None:
             self._limit.cancel()
         self._restore()

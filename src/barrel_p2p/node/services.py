@@ -19,6 +19,7 @@ from barrel_p2p.entities.admin.initialization import Initialization
 from barrel_p2p.entities.admin.service import StateAdmin
 from barrel_p2p.entities.api import Entities
 from barrel_p2p.entities.service import EntitiesService
+from barrel_p2p.global_names.members.names import MemberNames
 from barrel_p2p.global_names.service import GlobalService, start_name_server
 from barrel_p2p.groups.api import Groups
 from barrel_p2p.groups.service import GroupsService
@@ -122,7 +123,8 @@ async def assemble(
     membership = add(Membership(kernel, overlay, replication))
     add(ErlangChannels(kernel, membership))
     joining = add(JoiningService(kernel, overlay, membership, has_run=has_run))
-    global_ = add(GlobalService(kernel, name_server, replication, membership, joining))
+    member_names = MemberNames(kernel, name_server, replication, membership, joining)
+    global_ = add(GlobalService(kernel, name_server, member_names))
     maps = add(MapsService(kernel, overlay, replication, membership, joining, is_ready))
     add(Maps(kernel.runtime, maps))
     registry = add(RegistryService(kernel, overlay, replication, membership))

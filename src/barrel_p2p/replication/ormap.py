@@ -77,23 +77,6 @@ class ORMap:
         share: The part of ``max_bytes`` for the live entries of one writer, in bytes. ``writer`` tells whose a key is.
     """
 
-    __slots__ = (
-        "_buckets",
-        "_bytes",
-        "_bytes_of",
-        "_dead",
-        "_dead_bytes",
-        "_dead_in",
-        "_live",
-        "_live_of",
-        "_max",
-        "_max_bytes",
-        "_root",
-        "_share",
-        "_sums",
-        "_writer",
-    )
-
     def __init__(
         self,
         *,

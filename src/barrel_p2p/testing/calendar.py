@@ -20,22 +20,13 @@ from barrel_p2p.entities.service import EntitiesService
 from barrel_p2p.node.environment import wall_ms
 from barrel_p2p.node.node import Node
 from barrel_p2p.support.clock import Calendar
+from barrel_p2p.testing.clock import Alarm
 
 PATIENCE_S: Final = 5.0  # Time goes on beside work that has taken so long.
 QUIET_TURNS: Final = 4  # So many turns of the event loop carry a message from one process to the next.
 SPINS: Final = 200  # After so many turns, it sleeps between two looks.
 POLL_INTERVAL_S: Final = 0.001
 GOSSIP_S: Final = 0.05  # In this time the nodes hear what the test has just registered.
-
-
-class _Timer:
-    __slots__ = ("run",)
-
-    def __init__(self, run: Callable[[], Any]) -> None:
-        self.run: Callable[[], Any] | None = run
-
-    def cancel(self) -> None:
-        self.run = None
 
 
 class SkippingCalendar(Calendar):
@@ -46,7 +37,7 @@ class SkippingCalendar(Calendar):
         self._ahead_s, self._ahead_ms = 0.0, 0  # of the monotonic clock, and of the wall clock
         self._held: tuple[float, float] | None = None  # ``now`` and ``wall_ms`` during ``advance``
         self._advancing = asyncio.Lock()
-        self._timers: list[tuple[float, int, _Timer]] = []
+        self._timers: list[tuple[float, int, Alarm]] = []
         self._compact_at = 1000
         self._numbers = count()
         self._alarm: asyncio.TimerHandle | None = None
@@ -57,20 +48,19 @@ class SkippingCalendar(Calendar):
     def wall_ms(self) -> int:
         return round(self._held[1]) if self._held else wall_ms() + self._ahead_ms
 
-    def call_at(self, when: float, callback: Callable[..., Any], /, *args: Any) -> _Timer:
+    def call_at(self, when: float, callback: Callable[..., Any], /, *args: Any) -> Alarm:
         if len(self._timers) >= self._compact_at:
-            self._timers = [each for each in self._timers if each[2].run is not None]
+            self._timers = [each for each in self._timers if not each[2].is_cancelled]
             heapify(self._timers)
             self._compact_at = 2 * len(self._timers) + 1000
-        variables = copy_context()
-        timer = _Timer(lambda: variables.run(callback, *args))
+        timer = Alarm(copy_context().run, (callback, *args))
         heappush(self._timers, (when, next(self._numbers), timer))
         if self._timers[0][2] is timer:
             self._set_alarm()
         return timer
 
     def _next(self) -> float:
-        while self._timers and self._timers[0][2].run is None:
+        while self._timers and self._timers[0][2].is_cancelled:
             heappop(self._timers)
         return self._timers[0][0] if self._timers else inf
 
@@ -86,9 +76,7 @@ class SkippingCalendar(Calendar):
         now = self.now()
         try:
             while self._next() <= now:
-                run = heappop(self._timers)[2].run
-                assert run is not None
-                run()
+                heappop(self._timers)[2].ring()
         finally:
             self._set_alarm()
 

@@ -97,6 +97,10 @@ class Alarm:
     def cancel(self) -> None:
         self._callback = None
 
+    @property
+    def is_cancelled(self) -> bool:
+        return self._callback is None
+
     def ring(self) -> None:
         if self._callback is not None:
             self._callback(*self._args)

@@ -31,6 +31,7 @@ from barrel_p2p.replication.entry import Entry
 from barrel_p2p.replication.hlc import Clock, from_term, successor, to_term
 from barrel_p2p.replication.map_state import MapFull, MapState
 from barrel_p2p.replication.wire import PART_ENTRIES, delta_slices
+from barrel_p2p.support.bounded import put_newest
 from barrel_p2p.term.keys import term_key, term_map
 from barrel_p2p.term.size import fits
 from barrel_p2p.term.types import Atom, Pid
@@ -256,9 +257,7 @@ class Candidates:
         leader = None if first is None else first.key[1]
         if known is not None and known.stamp > stamp:
             stamp, leader = known.stamp, known.leader
-        self._fences[key] = _Fence(name, stamp, leader)
-        if len(self._fences) > MAX_FENCES:
-            del self._fences[next(iter(self._fences))]
+        put_newest(self._fences, key, _Fence(name, stamp, leader), MAX_FENCES)
 
     def _learn(self, fences: Any, wall_ms: int) -> dict[str, int]:
         """Learn the tokens that another node knows. Returns what was refused, by reason."""
@@ -267,7 +266,7 @@ class Candidates:
         refused = 0
         for number, (name, term) in enumerate(fences.items()):
             stamp = from_term(term)
-            if number >= MAX_FENCES or stamp is None or not is_plausible(stamp, wall_ms) or not _is_key(name):
+            if number >= MAX_FENCES or stamp is None or not is_plausible(stamp, wall_ms) or not is_name(name):
                 refused += 1
                 continue
             self._remember(name, stamp)
@@ -305,7 +304,7 @@ class Candidates:
 
     def merge_custom(self, term: Any, wall_ms: int) -> Applied:
         """Take ``{Name, Token}`` of a new leader."""
-        if term.__class__ is not tuple or len(term) != 2 or not _is_key(term[0]):
+        if term.__class__ is not tuple or len(term) != 2 or not is_name(term[0]):
             return Applied(refused={"bad_fence": 1})
         return Applied(refused=self._learn(term_map([term]), wall_ms))
 
@@ -361,7 +360,7 @@ def _tokens(fences: Iterable[_Fence]) -> Mapping[Any, Any]:
     return term_map([(fence.name, to_term(fence.stamp)) for fence in fences])
 
 
-def _is_key(name: Any) -> bool:
+def is_name(name: Any) -> bool:
     if not fits(name, MAX_NAME):
         return False
     try:

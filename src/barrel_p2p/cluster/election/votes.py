@@ -27,19 +27,20 @@ block the next one for long. A candidate that knows a leader asks nobody until `
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Hashable, Sequence
 from random import Random
 from typing import Any, Final
 
 from msgspec import Struct, field
 
+from barrel_p2p.cluster.election.candidates import is_name
 from barrel_p2p.cluster.election.tokens import is_plausible
 from barrel_p2p.cluster.majority_lease import RENEWALS, MajorityLease
 from barrel_p2p.replication.hlc import Clock, pack, successor
 from barrel_p2p.support.machine import StartTimer, StopTimer, TableMachine, TimerFired
 from barrel_p2p.term.keys import term_key
 from barrel_p2p.term.node_name import is_visitor
-from barrel_p2p.term.size import fits
 from barrel_p2p.term.types import Atom, Pid
 
 ATTEMPT_S: Final = 1.0  # for the answers of all voters; many round trips
@@ -52,7 +53,6 @@ NEXT_ATTEMPTS_MS: Final = 4000  # whose tokens a voter reserves too; else a slow
 MAX_LEASE_MS: Final = 3_600_000  # an hour, as for the leases of nodes
 MAX_BALLOTS: Final = 10_000  # names that a node votes for; then votes that ended an hour ago are forgotten
 KEEP_S: Final = 3600.0
-MAX_NAME: Final = 4096  # bytes, roughly
 
 ASK, VOTE, BUSY, FREE = Atom("ask"), Atom("vote"), Atom("busy"), Atom("free")
 
@@ -202,7 +202,7 @@ class Votes(TableMachine[Event, Action]):
         self._waiting: dict[tuple[Hashable, Atom], Any] = {}  # questions that wait for the disk, by name and asker
         self._ballots: dict[Hashable, _Ballot] = {}
         self._bids: dict[Hashable, _Bid] = {}
-        self.refused: dict[str, int] = {}
+        self.refused: Counter[str] = Counter()
 
     def handle(self, event: Event, *, now: float, wall_ms: int) -> list[Action]:  # type: ignore[override]
         """As for every machine. ``wall_ms`` is the wall time in Unix milliseconds."""
@@ -351,25 +351,22 @@ class Votes(TableMachine[Event, Action]):
     def _on_heard(self, event: Heard) -> None:
         peer, message = event.peer, event.message
         if not _is_well_formed(message):
-            self._refuse("malformed")
+            self.refused["malformed"] += 1
             return
         kind = message[0]
         if kind in (VOTE, BUSY):
             if message[2].node != self._node or (kind == VOTE and not is_plausible(message[5], self._wall_ms)):
-                self._refuse("malformed")
+                self.refused["malformed"] += 1
             else:
                 self._answered(peer, message)
         elif message[2].node != peer:
-            self._refuse("foreign_candidate")
+            self.refused["foreign_candidate"] += 1
         elif kind == FREE:
             self._free(message)
         elif is_plausible(message[5], self._wall_ms):
             self._asked(peer, message)
         else:
-            self._refuse("future")
-
-    def _refuse(self, reason: str) -> None:
-        self.refused[reason] = self.refused.get(reason, 0) + 1
+            self.refused["future"] += 1
 
     def _asked(self, asker: Atom, question: Any) -> None:
         key = term_key(question[1])
@@ -444,10 +441,4 @@ def _is_well_formed(message: Any) -> bool:
     shape = _SHAPES.get(message[0])
     if shape is None or len(message) != len(shape) or not all(map(isinstance, message, shape)):
         return False
-    if not fits(message[1], MAX_NAME) or min(message[3:]) < 0:
-        return False
-    try:
-        term_key(message[1])
-    except ValueError:  # the name nests too deeply
-        return False
-    return True
+    return min(message[3:]) >= 0 and is_name(message[1])

@@ -9,6 +9,7 @@ from msgspec import Struct
 
 from barrel_p2p.cluster.reminders.kinds import ENTITY
 from barrel_p2p.cluster.reminders.runs import Run
+from barrel_p2p.support.bounded import put_newest
 from barrel_p2p.support.clock import Clock
 from barrel_p2p.support.reason_text import reason_text
 from barrel_p2p.support.shown import shown
@@ -45,9 +46,8 @@ class Failures:
         since, count = (now, 0) if earlier is None else (earlier.since, earlier.count)
         detail = shown(why, MAX_TEXT) if isinstance(why, BaseException) else reason_text(why, MAX_TEXT)
         until = now + run.backoff_s + OVERDUE_S
-        self._failures[run.job.index] = Failure(run.job.kind, title, detail, since, now, until, count + 1)
-        if len(self._failures) > MAX_FAILURES:
-            del self._failures[next(iter(self._failures))]
+        failure = Failure(run.job.kind, title, detail, since, now, until, count + 1)
+        put_newest(self._failures, run.job.index, failure, MAX_FAILURES)
 
     def listed(self) -> list[Failure]:
         return [failure for failure in self._failures.values() if failure.until >= self._clock.now()]

@@ -26,6 +26,7 @@ from barrel_p2p.errors import BarrelError, MigrationError, NotConnected
 from barrel_p2p.net.connection import CloseKind, CloseReason
 from barrel_p2p.net.quic_connection import QuicConnection
 from barrel_p2p.options import Options
+from barrel_p2p.support.bounded import put_newest
 from barrel_p2p.support.clock import LoopClock
 from barrel_p2p.support.machine import Driver
 from barrel_p2p.support.tasks import cancel_and_wait, start_task
@@ -269,9 +270,7 @@ class Connections(Driver):
     def log_incompatible(self, peer: Atom, why: str) -> None:
         """Name a peer that is too old or too new once, whoever dials and however often."""
         if peer not in self.incompatible:
-            self.incompatible[peer] = None
-            if len(self.incompatible) > MAX_AWAY:
-                del self.incompatible[next(iter(self.incompatible))]
+            put_newest(self.incompatible, peer, None, MAX_AWAY)
             log.warning("%s", why, extra={"peer": peer, "reason": INCOMPATIBLE})
 
     def channel_closed(self, channel: Channel, reason: CloseReason) -> None:
@@ -414,9 +413,7 @@ class Connections(Driver):
         why = why[:MAX_WHY]
         known = self._away.get(name)
         if known is None:
-            self._away[name] = _Away(why, fault, lost)
-            if len(self._away) > MAX_AWAY:
-                del self._away[next(iter(self._away))]
+            put_newest(self._away, name, _Away(why, fault, lost), MAX_AWAY)
             if is_visitor(name):  # most have ended, and must not push out the members
                 for past in list(filter(is_visitor, self._away))[:-MAX_AWAY_CLIENTS]:
                     del self._away[past]

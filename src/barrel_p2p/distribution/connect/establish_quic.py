@@ -99,21 +99,10 @@ class _KeyExchange(Establishing):
         self._settings.counts.authenticated(self._role, self._loop.time() - self._started_at)
         self.connection.finish(self._auth_out)
         if event.public_key is None:
-            log.log(
-                routine_level(event.peer),
-                "%s may connect with the cookie alone",
-                event.peer,
-                extra={"peer": event.peer},
-            )
+            proof = "may connect with the cookie alone"
         else:
-            log.log(
-                routine_level(event.peer),
-                "%s proved its identity: Ed25519 key %s, %s",
-                event.peer,
-                fingerprint(event.public_key),
-                _how_known(event),
-                extra={"peer": event.peer},
-            )
+            proof = f"proved its identity: Ed25519 key {fingerprint(event.public_key)}, {_how_known(event)}"
+        log.log(routine_level(event.peer), "%s %s", event.peer, proof, extra={"peer": event.peer})
         if self.connection.is_dialer:
             self._open(self.connection.open_bi, CONTROL_STREAM)
         super()._begin()

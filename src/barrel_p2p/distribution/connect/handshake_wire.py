@@ -19,6 +19,7 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Callable
+from struct import pack, unpack_from
 
 import msgspec
 from msgspec import Struct
@@ -78,8 +79,7 @@ def digest(cookie: bytes, challenge: int) -> bytes:
 
 
 def name(flags: int, creation: int, node: Atom) -> bytes:
-    raw = node.encode("latin-1")
-    return b"N" + flags.to_bytes(8, "big") + creation.to_bytes(4, "big") + len(raw).to_bytes(2, "big") + raw
+    return pack(">cQI", b"N", flags, creation) + _sized(node.encode("latin-1"))
 
 
 def status(word: str) -> bytes:
@@ -87,14 +87,11 @@ def status(word: str) -> bytes:
 
 
 def named(node: Atom, creation: int) -> bytes:
-    raw = node.encode("latin-1")
-    return status("named:") + len(raw).to_bytes(2, "big") + raw + creation.to_bytes(4, "big")
+    return status("named:") + _sized(node.encode("latin-1")) + pack(">I", creation)
 
 
 def challenge(flags: int, number: int, creation: int, node: Atom) -> bytes:
-    raw = node.encode("latin-1")
-    numbers = number.to_bytes(4, "big") + creation.to_bytes(4, "big")
-    return b"N" + flags.to_bytes(8, "big") + numbers + len(raw).to_bytes(2, "big") + raw
+    return pack(">cQII", b"N", flags, number, creation) + _sized(node.encode("latin-1"))
 
 
 def answer(number: int, proof: bytes) -> bytes:
@@ -106,8 +103,7 @@ def ack(proof: bytes) -> bytes:
 
 
 def announcement(ours: Announcement) -> bytes:
-    body = msgspec.json.encode(ours, order="deterministic")
-    return b"A" + len(body).to_bytes(2, "big") + body
+    return b"A" + _sized(msgspec.json.encode(ours, order="deterministic"))
 
 
 # --- parsing: each gets bytes that start with its tag -------------------------------------------------------
@@ -124,7 +120,7 @@ def parse_challenge(data: bytes) -> Parsed:
     end = _with_name(data, 19)
     if not isinstance(end, int):
         return end
-    flags, number, creation = _number(data, 1, 9), _number(data, 9, 13), _number(data, 13, 17)
+    flags, number, creation = unpack_from(">QII", data, 1)
     return Challenge(flags, number, creation, data[19:end].decode("latin-1")), end
 
 
@@ -189,3 +185,7 @@ def _with_name(data: bytes, header: int) -> int | Bad | None:
 
 def _number(data: bytes, start: int, end: int) -> int:
     return int.from_bytes(data[start:end], "big")
+
+
+def _sized(data: bytes) -> bytes:
+    return pack(">H", len(data)) + data

@@ -9,6 +9,7 @@ from barrel_p2p.distribution.channel import Channel
 from barrel_p2p.distribution.connect.arbiter_events import DownReason
 from barrel_p2p.distribution.connect.connections import Connections, PeerListener
 from barrel_p2p.errors import NotConnected
+from barrel_p2p.support.clock import LoopClock, Timers
 from barrel_p2p.term.types import Atom
 
 CAUSE: Final = "kept_peers"
@@ -17,9 +18,9 @@ REDIAL_S: Final = 2.0  # short beside the start of a program, and one cheap dial
 
 class KeptPeers(PeerListener):
     def __init__(self, connections: Connections) -> None:
-        self._loop = asyncio.get_running_loop()
+        self._dials = Timers(LoopClock(asyncio.get_running_loop()))
         self._connections = connections
-        self._kept: dict[Atom, asyncio.TimerHandle | None] = {}  # with the next dial
+        self._kept: set[Atom] = set()
         connections.listen(self)
 
     async def connect(self, peer: Atom) -> None:
@@ -28,7 +29,7 @@ class KeptPeers(PeerListener):
         Raises:
             AuthError, HandshakeError: The node refuses this one, or this one refuses it.
         """
-        self._kept.setdefault(peer, None)
+        self._kept.add(peer)
         try:
             while True:
                 try:
@@ -42,13 +43,11 @@ class KeptPeers(PeerListener):
 
     def forget(self, peer: Atom) -> None:
         """Don't connect any more."""
-        timer = self._kept.pop(peer, None)
-        if timer is not None:
-            timer.cancel()
+        self._kept.discard(peer)
+        self._dials.cancel(peer)
 
     def stop(self) -> None:
-        for peer in list(self._kept):
-            self.forget(peer)
+        self._dials.close()
 
     def peer_down(self, channel: Channel, reason: DownReason, *, lost: bool) -> None:
         if lost or reason == "shutdown":  # else both nodes agreed that nobody uses the channel
@@ -58,9 +57,5 @@ class KeptPeers(PeerListener):
         self._dial_later(peer)
 
     def _dial_later(self, peer: Atom) -> None:
-        if peer in self._kept and self._kept[peer] is None:
-            self._kept[peer] = self._loop.call_later(REDIAL_S, self._dial, peer)
-
-    def _dial(self, peer: Atom) -> None:
-        self._kept[peer] = None
-        self._connections.to(peer, CAUSE)
+        if peer in self._kept and peer not in self._dials:
+            self._dials.start(peer, REDIAL_S, self._connections.to, peer, CAUSE)

@@ -12,6 +12,7 @@ from __future__ import annotations
 from msgspec import Struct
 
 from barrel_p2p.support.backoff import Backoff
+from barrel_p2p.support.bounded import put_newest
 
 DELAY = Backoff(1.0, 60.0)  # None of these times was measured.
 CLEAN_AFTER = 600.0
@@ -35,9 +36,7 @@ class Penalties:
         record = self._records.pop(name, None)
         offences = 1 if record is None or now - record.last > CLEAN_AFTER else record.offences + 1
         delay = DELAY.nth(offences - 1)
-        if len(self._records) >= MAX_PEERS:
-            del self._records[next(iter(self._records))]
-        self._records[name] = _Record(offences, now, now + delay)
+        put_newest(self._records, name, _Record(offences, now, now + delay), MAX_PEERS)
         return delay
 
     def wait(self, name: str, *, now: float) -> float:

@@ -113,7 +113,7 @@ class SignalsOut:
             way.pass_on()
 
     def link(self, local: Pid, remote: Pid) -> None:
-        self._signal(remote.node, (int(Op.LINK), local, remote))
+        self._to(remote.node).send(None, (int(Op.LINK), local, remote))
 
     def unlink(self, local: Pid, remote: Pid) -> None:
         way = self._to(remote.node)
@@ -143,10 +143,7 @@ class SignalsOut:
 
         A process can also end with the reason ``noproc``. Its callers must not send their requests again.
         """
-        self._signal(watcher.node, (int(Op.MONITOR_P_EXIT), target, watcher, ref, NOPROC))
-
-    def _signal(self, node: Atom, control: tuple[Any, ...]) -> None:
-        self._to(node).send(None, control)
+        self._to(watcher.node).send(None, (int(Op.MONITOR_P_EXIT), target, watcher, ref, NOPROC))
 
     def _with_reason(self, node: Atom, control: tuple[Any, ...], reason: Any) -> None:
         way = self._to(node)

@@ -167,13 +167,11 @@ class Spawner:
         if request is None or request.node != channel.name or request.owner != owner:
             return  # an abandoned request, or none of ours
         if not isinstance(result, Pid):
-            self.abandon(ref)
-            if not request.future.done():
-                error = RemoteError("error", result)
-                error.add_note(f"{channel.name} could not spawn")
-                if result == NOT_ALLOWED:
-                    error.add_note("a Python node lets only the nodes in its admin_nodes choose the name of a process")
-                request.future.set_exception(error)
+            error = RemoteError("error", result)
+            error.add_note(f"{channel.name} could not spawn")
+            if result == NOT_ALLOWED:
+                error.add_note("a Python node lets only the nodes in its admin_nodes choose the name of a process")
+            self.fail(ref, error)
             return
         del self._requests[ref]
         self._linking.pop(ref, None)
@@ -207,12 +205,8 @@ class Spawner:
             request.future.set_exception(error)
 
     def node_lost(self, node: Atom) -> None:
-        for ref, request in list(self._requests.items()):
-            if request.node == node:
-                self.abandon(ref)
-                if not request.future.done():
-                    reason = (Atom("nodedown"), node)
-                    request.future.set_exception(NodeDown(reason, self._connections.away(node)))
+        for ref in [ref for ref, request in self._requests.items() if request.node == node]:
+            self.fail(ref, NodeDown((Atom("nodedown"), node), self._connections.away(node)))
 
     # --- for other nodes --------------------------------------------------------------------------------------------
 

@@ -22,6 +22,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Iterable
 from contextlib import suppress
+from dataclasses import dataclass
 from itertools import count
 from typing import Any, Final
 
@@ -44,6 +45,7 @@ Answers = dict[Atom, Any]
 Echo = tuple[Answers, dict[Atom, int]]
 
 
+@dataclass(eq=False, repr=False)
 class Waves:
     """``answer(question)`` returns the answer of this node. It may be asked the same question twice.
 
@@ -51,23 +53,17 @@ class Waves:
         missed: The nodes that the latest wave of this node has missed, for the text of an error.
     """
 
-    def __init__(
-        self,
-        context: ServiceContext,
-        table: MembershipTable,
-        requests: Requests,
-        neighbours: Callable[[], list[Atom]],
-        answer: Callable[[Any], Any],
-    ) -> None:
-        self._context = context
-        self._table = table
-        self._requests = requests
-        self._neighbours = neighbours
-        self._answer = answer
+    _context: ServiceContext
+    _table: MembershipTable
+    _requests: Requests
+    _neighbours: Callable[[], list[Atom]]
+    _answer: Callable[[Any], Any]
+
+    def __post_init__(self) -> None:
         self._numbers = count()
         self._seen: dict[tuple[Atom, int, int], float] = {}
         self._origins: dict[Atom, int] = {}  # of these waves, with their creations
-        self._timers = Timers(context)
+        self._timers = Timers(self._context)
         self.missed: list[Atom] = []
 
     async def ask_all(self, question: Any, also: Iterable[Atom] = ()) -> Answers:

@@ -31,6 +31,7 @@ from barrel_p2p.overlay.hyparview.events import (
 from barrel_p2p.overlay.hyparview.pace import Pace
 from barrel_p2p.overlay.hyparview.passive import MAX_BACKOFF, LostNeighbours, PassiveView, one_of, some_of
 from barrel_p2p.support.backoff import Backoff
+from barrel_p2p.support.bounded import put_newest
 from barrel_p2p.support.machine import StartTimer, TableMachine
 
 Purpose = Literal["join", "promote", "accept", "rejoin", "renew"]
@@ -254,10 +255,7 @@ class Links(TableMachine[Event, Action]):
         """Whether a peer may take the place of a neighbour now. It is noted if so."""
         if self._now - self._insisted.get(peer, float("-inf")) < INSIST_PERIOD:
             return False
-        self._insisted.pop(peer, None)  # the oldest comes first
-        self._insisted[peer] = self._now
-        if len(self._insisted) > MAX_INSISTENT:
-            del self._insisted[next(iter(self._insisted))]
+        put_newest(self._insisted, peer, self._now, MAX_INSISTENT)
         return True
 
     def _evict(self, peer: str) -> None:

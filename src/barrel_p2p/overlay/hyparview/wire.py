@@ -10,6 +10,7 @@ dropped, and counted by reason. So are malformed names in a list.
 
 from __future__ import annotations
 
+from collections import Counter
 from typing import Any, Final
 
 from barrel_p2p.overlay.hyparview.events import (
@@ -48,7 +49,7 @@ class HyParViewWire:
         self._name = Atom(name)
         ip, port = (_UNDEFINED, _UNDEFINED) if address is None else (_ip_term(address[0]), address[1])
         self._self = (_PEER, self._name, ip, port, _UNDEFINED, True, _HIGH, _UNDEFINED, 0, _UNDEFINED)
-        self.dropped: dict[str, int] = {}
+        self.dropped: Counter[str] = Counter()
 
     def encode(self, message: Message) -> tuple[Any, ...]:
         return (TAG, self._name, self._encode(message))
@@ -79,7 +80,7 @@ class HyParViewWire:
         """Return the message in a term that ``peer`` sent, or None if it was dropped."""
         message = self._decode(term, peer)
         if isinstance(message, str):
-            self._count(message)
+            self.dropped[message] += 1
             return None
         return message
 
@@ -124,17 +125,14 @@ class HyParViewWire:
             return None
         names: dict[str, None] = {}
         if len(records) > MAX_NAMES:
-            self._count("too many names")
+            self.dropped["too many names"] += 1
         for record in records[:MAX_NAMES]:
             name = _name_in(record)
             if name is None:
-                self._count("a name in a list is not a peer record")
+                self.dropped["a name in a list is not a peer record"] += 1
             elif name != self._name:
                 names[name] = None
         return tuple(names)
-
-    def _count(self, reason: str) -> None:
-        self.dropped[reason] = self.dropped.get(reason, 0) + 1
 
 
 def port_of_sender(term: Any) -> int | None:

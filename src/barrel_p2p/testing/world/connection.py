@@ -45,6 +45,9 @@ class SimulatedConnection(Connection):
 
     other: SimulatedConnection
 
+    streams = 0
+    keeps_order = True
+
     def __init__(self, links: Links, link: Link, scheduler: Scheduler, options: Options, *, is_dialer: bool) -> None:
         self.closed = False
         self.setup_seconds = 0.0
@@ -102,10 +105,6 @@ class SimulatedConnection(Connection):
     def queued(self) -> int:
         return self._queued
 
-    @property
-    def streams(self) -> int:
-        return 0
-
     def stats(self) -> dict[str, int]:
         return {"bytes_sent": self._sent, "bytes_received": self._received, "rtt_us": int(self._round_trip_ms * 1000)}
 
@@ -143,10 +142,6 @@ class SimulatedConnection(Connection):
 
     def progress(self) -> tuple[int, int, int]:
         return self._through, self._before_long, self._end
-
-    @property
-    def keeps_order(self) -> bool:
-        return True
 
     def send_urgent(self, control: tuple[Any, ...], message: Any) -> None:
         if not self.closed:

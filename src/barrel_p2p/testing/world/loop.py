@@ -146,10 +146,7 @@ class VirtualLoop(asyncio.AbstractEventLoop):
             self._wake()
         return handle
 
-    def call_soon_threadsafe(
-        self, callback: Callable[[*Args], object], *args: *Args, context: Context | None = None
-    ) -> asyncio.Handle:
-        return self.call_soon(callback, *args, context=context)
+    call_soon_threadsafe = call_soon
 
     def call_later(
         self, delay: float, callback: Callable[[*Args], object], *args: *Args, context: Context | None = None
