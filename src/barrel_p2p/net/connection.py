@@ -28,6 +28,26 @@ class CloseReason(Struct, frozen=True):
         return self.text or f"{self.kind} ({self.code})"
 
 
+class Negotiated(Struct, frozen=True, kw_only=True):
+    """What the handshake has settled about the messages of a connection.
+
+    Attributes:
+        fragments: Both sides offered the FRAGMENTS flag, which changes the form of every frame.
+        atom_cache: Both sides offered the DIST_HDR_ATOM_CACHE flag.
+        max_frame: Largest message from the peer, in bytes. A larger message closes the connection.
+        python_peer: The peer is a node of this library. It gets ``""`` back as ``str``, and reads long frames well.
+        native_records: The peer offered the NATIVE_RECORDS flag. Otherwise ``send`` refuses such a record.
+        lanes: Both sides have ``Feature.LANES``.
+    """
+
+    fragments: bool
+    max_frame: int
+    atom_cache: bool = False
+    python_peer: bool = False
+    native_records: bool = False
+    lanes: bool = False
+
+
 class Handler(Protocol):
     """Takes the reports of a connection, on the event loop's thread. An exception closes the connection."""
 
@@ -88,26 +108,10 @@ class Connection(Protocol):
     def write(self, stream: int, data: bytes) -> None:
         """Queue bytes of a handshake, without back-pressure."""
 
-    def start_dist(
-        self,
-        *,
-        fragments: bool,
-        atom_cache: bool = False,
-        max_frame: int,
-        python_peer: bool = False,
-        native_records: bool = False,
-        lanes: bool = False,
-        received: bytes = b"",
-    ) -> None:
+    def start_dist(self, agreed: Negotiated, received: bytes = b"") -> None:
         """Start to carry messages, after the distribution handshake. ``send`` works from now on.
 
         Args:
-            fragments: Both sides offered the FRAGMENTS flag, which changes the form of every frame.
-            atom_cache: Both sides offered the DIST_HDR_ATOM_CACHE flag.
-            max_frame: Largest message from the peer, in bytes. A larger message closes the connection.
-            python_peer: The peer is a node of this library. It gets ``""`` back as ``str``, and reads long frames well.
-            native_records: The peer offered the NATIVE_RECORDS flag. Otherwise ``send`` refuses such a record.
-            lanes: Both sides have ``Feature.LANES``.
             received: Bytes that came after the last message of the handshake.
         """
 

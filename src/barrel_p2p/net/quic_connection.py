@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from barrel_p2p import _native
 from barrel_p2p.errors import MigrationError, MigrationTimeout, NotConnected, StreamLost
-from barrel_p2p.net.connection import Batch, CloseReason, Connection, Handler
+from barrel_p2p.net.connection import Batch, CloseReason, Connection, Handler, Negotiated
 from barrel_p2p.net.inbox import Inbox
 from barrel_p2p.net.quic_stream import ByteStream
 from barrel_p2p.net.transport import Transport
@@ -112,22 +112,18 @@ class QuicConnection(Connection):
 
     # --- the distribution -----------------------------------------------------------------------------------
 
-    def start_dist(
-        self,
-        *,
-        fragments: bool,
-        atom_cache: bool = False,
-        max_frame: int,
-        python_peer: bool = False,
-        native_records: bool = False,
-        lanes: bool = False,
-        received: bytes = b"",
-    ) -> None:
-        assert not atom_cache  # no node offers it over QUIC
+    def start_dist(self, agreed: Negotiated, received: bytes = b"") -> None:
+        assert not agreed.atom_cache  # no node offers it over QUIC
         # ``received`` holds no messages: they have streams of their own
-        codec = self._transport.codec_for(python_peer, native_records)
-        self._native.start_dist(codec, fragments=fragments, long_frames=python_peer, lanes=lanes, max_frame=max_frame)
-        self._lanes = lanes and fragments
+        codec = self._transport.codec_for(agreed.python_peer, agreed.native_records)
+        self._native.start_dist(
+            codec,
+            fragments=agreed.fragments,
+            long_frames=agreed.python_peer,
+            lanes=agreed.lanes,
+            max_frame=agreed.max_frame,
+        )
+        self._lanes = agreed.lanes and agreed.fragments
 
     @property
     def keeps_order(self) -> bool:

@@ -16,7 +16,7 @@ from typing import Any
 
 from barrel_p2p._native import Backlog, DistStream, TlsSession
 from barrel_p2p.errors import NotConnected
-from barrel_p2p.net.connection import Batch, CloseKind, CloseReason, Connection, Handler
+from barrel_p2p.net.connection import Batch, CloseKind, CloseReason, Connection, Handler, Negotiated
 from barrel_p2p.net.inbox import Inbox
 from barrel_p2p.net.transport import Transport
 
@@ -102,27 +102,17 @@ class TcpConnection(Connection):
             self._unsent += data
             self._write_handshake()
 
-    def start_dist(
-        self,
-        *,
-        fragments: bool,
-        atom_cache: bool = False,
-        max_frame: int,
-        python_peer: bool = False,
-        native_records: bool = False,
-        lanes: bool = False,
-        received: bytes = b"",
-    ) -> None:
+    def start_dist(self, agreed: Negotiated, received: bytes = b"") -> None:
         assert self._socket is not None
         transport = self._transport
         sock, self._socket = self._socket, None
         native = self._native = DistStream(
-            transport.codec_for(python_peer, native_records),
+            transport.codec_for(agreed.python_peer, agreed.native_records),
             self._wake,
             sock.detach(),
-            fragments=fragments,
-            atom_cache=atom_cache,
-            max_frame=max_frame,
+            fragments=agreed.fragments,
+            atom_cache=agreed.atom_cache,
+            max_frame=agreed.max_frame,
             high_water=self._high_water,
             low_water=self._high_water // 4,
             tick_ms=max(1, self._tick_time_ms // 4),

@@ -128,7 +128,7 @@ async def test_a_dialer_that_is_turned_away_before_its_first_stream_dials_again(
 async def test_a_connection_that_ends_as_it_comes_up_fails_the_dial(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def gone(self: QuicConnection, **_: Any) -> None:
+    def gone(self: QuicConnection, *_: Any) -> None:
         raise NotConnected("the connection is gone")
 
     alice = await cluster.node("alice")

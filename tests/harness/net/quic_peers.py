@@ -20,7 +20,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 from cryptography.x509.oid import NameOID
 
-from barrel_p2p.net.connection import Batch, CloseReason
+from barrel_p2p.net.connection import Batch, CloseReason, Negotiated
 from barrel_p2p.net.quic import QuicTransport
 from barrel_p2p.net.quic_connection import QuicConnection
 from barrel_p2p.term.codec import Codec
@@ -82,7 +82,7 @@ class Recorder:
         return self.reason
 
     def start(self, *, fragments: bool = True, max_frame: int = MAX_FRAME, **peer: bool) -> Recorder:
-        self.connection.start_dist(fragments=fragments, max_frame=max_frame, **peer)
+        self.connection.start_dist(Negotiated(fragments=fragments, max_frame=max_frame, **peer))
         return self
 
     def write_raw(self, stream: int, data: bytes, fin: bool = False) -> None:

@@ -33,7 +33,7 @@ from barrel_p2p.distribution.limits import largest_frame
 from barrel_p2p.distribution.routine import routine_level
 from barrel_p2p.errors import BarrelError, HandshakeError, InternalError, NotConnected
 from barrel_p2p.net.byte_machine import ByteMachine, Failed, NeedData
-from barrel_p2p.net.connection import GAVE_WAY, CloseReason, Connection
+from barrel_p2p.net.connection import GAVE_WAY, CloseReason, Connection, Negotiated
 from barrel_p2p.net.transport import NO_DESCRIPTOR
 from barrel_p2p.support.backoff import Backoff
 from barrel_p2p.support.machine import EARLY
@@ -252,15 +252,15 @@ class Establishing:
 
     def _connected(self, event: Connected) -> None:
         sides = self._settings.handshake.announcement, event.announced
-        self.connection.start_dist(
+        agreed = Negotiated(
             fragments=bool(event.chosen & Flags.FRAGMENTS),
             atom_cache=bool(event.chosen & Flags.DIST_HDR_ATOM_CACHE),
             max_frame=largest_frame(self._settings.max_message),
             python_peer=bool(event.flags & Flags.PYTHON),
             native_records=bool(event.flags & Flags.NATIVE_RECORDS),
             lanes=all(side is not None and Feature.LANES in side.features for side in sides),
-            received=self._handshake.trailing_data,
         )
+        self.connection.start_dist(agreed, self._handshake.trailing_data)
         self.connection.push()  # the dialer waits for our last message, and can go on while our services hear of it
         channel = self._settings.make_channel(self.connection, event, self._proven)
         self._stop()

@@ -17,7 +17,7 @@ from typing import Any, Final, cast
 from barrel_p2p.distribution.connect.carrier_quic import KEEP_ALIVE_MS
 from barrel_p2p.distribution.limits import HEADER, Limit, ServiceMessage, own_limits
 from barrel_p2p.errors import DecodeError
-from barrel_p2p.net.connection import WAS_LONG, Batch, CloseKind, CloseReason, Connection, Handler
+from barrel_p2p.net.connection import WAS_LONG, Batch, CloseKind, CloseReason, Connection, Handler, Negotiated
 from barrel_p2p.net.inbox import Inbox, Scheduler
 from barrel_p2p.net.quic import NO_MESSAGE
 from barrel_p2p.options import Options
@@ -112,12 +112,10 @@ class SimulatedConnection(Connection):
     def _round_trip_ms(self) -> float:
         return self._link.latency_ms + self.other._link.latency_ms
 
-    def start_dist(
-        self, *, max_frame: int, python_peer: bool = False, native_records: bool = False, **framing: Any
-    ) -> None:
-        codec = self._options.codec(exact_empty_str=python_peer)
-        self._codec = codec if native_records else codec.without_native_records()
-        self._max_frame = max_frame
+    def start_dist(self, agreed: Negotiated, received: bytes = b"") -> None:
+        codec = self._options.codec(exact_empty_str=agreed.python_peer)
+        self._codec = codec if agreed.native_records else codec.without_native_records()
+        self._max_frame = agreed.max_frame
 
     # --- sending ------------------------------------------------------------------------------------------------------
 
