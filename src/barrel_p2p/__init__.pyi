@@ -30,6 +30,7 @@ from barrel_p2p.errors import (
     NotDialer as NotDialer,
     NotInProcess as NotInProcess,
     NotSupported as NotSupported,
+    Overloaded as Overloaded,
     ProtocolError as ProtocolError,
     ReceiveConflict as ReceiveConflict,
     Refused as Refused,

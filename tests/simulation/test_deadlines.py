@@ -11,6 +11,7 @@ from barrel_p2p import (
     EncodeError,
     Entity,
     GenServer,
+    Overloaded,
     Refused,
     call,
     cast,
@@ -19,8 +20,8 @@ from barrel_p2p import (
     self_pid,
     send,
 )
-from barrel_p2p.entities.hosting import deadlines
 from barrel_p2p.entities.hosting.health import Health
+from barrel_p2p.entities.overload import admission
 from harness.stories import story
 
 both = pytest.mark.parametrize("place", ["same node", "other node"])
@@ -140,7 +141,7 @@ async def test_a_hot_key_stays_at_its_capacity_and_recovers(world, place, load):
     assert sum(type(each) is int for each in late) >= 0.95 * 30 / SERVICE_S
     errors = [each for each in late if type(each) is not int]
     assert all(
-        isinstance(each, CallTimeout) and "overloaded" in str(each) and "not sent" in str(each) for each in errors
+        isinstance(each, Overloaded) and "overloaded" in str(each) and "not sent" in str(each) for each in errors
     )
     assert begun == sorted(begun)
     assert not [number for number in begun if "overloaded" in str(outcomes[number])]
@@ -265,8 +266,8 @@ async def test_requests_and_refusals_of_users_arrive_as_they_are(world, place, t
 @story
 async def test_a_backlog_of_other_messages_is_searched_for_calls_only_once(world, monkeypatch):
     _, caller, begun = await shop(world, "same node")
-    is_timed, looks = deadlines.is_timed, []
-    monkeypatch.setattr(deadlines, "is_timed", lambda request: looks.append(request) or is_timed(request))
+    is_timed, looks = admission.is_timed, []
+    monkeypatch.setattr(admission, "is_timed", lambda request: looks.append(request) or is_timed(request))
     monkeypatch.setattr(Product, "handle_info", lambda self, message: self.handle_cast(0))
     message = "looks like a call", (await caller.run(self_pid), None), None
     await caller.run(lambda: [send(entity("product", "tea"), message) for _ in range(100)])

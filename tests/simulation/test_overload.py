@@ -6,21 +6,17 @@ from itertools import count
 
 import pytest
 
-from barrel_p2p import Atom, CallError, CallTimeout, Entity, StateUnavailable, cast, entity, method
+from barrel_p2p import Atom, CallError, CallTimeout, Entity, Overloaded, StateUnavailable, cast, entity, method
 from barrel_p2p.entities import wire
 from barrel_p2p.entities.hosting import driver
 from barrel_p2p.entities.hosting.health import Health
-from barrel_p2p.entities.hosting.lag import CallerLags
 from barrel_p2p.entities.hosting.machine import Host
 from barrel_p2p.entities.hosting.process import EntityLoop
-from barrel_p2p.entities.hosting.starts import StartQueue
 from barrel_p2p.entities.hosts.table import HostTable
 from barrel_p2p.entities.hosts.views import Views
 from barrel_p2p.entities.keys import Key
-from barrel_p2p.entities.routing.routes import MIN_WINDOW
 from barrel_p2p.storage.contract import Claim, Store
 from barrel_p2p.testing.growth import tables
-from barrel_p2p.testing.world.connection import SimulatedConnection
 from harness.stories import story
 
 both = pytest.mark.parametrize("place", ["same node", "other node"])
@@ -106,7 +102,7 @@ async def offer(keys, rate=None, timeout=5.0):
 
 def are_refusals(errors):
     return all(
-        isinstance(each, CallTimeout) and "overloaded" in str(each) and "not sent" in str(each) for each in errors
+        isinstance(each, Overloaded) and "overloaded" in str(each) and "not sent" in str(each) for each in errors
     )
 
 
@@ -233,28 +229,6 @@ async def test_a_refused_node_refuses_most_of_the_excess_itself(world, monkeypat
 
 
 @pytest.mark.long
-@story
-async def test_a_node_that_was_refused_asks_nothing_more_while_its_backlog_is_long(world):
-    """Each question would wait in its own event loop too, and be refused anyway."""
-    host, caller, _, _ = await shop(world)
-    refused, health = [], host.node.entities._service.hosts["cart"].health
-    health.starts_refused = refused.extend
-    rush = await caller.run(offer, range(1800), 300)
-    assert 0 < len(refused) < 150 and sum(are_refusals([each]) for each in rush) > 1200
-
-
-@pytest.mark.parametrize("lag", [0.0, 1.0])
-@story
-async def test_a_node_that_reads_its_answers_late_bounds_its_questions_by_itself(world, monkeypatch, lag):
-    _, caller, database, _ = await shop(world)
-    database.request_s = 0.002
-    monkeypatch.setattr(SimulatedConnection, "lag_s", lambda _: lag)
-    await caller.run(offer, range(-10, 0))
-    errors = list(filter(None, await caller.run(offer, range(200))))
-    assert are_refusals(errors) and len(errors) == (200 - MIN_WINDOW if lag else 0)
-
-
-@pytest.mark.long
 @pytest.mark.parametrize("keys", [[0] * 1200, range(1200)], ids=["hot", "new"])
 @story
 async def test_calls_that_fail_leave_no_work_for_the_garbage_collector(world, keys):
@@ -286,9 +260,9 @@ async def test_calls_that_fail_leave_no_work_for_the_garbage_collector(world, ke
 
 
 def spy(find_all, asked):
-    def noted(host, asker, lag, keys, timeouts):
+    def noted(host, asker, keys, timeouts):
         asked.extend(key.term for key in keys)
-        find_all(host, asker, lag, keys, timeouts)
+        find_all(host, asker, keys, timeouts)
 
     return noted
 
@@ -328,24 +302,10 @@ async def test_a_backlog_that_is_spread_over_many_mailboxes_is_served_at_capacit
 
 @both
 @story
-async def test_a_burst_on_running_entities_only_waits_although_the_host_warns(world, place):
+async def test_a_burst_on_running_entities_only_waits(world, place):
     _, caller, _, _ = await shop(world, place)
     await caller.run(offer, range(100), None, 60)
     assert not any(await caller.run(offer, [*range(100)] * 4, 2000))
-
-
-@story
-async def test_calls_that_have_queued_on_their_way_are_refused(world):
-    host, caller, database, _ = await shop(world)
-    database.request_s = 0
-    await caller.run(offer, range(10))
-    calls = caller.run(offer, [number % 10 for number in range(800)], 40)
-    for slow_ms in [*range(0, 4600, 100), *[4600] * 20, 0]:
-        host.port.slow_ms = slow_ms
-        await asyncio.sleep(0.15)
-    outcomes = await calls
-    assert not any(outcomes[:120]) and not any(outcomes[-100:])
-    assert any(outcomes) and are_refusals(filter(None, outcomes))
 
 
 class Ledger(Entity):
@@ -557,24 +517,11 @@ async def test_many_kinds_join_one_after_the_other(world, monkeypatch):
     assert host.node.ready and max(opinions) <= 4 * 20
 
 
-@pytest.mark.parametrize("warning", [(-1, 5000), (1 << 70, 5000), (1, -1), (1, 1 << 70), ("many", 5000), (1, 0.5)])
+@pytest.mark.parametrize("warning", [(1, 5000), ("many", -1)])
 @story
-async def test_a_senseless_warning_stops_no_calls(world, warning, caplog):
+async def test_the_warning_of_an_older_host_stops_no_calls(world, warning, caplog):
     host, caller, _, _ = await shop(world)
     await host.run(host.node.entities._service.send, "cart", Atom(caller.name), (Atom("busy"), *warning))
     await asyncio.sleep(0.1)
     assert not any(await caller.run(offer, ["first"] * 50))
     assert not [record for record in caplog.records if record.levelname == "ERROR"]
-
-
-@pytest.mark.long
-@pytest.mark.parametrize(("lag", "is_bounded"), [(0.0, False), (0.3, True)])
-@story
-async def test_a_host_starts_fewer_entities_at_once_while_questions_arrive_late(world, monkeypatch, lag, is_bounded):
-    _, caller, database, _ = await shop(world)
-    monkeypatch.setattr(CallerLags, "arrived", lambda *_: lag)
-    monkeypatch.setattr(database, "request", lambda _: asyncio.sleep(0.1))  # It serves any number of requests at once.
-    fetching, begun = [], StartQueue.begun
-    monkeypatch.setattr(StartQueue, "begun", lambda *given: fetching.append(len(given[0]._fetching)) or begun(*given))
-    await caller.run(offer, range(1000), 1500, 60)
-    assert (max(fetching[:400]) < 100) is is_bounded

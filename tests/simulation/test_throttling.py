@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from barrel_p2p import CallTimeout, Entity, method
+from barrel_p2p import CallTimeout, Entity, Overloaded, method
 from barrel_p2p.net.inbox import Inbox
 from barrel_p2p.storage.contract import Claim, Store
 from harness.stories import story
@@ -85,7 +85,7 @@ async def offer(call, count, rate):
 
 
 def is_refusal(error):
-    return isinstance(error, CallTimeout) and "overloaded" in str(error) and "not sent" in str(error)
+    return isinstance(error, Overloaded) and "overloaded" in str(error) and "not sent" in str(error)
 
 
 @story
@@ -119,9 +119,9 @@ async def test_atomic_calls_outlast_refusals_and_run_once(world):
 
 @pytest.mark.parametrize("event", ["cancel", "kill"])
 @story
-async def test_calls_that_get_no_answer_leave_their_window(world, event):
+async def test_calls_that_get_no_answer_leave_their_lanes(world, event):
     database, _, host, caller = await shop(world, 80)
-    database.request_s, windows = 0.02, caller.node.entities._service._router.throttled
+    database.request_s, limiter = 0.02, caller.node.entities._service._router._limiter
     calls = []
 
     def add(_):
@@ -129,15 +129,14 @@ async def test_calls_that_get_no_answer_leave_their_window(world, event):
         return asyncio.sleep(0)
 
     await caller.run(offer, add, 600, 150)
-    (window,) = (window for target, window in windows.items() if type(target) is tuple)
-    assert window.open > 0
+    assert limiter.unsent
     if event == "kill":
         host.kill()
     else:
         await caller.run(lambda: [each.cancel() for each in calls])
     await asyncio.sleep(10)
     await caller.run(lambda: asyncio.gather(*calls, return_exceptions=True))
-    assert window.open == 0 and not windows
+    assert not (limiter._lanes or limiter._probes or limiter.unsent)
 
 
 @story
@@ -189,13 +188,6 @@ async def test_hot_keys_that_share_nothing_cost_other_keys_nothing(world):
     assert any(map(is_refusal, await hot))
 
 
-@story
-async def test_a_hot_key_stays_at_its_capacity_if_its_callers_cancel(world):
-    _, _, _, caller = await shop(world, 1)
-    outcomes = await caller.run(offer, lambda _: asyncio.wait_for(Till.ref(0).work(0.1), 0.4), 450, 30)
-    assert outcomes[150:].count(None) >= 85, "it loses a few calls to find out whether they still cancel"
-
-
 @pytest.mark.long
 @story
 async def test_starts_do_not_crowd_out_their_calls_if_the_store_had_a_queue_before_them(world):
@@ -214,26 +206,6 @@ async def test_a_hot_key_stays_at_its_capacity_if_each_call_takes_much_of_its_ti
     _, _, _, caller = await shop(world, 1)
     outcomes = await caller.run(offer, lambda _: Till.ref(0).work(seconds), 80 * rate, rate)
     assert outcomes[20 * rate :].count(None) >= 0.8 * 60 / seconds
-
-
-@story
-async def test_refusals_end_after_the_callers_that_cancel_have_left(world):
-    _, _, _, caller = await shop(world, 1)
-    end, failed_at = world.now + 40, []
-
-    async def work():
-        while world.now < end:
-            try:
-                await Till.ref(0).work(0.1)
-            except CallTimeout:
-                failed_at.append(world.now)
-                await asyncio.sleep(1)
-
-    workers = [caller.run(work) for _ in range(10)]
-    await caller.run(offer, lambda _: asyncio.wait_for(Till.ref(0).work(0.1), 0.4), 180, 30)
-    over = world.now
-    await asyncio.gather(*workers)
-    assert failed_at and max(failed_at) < over + 5
 
 
 @pytest.mark.long

@@ -97,7 +97,7 @@ ENTITY_FLOORS = [
     {"routing", "hosts"},
     {"atomic"},
     {"record"},
-    {"wire"},
+    {"wire", "overload"},
     {"keys"},
 ]
 

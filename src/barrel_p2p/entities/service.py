@@ -47,8 +47,8 @@ log = logging.getLogger("barrel_p2p.entities")
 STATES: Final = "barrel_p2p_states:"  # Hosts that know of saved states offer a service with this prefix.
 MAX_UNSENT: Final = 10_000  # So many messages wait for one connection.
 JOIN_POLL_S: Final = 0.1  # A new host checks so often whether it knows the other nodes.
-REPEATED: Final = (wire.WAITS, wire.STALLED, wire.BUSY, wire.TRY_STORE, wire.PING, wire.PONG)  # not worth a connection
-ANSWERS: Final = (wire.FOUND, wire.FAILED, wire.GONE, wire.WAITS, wire.STALLED, wire.OVERLOADED, wire.BUSY, wire.PING)
+REPEATED: Final = (wire.WAITS, wire.STALLED, wire.TRY_STORE, wire.PING, wire.PONG)  # not worth a connection
+ANSWERS: Final = (wire.FOUND, wire.FAILED, wire.GONE, wire.WAITS, wire.STALLED, wire.OVERLOADED, wire.PING, wire.PONG)
 
 
 class EntitiesService(PeerListener, NodeService):
@@ -331,20 +331,16 @@ class EntitiesService(PeerListener, NodeService):
 
     def _dispatch(self, peer: Atom, kind: str, message: Any) -> None:
         what = message[0] if message.__class__ is tuple and message and message[0].__class__ is Atom else None
-        if what in ANSWERS:
+        if what == wire.PING and kind in self.hosts and (ping := wire.read(message)) is not None and ping[1] < 0:
+            self.hosts[kind].probed(peer, ping[1])
+        elif what in ANSWERS:
             self._router.heard(peer, kind, message)
         elif (host := self.hosts.get(kind)) is None:
             pass
         elif what in (wire.TRY_STORE, wire.STORE_WORKS):
             host.store_probe.heard(peer, message)
-        elif what == wire.PONG:
-            if (pong := wire.read(message)) is not None:
-                host.admission.lags.answered(peer, pong[1])
         else:
-            lag = 0.0
-            if what == wire.FIND_ALL and len(message) > 1 and message[1].__class__ is list:
-                lag = host.admission.lags.arrived(peer, self._context.now(), len(message[1]))
-            host.tell(events.Heard(peer, message, lag))
+            host.tell(events.Heard(peer, message))
 
     def peer_up(self, channel: Channel) -> None:
         self.table.channel_changed(channel)
@@ -359,5 +355,4 @@ class EntitiesService(PeerListener, NodeService):
         self._unsent.pop(peer, None)  # they are repeated, or the node has died
         self._router.peer_lost(peer)
         for host in self.hosts.values():
-            host.admission.lags.forget(peer)
             host.tell(PeerLost(peer))

@@ -8,6 +8,7 @@
     {timer, Key, Ms, Message}               send the entity this message then
     {try_store, Partition}                  can you read from the store? See ``hosts.probes``
     {store_works}                           yes
+    {ping, Number}                          any node may ask, see ``routing.probes``; the answer is ``{pong, Number}``
 
 and to any node that has asked for a process::
 
@@ -17,13 +18,11 @@ and to any node that has asked for a process::
     {stalled, [{Text, Partitions}], Text}   keys of these partitions wait, and why queued starts wait, or ""
     {overloaded, Keys, Timeouts}            these keys don't start for callers who wait for at most so many ms
                                             Without keys, it says that a stalled store is only slow.
-    {busy, Count, Timeout}                  calls with this timeout wait too long, and Count entities are at work
-    {ping, Number}                          see ``hosting.lag``; the answer is ``{pong, Number}``
     {gone, Key, Pid}                        it has ended, so forget the pid
     {forgotten, Key, Pid}                   the answer: no further message to the pid will come
 
-Each is sent as ``{Kind, Message}`` to the registered name ``barrel_p2p_entities``.
-
+Each is sent as ``{Kind, Message}`` to the registered name ``barrel_p2p_entities``. Unknown messages are ignored,
+such as the ``busy`` of 0.3.0.
 """
 
 from __future__ import annotations
@@ -46,13 +45,12 @@ FOUND, FAILED, GONE, FORGOTTEN = Atom("found"), Atom("failed"), Atom("gone"), At
 WAITS, TIMER = Atom("waits"), Atom("timer")
 TRY_STORE, STORE_WORKS = Atom("try_store"), Atom("store_works")
 FIND_ALL, STALLED, OVERLOADED = Atom("find_all"), Atom("stalled"), Atom("overloaded")
-BUSY, PING, PONG = Atom("busy"), Atom("ping"), Atom("pong")
+PING, PONG = Atom("ping"), Atom("pong")
 
 MAX_KEYS: Final = 64  # in one ``find_all``
 TERMS_AT_ONCE: Final = 1024  # So many keys of a view are read in one step.
 MAX_BYTES: Final = 32 << 10  # A message with a list is full at this size, which is half of the least ``max_message``.
 MAX_TIMEOUT_S: Final = 1e6  # A longer timeout counts as none.
-WARNING_S: Final = 0.5  # ``busy`` holds for so long. A host repeats it sooner.
 HOLD_S: Final = 20.0  # A question is kept for so long. Its node repeats it sooner.
 
 
@@ -144,7 +142,6 @@ _FIELDS: Final[dict[str, tuple[Any, ...]]] = {
     WAITS: (Key, str),
     STALLED: (_reasons, str),
     OVERLOADED: (_keys, _timeouts),
-    BUSY: (int, _timeout),
     PING: (int,),
     PONG: (int,),
     GONE: (Key, Pid),

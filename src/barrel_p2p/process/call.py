@@ -48,7 +48,7 @@ GEN_CAST: Final = Atom("$gen_cast")
 SYSTEM: Final = Atom("system")
 ALIAS: Final = Atom("alias")
 NAMES: Final = Atom("names")
-WITHIN: Final = Atom("$within")  # see ``entities/hosting/deadlines.py``
+WITHIN: Final = Atom("$within")  # see ``entities/overload/admission.py``
 OVERLOADED: Final = Atom("$overloaded")  # the reason of a refusal that the caller gets as a ``CallTimeout``
 INFINITY: Final = Atom("infinity")
 _ALIAS: Final = (ALIAS,)
@@ -115,7 +115,7 @@ async def gen_call(
     runtime: Runtime,
     names: tuple[str, ...] = (),
     missed: tuple[Any, ...] = (),
-    is_admitted: bool = False,
+    waited: float | None = None,
 ) -> Any:
     """Call a server with any kind of message: ``$gen_call``, or ``system`` for the requests of OTP's ``sys``.
 
@@ -123,16 +123,19 @@ async def gen_call(
     process, it goes to another one that has the name. ``missed`` are the processes that were tried.
 
     ``names`` are those of the last arguments of the request, if the caller gave them by keyword.
-    ``is_admitted``: The call has passed the throttle of its registry.
+    ``waited``: The call has passed the limit of its registry, after so many seconds.
     """
     if timeout is not None and not isinstance(timeout, (float, int)):
         raise TypeError(f"timeout must be seconds or None, not {timeout!r}")
     target, caller, sent, allowed = to, None, request, timeout
     if type(to) is ServerName:
         resolver, process = to.resolver(runtime), current.get()
-        if resolver.throttled and not (is_admitted or missed) and timeout is not None and kind is GEN_CALL:
-            admitted = partial(gen_call, kind, to, request, timeout, runtime, names, is_admitted=True)
-            return await resolver.throttle(to.name, timeout, admitted)
+        if waited is None:
+            if kind is GEN_CALL and not missed and resolver.is_limiting():
+                send = partial(gen_call, kind, to, request, timeout, runtime, names, ())
+                return await resolver.limit(to.name, timeout, send)
+        elif timeout is not None and waited > WORTH_COUNTING:
+            timeout = max(0.0, round(timeout - waited, 2))
         target = None if missed or (process is not None and process.gates) else resolver.known_pid(to.name)
         if target is None:
             target, timeout = await _look_up(to, runtime, missed, timeout)
@@ -179,7 +182,6 @@ async def gen_call(
         raise _timed_out(runtime, to, allowed, _call_location(to, request, timeout))
     if isinstance(answer, Refused):
         if sent is not request and timeout is not None and is_word(answer.reason, OVERLOADED):
-            resolver.shed(target, timeout, found)
             raise overloaded(to, _call_location(to, request, timeout))
         raise refusal_of(answer, _call_location(to, request, timeout))
     return answer

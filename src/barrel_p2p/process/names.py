@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import inspect
 from abc import ABC, abstractmethod
-from collections.abc import Awaitable, Callable, Collection, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from typing import TYPE_CHECKING, Any, ClassVar
 
 from barrel_p2p.errors import CallTimeout, ConfigError
@@ -24,12 +24,10 @@ class Resolver(ABC):
     Attributes:
         forgets_the_dead: It frees the names of dead processes by itself.
         starts_processes: It starts a process for a name that has none. Messages then go by ``send_name``.
-        throttled: Its overloaded targets. While there are any, calls go by ``throttle``.
     """
 
     forgets_the_dead: ClassVar[bool] = False
     starts_processes: ClassVar[bool] = False
-    throttled: Collection[Any] = ()
 
     @abstractmethod
     def register_name(self, name: Any, pid: Pid) -> bool | Awaitable[bool]:
@@ -61,12 +59,13 @@ class Resolver(ABC):
         """The request of a call, in a form that tells the process how long its caller waits."""
         return request
 
-    def shed(self, pid: Pid, timeout: float, sent_at: float) -> None:  # noqa: B027
-        """A process has refused a call because it is overloaded."""
+    def is_limiting(self) -> bool:
+        """Whether so many calls are open that a further one must go by ``limit``."""
+        return False
 
-    async def throttle(self, name: Any, timeout: float, call: Callable[[], Awaitable[Any]]) -> Any:
-        """Make a call, unless its process would only refuse it."""
-        return await call()
+    def limit(self, name: Any, timeout: float | None, send: Callable[[float], Awaitable[Any]]) -> Awaitable[Any]:
+        """Make a call when it is its turn. ``send`` gets the seconds that it has waited."""
+        raise NotImplementedError
 
     def timed_out(self, name: Any, text: str) -> CallTimeout | None:
         """A call has timed out. Return a better error that begins with ``text``, if the registry knows the cause."""

@@ -137,7 +137,7 @@ def test_keys_return_after_a_cordon_one_in_each_turn() -> None:
     assert not cluster.hosts[FIRST].views.moving()
 
 
-@pytest.mark.parametrize("reason", [events.Behind(store_queues=False), events.Leave()], ids=["overload", "stop"])
+@pytest.mark.parametrize("reason", [events.Behind(), events.Leave()], ids=["overload", "stop"])
 def test_keys_return_quickly_if_their_host_has_to_get_rid_of_them(reason) -> None:
     cluster = after_a_cordon()
     cluster.tell(FIRST, reason)

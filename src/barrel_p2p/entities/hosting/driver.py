@@ -16,7 +16,6 @@ from barrel_p2p.cluster.reminders.service import RemindersService
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.entities.atomic.host import AtomicMethods
 from barrel_p2p.entities.hosting import events
-from barrel_p2p.entities.hosting.admission import Admission
 from barrel_p2p.entities.hosting.health import Health
 from barrel_p2p.entities.hosting.machine import END_SLICE, Host
 from barrel_p2p.entities.hosting.process import IDLE_CHECKS, EntityLoop, is_for_successor
@@ -33,7 +32,7 @@ from barrel_p2p.entities.reminders.migrate import TableReminders
 from barrel_p2p.entities.reminders.own import OwnReminders, may_remind
 from barrel_p2p.entities.routing.router import Router
 from barrel_p2p.entities.routing.routes import Moved
-from barrel_p2p.entities.wire import OVERLOADED, SendTo
+from barrel_p2p.entities.wire import OVERLOADED, PONG, SendTo
 from barrel_p2p.errors import DecodeError, StateUnavailable
 from barrel_p2p.process.gen_server import GenServer
 from barrel_p2p.process.isolation import Isolation
@@ -117,7 +116,8 @@ class HostDriver(Driver):
         self._starting: dict[Hashable, _Starting] = {}
         self._fetches: dict[Hashable, asyncio.Task[None]] = {}
         self._waits = StoreWaits(context, states, self._stalled, self._store_failed)
-        self.admission = Admission(context, self._waits, self.health, send, self._behind)
+        self.store_load = self._waits.pool
+        self._pongs = Timers(context)
         self.timers = LeftTimers(context, kind, machine.views, self._timers_of, self._want, self._pass_on)
         self._active = machine.views.active
         self.left: asyncio.Future[None] = self._runtime.loop.create_future()
@@ -129,6 +129,7 @@ class HostDriver(Driver):
         self.stop()
         self.health.stop()
         self._idle_checks.close()
+        self._pongs.close()
         self._waits.stop()
         self.timers.stop()
         self.states.stop()
@@ -352,8 +353,12 @@ class HostDriver(Driver):
         self.tell(events.Stalled(reasons, self._waits.stalled_keys(), self._waits.is_slow()))
         self.store_probe.stalled(next(iter(reasons)))
 
-    def _behind(self, store_queues: bool) -> None:
-        self.tell(events.Behind(store_queues))
+    def probed(self, peer: Atom, number: int) -> None:
+        """Answer a ping of ``routing.probes`` after twice the present delay, so that it overtakes no queued call."""
+        starts = number % 2
+        delay = self.store_load.latency_s + (self.machine.start_delay_s(self.context.now()) if starts else 0.0)
+        self._pongs.start((peer, starts), 2 * delay, self._send, peer, (PONG, number))
+        self.tell(events.Behind())
 
     def _store_failed(self, key: Key, text: str) -> None:
         self.tell(events.StoreFailed(key, text))

@@ -25,11 +25,10 @@ class Hosts(Struct, frozen=True):
 
 
 class Heard(Struct, frozen=True):
-    """A message of another host, which may be anything. It has been under way for at least ``lag`` seconds."""
+    """A message of another host, which may be anything."""
 
     peer: Atom
     message: Any
-    lag: float = 0.0
 
 
 class Find(Struct, frozen=True):
@@ -97,9 +96,7 @@ class Outdated(Struct, frozen=True):
 
 
 class Behind(Struct, frozen=True):
-    """The host refuses calls of running entities. Unless they queue for the store, one slow link may be the cause."""
-
-    store_queues: bool
+    """Calls for this host wait at a calling node."""
 
 
 class Stalled(Struct, frozen=True):

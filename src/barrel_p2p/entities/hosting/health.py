@@ -232,9 +232,6 @@ class Health:
         for name, method in self._methods.items():
             yield (self.kind, name, "ok"), sum(method.durations.counts) - method.not_ok
 
-    def count_busy(self) -> int:
-        return len(self._busy)
-
     def turned_away(self, entity: ServerLoop, key: Key, request: Any, outcome: str) -> None:
         """A call was ``dropped`` because nobody waits for it, or ``shed`` because it would be answered too late."""
         method = _marked_name(entity, request) or CALL

@@ -52,7 +52,6 @@ from barrel_p2p.term.types import Atom, Pid
 MAX_WANTED: Final = 100_000  # So many keys wait for a process. The callers of further keys ask again.
 RESTART_S: Final = 1.0  # The restart delay of a process that should always run. It is not measured.
 SLICE: Final = 64  # So many keys are dealt with in one turn of the event loop.
-LONG_LAG_SHARE, SHORT_LAG_SHARE = 0.4, 0.25  # of a question's timeout
 END_SLICE: Final = 16  # So many processes are asked to end in one turn.
 MANY_ENDING: Final = 64  # While so many processes end, the next slice waits for them,
 END_PAUSE_S: Final = 0.05  # but only for so long, because a busy process must not hold up others.
@@ -119,7 +118,6 @@ class Host:
         self._end_slice = END_SLICE  # So many of them are asked in one turn.
         self._ending = 0  # So many processes were asked to end or killed.
         self._callers = {node: True}  # These nodes have asked, in this order.
-        self._late_at: dict[Atom, float] = {}  # A question of each of these nodes was refused for its lag then.
         self._gone: dict[Pid, dict[Atom, None]] = {}  # These nodes may still send to an ended process.
         self._always = {key.id: key for key in map(Key, always)}
         self._has_left = False
@@ -129,17 +127,15 @@ class Host:
         if self.views.expire_quorum():  # before the host does anything else
             self._lost_quorum()
         match event:
-            case events.Heard(peer, message, lag):
-                self._heard(peer, message, lag)
+            case events.Heard(peer, message):
+                self._heard(peer, message)
             case events.Fetched(key):
                 self._fetched(key)
             case events.NotFetched(key):
                 self._not_fetched(key)
             case events.Outdated(key):
                 self._outdated(key)
-            case events.Behind(store_queues):
-                if store_queues:
-                    self._starts.yield_to_calls()
+            case events.Behind():
                 self._end_slice = END_SLICE  # Each key that leaves helps.
             case events.Stalled():
                 self._stalled(event)
@@ -186,6 +182,9 @@ class Host:
         """How many processes run, and how many keys wait for one."""
         return sum(process.pid is not None for process in self._processes.values()), len(self._wanted)
 
+    def start_delay_s(self, now: float) -> float:
+        return self._starts.delay_s(now)
+
     def end_pause_s(self) -> float:
         """The pause before the next slice of processes may be asked to end."""
         return END_PAUSE_S if self._ending >= MANY_ENDING else 0.0
@@ -220,27 +219,17 @@ class Host:
 
     # --- looking for a process ----------------------------------------------------------------------------------------
 
-    def _find_all(self, asker: Atom, lag: float, keys: list[Key], timeouts: list[float]) -> None:
+    def _find_all(self, asker: Atom, keys: list[Key], timeouts: list[float]) -> None:
         self._callers[asker], now = True, self._out.now
-        if lag:
-            self._starts.yield_to_network()
         refused: list[tuple[Any, int]] = []
         for key, timeout in zip(keys, timeouts, strict=False):
             is_new = key.id not in self._processes and key.id not in self._wanted and self.may_start(key)
-            if is_new and (self._is_too_late(asker, timeout, lag) or self._starts.refuses(timeout - lag, now)):
+            if is_new and self._starts.rejects(timeout, now):
                 refused.append((key.term, to_ms(timeout)))
             else:
-                self._find(key, asker, now + timeout - lag)
+                self._find(key, asker, now + timeout)
         if refused:
             self._out.send(asker, OVERLOADED, *map(list, zip(*refused, strict=True)))
-
-    def _is_too_late(self, asker: Atom, timeout: float, lag: float) -> bool:
-        """A first call takes two round trips. Once refusals have begun, they go on until the lag is short again."""
-        goes_on = self._out.now - self._late_at.get(asker, -inf) < timeout / 2
-        if lag <= timeout * (SHORT_LAG_SHARE if goes_on else LONG_LAG_SHARE):
-            return False
-        self._late_at[asker] = self._out.now
-        return True
 
     def _find(self, key: Key, asker: Atom, deadline: float = inf) -> None:
         process = self._processes.get(key.id)
@@ -290,7 +279,7 @@ class Host:
         """Queue a wanted key, if its process may start."""
         wanted = self._wanted.get(key.id)
         if wanted is not None and key.id not in self._processes and self.may_start(key):
-            self._starts.add(key, is_awaited=bool(wanted.askers) or key.id in self._always)
+            self._starts.add(key, self._out.now, is_awaited=bool(wanted.askers) or key.id in self._always)
 
     def _begin_starts(self) -> None:
         now = self._out.now
@@ -339,7 +328,7 @@ class Host:
 
     def _abandon(self, key: Key) -> None:
         del self._processes[key.id], self._fetching[key.id]
-        self._starts.given_up(key)
+        self._starts.ended(key, self._out.now)
         self._out.append(events.Abandon(key))
 
     def _stalled(self, event: events.Stalled) -> None:
@@ -367,7 +356,7 @@ class Host:
     def _running(self, event: events.Running) -> None:
         process = self._processes[event.key.id]
         process.pid = event.pid
-        self._starts.init_done(event.key, self._out.now)
+        self._starts.ended(event.key, self._out.now, is_running=True)
         process.lives_on |= self.views.is_moving(event.key)
         if process.lives_on or process.is_ending:
             self._end(process)
@@ -406,7 +395,7 @@ class Host:
         process.lives_on |= self.views.is_moving(key)
         del (self.views.started[key.part] if process.is_starting else self._fetching)[key.id]
         self._ending -= process.is_ending
-        self._starts.given_up(key)
+        self._starts.ended(key, self._out.now)
         return process
 
     def _restart_later(self, key: Key) -> None:
@@ -505,7 +494,6 @@ class Host:
 
     def _peer_lost(self, peer: Atom) -> None:
         self._enter(self.views.peer_lost(peer))
-        self._late_at.pop(peer, None)
         if self._callers.pop(peer, None) is None:
             return
         for process in self._processes.values():
@@ -598,12 +586,12 @@ class Host:
 
     # --- messages and timers ------------------------------------------------------------------------------------------
 
-    def _heard(self, peer: Atom, term: Any, lag: float) -> None:
+    def _heard(self, peer: Atom, term: Any) -> None:
         what, *parts = read(term) or (None,)
         if what == FIND:
             self._find(*parts)
         elif what == FIND_ALL:
-            self._find_all(peer, lag, *parts)
+            self._find_all(peer, *parts)
         elif what == VIEW:
             view, freed = self.views.view_heard(peer, *parts)
             self._enter(view)

@@ -26,25 +26,26 @@ from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.entities.atomic.host import AtomicMethods, atomic_method, stage
 from barrel_p2p.entities.atomic.replies import Replies
 from barrel_p2p.entities.atomic.running import Run
-from barrel_p2p.entities.atomic.wire import ACK, RETRY, is_atomic
+from barrel_p2p.entities.atomic.wire import ACK, NOT_ATOMIC, RETRY, is_atomic
 from barrel_p2p.entities.hosting import events
-from barrel_p2p.entities.hosting.admission import Admission
-from barrel_p2p.entities.hosting.deadlines import SHED, Backlog, is_awaited, is_timed
 from barrel_p2p.entities.hosting.health import Activity, Health
 from barrel_p2p.entities.hosting.timers import Left, OwnTimers
 from barrel_p2p.entities.keys import Key
+from barrel_p2p.entities.overload.admission import SHED, Backlog, is_awaited, is_timed, verdict_on
+from barrel_p2p.entities.overload.estimator import Pool
 from barrel_p2p.entities.record.lease import StateLease
 from barrel_p2p.entities.record.record import Change, Record
 from barrel_p2p.entities.record.schema import has_atomic_methods
 from barrel_p2p.entities.reminders.migrate import REMIND
 from barrel_p2p.entities.reminders.own import OwnReminders, is_reminder
+from barrel_p2p.entities.routing.probes import PROBE
 from barrel_p2p.errors import BarrelError, Refused, StaleEpoch
 from barrel_p2p.process.api import receive
 from barrel_p2p.process.call import GEN_CALL, SYSTEM, call_reference, reply_address
 from barrel_p2p.process.gen_server import GenServer
 from barrel_p2p.process.methods import KEYWORDS, methods_of
 from barrel_p2p.process.process import NO_MAILBOX, RUNNING, BoundedProcess
-from barrel_p2p.process.reasons import DOWN, EXIT, SHUTDOWN, TIMEOUT, is_orderly, is_signal, user_traceback
+from barrel_p2p.process.reasons import DOWN, EXIT, SHUTDOWN, TIMEOUT, is_orderly, is_signal, is_word, user_traceback
 from barrel_p2p.process.results import NOREPLY, Marker, Stop
 from barrel_p2p.process.server_loop import ServerLoop
 from barrel_p2p.process.signals import Monitor
@@ -72,7 +73,7 @@ class ProcessHost(Protocol):
     reminders: OwnReminders
     atomic: AtomicMethods
     health: Health
-    admission: Admission
+    store_load: Pool
 
     def tell(self, event: Any) -> None: ...
     def kill(self, entity: EntityLoop) -> None: ...
@@ -286,12 +287,10 @@ class EntityLoop(ServerLoop):
             raise Stop(SHUTDOWN)
         if not process.mailbox:
             process.mailbox = NO_MAILBOX  # most entities wait most of the time
-            if self._backlog is not None and not self._backlog.outlasts_pause(self._host.context.now()):
-                self._backlog = None
         elif self._backlog is None:
             self._backlog = Backlog(self._host.context.now())
-        else:
-            self._backlog.scan(process, self._host.context.now())
+        if self._backlog is not None and not self._backlog.update(process, self._host.context.now()):
+            self._backlog = None
         self._is_waiting = True
         return ServerLoop._next(self) if ending is None or self.suspended else self._next_while_ending()
 
@@ -376,16 +375,12 @@ class EntityLoop(ServerLoop):
             verdict = None
             if is_timed(request):
                 _, timeout, request = request
-                waits, waited = is_awaited(self.process, from_, ref), 0.0
-                if self._backlog is not None:
-                    waited = self._backlog.take(ref, now := self._host.context.now())
-                    verdict = self._backlog.verdict(waited, timeout, now, is_awaited=waits)
-                elif not waits:
-                    verdict = NOREPLY
-                if verdict is None and self._host.admission.refuses(from_[0].node, timeout, waited):
-                    verdict = SHED
+                awaited, now = is_awaited(self.process, from_, ref), self._host.context.now()
+                verdict = verdict_on(ref, timeout, self._backlog, self._host.store_load, now, awaited=awaited)
             elif is_signal(request, STREAM, 3) and not is_awaited(self.process, from_, ref):
                 verdict = NOREPLY
+            elif is_atomic(request) and is_word(request[1], PROBE):
+                return Refused(NOT_ATOMIC)
             if is_atomic(request):
                 _, terms, request = request
             arguments = request, from_

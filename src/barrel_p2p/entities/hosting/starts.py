@@ -13,41 +13,40 @@ from math import inf
 from typing import Final
 
 from barrel_p2p.entities.keys import Key
-from barrel_p2p.entities.record.meter import QueueMeter, WorkMeter
+from barrel_p2p.entities.overload.estimator import Estimator, Pool
 
 MIN_WINDOW: Final = 16  # Starts for which nobody waits never use more.
 FIRST_WINDOW: Final = 64
 MAX_WINDOW: Final = 512  # A host fetches the states of at most so many starting entities of a kind at once.
 TARGET_S: Final = 0.25  # A fetch may take so long, or twice as long as the quickest fetch.
 STUCK_S: Final = 0.5  # A fetch stops counting after so long, if later fetches overtake it.
-MAX_MARGIN_S: Final = 1.0
 
 
 class StartQueue:
     """The keys that may start. Those with waiting callers go first."""
 
     def __init__(self) -> None:
-        self._awaited: OrderedDict[Hashable, Key] = OrderedDict()
-        self._others: OrderedDict[Hashable, Key] = OrderedDict()
+        self._awaited: OrderedDict[Hashable, tuple[Key, float]] = OrderedDict()  # Each has the time at which it came.
+        self._others: OrderedDict[Hashable, tuple[Key, float]] = OrderedDict()
         self._fetching: OrderedDict[Hashable, float] = OrderedDict()  # Each has the time at which it began.
         self._window: float = FIRST_WINDOW
         self._quickest_s = inf  # since the host was last idle
         self._latest_s = 0.0
         self._moved_at = 0.0
-        self._meter = QueueMeter(in_burst=0.75, standing=0.2)  # The call itself needs time too.
+        self._estimator = Estimator()
         self._in_init: dict[Hashable, float] = {}  # Each has the time at which it began.
-        self._inits = WorkMeter(in_burst=0.75)
+        self._inits = Pool()
 
     def __len__(self) -> int:
         return len(self._awaited) + len(self._others)
 
-    def add(self, key: Key, *, is_awaited: bool) -> None:
+    def add(self, key: Key, now: float, *, is_awaited: bool) -> None:
         """A key that waits already keeps its place."""
         if is_awaited:
             self._others.pop(key.id, None)
-            self._awaited[key.id] = key
+            self._awaited.setdefault(key.id, (key, now))
         elif key.id not in self._awaited:
-            self._others[key.id] = key
+            self._others[key.id] = key, now
 
     def take(self, now: float) -> Key | None:
         """Remove the next key, if there is room for it.
@@ -55,16 +54,17 @@ class StartQueue:
         The window may be full of partitions that are out of reach. The newest key then tries whether others work.
         """
         if self._awaited and len(self._fetching) < self._window:
-            return self._awaited.popitem(last=False)[1]
+            return self._awaited.popitem(last=False)[1][0]
         if self._others and len(self._fetching) < MIN_WINDOW:
-            return self._others.popitem(last=False)[1]
+            return self._others.popitem(last=False)[1][0]
         if self and now - self._moved_at >= STUCK_S and len(self._fetching) < 2 * MAX_WINDOW:
-            return (self._awaited or self._others).popitem()[1]
+            return (self._awaited or self._others).popitem()[1][0]
         return None
 
     def begun(self, key: Key, now: float) -> None:
         if not self._fetching:
             self._quickest_s = inf
+            self._estimator.resume(now)
         self._fetching[key.id] = self._moved_at = now
 
     def fetched(self, key: Key, now: float) -> None:
@@ -73,7 +73,7 @@ class StartQueue:
             return
         self._moved_at, self._latest_s = now, now - began
         self._quickest_s = min(self._quickest_s, self._latest_s)
-        self._meter.served(now, others_wait=bool(self._awaited))
+        self._estimator.served(now)
         if self._latest_s > max(TARGET_S, 2 * self._quickest_s):
             self._window = max(MIN_WINDOW, self._window - 0.5)
         elif self._awaited:
@@ -82,32 +82,29 @@ class StartQueue:
         while self._fetching and next(iter(self._fetching.values())) < stuck:
             self._fetching.popitem(last=False)
 
-    def yield_to_network(self) -> None:
-        """Questions arrive late. Fewer starts at once make the turns of the event loop shorter, so it reads more.
-
-        Otherwise the backlog would stay in the network, where the calls of entities that have started wait behind it.
-        """
-        self._window = min(self._window, FIRST_WINDOW)
-
-    def yield_to_calls(self) -> None:
-        """Calls are refused, so starts are in vain. If even the quickest fetch has queued, nothing else shows that."""
-        self._window = max(MIN_WINDOW, self._window / 2)
-
     def init_begun(self, key: Key, now: float) -> None:
         self._in_init[key.id] = now
+        self._inits.enter(now)
 
-    def init_done(self, key: Key, now: float) -> None:
-        self._inits.served(now - self._in_init.pop(key.id, now), len(self._in_init), now)
-
-    def given_up(self, key: Key) -> None:
+    def ended(self, key: Key, now: float, *, is_running: bool = False) -> None:
         self._fetching.pop(key.id, None)
-        self._in_init.pop(key.id, None)
+        if key.id in self._in_init:
+            self._inits.leave(self._in_init.pop(key.id), now, is_served=is_running)
 
-    def refuses(self, timeout: float, now: float) -> bool:
-        """Whether a further key would wait too long for a caller with this timeout."""
-        is_behind = self._meter.refuses(timeout, len(self._awaited), now)
-        return is_behind or self._inits.refuses(timeout, len(self._in_init), now)
+    def delay_s(self, now: float) -> float:
+        """For how long the first awaited key has waited. It is 0 in an outage, when no fetch ends."""
+        if not self._awaited or not self._estimator.has_moved(max(STUCK_S, 2 * self._latest_s), now):
+            return 0.0
+        return now - next(iter(self._awaited.values()))[1]
+
+    def rejects(self, timeout: float, now: float) -> bool:
+        """Whether a further key would start too late for a caller with this timeout."""
+        ahead = len(self._awaited) + len(self._fetching)
+        if self._awaited and self._estimator.rejects(ahead, timeout, now, delay=self.delay_s(now)):
+            return True
+        return self._inits.rejects(timeout, now)
 
     def margin_s(self, now: float) -> float:
-        """While the queue stands, a start is in vain if its callers have less time left. They also need an answer."""
-        return min(3 * self._latest_s, MAX_MARGIN_S) if self._meter.is_standing(now) else 0.0
+        """In an overload, a start is in vain if its callers have less time left: for a fetch, and for a save."""
+        margin = self._estimator.margin_s(now)
+        return margin and margin + 2 * self._latest_s

@@ -4,12 +4,11 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Callable, Iterator
-from math import inf
 from typing import Final
 
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.entities.keys import Key
-from barrel_p2p.entities.record.meter import PAUSE_S, WorkMeter
+from barrel_p2p.entities.overload.estimator import Pool
 from barrel_p2p.entities.record.store import RETRY_S, StateStore
 from barrel_p2p.errors import StateUnavailable
 from barrel_p2p.support.clock import Timers
@@ -56,9 +55,7 @@ class StoreWaits:
         self._stalled = stalled
         self._failed = failed
         self._waiting: dict[int, OrderedDict[Wait, None]] = {}  # by partition, whose keys have the same replicas
-        self._count = 0
-        self.meter = WorkMeter(in_burst=1.0)
-        self._served_at = -inf
+        self.pool = Pool()
         self._timers = Timers(context)
 
     def watch(self, key: Key) -> Wait:
@@ -71,26 +68,20 @@ class StoreWaits:
         if waits is None:
             waits = self._waiting[wait.key.part] = OrderedDict()
         waits[wait] = None
-        self._count += 1
+        self.pool.enter(wait.since)
 
     def remove(self, wait: Wait, *, is_served: bool) -> None:
         waits = self._waiting[wait.key.part]
         del waits[wait]
         if not waits:
             del self._waiting[wait.key.part]
-        self._count -= 1
-        if is_served:
-            now = self._served_at = self._context.now()
-            self.meter.served(now - wait.since, self._count, now)
-
-    def refuses(self, timeout: float, now: float) -> bool:
-        """Whether the store is too far behind for a call with this timeout."""
-        return self.meter.refuses(timeout, self._count, now)
+        self.pool.leave(wait.since, self._context.now(), is_served=is_served)
 
     def is_slow(self) -> bool:
         """Whether the store still serves requests, but so slowly that they count as stalled."""
-        is_moving = self._context.now() - self._served_at <= max(PAUSE_S, 2 * self.meter.mean_s)
-        return is_moving and self.meter.mean_s > REPORT_INTERVAL_S / 4
+        latency = self.pool.latency_s
+        is_moving = self.pool.estimator.has_moved(max(4 * REPORT_INTERVAL_S, 2 * latency), self._context.now())
+        return is_moving and latency > REPORT_INTERVAL_S / 4
 
     async def back_off(self, wait: Wait, error: StateUnavailable) -> None:
         """Pause after the store has given up on a request."""

@@ -17,10 +17,11 @@ from barrel_p2p.distribution.channel import Channel
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.entities.atomic.caller import AtomicCalls
 from barrel_p2p.entities.keys import Key, log_fields
+from barrel_p2p.entities.overload.limiter import FREE_CALLS, Limiter
 from barrel_p2p.entities.routing import routes
+from barrel_p2p.entities.routing.probes import Probes
 from barrel_p2p.entities.routing.routes import Routes
-from barrel_p2p.entities.routing.throttle import Throttle
-from barrel_p2p.entities.wire import BUSY, FIND, FIND_ALL, MAX_BYTES, MAX_KEYS, PING, PONG, PeerLost, read, to_ms
+from barrel_p2p.entities.wire import FIND, FIND_ALL, MAX_BYTES, MAX_KEYS, PING, PONG, PeerLost, read, to_ms
 from barrel_p2p.errors import (
     BarrelError,
     CallError,
@@ -28,6 +29,7 @@ from barrel_p2p.errors import (
     ChannelOverflow,
     ConfigError,
     EncodeError,
+    Overloaded,
     StateUnavailable,
 )
 from barrel_p2p.metrics.instruments import CALLS
@@ -53,7 +55,6 @@ MAX_WAIT_S: Final = 60.0  # A message waits so long for its entity, which is sev
 FINISH_S: Final = 2.0  # A stopping node waits so long while no entity of its messages can start.
 POLL_INTERVAL_S: Final = 0.02  # A stopping node checks so often whether these messages have left.
 ALIVE_S: Final = 1.0  # A host doesn't hang if it was heard within this time.
-REFUSAL_S: Final = 0.002  # A refusal by this node takes so long, or a caller that retries at once would block the loop.
 OWN_FAULT_SHARE: Final = 0.25  # A timeout is this node's fault if it reads answers late by this share of it.
 MAX_LOGGED: Final = 10  # So many lost messages are logged one by one.
 
@@ -104,8 +105,9 @@ class Router(Driver, Resolver):
         self._questions: dict[tuple[str, Atom], list[routes.Ask]] = {}  # Those of one turn share their messages.
         self._heard_at: dict[Atom, float] = {}
         self._silent = SilentHosts(context)
-        self._throttle = Throttle(context)
-        self.throttled = self._throttle.windows
+        self._limiter = Limiter(context, self)
+        self._probes = Probes(context, send)
+        self._lookups = 0  # So many calls wait for a pid.
         self.atomic = AtomicCalls(context)
         self._snapshots = Isolation(context.codec, None)  # the sender may change a key or a message while it waits
 
@@ -118,16 +120,13 @@ class Router(Driver, Resolver):
     def with_timeout(self, pid: Pid, request: Any, timeout: float) -> Any:
         return (WITHIN, float(timeout), request) if timeout < inf else request
 
-    def shed(self, pid: Pid, timeout: float, sent_at: float) -> None:
-        self._throttle.refused(pid, timeout, sent_at)
+    def is_limiting(self) -> bool:
+        """Each call that was sent has an alias."""
+        return len(self._runtime.aliases) + self._lookups >= FREE_CALLS or bool(self._limiter.unsent)
 
-    async def throttle(self, name: Any, timeout: float, call: Callable[[], Awaitable[Any]]) -> Any:
-        pid, now = self.known_pid(name), self._context.now()
-        windows = [] if pid is None else self._throttle.windows_of(name[0], pid, timeout)
-        if any(window.is_full(timeout, now) for window in windows):
-            await self._context.sleep(REFUSAL_S)
-            raise self._refusal(name[0], name[1], "handle_call")
-        return await self._throttle.count(windows, call)
+    def limit(self, name: Any, timeout: float | None, send: Callable[[float], Awaitable[Any]]) -> Awaitable[Any]:
+        kind, key = _split(name)
+        return self._limiter.call((kind, term_key(key)), name, inf if timeout is None else timeout, send)
 
     async def find_name(self, name: Any, missed: Sequence[Pid], timeout: float | None) -> Pid:
         """Return the pid of an entity, as soon as it runs.
@@ -147,11 +146,9 @@ class Router(Driver, Resolver):
             else:
                 self.tell(routes.Missed(kind, known, pid))
         now = self._context.now()
-        if timeout is not None and self._routes.refuses(kind, known, timeout, now):
-            await self._context.sleep(REFUSAL_S)
-            raise self._refusal(kind, known.term, "init")
         found: asyncio.Future[Pid] = self._runtime.loop.create_future()
         self.tell(routes.Wanted(kind, known, found, inf if timeout is None else now + timeout))
+        self._lookups += 1
         try:
             async with self._context.timeout(timeout):
                 return await found
@@ -161,6 +158,7 @@ class Router(Driver, Resolver):
             assert timeout is not None
             raise self._not_found(kind, known, timeout) from None
         finally:
+            self._lookups -= 1
             if not found.done() or found.cancelled():
                 self.tell(routes.Dropped(kind, known, found))
             del found  # Its error refers to this frame. In a rush, such cycles would keep the garbage collector busy.
@@ -177,15 +175,12 @@ class Router(Driver, Resolver):
         unavailable_reason = self._routes.unavailable_reason(kind, Key(key), self._context.now())
         return None if unavailable_reason is None else StateUnavailable(TIMEOUT, f"{text}: {unavailable_reason}")
 
-    def _lag_s(self, node: Atom) -> float:
-        channel = self._context.channel(node)
-        return 0.0 if channel is None else channel.connection.lag_s()
-
     def _not_found(self, kind: str, key: Key, timeout: float) -> CallTimeout:
         what, owner = f"entity({kind!r}, {key!r}) didn't run within {timeout} s", self._owner(kind, key.part, None)
-        if owner is not None and (lag := self._lag_s(owner)) > timeout * OWN_FAULT_SHARE:
+        channel = None if owner is None else self._context.channel(owner)
+        if channel is not None and (lag := channel.connection.lag_s()) > timeout * OWN_FAULT_SHARE:
             why = f"this node is overloaded, and reads the answers of {owner} {lag:.1f} s late. Call less at once"
-            return CallTimeout._unsent(TIMEOUT, what, why)
+            return Overloaded._unsent(TIMEOUT, what, why)
         if reason := self._routes.unavailable_reason(kind, key, self._context.now()):
             return StateUnavailable._unsent(TIMEOUT, what, reason)
         return CallTimeout._unsent(TIMEOUT, what, self._why_not(kind, owner))
@@ -214,6 +209,30 @@ class Router(Driver, Resolver):
         raise ConfigError("a process can't take the name of an entity: the first message to the name starts it")
 
     def unregister_name(self, name: Any) -> None: ...
+
+    # --- what the limiter asks ----------------------------------------------------------------------------------------
+
+    def host_of(self, key: routes.Id, name: Any) -> tuple[str, Atom | None, bool]:
+        """Calls that need a start have a lane of their own, so that they don't hold up those of running entities."""
+        if (pid := self._routes.pids.get(key)) is not None:
+            return key[0], pid.node, False
+        return key[0], self._owner(key[0], Key(name[1]).part, None), True
+
+    def probe_key(self, key: routes.Id) -> Awaitable[bool]:
+        return self._probes.of_key(self._routes.pids.get(key))
+
+    def probe_host(self, host: tuple[str, Atom | None, bool]) -> Awaitable[bool]:
+        return self._probes.of_host(*host)
+
+    def rejection(self, name: Any, expired_after: float | None = None) -> CallTimeout:
+        """The error of a call that was never sent. One that has waited until its timeout may have met an outage."""
+        (kind, term), is_running = name, self.known_pid(name) is not None
+        if expired_after is not None:
+            key = Key(term)
+            if not is_running or self._routes.unavailable_reason(kind, key, self._context.now()):
+                return self._not_found(kind, key, expired_after)
+        self._context.telemetry.count(CALLS, kind, "handle_call" if is_running else "init", "shed")
+        return overloaded(entity(kind, term))
 
     # --- messages that wait -------------------------------------------------------------------------------------------
 
@@ -278,10 +297,10 @@ class Router(Driver, Resolver):
         checked = read(message)
         if checked is not None and checked[0] == PING:
             self._send(kind, peer, (PONG, checked[1]))
-        elif checked is not None and checked[0] == BUSY:
-            self._throttle.warned(kind, peer, *checked[1:])
+        elif checked is not None and checked[0] == PONG:
+            self._probes.answered(peer, checked[1])
         elif checked is not None:
-            self.tell(routes.Told(peer, kind, checked, self._lag_s(peer)))
+            self.tell(routes.Told(peer, kind, checked))
 
     def peer_lost(self, peer: Atom) -> None:
         self._heard_at.pop(peer, None)
@@ -305,12 +324,7 @@ class Router(Driver, Resolver):
             case routes.Fail(kind, key, item, node, reason):
                 self._fail(kind, key, item, node, reason)
             case routes.Refuse(kind, key, item) if isinstance(item, asyncio.Future) and not item.done():
-                item.set_exception(self._refusal(kind, key.term, "init"))
-
-    def _refusal(self, kind: str, key: Any, method: str) -> CallTimeout:
-        """Only the caller's node can count a call that was never sent. It doesn't look into the request."""
-        self._context.telemetry.count(CALLS, kind, method, "shed")
-        return overloaded(entity(kind, key))
+                item.set_exception(self.rejection((kind, key.term)))
 
     def _send_questions(self) -> None:
         questions, self._questions = self._questions, {}
@@ -351,7 +365,7 @@ class Router(Driver, Resolver):
     def stop(self) -> None:
         super().stop()
         self._silent.stop()
-        self._throttle.stop()
+        self._limiter.stop()
         self._gate.open()
         for waiting in islice(self._waiting, MAX_LOGGED):
             text = "a message to %s %r is lost, because this node stops and the entity doesn't run: %s"

@@ -16,7 +16,7 @@ are also repeated with exponential backoff, and those for one host share their m
 
 from __future__ import annotations
 
-from collections import OrderedDict, defaultdict
+from collections import OrderedDict
 from collections.abc import Callable, Hashable, Sequence
 from math import inf
 from typing import Any, ClassVar, Final
@@ -24,7 +24,6 @@ from typing import Any, ClassVar, Final
 from msgspec import Struct, field
 
 from barrel_p2p.entities.keys import Key
-from barrel_p2p.entities.routing.windows import Window
 from barrel_p2p.entities.wire import (
     FAILED,
     FORGOTTEN,
@@ -44,10 +43,6 @@ MAX_PIDS: Final = 50_000  # A node caches so many pids, in some 15 MB. Then it f
 BACKOFF_S: Final = (1.0, 2.0, 4.0, 8.0)  # The pauses between the repeats of a question.
 TICK_S: Final = 1.0
 SLICE: Final = 256  # So many questions are repeated in one turn of the event loop.
-MIN_WINDOW: Final = 64  # So many questions may be open, however overloaded their host is.
-WINDOW_SHARE: Final = 0.3  # At most so many are open as that host answers in this share of their timeout.
-# A node that reads answers so late is overloaded itself. It would read the refusals of a host too late as well.
-LATE_SHARE: Final = 0.1
 MAX_REASON: Final = 2000  # characters
 REASON_TTL_S: Final = 1.5  # A key counts as waiting for its store for so long. Hosts repeat that twice a second.
 
@@ -79,12 +74,11 @@ class Dropped(Struct, frozen=True):
 
 
 class Told(Struct, frozen=True):
-    """A host has answered, or tells of an end. This node has read that ``lag`` seconds late."""
+    """A host has answered, or tells of an end."""
 
     peer: Atom
     kind: str
     message: Sequence[Any]
-    lag: float = 0.0
 
 
 class Missed(Struct, frozen=True):
@@ -153,7 +147,6 @@ Action = Ask | Send | Deliver | Fail | Refuse | StartTimer
 class _Search(Struct):
     kind: str
     key: Key
-    began: float
     through: Atom | None = None  # This host ran the process that has ended.
     host: Atom | None = None  # This host was asked last.
     asked: float = 0.0
@@ -196,7 +189,6 @@ class Routes(TableMachine[Event, Action]):
         self._reasons: OrderedDict[Id, tuple[str, float]] = OrderedDict()  # the oldest first
         self._stalls: dict[tuple[str, Atom], _Stall] = {}
         self._hosts: set[Atom] = set()  # Only these nodes may be in the other tables.
-        self._windows: defaultdict[tuple[str, Atom | None], Window] = defaultdict(lambda: Window(MIN_WINDOW))
         self._ticks = False
         self.pids: OrderedDict[Id, Pid] = OrderedDict()  # the oldest first
 
@@ -217,11 +209,6 @@ class Routes(TableMachine[Event, Action]):
         stall = self._stalls.get((kind, host))
         return stall is not None and stall.is_slow and now < stall.until
 
-    def refuses(self, kind: str, key: Key, timeout: float, now: float) -> bool:
-        """Whether a call needs a question for which the overloaded owner has no room."""
-        window = self._windows.get((kind, self._owner(kind, key.part, None)))
-        return window is not None and window.is_full(timeout, now) and (kind, key.id) not in self._searches
-
     # --- searches -----------------------------------------------------------------------------------------------------
 
     def _wanted(self, event: Wanted) -> None:
@@ -233,7 +220,7 @@ class Routes(TableMachine[Event, Action]):
         search = self._searches.get(id)
         if search is None:
             through = self._left.pop(id, None) or self._left_before.pop(id, None)
-            search = self._searches[id] = _Search(event.kind, event.key, self._now, through)
+            search = self._searches[id] = _Search(event.kind, event.key, through)
         search.items[event.item] = event.deadline
         search.deadline = max(search.deadline, event.deadline)
         if event.repeats:
@@ -245,10 +232,8 @@ class Routes(TableMachine[Event, Action]):
 
     def _ask(self, search: _Search, *, avoid: Atom | None = None, repeats: int = 0) -> None:
         id = (search.kind, search.key.id)
-        if self._asked[search.repeats].pop(id, None) is not None:
-            self._windows[search.kind, search.host].open -= 1
-        host = search.host = search.through or self._owner(search.kind, search.key.part, avoid)
-        self._windows[search.kind, host].open += 1
+        self._asked[search.repeats].pop(id, None)
+        search.host = search.through or self._owner(search.kind, search.key.part, avoid)
         search.asked = self._now
         search.repeats = repeats
         self._asked[search.repeats][id] = search
@@ -265,7 +250,6 @@ class Routes(TableMachine[Event, Action]):
         search = self._searches.pop(id, None)
         if search is not None:
             del self._asked[search.repeats][id]
-            self._windows[search.kind, search.host].open -= 1
         return search
 
     def _dropped(self, event: Dropped) -> None:
@@ -287,9 +271,6 @@ class Routes(TableMachine[Event, Action]):
 
     def _told(self, event: Told) -> None:
         what, subject, detail = event.message
-        window = self._windows.get((event.kind, event.peer)) if event.lag else None
-        if window is not None and event.lag > window.timeout * LATE_SHARE and window.is_bounded(self._now):
-            window.bound(window.size, window.timeout, self._now)  # even if the callers of this answer have left
         if what == STALLED:
             self._stalls[event.kind, event.peer] = _Stall(self._now + REASON_TTL_S, subject, detail)
             self._keep_ticking()
@@ -307,10 +288,7 @@ class Routes(TableMachine[Event, Action]):
             search = self._searches.get(id)
             if search is None or detail.node != event.peer:
                 return
-            self._windows[search.kind, search.host].answered(self._now)
             self._end(id)
-            if event.lag > (patience := search.deadline - search.began) * LATE_SHARE:
-                self._bound(search.kind, search.host, patience)
             if len(self.pids) >= MAX_PIDS:
                 self.pids.popitem(last=False)
             self.pids[id] = detail
@@ -334,18 +312,10 @@ class Routes(TableMachine[Event, Action]):
         search = self._searches.get(id)
         if search is None or search.host != host or timeout == inf:
             return
-        last, patience = self._now + timeout, search.deadline - search.began
+        last = self._now + timeout
         self._out += [Refuse(search.kind, search.key, item) for item, at in search.items.items() if at <= last]
         if self._keep_items(search, {item: at for item, at in search.items.items() if at > last}):
             self._tell_host(search)
-        else:
-            self._bound(search.kind, host, patience)
-
-    def _bound(self, kind: str, host: Atom | None, timeout: float) -> None:
-        window = self._windows[kind, host]
-        rate = max(window.answers, window.earlier_answers) / TICK_S
-        window.bound(min(window.open, rate * timeout * WINDOW_SHARE), timeout, self._now)
-        self._keep_ticking()
 
     def _missed(self, event: Missed) -> None:
         self._forget((event.kind, event.key.id), event.pid)
@@ -391,11 +361,7 @@ class Routes(TableMachine[Event, Action]):
             while self._reasons and next(iter(self._reasons.values()))[1] <= self._now:
                 self._reasons.popitem(last=False)
             self._stalls = {source: stall for source, stall in self._stalls.items() if self._now < stall.until}
-            for target, window in list(self._windows.items()):
-                window.earlier_answers, window.answers = window.answers, 0
-                if not window.open and not window.is_bounded(self._now):
-                    del self._windows[target]
-            if self._left_before or self._reasons or self._stalls or self._searches or self._windows:
+            if self._left_before or self._reasons or self._stalls or self._searches:
                 self._keep_ticking()
         self._repeat()
 

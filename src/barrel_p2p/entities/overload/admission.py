@@ -1,0 +1,101 @@
+"""Decides whether an entity begins a call that it has taken from its mailbox.
+
+The request of a call with a timeout is ``{'$within', Seconds, Request}``. The time counts from when the process first
+sees the call in its mailbox, so a deadline is never too early, and no clocks are compared. A caller who times out also
+removes its monitor. A call is dropped if either shows that nobody waits, as Orleans drops expired messages.
+The call of a stream has no timeout, so only its monitor shows that.
+"""
+
+from __future__ import annotations
+
+from itertools import islice
+from typing import Any, Final
+
+from barrel_p2p.entities.overload.estimator import EVIDENCE_FRACTION, Estimator, Pool
+from barrel_p2p.errors import Refused
+from barrel_p2p.process.call import GEN_CALL, OVERLOADED, WITHIN, call_reference, reply_address
+from barrel_p2p.process.process import Process
+from barrel_p2p.process.results import NOREPLY
+from barrel_p2p.term.types import Atom, Pid
+
+SCAN_INTERVAL_S: Final = 0.05  # A mailbox that drains more quickly than this is never scanned.
+
+SHED: Final = Refused(OVERLOADED)
+
+
+def is_timed(request: Any) -> bool:
+    """Whether a request has the form ``{'$within', Seconds, Request}``."""
+    if type(request) is not tuple or len(request) != 3:
+        return False
+    return type(request[0]) is Atom and request[0] == WITHIN and type(request[1]) in (float, int)
+
+
+def is_awaited(process: Process, from_: Any, ref: bytes) -> bool:
+    """Whether the caller of a call still waits."""
+    runtime = process.runtime
+    if ref in runtime.aliases:
+        return True
+    peer = runtime.peers.get(from_[0].node)
+    if peer is not None and ref in peer.watched:
+        return True
+    return any(ref in other.watched for other in runtime.peers.values())  # A proxy monitors in place of its caller.
+
+
+def verdict_on(ref: bytes, timeout: float, backlog: Backlog | None, store: Pool, now: float, *, awaited: bool) -> Any:
+    """None if a call may begin. Otherwise its result: ``NOREPLY`` drops it, and ``SHED`` rejects it."""
+    if backlog is not None:
+        return backlog.take(ref, timeout, store, now, awaited=awaited)
+    if not awaited:
+        return NOREPLY
+    return SHED if store.rejects(timeout, now) else None
+
+
+class Backlog:
+    """How long the calls in one mailbox have waited. It exists only while there are messages, or an overload."""
+
+    __slots__ = ("_arrivals", "_estimator", "_has_queue", "_is_serving", "_scanned_at", "_seen_at")
+
+    def __init__(self, now: float) -> None:
+        self._seen_at: dict[bytes, float] = {}  # by the reference of the call
+        self._scanned_at = now
+        self._arrivals = 0  # The process had got so many messages at the last scan.
+        self._estimator = Estimator(now)
+        self._is_serving = False
+        self._has_queue = True
+
+    def update(self, process: Process, now: float) -> bool:
+        """The process is ready for its next message. Return whether it still needs this object."""
+        if self._is_serving:
+            self._is_serving = False
+            self._estimator.served(now)
+        self._has_queue = bool(process.mailbox)
+        if not self._has_queue:
+            self._seen_at.clear()
+        elif now - self._scanned_at >= SCAN_INTERVAL_S:
+            self._scan(process, now)
+        return self._has_queue or self._estimator.margin_s(now) > 0
+
+    def _scan(self, process: Process, now: float) -> None:
+        arrivals = process.taken + len(process.mailbox)
+        new, self._arrivals, self._scanned_at = max(0, arrivals - self._arrivals), arrivals, now
+        for message in islice(reversed(process.mailbox), new):
+            match message:
+                case (kind, (Pid(), _) as from_, request) if is_timed(request) and kind == GEN_CALL:
+                    ref = call_reference(from_, reply_address(*from_))
+                    if ref is None or ref._etf in self._seen_at:
+                        return
+                    self._seen_at[ref._etf] = now
+
+    def take(self, ref: bytes, timeout: float, store: Pool, now: float, *, awaited: bool) -> Any:
+        """A call leaves the mailbox. The result is that of ``verdict_on``."""
+        estimator, waited = self._estimator, now - self._seen_at.pop(ref, now)
+        if not awaited or waited > timeout:
+            if waited + estimator.pace_s >= timeout * EVIDENCE_FRACTION:  # It may have arrived during the last call.
+                estimator.missed(timeout, now)
+            return NOREPLY
+        estimator.resume(now)
+        is_late = self._has_queue and estimator.rejects(0, timeout, now, waited=waited, delay=waited)
+        if is_late or store.rejects(timeout, now, waited):
+            return SHED
+        self._is_serving = True
+        return None

@@ -1,0 +1,104 @@
+"""Predicts whether a call would miss its deadline in a queue.
+
+The expected delay is the length of the queue times its pace (Little's law). Work is uneven, so a prediction alone
+rejects nothing: the queue must also have delayed a request by half the timeout.
+
+A queue that rejected only hopeless calls would serve all others at the last moment, and half of them too late. So a
+queue that has missed a deadline is *overloaded*, and demands a margin. That ends one timeout after its last rejection.
+
+A queue that doesn't move rejects nothing. That is an outage, and its callers get the reason when they time out.
+"""
+
+from __future__ import annotations
+
+from math import inf
+from typing import Final
+
+SAMPLE_S: Final = 0.5  # A sample of the pace covers at least this much work, which is many batches of a store.
+EVIDENCE_FRACTION: Final = 0.5  # of a timeout. Predictions count once a request has really waited for so long.
+MARGIN_FRACTION: Final = 0.2  # of a timeout. An overloaded queue keeps so much in reserve.
+
+
+class Estimator:
+    """The pace of one queue. Call ``resume`` when work begins after a rest, and ``served`` for each result.
+
+    Attributes:
+        pace_s: Seconds per request, or 0 if unknown. It is the best of three samples, so a pause doesn't count.
+    """
+
+    __slots__ = ("_busy_s", "_count", "_margin_s", "_moved_at", "_overloaded_until", "_samples", "pace_s")
+
+    def __init__(self, now: float = 0.0) -> None:
+        self.pace_s = self._busy_s = self._margin_s = 0.0
+        self._samples = 0.0, 0.0, 0.0
+        self._count = 0
+        self._moved_at = now
+        self._overloaded_until = -inf
+
+    def resume(self, now: float) -> None:
+        self._moved_at = now
+
+    def served(self, now: float) -> None:
+        self._busy_s += now - self._moved_at
+        self._moved_at = now
+        self._count += 1
+        if self._busy_s >= SAMPLE_S:
+            self._samples = *self._samples[1:], self._busy_s / self._count
+            self.pace_s, self._busy_s, self._count = min(self._samples), 0.0, 0
+
+    def has_moved(self, seconds: float, now: float) -> bool:
+        return now - self._moved_at < seconds
+
+    def margin_s(self, now: float) -> float:
+        """The time that a call must have to spare. It is 0 unless the queue is overloaded."""
+        return max(self._margin_s, self.pace_s) if now < self._overloaded_until else 0.0
+
+    def missed(self, timeout: float, now: float) -> None:
+        """A call has expired or was rejected. The margin follows its timeout, so a hasty call costs others little."""
+        if now + timeout > self._overloaded_until:
+            self._overloaded_until, self._margin_s = now + timeout, timeout * MARGIN_FRACTION
+
+    def rejects(self, ahead: int, timeout: float, now: float, *, waited: float = 0.0, delay: float) -> bool:
+        """Decide on a call that has ``waited`` already, and has so many requests ``ahead`` of it.
+
+        ``delay`` is the evidence: the seconds that a recent request has really spent in this queue.
+        """
+        margin = min(self.margin_s(now), max(timeout * MARGIN_FRACTION, self.pace_s))
+        if waited + (ahead + 1) * self.pace_s + margin <= timeout or not self.has_moved(timeout, now):
+            return False
+        if not margin and delay < timeout * EVIDENCE_FRACTION:
+            return False
+        self.missed(timeout, now)
+        return True
+
+
+class Pool:
+    """Requests that are all under way at once, and may queue out of sight: in a store, or within ``init``.
+
+    Attributes:
+        latency_s: The moving average of the time that a request takes. It is 0 while none is under way.
+    """
+
+    def __init__(self) -> None:
+        self.estimator = Estimator()
+        self.latency_s = 0.0
+        self._count = 0
+
+    def enter(self, now: float) -> None:
+        if not self._count:
+            self.estimator.resume(now)
+        self._count += 1
+
+    def leave(self, since: float, now: float, *, is_served: bool) -> None:
+        self._count -= 1
+        if is_served:
+            self.estimator.served(now)
+            self.latency_s += (now - since - self.latency_s) / 8  # the gain of TCP's smoothed round trip time
+        if not self._count:
+            self.latency_s = 0.0
+
+    def rejects(self, timeout: float, now: float, waited: float = 0.0) -> bool:
+        """If requests are served quickly, then the others don't queue, but wait for something that is out of reach."""
+        if self.latency_s < timeout * MARGIN_FRACTION:
+            return False
+        return self.estimator.rejects(self._count, timeout, now, waited=waited, delay=self.latency_s)

@@ -1,0 +1,62 @@
+"""The probes of ``overload.limiter``. Each takes the way of the calls before it, and causes no work at its end.
+
+The probe of a key goes through its mailbox. It is an atomic call of no method, which 0.3.0 refuses too.
+
+The probe of a host is a ping, which passes the network and both event loops. The host delays its pong while calls wait
+for its store. If the number is odd, the host adds the delay of its starts. The numbers are negative, because hosts of
+0.3.0 ping their callers with positive ones, and need the pong at once.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from itertools import count
+from typing import Any, Final
+
+from barrel_p2p.distribution.context import ServiceContext
+from barrel_p2p.entities.atomic.wire import ATOMIC, NOT_ATOMIC
+from barrel_p2p.entities.wire import PING
+from barrel_p2p.errors import BarrelError, Refused
+from barrel_p2p.process.call import GEN_CALL, gen_call
+from barrel_p2p.process.reasons import is_word
+from barrel_p2p.term.types import Atom, Pid
+
+PROBE: Final = Atom("$probe")
+TIMEOUT_S: Final = 5.0  # After so long, a probe counts as lost, and the next one follows.
+
+
+class Probes:
+    """Each method returns whether the calls that were sent before it have left the queues of their target."""
+
+    def __init__(self, context: ServiceContext, send: Callable[[str, Atom, Any], None]) -> None:
+        self._context = context
+        self._send = send
+        self._numbers = count(-2, -2)
+        self._pongs: dict[tuple[Atom, int], asyncio.Event] = {}
+
+    async def of_key(self, pid: Pid | None) -> bool:
+        try:
+            if pid is not None:
+                await gen_call(GEN_CALL, pid, (ATOMIC, PROBE, PROBE), TIMEOUT_S, self._context.runtime)
+        except BarrelError as error:
+            return isinstance(error, Refused) and is_word(error.reason, NOT_ATOMIC)
+        return False
+
+    async def of_host(self, kind: str, host: Atom | None, starts: bool) -> bool:
+        if host is None or (host != self._context.name and self._context.channel(host) is None):
+            return True  # The calls wait for a host, and not in its queues.
+        number = next(self._numbers) + starts
+        pong = self._pongs[host, number] = asyncio.Event()
+        try:
+            self._send(kind, host, (PING, number))
+            async with self._context.timeout(TIMEOUT_S):
+                return await pong.wait()
+        except TimeoutError:
+            return False
+        finally:
+            del self._pongs[host, number]
+
+    def answered(self, host: Atom, number: int) -> None:
+        if (pong := self._pongs.get((host, number))) is not None:
+            pong.set()
