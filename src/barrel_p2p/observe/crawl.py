@@ -162,6 +162,7 @@ def _is_problem(problem: Any) -> bool:
 def _is_work(work: Any) -> bool:
     return (
         _fits(work, _WORK)
+        and _is(work.get("rejected", 0), int)  # 0.3.0 doesn't send it
         and _is_list(work["buckets"], MAX_BUCKETS, lambda count: _is(count, int))
         and _is_list(work["busiest"], MAX_KEYS, lambda key: _are(key, (_TEXT, _NUMBER)))
     )

@@ -105,23 +105,28 @@ def work_of(node: Node, metrics: Mapping[str, Metric], kinds: list[str]) -> list
     """The counts of each kind since the node's start, and its busiest keys with their messages a second."""
     calls: Counter[str] = Counter()
     errors: Counter[str] = Counter()
+    rejected: Counter[str] = Counter()
     for (kind, _, outcome), count in metrics[CALLS.name].series.items():
         assert not isinstance(count, Distribution)
         calls[kind] += int(count)
+        rejected[kind] += int(count) if outcome == "shed" else 0
         errors[kind] += 0 if outcome in ("ok", "refused") else int(count)  # A refusal is an answer of the program.
-    durations: dict[str, list[Distribution]] = {kind: [] for kind in kinds}
+    kinds = [*kinds, *sorted((+rejected).keys() - set(kinds))]  # A node also rejects calls of kinds that it only calls.
+    durations: dict[str, list[Distribution]] = {kind: [] for kind in kinds if len(kind) < 256}  # as an atom
     for (kind, _), distribution in metrics[CALL_DURATION.name].series.items():
         if kind in durations and isinstance(distribution, Distribution):
             durations[kind].append(distribution)
     hosts = node._service(EntitiesService).hosts
+    busiest = {kind: hosts[kind].busiest() for kind in kinds if kind in hosts}
     return [
         {
             Atom("kind"): Atom(kind),
             Atom("calls"): calls[kind],
             Atom("errors"): errors[kind],
+            Atom("rejected"): rejected[kind],
             Atom("seconds"): float(sum(each.total for each in some)),
             Atom("buckets"): [sum(each.buckets[at] for each in some) for at in range(len(CALL_DURATION.bounds) + 1)],
-            Atom("busiest"): [(shown(key.term, MAX_KEY), rate) for key, rate in hosts[kind].busiest()],
+            Atom("busiest"): [(shown(key.term, MAX_KEY), rate) for key, rate in busiest.get(kind, ())],
         }
         for kind, some in durations.items()
     ]

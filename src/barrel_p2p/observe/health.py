@@ -23,7 +23,7 @@ POINTS: Final = 60  # of a plot: two minutes
 BUSIEST: Final = 5  # keys of the cluster
 
 PROBLEMS: Final = ("PROBLEM", "WHERE", "METHOD", "NODE", "AGE", "TIMES", "DETAIL")
-KINDS: Final = ("ENTITIES", "RUNNING", "CALLS/S", "ERRORS/S", "MEAN MS", "P99 MS", "CALLS OVER TIME")
+KINDS: Final = ("ENTITIES", "RUNNING", "CALLS/S", "ERRORS/S", "REJECTED/S", "MEAN MS", "P99 MS", "CALLS OVER TIME")
 KEYS: Final = ("BUSIEST KEYS", "NODE", "MSG/S")
 
 _HOSTS: Final = {
@@ -104,6 +104,7 @@ class Load(Struct, frozen=True):
 
     calls: float  # a second
     errors: float
+    rejected: float  # These count as errors too.
     mean_ms: float | None
     p99_ms: float | None  # the upper bound of its bucket
 
@@ -120,20 +121,20 @@ def follow(trends: Trends, now: Cluster, before: Cluster) -> Trends:
         seconds = tables.seconds_between(snapshot, earlier)
         for work in snapshot.get("work", ()):
             if (old := past.get(work["kind"])) is not None and 0.001 < seconds <= snapshot["up"]:
-                counts = [work[field] - old[field] for field in ("calls", "errors", "seconds")]
+                counts = [work.get(of, 0) - old.get(of, 0) for of in ("calls", "errors", "rejected", "seconds")]
                 counts += [new - was for new, was in zip(work["buckets"], old["buckets"], strict=False)]
                 spans.setdefault(safe_text(work["kind"]), []).append((seconds, [max(0, each) for each in counts]))
     return {kind: (*trends.get(kind, ())[1 - POINTS :], _load(some)) for kind, some in spans.items()}
 
 
 def _load(spans: list[tuple[float, list[float]]]) -> Load:
-    calls, errors = (sum(counts[at] / seconds for seconds, counts in spans) for at in (0, 1))
-    _, _, total_s, *buckets = map(sum, zip(*(counts for _, counts in spans), strict=False))
+    calls, errors, rejected = (sum(counts[at] / seconds for seconds, counts in spans) for at in range(3))
+    _, _, _, total_s, *buckets = map(sum, zip(*(counts for _, counts in spans), strict=False))
     if not (ran := sum(buckets)):
-        return Load(calls, errors, None, None)
+        return Load(calls, errors, rejected, None, None)
     below = zip(CALL_DURATION.bounds, accumulate(buckets), strict=False)
     p99_s = next((bound for bound, count in below if count >= 0.99 * ran), inf)
-    return Load(calls, errors, 1000 * total_s / ran, 1000 * p99_s)
+    return Load(calls, errors, rejected, 1000 * total_s / ran, 1000 * p99_s)
 
 
 def kinds(now: Cluster, trends: Trends) -> list[Row]:
@@ -151,13 +152,14 @@ def kinds(now: Cluster, trends: Trends) -> list[Row]:
 
 def _texts(loads: tuple[Load, ...]) -> Row:
     if not loads:
-        return "-", "-", "-", "-"
+        return "-", "-", "-", "-", "-"
     load = loads[-1]
     if load.p99_ms is None:
         p99 = "-"
     else:
         p99 = f">{1000 * CALL_DURATION.bounds[-1]:,.0f}" if load.p99_ms == inf else f"<{load.p99_ms:,.0f}"
-    return _number(load.calls), _number(load.errors), "-" if load.mean_ms is None else _number(load.mean_ms), p99
+    rates = map(_number, (load.calls, load.errors, load.rejected))
+    return *rates, "-" if load.mean_ms is None else _number(load.mean_ms), p99
 
 
 def busiest(now: Cluster) -> list[Row]:

@@ -144,7 +144,7 @@ class Observer:
             replicas={Atom(name): size for name, size in islice(node._service(Replication).sizes.items(), MAX_PEERS)},
             entities={Atom(kind): len(keys) for kind, keys in running.items()},
             kinds=[self._kind(kind, running[kind]) for kind in sorted(running)[:MAX_KINDS]],
-            work=work_of(node, metrics, sorted(running)[:MAX_KINDS]),
+            work=work_of(node, metrics, sorted(running)[:MAX_KINDS])[:MAX_KINDS],
             problems=problems_of(node, metrics),
             schedules=[_schedule(schedule) for schedule in schedules[:MAX_SCHEDULES]],
             peers=[_peer(channel) for channel in islice(node._kernel.connections.channels.values(), MAX_PEERS)],

@@ -114,7 +114,7 @@ def _hosts(look: Look) -> dict[str, list[tuple[str, bool, str]]]:
 
 
 def _kinds(look: Look) -> Iterator[dict[str, Any]]:
-    for kind, running, calls, errors, mean, p99 in health.kinds(look.now, look.trends)[:MAX_ROWS]:
+    for kind, running, calls, errors, _, mean, p99 in health.kinds(look.now, look.trends)[:MAX_ROWS]:
         loads = look.trends.get(kind, ())
         yield {
             "name": kind,

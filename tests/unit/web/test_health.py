@@ -53,7 +53,7 @@ def test_loads_add_up_over_nodes_but_not_over_a_restart():
         snapshot(B, seconds=104.0, entities={"cart": 5}, work=work(200, 10, 1.5, 150, 50)),
         snapshot(C, seconds=102.0, up=1.0, work=work(900, 0, 9.0, 900, 0)),
     )
-    assert health.kinds(now, health.follow({}, now, before)) == [("cart", "12", "75", "2.0", "3.0", "<10")]
+    assert health.kinds(now, health.follow({}, now, before)) == [("cart", "12", "75", "2.0", "0", "3.0", "<10")]
     trends = {}
     for _ in range(2 * health.POINTS):
         trends = health.follow(trends, now, before)
