@@ -101,4 +101,5 @@ class Pool:
         """If requests are served quickly, then the others don't queue, but wait for something that is out of reach."""
         if self.latency_s < timeout * MARGIN_FRACTION:
             return False
-        return self.estimator.rejects(self._count, timeout, now, waited=waited, delay=self.latency_s)
+        # A pool can't drop what it has admitted, so half the usual evidence is enough.
+        return self.estimator.rejects(self._count, timeout, now, waited=waited, delay=2 * self.latency_s)

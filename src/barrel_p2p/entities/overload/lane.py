@@ -8,9 +8,10 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Iterator
+from math import inf
 from typing import Final, Generic, TypeVar
 
-from barrel_p2p.entities.overload.estimator import Estimator
+from barrel_p2p.entities.overload.estimator import MARGIN_FRACTION, Estimator
 
 QUICK_FRACTION: Final = 0.1  # of a timeout. An answer within this time raises the limit.
 SLOW_FRACTION: Final = 0.4  # of a timeout. A later answer lowers the limit.
@@ -68,8 +69,11 @@ class Lane(Generic[C]):
         """Yield the calls whose wait is over: with True if they have a place, and with False if they are rejected."""
         while self.line and len(self._in_flight) < self._limit:
             call, _ = self.line.popitem(last=False)
-            waited = now - call.since
-            is_late = self._estimator.rejects(len(self._in_flight), call.timeout, now, waited=waited, delay=waited)
+            waited, margin = now - call.since, self._estimator.margin_s(now)
+            ahead = len(self._in_flight) * (2 if margin else 1)  # Several keys don't answer in order.
+            is_late = self._estimator.rejects(ahead, call.timeout, now, waited=waited, delay=waited)
+            # Calls that are sent at the last moment all time out. The lane would never learn its pace.
+            is_late |= waited + min(margin, call.timeout * MARGIN_FRACTION) > call.timeout
             if not is_late:
                 self._in_flight[call] = None
                 self._waking.add(call)
@@ -81,14 +85,15 @@ class Lane(Generic[C]):
     def leave(self, call: C, now: float, *, is_answered: bool = False, is_late: bool = False) -> None:
         """A call has ended. It is neither answered nor late if it was cancelled, for example."""
         self.line.pop(call, None)
-        if call not in self._in_flight:
-            return
-        del self._in_flight[call]
+        had_place = call in self._in_flight
+        self._in_flight.pop(call, None)
         if call.sent_at is None:
             return
-        if is_answered:
+        if is_answered and had_place:
             self._served(call, now - call.sent_at, now)
-        if is_late or now - call.sent_at > call.timeout * SLOW_FRACTION:
+        if is_late and self.line and call.timeout < inf:
+            self._estimator.missed(call.timeout, now)
+        if is_late or (had_place and now - call.sent_at > call.timeout * SLOW_FRACTION):
             self._limit = max(self._min_limit, self._limit - 0.5)  # It halves in one round trip.
 
     def sent(self) -> list[C]:

@@ -119,6 +119,7 @@ class StateLease:
     async def renew(self) -> bool:
         """Wait until the store says whether the process still has the newest state."""
         with self._waits.watch(self._key) as wait:
+            wait.is_measured = False  # This read may overtake the writes, and would hide their queue.
             while not self.is_valid():
                 try:
                     claim, asked = await self._claimed(), self._context.now()

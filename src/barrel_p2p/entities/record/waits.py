@@ -19,12 +19,13 @@ REPORT_INTERVAL_S: Final = 0.5  # A working store answers within milliseconds.
 class Wait:
     """A ``with`` block in which a key waits. ``reason`` is the last error of the store."""
 
-    __slots__ = ("_waits", "key", "reason", "since")
+    __slots__ = ("_waits", "is_measured", "key", "reason", "since")
 
     def __init__(self, waits: StoreWaits, key: Key, since: float) -> None:
         self._waits = waits
         self.key = key
         self.since = since
+        self.is_measured = True
         self.reason: str | None = None
 
     def __enter__(self) -> Wait:
@@ -32,7 +33,7 @@ class Wait:
         return self
 
     def __exit__(self, error: object, *_: object) -> None:
-        self._waits.remove(self, is_served=error is None and self.reason is None)
+        self._waits.remove(self, is_served=self.is_measured and error is None and self.reason is None)
 
 
 class StoreWaits:
