@@ -11,7 +11,7 @@ pub trait Builder: Sized {
     /// A map that is being filled.
     type Pairs;
 
-    /// The term was compressed, and is read from so many bytes.
+    /// The term was compressed, and `bytes` is its inflated size.
     fn inflated(&mut self, _bytes: usize) {}
 
     fn small(&mut self, value: u8) -> Result<Self::Value, Fail>;

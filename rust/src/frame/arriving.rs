@@ -11,7 +11,7 @@ use std::ops::Range;
 
 /// Chunks of at least half a packet are kept. A packet has up to 64 KiB.
 const KEEP: usize = 32 << 10;
-/// The first part has at least so many bytes. They show where a long binary begins.
+/// The minimum size of the first part, in bytes. That part shows where a long binary begins.
 const START: usize = 1 << 10;
 /// Each growth may copy the gathered bytes. So they grow by this factor, but by at most `LEAP` or their own size.
 const GROWTH: usize = 16;
@@ -21,7 +21,7 @@ const AROUND: usize = 4 << 10;
 /// Kept chunks leave at least `SPARE - 2 * STEP` bytes of memory to the rest of the node, because each fills half of its
 /// buffer or more. Most allocations of a node are small, and abort the process if they fail.
 const SPARE: usize = 2 << 20;
-/// The spare memory is checked once for so many bytes, which makes the check cheap.
+/// The number of bytes between two checks of the spare memory. Rare checks cost little.
 const STEP: usize = 512 << 10;
 
 #[derive(Default)]

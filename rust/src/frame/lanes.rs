@@ -24,7 +24,7 @@ impl Lane {
     pub const COUNT: usize = Self::ALL.len();
 }
 
-/// A message of so many bytes is long: others may pass it. It takes a tenth of a second at 10 Mbit/s.
+/// The size in bytes from which others may pass a message. It takes a tenth of a second at 10 Mbit/s.
 pub const LONG: usize = 128 << 10;
 /// Added to the result of `send` after a long message. The caller then needs no second check for short messages.
 pub const WAS_LONG: usize = 1 << (usize::BITS - 2);

@@ -28,7 +28,7 @@ impl ServiceMessage {
     }
 }
 
-/// So many bytes, and what errors call this limit.
+/// A limit in bytes, and its name in error messages.
 pub type Limit = (usize, String);
 
 /// The limits for messages of users and of services. Until they are set, only the codec limits a message.

@@ -76,7 +76,7 @@ pub fn encode(
 /// What a batch with fewer messages and bytes costs is no delay for others. Other batches become a `Backlog`.
 const PIECE_MESSAGES: usize = 64;
 const PIECE_BYTES: usize = 16 << 10;
-/// Decoding so many terms takes up to a millisecond.
+/// The number of terms that take up to a millisecond to decode.
 const MANY_TERMS: usize = 8192;
 
 /// Messages of one peer that nobody has decoded yet. Python takes them in pieces, so that the event loop can turn in

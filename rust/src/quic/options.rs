@@ -83,7 +83,7 @@ options! {
     /// The same for all user streams of a connection together. Without a share of their own, bulk would block messages.
     streams_send_window = 8 << 20;
     /// The same for a peer on this host. More than the event loops take in a turn gains nothing there, and a message
-    /// waits behind all of it. `benchmarks/streams.py` measures that wait.
+    /// waits behind all of it.
     local_streams_send_window = 128 << 10;
     /// Writers of a user stream wait when this many bytes are queued on it.
     stream_high_water = 1 << 20;
@@ -129,7 +129,7 @@ options! {
     /// this much in each turn.
     local_window = 2 << 20;
     /// The congestion controller for peers on other hosts. 0: `loss_tolerant.rs`. 1: CUBIC. 2 and 3: quinn's BBR and
-    /// NewReno, which only the benchmark uses.
+    /// NewReno, which no option of a node selects.
     congestion_control = 0;
     /// How often the watcher checks an idle event loop. 0: no watcher.
     watcher_ms = 50;

@@ -87,7 +87,7 @@ impl Queue {
         &tls.sealed
     }
 
-    /// The socket took so many bytes of `next`.
+    /// Records that the socket took the first `bytes` of `next`.
     fn advance(&mut self, bytes: usize) {
         match &mut self.tls {
             Some(tls) => drop(tls.sealed.drain(..bytes)),

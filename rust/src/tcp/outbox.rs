@@ -38,7 +38,7 @@ impl Outbox {
         self.taken + (self.main.len() - self.written) as u64
     }
 
-    /// False if there is no memory for so many more bytes.
+    /// False if there is no memory for the additional `bytes`.
     pub fn reserve(&mut self, bytes: usize) -> bool {
         self.main.try_reserve(bytes).is_ok()
     }
@@ -80,7 +80,7 @@ impl Outbox {
         }
     }
 
-    /// The socket took so many bytes of `next`.
+    /// Records that the socket took the first `bytes` of `next`.
     pub fn advance(&mut self, bytes: usize) {
         if self.ahead.is_empty() || self.written < self.boundary {
             self.written += bytes;

@@ -61,7 +61,7 @@ TEXTS = {
     ),
 }
 ONE_LINE = sys.maxsize
-DETAILS_S = 5.0  # A host that is silent for so long must not keep `show` from printing the state.
+DETAILS_S = 5.0  # The timeout for a host's details. A silent host must not keep `show` from printing the state.
 
 
 def parser(name: str) -> Parser:

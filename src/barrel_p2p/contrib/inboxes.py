@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable
 from math import inf
 from typing import Final
 
-STUCK_S: Final = 1.0  # Senders don't wait for a reader that has taken nothing for so long.
+STUCK_S: Final = 1.0  # The time without a read after which senders stop waiting for a reader.
 BACKLOG: Final = 1000  # Room beyond the capacity, for what 20 senders have under way before they wait.
 
 

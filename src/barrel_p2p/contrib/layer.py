@@ -25,8 +25,8 @@ log = logging.getLogger("barrel_p2p.contrib")
 
 MAX_SWEEP_S: Final = 30.0
 DROP_S: Final = 2.0  # for the stop of a dropped layer, which usually takes a fraction of a second
-WINDOW: Final = 50  # After so many messages to a group, its senders wait for the members.
-MAX_WINDOWS: Final = 10_000  # Messages are counted for so many groups.
+WINDOW: Final = 50  # The number of messages to a group after which its senders wait for the members.
+MAX_WINDOWS: Final = 10_000  # The most groups whose messages are counted.
 Result = TypeVar("Result")
 
 

@@ -77,7 +77,7 @@ class Checkpoints:
             self._failed.discard(path)
 
     def _empty(self, connection: Database, path: Path, frames: int) -> bool:
-        """Try to empty a log that had so many ``frames`` a moment ago."""
+        """Try to empty a log whose length was ``frames`` a moment ago."""
         connection.execute("PRAGMA busy_timeout = 0")  # it is for the write lock and for readers alike
         for _ in range(ATTEMPTS):
             before = frames

@@ -92,7 +92,7 @@ class ServiceContext(Clock, Protocol):
         """
 
     def check_size(self, size: int) -> None:
-        """Check a value of so many encoded bytes before a service accepts it for other nodes.
+        """Check the encoded size of a value before a service accepts the value for other nodes.
 
         Raises:
             MessageTooLarge: This node could not send it, or a connected node would not take it.

@@ -20,7 +20,7 @@ UNCOUNTED: Final = 512 << 10  # bytes of a header with its atoms and of a contro
 
 
 class Limit(NamedTuple):
-    """So many bytes, and what errors call this limit."""
+    """A limit in bytes, and its name in error messages."""
 
     bytes: int
     name: str

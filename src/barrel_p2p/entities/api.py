@@ -89,8 +89,8 @@ class Entities:
             idle_timeout: Seconds without a message after which a process ends. Its state stays. None: never.
                 Default: 300.
             always: Keys whose processes run without a message, and are started again if they end.
-            copies: A save waits for so many disks, if as many hosts answer. It always waits for a majority.
-            quorum: Run entities only while so many hosts of the kind are connected. With more than half of all hosts, a
+            copies: The number of disks that a save waits for, if enough hosts answer. At least a majority.
+            quorum: The number of hosts that must be connected for entities to run. With more than half of all hosts, a
                 key never has two processes, whatever happens to the network. All hosts need the same number.
             store: Where the states are saved: a ``postgresql://`` URL, or a ``barrel_p2p.storage.Store``. Default: the
                 option ``entity_store``, or else the disks of the hosts.

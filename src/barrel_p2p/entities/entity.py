@@ -110,7 +110,7 @@ class Entity(GenServer):
         Args:
             key: as for ``entity``. Type checkers compare it with the first parameter of ``init``.
             node: as for ``GenServer.at``.
-            timeout: as for ``GenServer.at``. A call of an atomic method is retried for so long.
+            timeout: as for ``GenServer.at``. A call of an atomic method is retried until this timeout.
             request_id: for an atomic method. Calls to this key with the same id take effect once.
 
         Raises:

@@ -17,9 +17,9 @@ from barrel_p2p.term.keys import key_bytes, term_key
 from barrel_p2p.term.size import fits, size_within
 from barrel_p2p.term.types import Atom
 
-AROUND_KEY: Final = 3  # levels of a ``view`` message
-MAX_TEXT: Final = 200  # characters of a key or an error in a report
-MAX_KEY: Final = 4096  # bytes, as for the keys of a map
+AROUND_KEY: Final = 3  # The levels of nesting that a ``view`` message adds around a key.
+MAX_TEXT: Final = 200  # The most characters of a key or an error in a report.
+MAX_KEY: Final = 4096  # The largest key in bytes, as in a map.
 LAYOUT_ROW: Final = b"\0layout"  # No key has this row. It has a state if the kind has records.
 
 

@@ -45,8 +45,8 @@ from barrel_p2p.term.types import Atom
 log = logging.getLogger("barrel_p2p.entities")
 
 STATES: Final = "barrel_p2p_states:"  # Hosts that know of saved states offer a service with this prefix.
-MAX_UNSENT: Final = 10_000  # So many messages wait for one connection.
-JOIN_POLL_S: Final = 0.1  # A new host checks so often whether it knows the other nodes.
+MAX_UNSENT: Final = 10_000  # The most messages that wait for one connection.
+JOIN_POLL_S: Final = 0.1  # How often a new host checks whether it knows the other nodes.
 REPEATED: Final = (wire.WAITS, wire.STALLED, wire.TRY_STORE, wire.PING, wire.PONG)  # not worth a connection
 ANSWERS: Final = (wire.FOUND, wire.FAILED, wire.GONE, wire.WAITS, wire.STALLED, wire.OVERLOADED, wire.PING, wire.PONG)
 

@@ -3,7 +3,7 @@
     {view, Creation, Digest, Number, Seen, Leaves, Question, Answer, Keys}   see ``hosts.views``
     {bye}                                   this host has stopped
     {find, Key, Node}                       tell Node which process has the key
-    {find_all, Keys, Timeouts}              the same for the sender, whose callers wait for so many ms, or -1
+    {find_all, Keys, Timeouts}              the same for the sender, with its callers' timeouts in ms, or -1
     {released, Key}                         the process that ran here has ended
     {timer, Key, Ms, Message}               send the entity this message then
     {try_store, Partition}                  can you read from the store? See ``hosts.probes``
@@ -16,7 +16,7 @@ and to any node that has asked for a process::
     {failed, Key, Reason}                   it didn't start
     {waits, Key, Text}                      it waits for its store
     {stalled, [{Text, Partitions}], Text}   keys of these partitions wait, and why queued starts wait, or ""
-    {overloaded, Keys, Timeouts}            these keys don't start for callers who wait for at most so many ms
+    {overloaded, Keys, Timeouts}            these keys don't start for callers with at most these timeouts, in ms
                                             Without keys, it says that a stalled store is only slow.
     {gone, Key, Pid}                        it has ended, so forget the pid
     {forgotten, Key, Pid}                   the answer: no further message to the pid will come
@@ -47,11 +47,11 @@ TRY_STORE, STORE_WORKS = Atom("try_store"), Atom("store_works")
 FIND_ALL, STALLED, OVERLOADED = Atom("find_all"), Atom("stalled"), Atom("overloaded")
 PING, PONG = Atom("ping"), Atom("pong")
 
-MAX_KEYS: Final = 64  # in one ``find_all``
-TERMS_AT_ONCE: Final = 1024  # So many keys of a view are read in one step.
+MAX_KEYS: Final = 64  # The most keys in one ``find_all``.
+TERMS_AT_ONCE: Final = 1024  # The number of keys of a view that are read in one step.
 MAX_BYTES: Final = 32 << 10  # A message with a list is full at this size, which is half of the least ``max_message``.
 MAX_TIMEOUT_S: Final = 1e6  # A longer timeout counts as none.
-HOLD_S: Final = 20.0  # A question is kept for so long. Its node repeats it sooner.
+HOLD_S: Final = 20.0  # How long a host keeps an unanswered question. The asking node retries sooner.
 
 
 class PeerLost(Struct, frozen=True):

@@ -35,7 +35,7 @@ MAX_CHANGES: Final = 256
 """Changes of names that are remembered in case the node that made them dies. At most one batch (``locking``) can be on
 its way, because each lock needs all nodes. The rest is a margin for deaths that others notice earlier."""
 CALL_SECONDS: Final = 10.0
-"""A node that doesn't answer for so long refuses. Not measured: OTP waits for the net tick, 60 s."""
+"""The timeout after which a node's silence counts as a refusal. Not measured: OTP waits for the net tick, 60 s."""
 
 
 class Entry(Struct):

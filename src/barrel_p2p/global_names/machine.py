@@ -33,7 +33,7 @@ from barrel_p2p.support.shown import shown
 from barrel_p2p.term.types import Atom, Pid
 
 SILENT_SECONDS: Final = 0.25
-"""An error names nodes that have not answered for so long. Not measured: many round trips."""
+"""How long a node must be silent to be named in an error. Not measured: many round trips."""
 MAX_SYNCS: Final = 1024
 """Calls of ``sync`` that wait at the same time. Not measured."""
 

@@ -23,7 +23,7 @@ MIN_VERSION: Final = 7
 connect to this one. A known node has version 0 if its version is unknown."""
 
 MAX_NAMES: Final = 100_000
-"""Names in the table. Further ones are refused. So many take some 90 MB."""
+"""The most names in the table. Further names are refused. A full table takes some 90 MB."""
 MAX_KNOWN: Final = 1024
 """Known nodes. A message that names more is cut. Not measured: a full mesh ends far below."""
 

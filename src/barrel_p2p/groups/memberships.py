@@ -22,7 +22,7 @@ from barrel_p2p.replication.map_state import MapFull, MapState
 from barrel_p2p.term.keys import term_key
 from barrel_p2p.term.types import Atom, Pid
 
-MAX_TIMES: Final = 1000  # that a process is in one group; a list of members has it so many times
+MAX_TIMES: Final = 1000  # How often a process may join one group. The list of members has an entry per join.
 MAX_NAME: Final = 3072  # bytes of a group's name; the whole key of a membership may take 4096
 
 Name = tuple[Atom, Any, Pid]

@@ -113,7 +113,7 @@ class Unwatch(Struct, frozen=True):
 
 
 class Show(Struct, frozen=True):
-    """So many times are these processes in these groups now: ``(group, pid, times)``."""
+    """The current join count of each process in each group: ``(group, pid, times)``."""
 
     members: list[tuple[Any, Pid, int]]
 

@@ -21,7 +21,7 @@ from barrel_p2p.term.types import Atom
 
 log = logging.getLogger("barrel_p2p.clock")
 
-JUMP_MS: Final = hlc.MAX_AHEAD_MS  # a minute, as between nodes that connect
+JUMP_MS: Final = hlc.MAX_AHEAD_MS  # The threshold for a clock jump: a minute, like the skew allowed between nodes.
 
 
 class ClockWatch:

@@ -36,7 +36,7 @@ from barrel_p2p.term.node_name import is_node_name
 from barrel_p2p.term.types import Atom
 
 HEARTBEAT_MS: Final = 2000  # member_heartbeat_ms of the Erlang library
-FRESH_MS: Final = 1500  # a node that was spoken for since then needs no heartbeat yet
+FRESH_MS: Final = 1500  # The minimum interval between two heartbeats on behalf of one node.
 TTL_MS: Final = 6000  # member_ttl_ms of the Erlang library
 SKEW_MS: Final = 5000  # member_skew_ms of the Erlang library
 

@@ -45,10 +45,10 @@ from barrel_p2p.replication.crdt import Applied
 from barrel_p2p.term.node_name import is_node_name, is_visitor
 from barrel_p2p.term.types import Atom
 
-MAX_LEASE_MS: Final = 3_600_000  # an hour; longer leases count as this
-MAX_AHEAD_MS: Final = 86_400_000  # a day: a number beyond that by our wall clock is no time
-REMEMBER_MS: Final = 300_000  # as long as the broadcast keeps messages (``PlumtreeConfig``)
-REMEMBER_CLIENT_MS: Final = 30_000  # three default leases
+MAX_LEASE_MS: Final = 3_600_000  # Longer leases are capped at this hour.
+MAX_AHEAD_MS: Final = 86_400_000  # A heartbeat is refused if its number is more than a day ahead of our clock.
+REMEMBER_MS: Final = 300_000  # How long a dead node is remembered. Plumtree keeps messages equally long.
+REMEMBER_CLIENT_MS: Final = 30_000  # How long a dead client is remembered: three default leases.
 #: A creation has 32 bits. This bit above them marks the heartbeats of a ``barrel`` command whose name doesn't show
 #: what it is. The mark arrives with the lease, so the command never owns a key. 0.3.0 passes the mark on unchanged.
 COMMAND: Final = 1 << 32

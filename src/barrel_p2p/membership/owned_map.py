@@ -41,13 +41,13 @@ from barrel_p2p.term.keys import is_same, term_key
 from barrel_p2p.term.node_name import is_visitor
 from barrel_p2p.term.types import Atom
 
-GRACE_MS: Final = 20_000  # ten heartbeats of an Erlang node; not measured
-FRESH_MS: Final = 5_000  # the age of such an entry: two heartbeats of an Erlang node, and half of the default lease
-KEEP_DEAD_MS: Final = 3_600_000  # longer than most partitions and restarts
-MAX_GONE: Final = 4096  # dead nodes whose entries were dropped; then the first is forgotten
-SHARES: Final = 4  # all nodes together may take so many times the memory of one
+GRACE_MS: Final = 20_000  # How long the first heartbeat of an entry's owner is awaited: ten Erlang heartbeats.
+FRESH_MS: Final = 5_000  # The age up to which an entry gets that grace: half of the default lease.
+KEEP_DEAD_MS: Final = 3_600_000  # How long a dead node's entries are kept hidden. Most partitions end sooner.
+MAX_GONE: Final = 4096  # The most dead nodes remembered after their entries were dropped. The oldest goes first.
+SHARES: Final = 4  # The memory budget of all nodes together, as a multiple of one node's budget.
 MAX_TOMBSTONES: Final = 50_000  # some 30 MB. The owners of the entries need none, so more would only cost memory
-MAX_OVERRULED: Final = 1000  # entries between two calls of ``tidy``, so that two nodes of one name stop fighting
+MAX_OVERRULED: Final = 1000  # The most entries overruled per ``tidy``, so that two nodes of one name stop fighting.
 
 RAISE_LIMIT: Final = "or raise max_share_bytes on all nodes"
 

@@ -10,7 +10,7 @@ from barrel_p2p.membership.owned_map import OwnedMap, Reap
 from barrel_p2p.membership.service import Membership
 from barrel_p2p.support.clock import Timers
 
-REAP_AFTER_S: Final = (1.0, 5.0)  # spread, so that one node does it and the others see that it is done; not measured
+REAP_AFTER_S: Final = (1.0, 5.0)  # The range of a random delay, so that usually only one node reaps; not measured.
 ERLANG_AFTER_S: Final = 60.0  # an Erlang node never takes a removal back, so it should be dead, not slow; not measured
 
 

@@ -38,12 +38,12 @@ OLD_LOG: Final = DeprecatedLogger("barrel_p2p.lives", log)
 NODE_LEASES: Final = Atom("barrel_p2p_leases")  # the replicated instances
 ERLANG_LEASES: Final = Atom("barrel_p2p_members_replica")
 HEARTBEATS: Final = Atom("barrel_p2p_news")  # the name that Python neighbours send heartbeats to
-TICKS: Final = 10  # per lease, with a heartbeat every second tick: a lease survives the loss of four
-NEIGHBOUR_DELAY_S: Final = 0.05  # from a new neighbour to our heartbeat for all nodes behind it
-URGENT_PAUSE_S: Final = 0.05  # between two messages with urgent heartbeats, so that many joins share one; not measured
-GOODBYE_PAUSE_S: Final = 0.01  # between two looks whether the goodbye has left: many round trips on one host
+TICKS: Final = 10  # The ticks per lease. Every second tick sends a heartbeat, so a lease spans five of them.
+NEIGHBOUR_DELAY_S: Final = 0.05  # The delay of the heartbeat that greets the nodes behind a new neighbour.
+URGENT_PAUSE_S: Final = 0.05  # The interval between urgent heartbeats, so that joins share one; not measured.
+GOODBYE_PAUSE_S: Final = 0.01  # The poll interval while the goodbye is being sent.
 GOODBYE_LOOKS: Final = 20
-SWEEP_S: Final = 30.0  # between two searches for past clients
+SWEEP_S: Final = 30.0  # The interval between searches for past clients.
 
 Watcher = Callable[[NodeAlive | NodeDead], None]
 NodeWatcher = Callable[[Atom], None]

@@ -29,7 +29,7 @@ from barrel_p2p.support.bounded import put_newest
 from barrel_p2p.term.node_name import is_visitor
 from barrel_p2p.term.types import Atom, Pid
 
-MAX_LOST: Final = 1024  # lost nodes, and likewise closed ports, that are remembered; then the first is forgotten
+MAX_LOST: Final = 1024  # The most lost nodes, and closed ports, that are remembered. The oldest goes first.
 
 
 class MembershipTable:

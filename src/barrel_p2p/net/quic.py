@@ -169,7 +169,7 @@ class QuicTransport(Transport):
         except TimeoutError:
             answered = not connection.closed and connection.stats()["datagrams_received"] > 0
             connection.close(0, "dial timeout")
-            if answered:  # a node refuses only so many dialers a second, and ignores the others after its Retry
+            if answered:  # a node rate-limits its refusals, and ignores further dialers after its Retry
                 text = f"{where} answered, but did not finish the handshake within {timeout:g} s. It may be busy"
                 raise NotConnected(text, "busy") from None
             raise NotConnected(f"no answer from {where} (UDP) within {timeout:g} s", "no_answer") from None
@@ -282,7 +282,7 @@ class QuicTransport(Transport):
 
         It doesn't after ``receive`` and ``drive``, because a flush always follows them.
 
-        ``at_once``: so much is queued that the peer can start to work on it.
+        ``at_once``: enough is queued for the peer to start to work on it.
         """
         if at_once:
             self._flush()

@@ -285,7 +285,7 @@ class TcpConnection(Connection):
     def _wake(self, at_once: bool = False) -> None:
         """Flush in this turn of the loop. The extension calls this when it queues the first message.
 
-        ``at_once``: so much is queued that the peer can start to work on it.
+        ``at_once``: enough is queued for the peer to start to work on it.
         """
         self._transport.busy_wait.has_sent = True
         if at_once:

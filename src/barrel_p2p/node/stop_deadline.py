@@ -19,7 +19,7 @@ log = logging.getLogger("barrel_p2p.node")
 
 BEYOND_DRAIN_S: Final = 55.0  # With the default ``drain_timeout`` this is five seconds less than the manual allows.
 CLOSING_S: Final = 7.0  # The last messages and the files get this time.
-PROCESSES_S: Final = 5.0  # Processes have at most so long to end, and as long again after their kill.
+PROCESSES_S: Final = 5.0  # The longest wait for processes to end. It applies again after they are killed.
 SILENT_S: Final = 4.0  # A step that takes longer says what it waits for.
 SHORTEST_S: Final = 1.0  # A step gets this time even after the deadline, which a blocked event loop may have passed.
 

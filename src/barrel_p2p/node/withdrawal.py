@@ -13,7 +13,7 @@ from barrel_p2p.process.call import finish_calls
 from barrel_p2p.term.types import Atom
 
 FINISH_CALLS_S: Final = 5.0  # for running calls when the node stops; the default timeout of a call
-WITHDRAWN_S: Final = 1.0  # for peers to answer that they know of the withdrawal; only a blocked peer takes so long
+WITHDRAWN_S: Final = 1.0  # The timeout for peers to confirm the withdrawal. Only a blocked peer reaches it.
 
 
 class Directory(Protocol):

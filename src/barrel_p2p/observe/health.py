@@ -18,7 +18,7 @@ from barrel_p2p.observe.tables import Row, safe_text, time_text
 
 LATE_MS: Final = 50.0  # a delay of the event loop that deserves a warning; a calm one is below 5 ms
 LONG: Final = 1_000  # messages in a mailbox that do
-QUIET_S: Final = 10.0  # A problem that hasn't occurred for so long says when it last did.
+QUIET_S: Final = 10.0  # The age from which a problem is shown with the time of its last occurrence.
 POINTS: Final = 60  # of a plot: two minutes
 BUSIEST: Final = 5  # keys of the cluster
 

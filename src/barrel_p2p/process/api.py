@@ -111,8 +111,8 @@ async def receive(match: Callable[[Any], Any] | None = None, timeout: float | No
         raise TypeError(f"match must be a function of a message, not {match!r}; did you mean timeout={match!r}?")
     timed_out = timeout is not None and timeout <= 0
     deadline = None
-    refused, taken = 0, process.taken  # ``match`` has refused so many messages
-    later = len(mailbox)  # so many may wait for a later turn. The number only falls, so the search ends in a flood, too
+    refused, taken = 0, process.taken  # ``refused`` counts the messages that ``match`` has rejected
+    later = len(mailbox)  # The messages that may wait for a later turn. The count only falls, so a search always ends.
     while True:
         mailbox = process.mailbox
         if match is None:

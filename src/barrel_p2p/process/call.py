@@ -123,7 +123,7 @@ async def gen_call(
     process, it goes to another one that has the name. ``missed`` are the processes that were tried.
 
     ``names`` are those of the last arguments of the request, if the caller gave them by keyword.
-    ``waited``: The call has passed the limit of its registry, after so many seconds.
+    ``waited``: The seconds that the call has waited to pass the limit of its registry.
     """
     if timeout is not None and not isinstance(timeout, (float, int)):
         raise TypeError(f"timeout must be seconds or None, not {timeout!r}")

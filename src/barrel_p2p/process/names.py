@@ -60,7 +60,7 @@ class Resolver(ABC):
         return request
 
     def is_limiting(self) -> bool:
-        """Whether so many calls are open that a further one must go by ``limit``."""
+        """Whether the number of open calls requires the next call to go through ``limit``."""
         return False
 
     def limit(self, name: Any, timeout: float | None, send: Callable[[float], Awaitable[Any]]) -> Awaitable[Any]:

@@ -26,7 +26,7 @@ MAX_PUBLISHERS: Final = 2 * MAX_NODES  # then the one that was silent longest is
 STEP_S: Final = 0.001  # of the clock of uvloop
 SAME_EPOCH_MS: Final = 2  # an epoch is the difference of two clocks with such steps
 DRIFT: Final = 0.001  # of two clocks: NTP corrects each by up to 500 ppm
-MAX_DELAY_S: Final = 3600.0  # no frame takes so long
+MAX_DELAY_S: Final = 3600.0  # A longer measured delay is a clock error.
 MEASURE_S: Final = 10.0  # for which the fastest frame sets the offset of a clock
 
 

@@ -44,7 +44,7 @@ from barrel_p2p.term.types import Atom
 log = logging.getLogger("barrel_p2p.pubsub")
 
 LINGER_S: Final = 0.25  # from the last message to the stop, for interests that are under way; not measured
-PING_S: Final = 1.0  # for a neighbour to show that it has sent all interests; only a blocked one takes so long
+PING_S: Final = 1.0  # The timeout for a neighbour to confirm that it has sent all interests.
 UNJOINED_S: Final = 5.0  # from the message of a client to the warning that it has not joined; a join takes less
 PER_TURN: Final = 250  # messages after which ``publish`` lets other tasks run: about a millisecond
 
@@ -119,7 +119,7 @@ class PubSubService(PeerDriver, PeerListener, NodeService):
             await process.wait_for_gates()  # of full mailboxes on this node
 
     def send(self, topic: bytes, message: Any) -> bool:
-        """Send a message at once. Return whether so much was sent that other tasks should get a turn."""
+        """Send a message at once. Return whether the sender should now give other tasks a turn."""
         body = self._encode(message)
         if (size := len(topic) + len(body)) > MIN_MESSAGE - ENVELOPE:
             self._limit.check(size)

@@ -103,7 +103,7 @@ class MapState:
         max_tombstones: A lower limit than their quarter of the map.
         writer: Returns the only node that writes a key, if there is one. A tombstone then waits only for that node, and
             not for a client. A living writer overrules an old value by itself, and those of a dead one are hidden.
-        check_size: Gets the encoded bytes of each put, and raises if other nodes could not get so many.
+        check_size: Gets the encoded size of each put, and raises if it is too large for other nodes.
         adjustable: Whether the user chose the limits. Errors then name the option.
     """
 

@@ -13,9 +13,9 @@ from barrel_p2p.process.reasons import STATE_UNAVAILABLE
 
 KIND: Final = re.compile(r"[\w.-]{1,100}", re.ASCII)  # it is part of the name of a file
 PARTS: Final = 256  # The first byte of a key is its partition. Ten hosts get equal shares, within about a tenth.
-MAX_KEY: Final = 4200  # bytes of an entity's key and its partition
-MAX_STATE: Final = 1 << 20  # bytes, as of a value in a map
-MAX_RECORD: Final = 2 * MAX_STATE  # bytes of a state with its reminders and replies
+MAX_KEY: Final = 4200  # The most bytes of an entity's key, with its partition.
+MAX_STATE: Final = 1 << 20  # The largest state in bytes, as for a value in a map.
+MAX_RECORD: Final = 2 * MAX_STATE  # The most bytes of a state with its reminders and replies.
 ONE_PLACE: Final = "Let the URL name one place: postgresql://user@host:port/database?search_path=schema"
 
 

@@ -9,7 +9,7 @@ from typing import Final
 
 from barrel_p2p.storage.contract import Store
 
-AT_ONCE: Final = 32  # So many states are read together.
+AT_ONCE: Final = 32  # The number of states read concurrently.
 
 
 async def keys(store: Store, kind: str, is_wanted: Callable[[bytes], bool] = bool) -> AsyncGenerator[bytes, None]:

@@ -22,9 +22,9 @@ from barrel_p2p.node.node import Node
 from barrel_p2p.support.clock import Calendar
 from barrel_p2p.testing.clock import Alarm
 
-PATIENCE_S: Final = 5.0  # Time goes on beside work that has taken so long.
-QUIET_TURNS: Final = 4  # So many turns of the event loop carry a message from one process to the next.
-SPINS: Final = 200  # After so many turns, it sleeps between two looks.
+PATIENCE_S: Final = 5.0  # How long the clock waits for running work before it advances anyway.
+QUIET_TURNS: Final = 4  # The turns of the event loop that carry a message from one process to the next.
+SPINS: Final = 200  # The number of turns after which polling begins to sleep.
 POLL_INTERVAL_S: Final = 0.001
 GOSSIP_S: Final = 0.05  # In this time the nodes hear what the test has just registered.
 
@@ -81,7 +81,7 @@ class SkippingCalendar(Calendar):
             self._set_alarm()
 
     async def advance(self, seconds: float, nodes: Sequence[Node]) -> None:
-        """Run the timers of so many seconds in their order. ``nodes`` may change meanwhile."""
+        """Run the timers of the next ``seconds`` in order. ``nodes`` may change meanwhile."""
         work = _Work(nodes)
         await asyncio.sleep(GOSSIP_S)
         await work.until_done()

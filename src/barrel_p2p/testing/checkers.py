@@ -17,7 +17,7 @@ from barrel_p2p.testing.nodes import Nodes
 from barrel_p2p.testing.users import ALL, FIRST_COME, VOTED, service_of
 
 Checker = Callable[[Any], list[str]]
-MARGIN_MS = 1000  # a death may be noticed so long after the detection time, because of delayed messages
+MARGIN_MS = 1000  # The margin on the detection time of a death, for delayed messages.
 SETTLE_MS = 5000  # a link may be one-sided for less than this, while messages are under way
 
 

@@ -186,7 +186,7 @@ class LocalCluster:
         self._outages.heal()
 
     async def advance(self, seconds: float) -> None:
-        """Run the reminders, schedules, timers of entities and idle timeouts of so many seconds, in their order.
+        """Run the reminders, schedules, timers of entities and idle timeouts of the next ``seconds``, in order.
 
         ::
 

@@ -137,7 +137,7 @@ class Broadcasts:
 class Malicious:
     """The last member to join also sends ``per_minute`` hostile messages (``malice.py``).
 
-    It begins when the cluster is ready, and ends when the cluster has to be quiet. With ``besiegers``, so many members
+    It begins when the cluster is ready, and ends when the cluster has to be quiet. ``besiegers`` counts members that
     do something else instead: they try to be the only neighbours of one node, and tell it nothing.
     """
 

@@ -15,7 +15,7 @@ from barrel_p2p.term.types import Atom
 MAX_NODES: Final = 100  # that are asked in one look; more names would not be readable
 PAUSE_S: Final = 2.0  # between two looks, as in ``barrel top``
 FIRST_PAUSE_S: Final = 0.5  # after the first look, because rates need two
-SHARE: Final = 5  # the pause is at least so many times as long as a look: a slow cluster is asked less often
+SHARE: Final = 5  # The minimum pause, as a multiple of the last poll's duration. It spares a slow cluster.
 OLD_S: Final = 30.0  # rates since an older look would say nothing about the present
 
 

@@ -34,7 +34,7 @@ pub struct Room {
 }
 
 impl Room {
-    /// The memory that the containers in so many bytes may take. A byte can be an empty list, which takes 72.
+    /// The memory budget for the containers in `bytes` of input. A byte can be an empty list, which takes 72.
     pub fn for_bytes(bytes: usize, in_background: bool) -> Self {
         Room {
             memory: MEMORY.saturating_add(bytes.saturating_mul(MEMORY_PER_BYTE)),

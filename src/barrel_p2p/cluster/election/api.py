@@ -46,7 +46,7 @@ class Election:
         Args:
             name: Any term but references, ports and funs. Each node has one candidate for a name.
             priority: The candidate with the highest priority leads.
-            quorum: Lead only while so many nodes of this library vote for this one. Clients don't vote. All candidates
+            quorum: The number of Python nodes whose votes a leader needs. Clients don't vote. All candidates
                 of the name need the same number, more than half of the nodes. Then two processes never lead at the same
                 time. The first one with enough votes leads, so there is no priority.
 

@@ -9,7 +9,7 @@ its ballot numbers::
 
     {ask, Name, Pid, Number, LeaseMs, Fence}     vote for me, and remember my fence token
     {vote, Name, Pid, Number, LeaseMs, Former}   you have my vote, and this is the greatest token of former candidates
-    {busy, Name, Pid, Number, LeftMs}            my vote belongs to another candidate for so long
+    {busy, Name, Pid, Number, LeftMs}            my vote belongs to another candidate for another LeftMs
     {free, Name, Pid, Number}                    I don't lead, so take your vote back
 
 These rules make it safe:

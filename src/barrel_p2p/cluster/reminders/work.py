@@ -33,7 +33,7 @@ class Call(Struct, frozen=True):
     """A call of the user's function. ``returned`` records that it is done.
 
     Attributes:
-        slow_s: After so many seconds, the call gets a warning.
+        slow_s: The duration after which the call is logged as slow.
     """
 
     title: str
@@ -66,7 +66,7 @@ class Work(ABC):
 
     @abstractmethod
     def begin(self, index: Hashable) -> Call | float | None:
-        """Begin that job. None: it needs no call, and is done. A number: begin it again in so many seconds."""
+        """Begin that job. None: it needs no call, and is done. A number: the retry delay in seconds."""
 
 
 class Handler(Work):

@@ -25,9 +25,9 @@ from barrel_p2p.term.types import Atom
 
 log = logging.getLogger("barrel_p2p.entities")
 
-MAX_SERVED: Final = 256  # requests at a time, of up to a state each: eight operators at full speed
-WORKING_S: Final = 2.0  # between two signs of life for one request
-SILENCE_S: Final = 60.0  # until a request is given up; a sign of life may wait behind many states
+MAX_SERVED: Final = 256  # The most concurrent requests, of up to one state each. Enough for eight operators.
+WORKING_S: Final = 2.0  # The interval between keepalives for a running request.
+SILENCE_S: Final = 60.0  # The timeout of a silent request. A keepalive may queue behind many states.
 
 _ERRORS: Final[dict[str, Callable[[str], BarrelError]]] = {
     "refused": Refused,

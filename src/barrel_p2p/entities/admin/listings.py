@@ -8,8 +8,8 @@ from typing import Final, Generic, TypeVar
 
 from barrel_p2p.errors import Refused
 
-PAGE_BYTES: Final = 32_768  # far below the smallest ``max_message``
-MAX_LISTINGS: Final = 64  # each holds one page of its store; then the one that has rested longest ends
+PAGE_BYTES: Final = 32_768  # The size of a page, well below the smallest ``max_message``.
+MAX_LISTINGS: Final = 64  # The most open listings, which hold a page each. The least recently used is closed.
 
 
 Item = TypeVar("Item")

@@ -22,7 +22,7 @@ from barrel_p2p.errors import BarrelError, DecodeError, Refused, StaleEpoch
 from barrel_p2p.storage.contract import MAX_RECORD, Store, unavailable
 from barrel_p2p.term.types import Atom
 
-ATTEMPTS: Final = 10  # each fails only if a process starts between the take and the write
+ATTEMPTS: Final = 10  # An attempt fails only if a process starts between the take and the write.
 
 
 async def replace(

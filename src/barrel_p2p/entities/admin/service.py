@@ -33,8 +33,8 @@ from barrel_p2p.support.waiting import wait_until
 from barrel_p2p.term.node_name import is_visitor, validate_node_name
 from barrel_p2p.term.types import Atom
 
-AT_ONCE: Final = 32  # requests of this node's program; they share round trips and flushes, and hold up to 32 MiB
-FIND_S: Final = 5.0  # for a node that has just joined to hear of a host, as for a call
+AT_ONCE: Final = 32  # The most concurrent requests from this node. They share flushes, and hold up to 32 MiB.
+FIND_S: Final = 5.0  # How long a node that has just joined waits to hear of a host.
 POLL_INTERVAL_S: Final = 0.1
 
 

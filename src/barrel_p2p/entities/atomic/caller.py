@@ -58,7 +58,7 @@ MARGIN_S: Final = 10.0  # How long a reply stays after the timeout of its caller
 BACKOFF: Final = Backoff(0.02, 1.0)
 ACK_DELAY_S: Final = 1.0  # How long an acknowledgement waits for a call that could carry it.
 MAX_KEYS: Final = 10_000  # The most keys that wait for an acknowledgement. The replies of others expire.
-MAX_TICKETS: Final = 2048  # in one message, which then fits the least ``max_message``
+MAX_TICKETS: Final = 2048  # The most tickets in one message, which must fit the smallest ``max_message``.
 
 #: A process has ended for one of these reasons. The last three come from the calls that its method has made.
 _RETRY_AFTER: Final = (KILLED, SHUTDOWN, TIMEOUT, STATE_UNAVAILABLE, Atom("nodedown"))

@@ -34,7 +34,7 @@ from barrel_p2p.term.refusals import with_class
 
 log = logging.getLogger("barrel_p2p.entities")
 
-MAX_FENCED: Final = 10_000  # tickets of one kind, which take about 1 MB
+MAX_FENCED: Final = 10_000  # The most fenced tickets per kind. They take about 1 MB.
 _OURS: Final = ("_loop", "key", "node")  # These attributes of an entity are the library's.
 
 

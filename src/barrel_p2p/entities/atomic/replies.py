@@ -21,9 +21,9 @@ from barrel_p2p.entities.atomic.wire import DIGEST_BYTES, HOLD_S, CallHeader
 from barrel_p2p.entities.record.record import EncodedReplies, Record, Reply, encode_entry
 
 SKEW_MS: Final = 3_600_000
-EXTERNAL_MS: Final = 86_400_000  # An external id is remembered for a day,
-MAX_EXTERNAL: Final = 256  # if it is among this many most recent ones of its key.
-MAX_PINNED: Final = 1024  # Further calls of a key have to wait.
+EXTERNAL_MS: Final = 86_400_000  # How long an external id is remembered: one day.
+MAX_EXTERNAL: Final = 256  # The number of recent external ids that a key remembers.
+MAX_PINNED: Final = 1024  # The most replies that a key keeps for retries. Further calls wait.
 MAX_HELD: Final = 4096  # The same for the calls of entities. Small replies then take a sixth of the largest record.
 MAX_BYTES: Final = 512 << 10  # The limit for the values in each of these three groups.
 MAX_CALLERS: Final = 8  # With more tickets than this, a reply stays pinned until the timeouts of its callers.

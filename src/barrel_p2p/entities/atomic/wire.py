@@ -23,7 +23,7 @@ FULL: Final = "it is overloaded: too many of its calls may still be repeated"
 ID_REUSED: Final = "{} has had the request_id {} with other arguments"
 
 ID_BYTES: Final = 16
-DIGEST_BYTES: Final = 8  # of the arguments
+DIGEST_BYTES: Final = 8  # The size of the hash of a call's arguments.
 HOLD_S: Final = 86_400  # A reply that is pinned for this long is *held* for an entity that may run again.
 MAX_PINNED_S: Final = 1 << 40
 

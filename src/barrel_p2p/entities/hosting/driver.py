@@ -47,9 +47,9 @@ from barrel_p2p.term.types import Atom
 
 log = logging.getLogger("barrel_p2p.entities")
 
-RESTART_DRAIN_S: Final = 2.0  # A process that an operator restarts may finish its calls for so long.
-IDLE_SLICE: Final = 1024  # So many entities are checked for idleness in one turn of the event loop.
-LEAVE_S: Final = 5.0  # A node stops after so long without progress. Its store or other hosts may be away.
+RESTART_DRAIN_S: Final = 2.0  # How long a process may finish its calls when an operator restarts it.
+IDLE_SLICE: Final = 1024  # The number of entities checked for idleness per turn of the event loop.
+LEAVE_S: Final = 5.0  # The timeout of a handover that makes no progress. The store or other hosts may be down.
 PROGRESS_POLL_S: Final = 0.5  # The poll interval while a stopping node hands its entities over.
 
 
@@ -122,7 +122,7 @@ class HostDriver(Driver):
         self._active = machine.views.active
         self.left: asyncio.Future[None] = self._runtime.loop.create_future()
         self._idle_checks = Timers(context.calendar)
-        self._started = 0  # So many entities have started since the last slice of idle checks.
+        self._started = 0  # The number of entities started since the last slice of idle checks.
 
     async def close(self) -> None:
         """End the host. Its processes have ended."""

@@ -36,11 +36,11 @@ from barrel_p2p.support.reason_text import reason_text
 from barrel_p2p.support.shown import printable, shown
 from barrel_p2p.term.types import Atom
 
-STUCK_S: Final = 10.0  # A method is stuck if it holds up its key for so long. That is twice the default timeout.
-LATE_S: Final = 60.0  # A reminder is reported if it runs so late. A failover takes less.
-MAX_STUCK: Final = 100  # So many stuck entities are listed, the oldest first.
-BUSIEST: Final = 5  # So many keys are listed as the busiest.
-RATE_S: Final = 1.0  # Their rates are measured over at least this time.
+STUCK_S: Final = 10.0  # How long a method may block its key before it counts as stuck: twice the default timeout.
+LATE_S: Final = 60.0  # The delay from which a reminder is reported as late. A failover takes less.
+MAX_STUCK: Final = 100  # The most stuck entities that are listed, oldest first.
+BUSIEST: Final = 5  # The length of the list of busiest keys.
+RATE_S: Final = 1.0  # The shortest period over which call rates are measured.
 BOUNDS: Final = instruments.CALL_DURATION.bounds
 SAVE_BOUNDS: Final = instruments.SAVE_DURATION.bounds
 
@@ -71,7 +71,7 @@ class Activity(Subject):
         self.began = 0.0
         self.span: Span | None = None
         self.has_crashed = False
-        self.taken = 0  # So many messages were handled when the busiest keys were last looked for.
+        self.taken = 0  # The count of handled messages at the last search for the busiest keys.
 
     def __str__(self) -> str:
         return f"{self.health.kind} {text_of(self.key.term)}"

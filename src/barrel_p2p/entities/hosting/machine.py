@@ -49,12 +49,12 @@ from barrel_p2p.entities.wire import (
 from barrel_p2p.support.machine import StartTimer, TimerFired
 from barrel_p2p.term.types import Atom, Pid
 
-MAX_WANTED: Final = 100_000  # So many keys wait for a process. The callers of further keys ask again.
+MAX_WANTED: Final = 100_000  # The most keys that wait for a process. The callers of further keys retry.
 RESTART_S: Final = 1.0  # The restart delay of a process that should always run. It is not measured.
-SLICE: Final = 64  # So many keys are dealt with in one turn of the event loop.
-END_SLICE: Final = 16  # So many processes are asked to end in one turn.
-MANY_ENDING: Final = 64  # While so many processes end, the next slice waits for them,
-END_PAUSE_S: Final = 0.05  # but only for so long, because a busy process must not hold up others.
+SLICE: Final = 64  # The number of keys handled per turn of the event loop.
+END_SLICE: Final = 16  # The initial number of processes that are asked to end per turn.
+MANY_ENDING: Final = 64  # The number of ending processes from which the next slice waits.
+END_PAUSE_S: Final = 0.05  # The limit of that wait, because a busy process must not hold up others.
 RESTART, GO_ON, END = "restart", "go on", "end"
 
 
@@ -115,8 +115,8 @@ class Host:
         self._chores: deque[Iterator[None]] = deque()  # Each step deals with one key.
         self._is_resting = False  # A slice is used up, and the timer ``GO_ON`` runs.
         self._to_end: list[Hashable] = []  # These keys move, but their processes were not asked to end yet.
-        self._end_slice = END_SLICE  # So many of them are asked in one turn.
-        self._ending = 0  # So many processes were asked to end or killed.
+        self._end_slice = END_SLICE  # The number of processes to ask per turn.
+        self._ending = 0  # The number of processes that were killed or asked to end.
         self._callers = {node: True}  # These nodes have asked, in this order.
         self._gone: dict[Pid, dict[Atom, None]] = {}  # These nodes may still send to an ended process.
         self._always = {key.id: key for key in map(Key, always)}

@@ -21,9 +21,9 @@ What = Literal["crashing", "stuck", "blocking", "overloaded", "reminder fails", 
 
 # None of these bounds was measured.
 PERIOD_S: Final = 60.0
-MAX_LINES: Final = 10  # So many keys get lines of their own for one problem of one method in a period.
-MAX_LISTED: Final = 100  # So many keys are listed with one problem. Those that have been quiet longest go first.
-LISTED_S: Final = 360.0  # A problem is listed so long after it has occurred, which outlasts a reminder's backoff.
+MAX_LINES: Final = 10  # The most keys that get their own log line, per problem, method and period.
+MAX_LISTED: Final = 100  # The most keys listed per problem. The least recent is dropped first.
+LISTED_S: Final = 360.0  # How long a problem stays listed. This outlasts the backoff of a reminder.
 
 
 class Problem(Struct):

@@ -15,11 +15,11 @@ from typing import Final
 from barrel_p2p.entities.keys import Key
 from barrel_p2p.entities.overload.estimator import Estimator, Pool
 
-MIN_WINDOW: Final = 16  # Starts for which nobody waits never use more.
+MIN_WINDOW: Final = 16  # The smallest window, and the limit for starts that no caller waits for.
 FIRST_WINDOW: Final = 64
-MAX_WINDOW: Final = 512  # A host fetches the states of at most so many starting entities of a kind at once.
-TARGET_S: Final = 0.25  # A fetch may take so long, or twice as long as the quickest fetch.
-STUCK_S: Final = 0.5  # A fetch stops counting after so long, if later fetches overtake it.
+MAX_WINDOW: Final = 512  # The largest window: the number of states of one kind that a host fetches concurrently.
+TARGET_S: Final = 0.25  # The window shrinks if a fetch exceeds both this time and twice the quickest fetch.
+STUCK_S: Final = 0.5  # The minimum age at which an overtaken fetch stops counting against the window.
 
 
 class StartQueue:

@@ -38,8 +38,8 @@ log = logging.getLogger("barrel_p2p.entities")
 MAX_BYTES: Final = 256 << 20  # The budget of the timers of one kind that wait for a process.
 TIMER_BYTES: Final = 1000  # The estimated size of such a timer, without its key and its message.
 MAX_MS: Final = 1 << 48  # The longest delay of a timer that moves is thousands of years.
-RETRY: Final = Backoff(1.0, 8.0)  # between attempts to start the process of a timer that is due
-SLICE: Final = 128  # The timers of so many keys move in one turn of the event loop.
+RETRY: Final = Backoff(1.0, 8.0)  # The backoff for starting the process of a timer that is due.
+SLICE: Final = 128  # The number of keys whose timers move per turn of the event loop.
 
 #: It is set in ``init``, in the handlers of background timers, and in the tasks that these start.
 _IN_BACKGROUND: Final[ContextVar[OwnTimers | None]] = ContextVar("in_background", default=None)

@@ -17,7 +17,7 @@ from barrel_p2p.registry.state import Service
 from barrel_p2p.term.types import Atom
 
 PREFIX: Final = "barrel_p2p_cut_off:"
-MAX_ATOM: Final = 255  # characters
+MAX_ATOM: Final = 255  # Erlang's limit for an atom, in characters.
 
 
 class Cordon(Struct, frozen=True):

@@ -32,11 +32,11 @@ from barrel_p2p.term.types import Atom
 HOSTS: Final = Atom("hosts")
 NAME: Final = Atom("barrel_p2p_entities")
 ANSWER_S: Final = 1.0  # After this timeout, the registry knows the hosts as well.
-JOIN_S: Final = 3.0  # A node with contacts waits so long for its first neighbour.
-SETTLE_S: Final = 1.0  # A node knows the others so long after its first neighbour. That allows a few broadcasts.
-REPORT_TTL_S: Final = 5.0  # A peer's list of hosts is trusted for so long. By then the registry has them.
-MAX_ASKED: Final = 64  # In a larger cluster, one of so many nodes knows.
-MAX_KINDS: Final = 1000  # One node can tell of so many kinds. Programs have a few.
+JOIN_S: Final = 3.0  # How long a node with contacts waits for its first neighbour.
+SETTLE_S: Final = 1.0  # How long a node then waits to hear of the other members. That allows a few broadcasts.
+REPORT_TTL_S: Final = 5.0  # How long a peer's list of hosts is trusted. By then the registry has them.
+MAX_ASKED: Final = 64  # The most nodes that are asked for hosts. In a larger cluster, a sample is enough.
+MAX_KINDS: Final = 1000  # The most kinds accepted from one node. Programs have only a few.
 
 Known = Mapping[str, list[tuple[Atom, int]]]
 

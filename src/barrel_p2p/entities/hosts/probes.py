@@ -27,10 +27,10 @@ from barrel_p2p.term.types import Atom
 log = logging.getLogger("barrel_p2p.entities")
 
 ROUND_S: Final = 1.0  # The timeout of one probe.
-BAD_ROUNDS: Final = 3  # A fault is reported after so many failures in a row. A restarted database causes one or two.
-GOOD_ROUNDS: Final = 10  # The report is withdrawn after so many answers in a row.
-HEARTBEATS: Final = 2  # So many must arrive during the silence. The last one of a dead host may be under way.
-WITNESSES: Final = 3  # So many hosts are asked in one round to try their store.
+BAD_ROUNDS: Final = 3  # The consecutive failures that make a fault. A database restart causes one or two.
+GOOD_ROUNDS: Final = 10  # The consecutive answers after which the report of a fault is withdrawn.
+HEARTBEATS: Final = 2  # The heartbeats that prove a silent host alive. A dead host may have one in flight.
+WITNESSES: Final = 3  # The number of hosts per round that are asked to try their store.
 
 
 class _Probe:

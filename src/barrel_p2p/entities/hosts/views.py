@@ -51,9 +51,9 @@ from barrel_p2p.support.machine import StartTimer
 from barrel_p2p.term.keys import key_hash, term_key
 from barrel_p2p.term.types import Atom
 
-MAX_HOSTS: Final = 256  # With so many hosts of one kind, a change takes 130,000 messages.
+MAX_HOSTS: Final = 256  # The most hosts per kind. At this size, a change takes 130,000 messages.
 REPEAT_S: Final = 1.0  # The retry interval of questions. A lost channel may have taken the first one.
-ANSWER_S: Final = 2 * REPEAT_S  # A host without a lease stays in the view so long after its answer.
+ANSWER_S: Final = 2 * REPEAT_S  # How long an answer keeps a host without a lease in the view.
 SUPPORT_ENDS: Final = "support ends"
 TICK: Final = "tick"
 
@@ -92,7 +92,7 @@ class _Peer(Struct):
     is_releasing: bool = False  # It has released a key since the last retry.
     kept_until: float = -inf  # we keep it without a lease: we have promised that, or it still answers
     asked_at: float | None = None  # The time of our last question, if that is unanswered.
-    waited_s: float = 0.0  # We had waited so long before that question.
+    waited_s: float = 0.0  # How long we had waited before that question.
     is_silent: bool = False  # we have stopped waiting for it
 
     def unanswered_s(self, now: float) -> float:

@@ -20,7 +20,7 @@ from barrel_p2p.term.types import Atom
 SETTING: Final = "layout"
 STATES: Final = "states"
 RECORDS: Final = "records"
-TIMEOUT_S: Final = 15.0  # A request waits so long for its turn to write the row.
+TIMEOUT_S: Final = 15.0  # How long a request waits for its turn to write the row.
 
 
 class Layout:

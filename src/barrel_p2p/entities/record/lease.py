@@ -81,7 +81,7 @@ class StateLease:
         self.is_stored = True
         self._valid_until = -inf
         self._turn: asyncio.Lock | None = None  # It exists only while it has takers.
-        self._takers = 0  # So many tasks hold the lock or wait for it.
+        self._takers = 0  # The number of tasks that hold the lock or wait for it.
         self._is_closed = False
 
     async def open(self) -> Any:
@@ -136,7 +136,7 @@ class StateLease:
         return not self._is_closed
 
     async def record(self, max_age_s: float) -> Record:
-        """Return the record, as the store has confirmed it at most so long ago. Raises as ``Store.write`` does."""
+        """Return the record, confirmed by the store within ``max_age_s``. Raises as ``Store.write`` does."""
         if self._claim is None or self._is_closed or self._is_older(max_age_s):
             with self._waits.watch(self._key):
                 claim, asked = await self._claimed(), self._context.now()

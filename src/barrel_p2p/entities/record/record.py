@@ -43,7 +43,7 @@ class Reply(Struct, frozen=True, array_like=True, gc=False):
     Attributes:
         arguments: A digest of the request, if the program has chosen the id.
         is_external: Others may use the id again, after its caller has ended.
-        pinned_s: Its caller may retry the call for so long. 0: no longer.
+        pinned_s: How long its caller may retry the call. 0 if no retry can come.
         until_ms: After this time nobody needs it.
         callers: The tickets of those who may retry an external id. Any other id is the ticket of its one caller.
             An entry of 8 bytes is the digest of the request without its defaults. To a host of 0.3.0, it is a ticket

@@ -70,7 +70,7 @@ class StateStore:
         self.has_only_reminders = False  # The entities may set reminders, but take no state.
         self._check: StoreCheck | None = None
         self.stepped_at = -inf
-        self.completed = 0  # So many requests of entities have succeeded.
+        self.completed = 0  # The number of successful requests of entities.
         self._reaching: asyncio.Task[None] | None = None  # It runs until a named store is in use.
         self._agreed = asyncio.Event()  # It is set while all hosts are known, and have the same store.
         self._collects = False  # One host does it for all.

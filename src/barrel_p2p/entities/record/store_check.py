@@ -27,10 +27,10 @@ from barrel_p2p.term.types import Atom
 log = logging.getLogger("barrel_p2p.entities")
 
 RETRY_S: Final = 1.0  # The pause after the store has given up on a request.
-PATIENCE_S: Final = 15.0  # A request waits so long for the check, as it would for PostgreSQL.
-PEERS_S: Final = 3.0  # A new host waits so long for hosts that have not reached their own stores yet.
-LOG_AFTER_S: Final = 2.0  # A reason that passes sooner is only late news.
-AT_ONCE: Final = 32  # So many states are read together, as many as a restore writes.
+PATIENCE_S: Final = 15.0  # How long a request waits for the check. PostgreSQL requests have the same timeout.
+PEERS_S: Final = 3.0  # How long a new host waits for hosts that have not reached their own stores yet.
+LOG_AFTER_S: Final = 2.0  # The delay before an error is logged. Brief mismatches come from stale information.
+AT_ONCE: Final = 32  # The number of states read concurrently, as in a restore.
 
 # The stages that hosts register.
 UNMOVED: Final = "unmoved"  # The store may lack states that are on the disk of the host.

@@ -38,15 +38,15 @@ from barrel_p2p.support.tasks import cancel_and_wait, start_task
 
 log = logging.getLogger("barrel_p2p.reminders")
 
-FIRST_PAUSE_S: Final = 1.0  # It lies between the first two searches, and grows fourfold.
-SEARCH_S: Final = 15.0  # An index is searched so often, for twice this time ahead.
-SCAN_S: Final = 600.0  # The same for a store without an index.
-MAX_TIMES: Final = 50_000  # A search of an index waits while the host holds so many times, which take some 10 MB.
-MAX_NEW: Final = 100  # So many keys are being woken at once. Those that take longer than ``SLOW_S`` don't count.
+FIRST_PAUSE_S: Final = 1.0  # The pause between the first two searches. Later pauses grow fourfold.
+SEARCH_S: Final = 15.0  # The poll interval of an index. Each search looks two intervals ahead.
+SCAN_S: Final = 600.0  # The poll interval of a store without an index.
+MAX_TIMES: Final = 50_000  # The number of due times in memory (some 10 MB) at which a search of an index pauses.
+MAX_NEW: Final = 100  # The most keys that are woken concurrently. Keys slower than ``SLOW_S`` don't count.
 SLOW_S: Final = 1.0
 MAX_RINGING: Final = 10_000
-RETRY: Final = Backoff(1.0, 300.0)  # after a reminder has failed
-MAX_FAILING: Final = 100_000  # So many keys have a backoff. Others are tried again at each search.
+RETRY: Final = Backoff(1.0, 300.0)  # The backoff after a reminder has failed.
+MAX_FAILING: Final = 100_000  # The most keys with a backoff. Further keys are retried at each search.
 
 
 class _Failure(Struct, frozen=True, gc=False):

@@ -40,9 +40,9 @@ log = logging.getLogger("barrel_p2p.reminders")
 
 REMIND: Final = Atom("$barrel_p2p_reminder")  # The request for a reminder of the table is {REMIND, Name, AtMs, Token}.
 DONE: Final = Atom("$barrel_p2p_reminded")
-TAKES: Final = 5  # A change is tried so often. Only a replaced process competes for the row.
-POLL_INTERVAL_S: Final = 5.0  # A host checks so often for partitions that it has taken over.
-AT_ONCE: Final = 32  # So many reminders are moved together.
+TAKES: Final = 5  # The attempts per change. Only a replaced process competes for the row.
+POLL_INTERVAL_S: Final = 5.0  # How often a host checks for partitions that it has taken over.
+AT_ONCE: Final = 32  # The number of reminders moved concurrently.
 
 Write = Callable[[Change], Awaitable[None]]
 

@@ -27,8 +27,8 @@ from barrel_p2p.term import stored
 from barrel_p2p.term.annotations import Converter, converter_for, hints_of
 from barrel_p2p.term.types import Atom
 
-MAX_NAME: Final = 200  # characters
-SKEW_MS: Final = 5000  # The clock of the node that has woken an entity may be so far ahead. It is not measured.
+MAX_NAME: Final = 200  # The longest name of a reminder, in characters.
+SKEW_MS: Final = 5000  # The tolerated clock skew of the node that wakes an entity. It is not measured.
 
 
 def is_reminder(request: Any) -> bool:
@@ -166,7 +166,7 @@ def _checked(name: Any) -> str:
 
 @lru_cache(maxsize=512)
 def _takes(function: Callable[..., Any], count: int) -> bool:
-    """Whether ``handle_reminder`` takes so many arguments."""
+    """Whether ``handle_reminder`` takes ``count`` arguments."""
     try:
         inspect.signature(function).bind(*[None] * (1 + count))
     except TypeError:

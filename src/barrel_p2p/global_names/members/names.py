@@ -57,7 +57,7 @@ log = logging.getLogger("barrel_p2p.global")
 
 MAX_CHANGES: Final = 64  # of one node at a time, as many as share one lock of OTP's protocol
 MAX_NAMED: Final = 8  # silent nodes in the text of an error
-YIELD_S: Final = 1.0  # a node waits so long for the entry of a rival, and then asks whether the rival has given up
+YIELD_S: Final = 1.0  # How long a node waits for a rival's entry before it asks whether the rival has given up.
 CLASH_S: Final = 0.5  # until two entries of one name count as a clash. Most belong to a change that is under way
 
 STATUS, UPDATE, CHECKSUM = Atom("status"), Atom("update"), Atom("checksum")

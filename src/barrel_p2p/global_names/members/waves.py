@@ -35,7 +35,7 @@ from barrel_p2p.support.clock import Timers
 from barrel_p2p.term.node_name import is_visitor
 from barrel_p2p.term.types import Atom
 
-WAVE_S: Final = 30.0  # a node waits so long for a living neighbour, and remembers a wave; three default leases
+WAVE_S: Final = 30.0  # How long a node waits for a living neighbour, and remembers a wave: three default leases.
 PROBE_S: Final = 1.5  # until a neighbour without a reply is pinged, and for its answer: many round trips
 MAX_SEEN: Final = 100_000  # waves that are remembered, some 15 MB. A forgotten wave is only answered once more
 MAX_DIALS: Final = 4  # missing nodes that a wave goes to directly. They pass it on to the others

@@ -39,17 +39,17 @@ from barrel_p2p.net.discovery.contacts import can_change
 from barrel_p2p.options import Address
 from barrel_p2p.support.machine import StartTimer, TableMachine, TimerFired
 
-# Seconds, unless something else is said. None of them is measured.
-GRACE: Final = 5.0  # for contacts that start together with this node
-FIRST_LOOK: Final = GRACE / 16  # the overlay has usually joined by then. The age doubles from look to look
-MAX_PAUSE: Final = 60.0  # between two looks
-LINK_PAUSE: Final = 0.2  # for the leases of a cluster to arrive, before another contact is asked: many round trips
-PATIENCE: Final = 8.0  # after which a peer that answers but doesn't become a member counts as refusing
-REMEMBER: Final = 600.0  # a node that is ready looks for so long, and a seed keeps a dead member for so long
-SAVE_DELAY: Final = 1.0  # so that many joins share one write
-MAX_DIALS: Final = 16  # at a time
-MAX_FORMER: Final = MAX_DIALS  # members that a seed remembers: three times its neighbours
-MAX_PINNED: Final = 16 * MAX_DIALS  # pins that an upgraded seed dials
+# Times are in seconds. None of them is measured.
+GRACE: Final = 5.0  # How long a node waits for contacts that start at the same time.
+FIRST_LOOK: Final = GRACE / 16  # The first retry delay, which then doubles. The overlay has usually joined by then.
+MAX_PAUSE: Final = 60.0  # The longest retry interval.
+LINK_PAUSE: Final = 0.2  # How long a node waits for a cluster's leases before it asks another contact.
+PATIENCE: Final = 8.0  # The timeout for a peer that answers but doesn't become a member.
+REMEMBER: Final = 600.0  # How long a ready node looks for missing contacts, and a seed remembers a dead member.
+SAVE_DELAY: Final = 1.0  # The delay of a write, so that many joins share it.
+MAX_DIALS: Final = 16  # The most concurrent dials.
+MAX_FORMER: Final = MAX_DIALS  # The most members that a seed remembers: about three times its neighbours.
+MAX_PINNED: Final = 16 * MAX_DIALS  # The most pinned peers that an upgraded seed dials.
 
 
 class _Sought(Struct):

@@ -22,11 +22,11 @@ from barrel_p2p.support.clock import Timers
 from barrel_p2p.term.node_name import is_visitor
 from barrel_p2p.term.types import Atom
 
-PAUSE: Final = 0.25  # between two dials, in units of ``contact_retry_ms``: 1.25 s
+PAUSE: Final = 0.25  # The interval between dials, as a fraction of ``contact_retry_ms``: 1.25 s by default.
 #: More members than this lengthen their pauses, so a contact gets about six dials a second from a cluster of any size.
 MAX_DIALLERS: Final = 8
 #: Seconds in which members find a contact that has returned: the longest pause, a handshake and a link. Hosts of
-#: entities wait so long, so it must stay well below the default timeout of a call.
+#: entities wait for this time, so it must stay well below the default timeout of a call.
 FIND_S: Final = 2.5
 _ABSENT: Final = ("unreachable", "no_answer", "unknown_address")  # a contact that is busy or refuses has returned
 

@@ -38,7 +38,7 @@ _FAILURES: Final[dict[str, events.Failure]] = {
 #: How long an upgraded seed waits for a former peer, in units of ``contact_retry_ms``. A node of 88e6931 tries its
 #: contacts again after at most 15 of them.
 RETRIES_AWAITED: Final = 16
-MAX_WAIT: Final = 80.0  # seconds; the same with the default of that option
+MAX_WAIT: Final = 80.0  # The upper limit of that wait, in seconds.
 SETTLE_S: Final = 2 * GRACE  # a node whose contacts answer is ready by then
 
 

@@ -82,7 +82,7 @@ class PlumtreeConfig:
     graft_ms: int = 1_000
     """The most time from the first announcement of a broadcast until it is requested. The Erlang library's value."""
     least_graft_ms: int = 25
-    """The least such time. A node that is busy for so long requests nothing that is on its way."""
+    """The minimum of that time. A node that stalls more briefly requests nothing that is on its way."""
     first_graft_ms: int = 250
     """The same until something was measured: some round trips round the world."""
     graft_retry_ms: int = 500

@@ -20,7 +20,7 @@ from barrel_p2p.storage.embedded.roster.roster import Roster, meets_every_majori
 from barrel_p2p.storage.embedded.wire import Row
 
 PAUSE_S: Final = 0.5  # The retry interval for the sources.
-GRACE_S: Final = 1.0  # The sources get so long to learn of the change. Then this host says that it is stuck.
+GRACE_S: Final = 1.0  # How long the sources get to learn of a change, before this host reports that it is stuck.
 
 
 async def catch_up(driver: RosterDriver, roster: Roster, stalled: Callable[[str], None]) -> None:

@@ -24,9 +24,9 @@ from barrel_p2p.storage.embedded.versions import NO_VERSION, lineage
 from barrel_p2p.storage.embedded.wire import Collect, Row
 
 INTERVAL_S: Final = 1200.0  # Two attempts fit into the hour within which a deleted key is gone.
-PAUSE_S: Final = 0.05  # between two slices
-SWEEP_S: Final = 10.0  # The voters get so long to agree on a sweep.
-ATTEMPTS: Final = 3  # for one slice, which the sweep of another host may interrupt
+PAUSE_S: Final = 0.05  # The pause between two slices.
+SWEEP_S: Final = 10.0  # The timeout for the voters to agree on a sweep.
+ATTEMPTS: Final = 3  # The attempts per slice, which the sweep of another host may interrupt.
 
 
 async def keep_collecting(driver: RosterDriver) -> None:

@@ -25,10 +25,10 @@ from barrel_p2p.term.types import Atom
 
 log = logging.getLogger("barrel_p2p.storage")
 
-REPLICAS: Final = 5  # Up to five hosts have all states, and any two of more hosts may fail.
+REPLICAS: Final = 5  # The replicas per partition, unless ``copies`` needs more. Five tolerate two failures.
 TICK_S: Final = 0.5  # The poll interval of requests that wait.
-SPARE_S: Final = 5.0  # A request waits so long beyond a lease. By then the roster has dealt with any one fault.
-MAX_URGENT: Final = 64 << 10  # Requests and replies of so many bytes take the urgent lane.
+SPARE_S: Final = 5.0  # A request times out after a lease plus this margin, in which the roster handles one fault.
+MAX_URGENT: Final = 64 << 10  # The largest message that takes the urgent lane, in bytes.
 
 
 def file_name(kind: str) -> str:

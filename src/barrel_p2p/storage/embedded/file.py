@@ -30,11 +30,11 @@ from barrel_p2p.support.tasks import start_task
 
 log = logging.getLogger("barrel_p2p.storage")
 
-MAX_BYTES: Final = 64 << 30  # of one file, so that no other host can fill the disk: a million states of 64 KiB
-MAX_WAITING: Final = 65_536  # orders; each other host keeps a few hundred under way
-MAX_WAITING_BYTES: Final = 128 << 20  # the full windows of 32 hosts
-HUNG_S: Final = 8.0  # for one transaction, after which other hosts go on without this disk; below the default lease
-MAX_DAMAGED: Final = 10_000  # keys; further damaged rows are found again later
+MAX_BYTES: Final = 64 << 30  # The size limit of a file, so that peers can't fill the disk: a million 64 KiB states.
+MAX_WAITING: Final = 65_536  # The most queued operations. Each other host keeps a few hundred in flight.
+MAX_WAITING_BYTES: Final = 128 << 20  # The size limit of that queue: the full windows of 32 hosts.
+HUNG_S: Final = 8.0  # The timeout of a transaction, below the default lease. Others then go on without this disk.
+MAX_DAMAGED: Final = 10_000  # The most damaged keys that are tracked. Further ones are found again later.
 RECORD: Final = "roster"  # the name of the note
 
 

@@ -27,7 +27,7 @@ log = logging.getLogger("barrel_p2p.storage")
 POLL_INTERVAL_S: Final = 0.1  # The interval grows from this to ``REPEAT_S``.
 REPEAT_S: Final = 1.0  # The retry interval of an inquiry.
 FIRST_DIAL_S: Final = 2.0  # A seed dials its pins within this time, and those that run have answered.
-MAX_ASKED: Final = 64  # In a larger cluster, one of so many members knows.
+MAX_ASKED: Final = 64  # The most members that are asked for saved states. In a larger cluster, a sample is enough.
 
 
 class Founding:

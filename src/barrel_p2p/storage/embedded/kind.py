@@ -23,8 +23,8 @@ from barrel_p2p.term.types import Atom
 
 log = logging.getLogger("barrel_p2p.storage")
 
-LEAVE_S: Final = 5.0  # A host stops after so long without progress.
-SUCCESSOR_S: Final = 5.0  # The last holder waits so long for another member to register the kind.
+LEAVE_S: Final = 5.0  # The timeout of a handover that makes no progress.
+SUCCESSOR_S: Final = 5.0  # How long the last holder waits for another member to register the kind.
 
 
 class KindStore:

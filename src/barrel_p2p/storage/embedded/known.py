@@ -22,8 +22,8 @@ NAME: Final = "kinds.db"
 FORMAT: Final = Format("kinds with saved states", version=1)  # a row is a kind, and names of hosts in lines
 #: The row that says that the cluster is initialized. No kind has this name.
 INITIALIZED: Final = "/initialized"
-MAX_KINDS: Final = 1000  # programs have a few
-MAX_HOSTS: Final = 16  # of a kind; they only appear in errors
+MAX_KINDS: Final = 1000  # The most kinds that are remembered. Programs have only a few.
+MAX_HOSTS: Final = 16  # The most hosts remembered per kind. No new roster is founded while one of them is absent.
 
 
 class KnownKinds:

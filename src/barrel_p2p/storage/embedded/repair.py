@@ -16,10 +16,10 @@ from barrel_p2p.support.backoff import Backoff
 from barrel_p2p.support.tasks import cancel_and_wait, start_task
 
 INTERVAL_S: Final = 900.0  # The mean time between two comparisons in the background.
-SCRUB_EVERY: Final = 24  # Every row is read after so many of them, and after the first.
-PAUSE_S: Final = 0.2  # between two slices in the background
-RETRY: Final = Backoff(1.0, INTERVAL_S)  # before a failed comparison is retried
-AT_ONCE: Final = 32  # So many damaged rows are restored together.
+SCRUB_EVERY: Final = 24  # The number of comparisons per scrub, which reads every row. The first one scrubs too.
+PAUSE_S: Final = 0.2  # The pause between two slices in the background.
+RETRY: Final = Backoff(1.0, INTERVAL_S)  # The backoff after a failed comparison.
+AT_ONCE: Final = 32  # The number of damaged rows restored concurrently.
 
 
 class Repair:

@@ -23,9 +23,9 @@ from barrel_p2p.storage.embedded.wire import (
     Write,
 )
 
-WINDOW: Final = 4 << 20  # So many bytes are in flight to one replica. A slow replica misses further writes.
-SMALL: Final = 4 << 10  # Each request counts so many bytes.
-READ: Final = 64 << 10  # A request whose reply may be large counts so many bytes.
+WINDOW: Final = 4 << 20  # The most bytes in flight to one replica. A slow replica misses further writes.
+SMALL: Final = 4 << 10  # The bytes that a write or a check counts against the window, besides its own length.
+READ: Final = 64 << 10  # The bytes that any other request counts, because its reply may be large.
 BATCH_BYTES: Final = 256 << 10  # A message is full at this size.
 
 Result = Literal["granted", "refused", "failed", "no_quorum", "replaced"]
@@ -37,7 +37,7 @@ class Round(Struct, eq=False):
     Attributes:
         part: The partition whose replicas are asked. None: a majority for every partition has to answer.
         only: Ask this voter alone, and end as soon as it can't answer.
-        copies: Wait for so many grants, as long as replicas are left that may give one.
+        copies: The number of grants to wait for, while replicas remain that may give one.
         result: ``failed``: the only replica can't do it. ``no_quorum``: no majority could answer for too long.
             ``replaced``: the roster has another id.
     """
@@ -67,7 +67,7 @@ class Rounds:
     """The rounds of one host. The caller sends ``batches`` and takes the ``ended`` rounds after each call.
 
     Args:
-        timeout_s: A round ends when no majority has been reachable for so long.
+        timeout_s: How long a round waits while no majority is reachable.
         creation: That of the node. Numbers of rounds depend on it, since a late reply may arrive after a restart.
     """
 

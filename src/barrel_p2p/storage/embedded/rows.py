@@ -25,7 +25,7 @@ from barrel_p2p.storage.embedded.schema import DAMAGED, DUE, INSERT, IS_TIMED, C
 from barrel_p2p.storage.embedded.versions import NO_VERSION, epoch_of
 from barrel_p2p.storage.embedded.wire import DIGESTS, PAGE, Due, Row
 
-INLINE: Final = 16 << 10  # bytes; a larger state is read on its own, so that a slice holds a bounded amount
+INLINE: Final = 16 << 10  # A state of more bytes is read separately, which bounds the memory of a slice.
 _REMAINS: Final = Struct(">QII")  # the greater promise, the stored seal, and the seal of the stored columns
 _MAX_PROMISE: Final = 1 << 48  # No key gets so far, so a greater promise is the damaged one.
 

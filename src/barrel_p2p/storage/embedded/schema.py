@@ -25,8 +25,8 @@ from barrel_p2p.support.slices import batched
 
 FORMAT: Final = Format("entity states", version=3)
 WITH_ROSTER: Final = Format(FORMAT.content, version=2)  # Earlier files are of 0.1.0.
-DAMAGED: Final = -1  # as a checksum: the copy came from a damaged row
-MAX_ENDED: Final = 64  # rosters; one that is forgotten can only cause a needless report
+DAMAGED: Final = -1  # The checksum that marks a copy of a damaged row.
+MAX_ENDED: Final = 64  # The most past rosters that are remembered. Forgetting one only causes a needless report.
 
 COLUMNS: Final = "id, promise, promise_copy, version, ancestry, sum, seal, data"
 INSERT: Final = f"INSERT OR IGNORE INTO states ({COLUMNS}) VALUES (?1, ?2, ?2, ?3, ?4, ?5, ?6, ?7)"

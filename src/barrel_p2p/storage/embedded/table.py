@@ -43,8 +43,8 @@ from barrel_p2p.storage.embedded.wire import (
     failed,
 )
 
-MAX_READ: Final = 64 * MAX_STATE  # bytes of replies in one transaction; the window of one host allows as many
-SLICE: Final = 512  # rows between two turns of the event loop; takes a few milliseconds
+MAX_READ: Final = 64 * MAX_STATE  # The most bytes of replies per transaction: one host's full window.
+SLICE: Final = 512  # The rows per turn of the event loop. They take a few milliseconds.
 
 _WITH_ROWS: Final = (Compare, Merge, Restore, Doubt, Collect)
 _PAGED: Final = (List, Copy, Digest, Due, Differ, FindEmpty, *_WITH_ROWS)

@@ -18,9 +18,9 @@ from barrel_p2p.storage.embedded.versions import MAX_ANCESTRY, NO_VERSION, SIZE
 from barrel_p2p.term.types import Atom
 
 SERVICE: Final = Atom(Feature.ROSTER.value)
-PAGE: Final = 256  # rows of a list; with the longest keys, about as large as the largest state
-DIGESTS: Final = 16  # pages in one reply; reading them takes a few milliseconds
-MAX_BATCH: Final = 1024  # requests or replies in one message
+PAGE: Final = 256  # The rows per page. With the longest keys, a page is about as large as the largest state.
+DIGESTS: Final = 16  # The page digests per reply. Reading the pages takes a few milliseconds.
+MAX_BATCH: Final = 1024  # The most requests or replies in one message.
 
 Key = Annotated[bytes, Meta(min_length=1, max_length=MAX_KEY)]
 Version = Annotated[bytes, Meta(min_length=SIZE, max_length=SIZE)]

@@ -21,7 +21,7 @@ log = logging.getLogger("barrel_p2p.storage")
 # These bounds are not measured. They keep a statement far below the time that it may take.
 BATCH_REQUESTS: Final = 256
 BATCH_BYTES: Final = 4 << 20
-RETRY: Final = Backoff(0.05, 1.0)  # between attempts to connect
+RETRY: Final = Backoff(0.05, 1.0)  # The backoff between attempts to connect.
 
 UNKNOWN_FATE: Final = "It is unknown whether the new state was stored."
 

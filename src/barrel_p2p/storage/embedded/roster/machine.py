@@ -40,7 +40,7 @@ IDLE_TICK_S: Final = 5.0  # The interval grows to this while a voter stays dead.
 REPEAT_S: Final = 1.0  # The retry interval of unanswered hellos and of failed writes.
 TURN_S: Final = 0.5  # The delay between the voters' proposals, so that they rarely collide.
 BALLOT_TIME: Final = Backoff(2 * TURN_S, 16.0)  # With jitter, up to two flushes of a disk that almost counts as hung.
-MAX_HELD: Final = 1024  # So many votes wait for the disk.
+MAX_HELD: Final = 1024  # The most votes that wait for the disk.
 
 
 class RosterMachine(TableMachine[events.Event, events.Action]):

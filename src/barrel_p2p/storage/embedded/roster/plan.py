@@ -21,10 +21,10 @@ from barrel_p2p.storage.embedded.roster.roster import (
 )
 from barrel_p2p.term.node_name import is_visitor
 
-#: A dead voter stays for so long, unless enough others live. While it stays, its return can restore a majority.
+#: How long a dead voter stays, unless enough others are alive. While it stays, its return can restore a majority.
 GONE_S: Final = 300.0
 MIN_VOTERS: Final = 3  # A smaller roster can't go on without one of its voters.
-STUCK_S: Final = 5.0  # A change is called off when nobody has copied for so long.
+STUCK_S: Final = 5.0  # A change is cancelled after this time without progress in copying.
 
 
 def can_change(roster: Roster, voter_ids: Collection[int]) -> bool:

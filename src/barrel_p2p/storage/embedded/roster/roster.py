@@ -22,8 +22,8 @@ from msgspec import Meta, Struct
 
 from barrel_p2p.storage.contract import PARTS
 
-MAX_VOTERS: Final = 256  # A kind has at most so many hosts.
-ID_BITS: Final = 40  # of a roster's id, which has to fit into the version of a state
+MAX_VOTERS: Final = 256  # The most hosts per kind.
+ID_BITS: Final = 40  # The width of a roster's id, which must fit into the version of a state.
 
 Number = Annotated[int, Meta(ge=0, le=1 << 62)]
 Replicas = Annotated[int, Meta(ge=1, le=2 * MAX_VOTERS)]
@@ -43,7 +43,7 @@ class Voters(Struct, frozen=True, array_like=True):
     """Some voters, and which of them hold each partition.
 
     Attributes:
-        replicas: So many voters hold a partition.
+        replicas: The number of voters that hold a partition.
         zones: The zone of each member. Empty if all members hold all partitions, or until all zones are known.
         stranded: The partitions that keep an earlier group, each with that group. Only voters with zones have any.
         former: The replicas of stranded partitions that are not members. They hold states, but have no vote.
