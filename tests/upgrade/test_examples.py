@@ -119,6 +119,11 @@ def demo(stage: Stage) -> None:
     assert re.search(r"^All \d+ steps happened", stage.run("demo.py"), re.MULTILINE)
 
 
+def orders(stage: Stage) -> None:
+    paid, gone = re.findall(r"(\d+) [a-z ]*paid, (\d+) teas are gone", stage.run("demo.py"))[-1]
+    assert paid == gone != "0"
+
+
 def demo_with_exact_output(stage: Stage) -> None:
     assert stage.run("demo.py") in stage.program.promised
 
@@ -213,6 +218,7 @@ STORIES: dict[str, Callable[[Stage], None]] = {
     "examples/chat": demo_with_exact_output,
     "examples/demo": demo,
     "examples/deploy": deploy,
+    "examples/orders": orders,
     "examples/phoenix": phoenix,
     "examples/pool": pool,
     "examples/relay": relay,
