@@ -266,8 +266,8 @@ async def test_requests_and_refusals_of_users_arrive_as_they_are(world, place, t
 @story
 async def test_a_backlog_of_other_messages_is_searched_for_calls_only_once(world, monkeypatch):
     _, caller, begun = await shop(world, "same node")
-    is_timed, looks = admission.is_timed, []
-    monkeypatch.setattr(admission, "is_timed", lambda request: looks.append(request) or is_timed(request))
+    call_in, looks = admission.call_in, []
+    monkeypatch.setattr(admission, "call_in", lambda request: looks.append(request) or call_in(request))
     monkeypatch.setattr(Product, "handle_info", lambda self, message: self.handle_cast(0))
     message = "looks like a call", (await caller.run(self_pid), None), None
     await caller.run(lambda: [send(entity("product", "tea"), message) for _ in range(100)])

@@ -98,7 +98,7 @@ ENTITY_FLOORS = [
     {"atomic"},
     {"record"},
     {"wire", "overload"},
-    {"keys"},
+    {"keys", "request"},
 ]
 
 

@@ -53,7 +53,7 @@ REPLY_NOT_SENT: Final = "the request was handled, but the reply was not sent"  #
 _NO_VALUES: Final = (*_ORDERS, Refused)  # the form of a refusal depends on the peer
 
 
-class _StartFailure(NamedTuple):
+class StartFailure(NamedTuple):
     """The exit reason and the error of a failed start."""
 
     reason: Any
@@ -86,7 +86,7 @@ class ServerLoop:
         self.name = name
         self.parent = parent
         self.process: Process
-        self.started: asyncio.Future[_StartFailure | None]
+        self.started: asyncio.Future[StartFailure | None]
         self.continues: deque[Any] | None = None  # even an empty deque takes 700 bytes
         self.screens = False  # whether each message has to pass ``_admits``
         self.timeout: float | None = None
@@ -167,10 +167,10 @@ class ServerLoop:
             reason = reason_of(error)
         if self.parent is not None:
             self.process.runtime.unlink(self.process, self.parent.pid)  # the parent gets StartError, no exit signal
-        self._finish_start(_StartFailure(reason, error))
+        self._finish_start(StartFailure(reason, error))
         raise Exit(NORMAL if is_word(reason, "ignore") else reason)
 
-    def _finish_start(self, outcome: _StartFailure | None) -> None:
+    def _finish_start(self, outcome: StartFailure | None) -> None:
         if not self.started.done():
             self.started.set_result(outcome)
 
@@ -447,7 +447,7 @@ async def start_server(
     process.label = server._title
     pid = process.pid
     watch = runtime.monitor(
-        runtime.pid, lambda reason: loop._finish_start(_StartFailure(reason)), pid, runtime.reference()
+        runtime.pid, lambda reason: loop._finish_start(StartFailure(reason)), pid, runtime.reference()
     )
     try:
         async with asyncio.timeout(timeout):

@@ -18,15 +18,16 @@ from barrel_p2p.entities.atomic import wire
 from barrel_p2p.entities.atomic.arguments import normal_digest
 from barrel_p2p.entities.atomic.caller import AtomicCalls
 from barrel_p2p.entities.atomic.replies import Replies
-from barrel_p2p.entities.atomic.running import EntityProcess, Run, running
+from barrel_p2p.entities.atomic.running import AtomicState, EntityProcess, Run, running
 from barrel_p2p.entities.atomic.wire import RETRY, CallHeader
 from barrel_p2p.entities.record.layout import Layout
 from barrel_p2p.entities.record.record import Change, Record
 from barrel_p2p.entities.record.record import Reply as StoredReply
+from barrel_p2p.entities.request import Call
 from barrel_p2p.errors import EncodeError, Refused, StaleEpoch, StateUnavailable
 from barrel_p2p.process.gen_server import GenServer
-from barrel_p2p.process.methods import KEYWORDS, Method, methods_of
-from barrel_p2p.process.reasons import SHUTDOWN, is_signal
+from barrel_p2p.process.methods import Method
+from barrel_p2p.process.reasons import SHUTDOWN
 from barrel_p2p.process.results import NOREPLY, Reply, Stop
 from barrel_p2p.storage.contract import unavailable
 from barrel_p2p.term.codec import is_term
@@ -36,15 +37,6 @@ log = logging.getLogger("barrel_p2p.entities")
 
 MAX_FENCED: Final = 10_000  # The most fenced tickets per kind. They take about 1 MB.
 _OURS: Final = ("_loop", "key", "node")  # These attributes of an entity are the library's.
-
-
-def atomic_method(server: GenServer, request: Any) -> Method | None:
-    """The atomic method that a request calls."""
-    if is_signal(request, KEYWORDS, 3):
-        request = request[1]
-    name = request[0] if type(request) is tuple and request else request
-    method = methods_of(type(server)).get(name) if isinstance(name, str) else None
-    return method if method is not None and method.atomic else None
 
 
 async def stage(call: Run, change: Change) -> None:
@@ -71,25 +63,25 @@ class AtomicMethods:
         # A second run was refused with these tickets. A late call of the first run must not succeed behind its back.
         self._fenced: dict[bytes, bool] = {}
 
-    async def call(self, entity: EntityProcess, term: Any, request: Any, from_: Any) -> Any:
-        """Return the result of a call. ``term`` is None if its caller doesn't retry it, such as one in Erlang."""
-        method, header = atomic_method(entity.server, request), wire.read_header(term)
-        if method is None:
+    async def call(self, entity: EntityProcess, call: Call, method: Method | None) -> Any:
+        """Return the result of a call. It has no header if its caller doesn't retry it, such as one in Erlang."""
+        term, header = call.atomic, wire.read_header(call.atomic)
+        if method is None or not method.atomic:
             return Refused(wire.NOT_ATOMIC)
         if header is None and term is not None:
             return Refused("this is no atomic call")
-        normal = normal_digest(method, request) if header is not None and header.arguments else None
+        normal = normal_digest(method, call.request) if header is not None and header.arguments else None
         try:
             await self._layout.require_records()
-            record = await entity.record()
-            if header is not None and (answer := await self._look_up(entity, record, header, term[1], normal)):
+            replies = self._replies(entity, await entity.record())
+            if header is not None and (answer := await self._look_up(entity, replies, header, term[1], normal)):
                 return self._context.codec.decode(answer) if isinstance(answer, bytes) else answer
         except Exception as error:  # The store may be the user's. An earlier attempt may have taken effect.
             return Stop(unavailable(str(error)).reason) if header is None else Refused((RETRY, str(error)))
         own = header or CallHeader(self._context.rng.randbytes(wire.ID_BYTES))
         request_id = own.id.hex() if term is None or term[1] is None else term[1]
         run = Run(entity, own.id, own.is_first, request_id, own.is_external, self._context.now() + own.pinned_s)
-        return await self._run(run, method, request, from_, header, normal)
+        return await self._run(run, method, call, header, normal)
 
     async def acknowledge(self, entity: EntityProcess, term: Any) -> Refused | None:
         """Answer a call that carries only acknowledgements."""
@@ -106,12 +98,11 @@ class AtomicMethods:
         return None
 
     async def _look_up(
-        self, entity: EntityProcess, record: Record, header: CallHeader, given: Any, normal: bytes | None
+        self, entity: EntityProcess, replies: Replies, header: CallHeader, given: Any, normal: bytes | None
     ) -> bytes | Refused | None:
         """The stored reply to a call, or why it can't run. None if it may run."""
-        replies = self._replies(entity, record)
         replies.acknowledge(header.acknowledged)
-        if (stored := record.replies.get(header.id)) is None:
+        if (stored := replies.stored.get(header.id)) is None:
             if self._fenced.pop(header.ticket, False):  # A retry proves that its caller still has its claim.
                 return Refused((RETRY, "its caller may have been replaced"))
             return None if replies.has_room(header) else Refused((RETRY, wire.FULL))
@@ -122,31 +113,33 @@ class AtomicMethods:
         return stored.value
 
     def _replies(self, entity: EntityProcess, record: Record) -> Replies:
-        if entity.replies is None or entity.replies.stored is not record.replies:
-            entity.replies = Replies(self._context, record.replies)
-        return entity.replies
+        if entity.atomic is None:
+            entity.atomic = AtomicState(Replies(self._context, record.replies))
+        elif entity.atomic.replies.stored is not record.replies:
+            entity.atomic.replies = Replies(self._context, record.replies)
+        return entity.atomic.replies
 
     def _with_reply(self, entity: EntityProcess, header: CallHeader, reply: StoredReply, record: Record) -> Record:
         replies = self._replies(entity, record)
         replies.pin(header, reply)
         return replies.store_in(record)
 
-    async def _run(
-        self, run: Run, method: Method, request: Any, from_: Any, header: CallHeader | None, normal: bytes | None
-    ) -> Any:
-        entity, store = run.entity, partial(self._store, run, method, request, header, normal)
+    async def _run(self, run: Run, method: Method, call: Call, header: CallHeader | None, normal: bytes | None) -> Any:
+        entity, store = run.entity, partial(self._store, run, method, call.request, header, normal)
+        state = entity.atomic
+        assert state is not None
         before = self._memory_of(entity.server) if method.name in self._has_refused else None
-        entity.atomic = run
+        state.run = run
         try:
-            result = await run.perform(entity.run_method(request, from_))
+            result = await run.perform(entity.run_method(call))
             value = result.reply if isinstance(result, Stop) else result.value if isinstance(result, Reply) else result
             if isinstance(result, Stop) and value is NOREPLY:
                 if result.__traceback__ is not None:  # It was raised, and only returning commits.
-                    entity.start_again()
+                    _discard(entity, state, starts_again=True)
                     return result
                 value = wire.STOPPED, result.reason if is_term(result.reason) else repr(result.reason)
             if not isinstance(value, Refused):
-                entity.atomic = None
+                state.run = None
                 await store(value, run.changes)
                 run.is_stored = True
                 return result
@@ -157,22 +150,22 @@ class AtomicMethods:
                 if len(self._fenced) > MAX_FENCED:
                     del self._fenced[next(iter(self._fenced))]
             if result is value and run.ended is None:
-                if entity.has_wrong_arguments(request, from_):
+                if entity.has_wrong_arguments(call):
                     return result
                 self._has_refused.add(method.name)
                 if before is not None and before == self._memory_of(entity.server):
                     return result
-            entity.start_again()
+            _discard(entity, state, starts_again=True)
             return result if isinstance(result, Stop) else Stop(SHUTDOWN, value)
         except BaseException as end:
-            entity.discard()
+            _discard(entity, state)
             if not run.is_external:
                 self._calls.release(run, max(run.pinned_until - self._context.now(), 1))
             if isinstance(end, Stop) and entity.is_over:  # It was replaced, so its caller should ask the successor.
                 raise Stop(SHUTDOWN) from None
             raise
         finally:
-            entity.atomic = None
+            state.run = None
             if run.ended is not None:
                 run.ended.set()
 
@@ -211,6 +204,13 @@ class AtomicMethods:
             )
             log.warning(text, server._title, ", ".join(names) or "its large state")
         return None
+
+
+def _discard(entity: EntityProcess, state: AtomicState, *, starts_again: bool = False) -> None:
+    """The process is about to end, and neither ``handoff`` nor ``terminate`` may save what a method has left."""
+    entity.lease.close()
+    state.has_failed, state.starts_again = True, starts_again
+    entity.is_over |= starts_again
 
 
 def _apply(changes: list[Change], record: Record) -> Record:

@@ -14,6 +14,7 @@ from barrel_p2p.entities.atomic.wire import digest
 from barrel_p2p.entities.keys import Key
 from barrel_p2p.entities.record.lease import StateLease
 from barrel_p2p.entities.record.record import Change, Record
+from barrel_p2p.entities.request import Call
 from barrel_p2p.errors import NotInProcess
 from barrel_p2p.process.current import current
 from barrel_p2p.process.gen_server import GenServer
@@ -50,23 +51,35 @@ class EntityProcess(Protocol):
     server: GenServer
     activity: Any  # It names the entity in messages.
     lease: StateLease
-    is_starting: bool
     is_over: bool
-    postponed: dict[str, tuple[float, bytes]]
-    atomic: Run | None
-    replies: Replies | None
+    atomic: AtomicState | None
 
+    @property
+    def is_starting(self) -> bool: ...
     @property
     def kind(self) -> str: ...
     async def record(self, *, max_age_s: float = ...) -> Record: ...
     def change(self, change: Change) -> Awaitable[None]: ...
     async def write(self, change: Change) -> None: ...
-    def discard(self) -> None: ...
-    def start_again(self) -> None: ...
-    def run_method(self, request: Any, from_: Any) -> Awaitable[Any]: ...
-    def has_wrong_arguments(self, request: Any, from_: Any) -> bool: ...
+    def run_method(self, call: Call) -> Awaitable[Any]: ...
+    def has_wrong_arguments(self, call: Call) -> bool: ...
     def crash(self, callback: str, function: Any, about: Any, raised: BaseException) -> Stop: ...
     async def _callback(self, callback: str, *arguments: Any) -> Any: ...
+
+
+class AtomicState(Struct):
+    """What the atomic calls of one process share.
+
+    Attributes:
+        run: The method that runs. Changes are staged in it.
+        has_failed: The process ends, because its memory may differ from its record.
+        starts_again: That was no crash, so its successor gets its timers.
+    """
+
+    replies: Replies
+    run: Run | None = None
+    has_failed: bool = False
+    starts_again: bool = False
 
 
 class Run(Struct):

@@ -11,10 +11,10 @@ from typing import Annotated, Any, Final
 
 from msgspec import DecodeError, Meta, Struct, msgpack
 
+from barrel_p2p.entities.request import ATOMIC as ATOMIC
 from barrel_p2p.term.keys import canonical
 from barrel_p2p.term.types import Atom
 
-ATOMIC: Final = Atom("$atomic")
 ACK: Final = Atom("$ack")  # This request only carries ``acknowledged``. A host of 0.3.0 answers ``NOT_ATOMIC``.
 RETRY: Final = Atom("$again")  # The refusal ``{RETRY, Text}``: the method has not run, and the caller should retry.
 NOT_ATOMIC: Final = Atom("$not_atomic")  # The refusal of a host whose version of the method is not atomic.
@@ -52,10 +52,6 @@ class CallHeader(Struct, array_like=True, gc=False):
 
 encode_header: Final = msgpack.Encoder().encode
 _decode_header: Final = msgpack.Decoder(CallHeader).decode
-
-
-def is_atomic(request: Any) -> bool:
-    return type(request) is tuple and len(request) == 3 and type(request[0]) is Atom and request[0] == ATOMIC
 
 
 def read_header(term: Any) -> CallHeader | None:

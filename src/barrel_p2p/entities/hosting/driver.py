@@ -18,7 +18,7 @@ from barrel_p2p.entities.atomic.host import AtomicMethods
 from barrel_p2p.entities.hosting import events
 from barrel_p2p.entities.hosting.health import Health
 from barrel_p2p.entities.hosting.machine import END_SLICE, Host
-from barrel_p2p.entities.hosting.process import IDLE_CHECKS, EntityLoop, is_for_successor
+from barrel_p2p.entities.hosting.process import FAILED, IDLE_CHECKS, EntityLoop, is_for_successor
 from barrel_p2p.entities.hosting.timers import LeftTimers, OwnTimers
 from barrel_p2p.entities.hosts.probes import StoreProbe
 from barrel_p2p.entities.keys import Key
@@ -37,6 +37,7 @@ from barrel_p2p.errors import DecodeError, StateUnavailable
 from barrel_p2p.process.gen_server import GenServer
 from barrel_p2p.process.isolation import Isolation
 from barrel_p2p.process.reasons import KILL
+from barrel_p2p.process.server_loop import StartFailure
 from barrel_p2p.storage.contract import unavailable
 from barrel_p2p.support.clock import Timers
 from barrel_p2p.support.machine import EARLY, Driver
@@ -210,15 +211,8 @@ class HostDriver(Driver):
         try:
             entity = EntityLoop(server, key, starting.lease, self)
             server._loop = entity
-            process = entity.process = self._variables.copy().run(
-                partial(
-                    self._runtime.spawn,
-                    entity.run,
-                    (arguments, options),
-                    max_mailbox=server.max_mailbox,
-                    when_full=server.when_full,
-                )
-            )
+            spawn = partial(self._runtime.spawn, max_mailbox=server.max_mailbox, when_full=server.when_full)
+            process = entity.process = self._variables.copy().run(spawn, entity.run, (arguments, options))
         except Exception as error:
             self.health.not_fetched(key, "can't start", error)
             self.tell(events.NotRunning(key, repr(error)))
@@ -250,15 +244,17 @@ class HostDriver(Driver):
 
     def ended(self, entity: EntityLoop, reason: Any) -> None:
         entity.lease.close()
+        self.reminders.forget(entity)
         if entity.is_starting:  # it was killed in ``init``
-            entity._finish_start(_Killed(reason))
-        elif entity.has_run:
+            entity._finish_start(StartFailure(reason))
+        elif entity.phase is not FAILED:
+            unread, timers = entity.left
             self.health.ended(entity.activity, reason, is_expected=entity.is_over)
             del self._entities[entity.key.id]
             self._entity_ended.set()
-            self.timers.leave(entity.key, entity.left_timers)  # first, so that the next process finds them
+            self.timers.leave(entity.key, timers)  # first, so that the next process finds them
             self.tell(events.Ended(entity.key, entity.process.pid))
-            for message in entity.unread:
+            for message in unread:
                 self._pass_on(entity.key, message)
 
     async def edit(self, key: Key, change: Change) -> None:
@@ -298,7 +294,8 @@ class HostDriver(Driver):
             return False
         log.info("%s is restarted by an operator", entity.activity, extra=entity.activity.fields())
         self.tell(events.Restart(key))
-        entity.cut_after(min(RESTART_DRAIN_S, self.drain_timeout))
+        if entity.drain is not None:
+            entity.drain.cut_after(min(RESTART_DRAIN_S, self.drain_timeout))
         await wait_until(lambda: not self.is_running(entity), self._entity_ended)
         return True
 
@@ -369,7 +366,7 @@ class HostDriver(Driver):
 
     def _timers_of(self, key: Key) -> OwnTimers | None:
         entity = self._entities.get(key.id)
-        return entity.timers if entity is not None and entity.has_run and not entity.is_over else None
+        return entity.timers if entity is not None and not (entity.is_starting or entity.is_over) else None
 
     def _want(self, key: Key) -> None:
         self.tell(events.Find(key, self.context.name))
@@ -391,13 +388,6 @@ class HostDriver(Driver):
 
         entity.is_over = True
         self.context.call_soon(end)
-
-
-class _Killed:
-    error = None
-
-    def __init__(self, reason: Any) -> None:
-        self.reason = reason
 
 
 async def leave(context: ServiceContext, hosts: Mapping[str, HostDriver]) -> None:

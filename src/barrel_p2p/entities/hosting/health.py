@@ -20,21 +20,20 @@ from msgspec import Struct
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.entities.hosting.problems import Line, Problem, Problems, What
 from barrel_p2p.entities.keys import Key, log_fields, text_of
+from barrel_p2p.entities.request import read_call
 from barrel_p2p.errors import Refused
 from barrel_p2p.metrics import instruments
 from barrel_p2p.metrics.telemetry import Buckets, Values
-from barrel_p2p.process.methods import KEYWORDS, methods_of
-from barrel_p2p.process.reasons import is_orderly, is_signal, user_traceback
+from barrel_p2p.process.methods import Method, methods_of
+from barrel_p2p.process.reasons import is_orderly, user_traceback
 from barrel_p2p.process.results import Stop
 from barrel_p2p.process.server_loop import ServerLoop
 from barrel_p2p.process.stacks import waits_at
-from barrel_p2p.process.streamed import STREAM
 from barrel_p2p.process.subject import Subject
 from barrel_p2p.process.traced import Span
 from barrel_p2p.support.clock import Timers, precise_clock
 from barrel_p2p.support.reason_text import reason_text
 from barrel_p2p.support.shown import printable, shown
-from barrel_p2p.term.types import Atom
 
 STUCK_S: Final = 10.0  # How long a method may block its key before it counts as stuck: twice the default timeout.
 LATE_S: Final = 60.0  # The delay from which a reminder is reported as late. A failover takes less.
@@ -122,7 +121,6 @@ class Health:
         self._problems = Problems(context, kind)
         self._timers = Timers(context)
         self._methods: dict[str, _Method] = {}  # These are marked methods and callbacks, so their number is bounded.
-        self._marked: dict[str, _Method] = {}
         self._busy: dict[Activity, ServerLoop] = {}  # These entities run a callback. The oldest comes first.
         self._is_watching = self._is_stopped = False
         self._watched_until = -inf  # The callbacks that began until then have been reported as stuck.
@@ -146,14 +144,10 @@ class Health:
 
     # --- calls --------------------------------------------------------------------------------------------------------
 
-    def begin(self, entity: ServerLoop, activity: Activity, callback: str, request: Any = None) -> None:
-        """An entity begins a callback. Only ``handle_call`` has a ``request``."""
-        if entity.methods is None or request is None:
-            method = self._methods.get(callback)
-        else:
-            name = request[0] if type(request) is tuple and request else request
-            method = self._marked.get(name) if type(name) is Atom else None
-        activity.method = method or self._method(entity, callback, request)
+    def begin(self, entity: ServerLoop, activity: Activity, callback: str, marked: Method | None) -> None:
+        """An entity begins a callback, which may run a marked method."""
+        name = callback if marked is None else marked.name
+        activity.method = self._methods.get(name) or self._add_method(entity, str(name))
         if self._tracing.spans is not None and callback in (CALL, CAST, REMINDER):
             key = activity.fields()["key"]
             activity.span = self._tracing.spans.call(self.kind, key, activity.method.name)
@@ -209,17 +203,11 @@ class Health:
         if span is not None:
             span.end(None if outcome == "ok" else _error_type(result) or outcome)
 
-    def _method(self, entity: ServerLoop, callback: str, request: Any) -> _Method:
-        name = _marked_name(entity, request) or callback
-        method = self._methods.get(name)
-        if method is None:
-            if not self._methods:  # Only a running entity reveals its class.
-                self._expect_refusals(methods_of(type(entity.server)))
-            durations = self._telemetry.buckets(instruments.CALL_DURATION, self.kind, name)
-            method = self._methods[name] = _Method(name, durations)
-            if name != callback:
-                self._marked[name] = method
-        return method
+    def _add_method(self, entity: ServerLoop, name: str) -> _Method:
+        if not self._methods:  # Only a running entity reveals its class.
+            self._expect_refusals(methods_of(type(entity.server)))
+        self._methods[name] = _Method(name, self._telemetry.buckets(instruments.CALL_DURATION, self.kind, name))
+        return self._methods[name]
 
     def _expect_refusals(self, marked: Iterable[str]) -> None:
         """Begin the series of ``turned_away`` with 0, so that an alert sees the first overload."""
@@ -232,9 +220,9 @@ class Health:
         for name, method in self._methods.items():
             yield (self.kind, name, "ok"), sum(method.durations.counts) - method.not_ok
 
-    def turned_away(self, entity: ServerLoop, key: Key, request: Any, outcome: str) -> None:
+    def turned_away(self, entity: ServerLoop, key: Key, name: str, outcome: str) -> None:
         """A call was ``dropped`` because nobody waits for it, or ``shed`` because it would be answered too late."""
-        method = _marked_name(entity, request) or CALL
+        method = _method_name(entity, name)
         self._telemetry.count(instruments.CALLS, self.kind, method, outcome)
         if outcome == "shed":
             waiting = len(entity.process.mailbox)
@@ -281,7 +269,7 @@ class Health:
 
     def crashed(self, entity: ServerLoop, activity: Activity, callback: str, about: Any, why: Any) -> None:
         """A callback has raised the exception ``why``, or has returned a ``Stop`` with an abnormal reason."""
-        method = (_marked_name(entity, about) if callback == CALL else None) or callback
+        method = _method_name(entity, read_call(about).name) if callback == CALL else callback
         self._count_crash(activity)
         if isinstance(why, Stop):
             verb, detail, cause, trace = "stops", reason_text(why.reason), None, None
@@ -386,14 +374,9 @@ class Health:
                 self._problems.log("stuck", activity.key, method, Line(logging.WARNING, text + "\n%s", arguments))
 
 
-def _marked_name(entity: ServerLoop, request: Any) -> str | None:
-    """The marked method that a request calls."""
-    if is_signal(request, STREAM, 3):
-        request = request[2]
-    if is_signal(request, KEYWORDS, 3):
-        request = request[1]
-    name = request[0] if type(request) is tuple and request else request
-    return str(name) if isinstance(name, str) and name in methods_of(type(entity.server)) else None
+def _method_name(entity: ServerLoop, name: str) -> str:
+    """Only marked methods appear by name, because a caller can invent any number of other words."""
+    return str(name) if name in methods_of(type(entity.server)) else CALL
 
 
 def _outcome_of(result: Any) -> str:

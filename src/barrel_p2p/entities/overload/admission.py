@@ -12,22 +12,15 @@ from itertools import islice
 from typing import Any, Final
 
 from barrel_p2p.entities.overload.estimator import EVIDENCE_FRACTION, Estimator, Pool
+from barrel_p2p.entities.request import call_in
 from barrel_p2p.errors import Refused
-from barrel_p2p.process.call import GEN_CALL, OVERLOADED, WITHIN, call_reference, reply_address
+from barrel_p2p.process.call import OVERLOADED
 from barrel_p2p.process.process import Process
 from barrel_p2p.process.results import NOREPLY
-from barrel_p2p.term.types import Atom, Pid
 
 SCAN_INTERVAL_S: Final = 0.05  # A mailbox that drains more quickly than this is never scanned.
 
 SHED: Final = Refused(OVERLOADED)
-
-
-def is_timed(request: Any) -> bool:
-    """Whether a request has the form ``{'$within', Seconds, Request}``."""
-    if type(request) is not tuple or len(request) != 3:
-        return False
-    return type(request[0]) is Atom and request[0] == WITHIN and type(request[1]) in (float, int)
 
 
 def is_awaited(process: Process, from_: Any, ref: bytes) -> bool:
@@ -79,12 +72,10 @@ class Backlog:
         arrivals = process.taken + len(process.mailbox)
         new, self._arrivals, self._scanned_at = max(0, arrivals - self._arrivals), arrivals, now
         for message in islice(reversed(process.mailbox), new):
-            match message:
-                case (kind, (Pid(), _) as from_, request) if is_timed(request) and kind == GEN_CALL:
-                    ref = call_reference(from_, reply_address(*from_))
-                    if ref is None or ref._etf in self._seen_at:
-                        return
-                    self._seen_at[ref._etf] = now
+            if (call := call_in(message)) is not None and call.timeout is not None:
+                if call.ref is None or call.ref in self._seen_at:
+                    return
+                self._seen_at[call.ref] = now
 
     def take(self, ref: bytes, timeout: float, store: Pool, now: float, *, awaited: bool) -> Any:
         """A call leaves the mailbox. The result is that of ``verdict_on``."""

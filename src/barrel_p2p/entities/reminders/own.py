@@ -61,6 +61,11 @@ class OwnReminders:
         self._table = table
         self._health = health
         self._calls = calls
+        # These reminders of ``init`` wait for a due one of their name, each with its seconds and payload.
+        self._postponed: dict[EntityProcess, dict[str, tuple[float, bytes]]] = {}
+
+    def forget(self, entity: EntityProcess) -> None:
+        self._postponed.pop(entity, None)
 
     async def set(self, entity: EntityProcess, name: Any, seconds: Any, payload: Any) -> None:
         server = entity.server
@@ -81,9 +86,9 @@ class OwnReminders:
         """``init`` replaces no due reminder. That one may have woken the entity, and would never run."""
         await self._layout.require_records()
         if entity.is_starting and await self._is_due(entity, name):
-            entity.postponed[name] = seconds, payload
+            self._postponed.setdefault(entity, {})[name] = seconds, payload
             return
-        entity.postponed.pop(name, None)
+        self._postponed.get(entity, {}).pop(name, None)
         reminder = Reminder(self._context.calendar.wall_ms() + round(seconds * 1000), payload)
         key = stored_key(self._context, entity.key)
         await entity.change(lambda record: record.with_reminder(key, name, reminder))
@@ -95,7 +100,7 @@ class OwnReminders:
 
     async def cancel(self, entity: EntityProcess, name: Any) -> None:
         name = _checked(name)
-        entity.postponed.pop(name, None)
+        self._postponed.get(entity, {}).pop(name, None)
         await self._table.move(entity.key, name, entity.write)
         await entity.change(lambda record: record.without_reminder(name))
         self._health.reminder_done(entity.key, name)
@@ -153,8 +158,8 @@ class OwnReminders:
         elif not _takes(function, 1):
             arguments.append(None)
         result = await entity._callback("handle_reminder", *arguments)  # It reports an exception.
-        if name in entity.postponed and not isinstance(result, Refused):
-            await self._set(entity, name, *entity.postponed[name])
+        if name in self._postponed.get(entity, {}) and not isinstance(result, Refused):
+            await self._set(entity, name, *self._postponed[entity][name])
         return result
 
 

@@ -1,0 +1,142 @@
+"""Lets a process that has to end finish its calls, and then store its state.
+
+A deferred reply may depend on any later message. So a draining process takes all messages, until the calls are answered
+that were open when it was asked to end. The calls that it has begun meanwhile must be finished too. But steady load
+must not keep it from ending, so it leaves more and more calls to its successor:
+
+1. While the first calls are open, it takes every call.
+2. While those of step 1 are open, it takes no stream, and no call that has the name of an open one.
+3. Then it takes only calls that can't stay open: reminders, and methods that are neither concurrent nor streams.
+"""
+
+from __future__ import annotations
+
+import logging
+from inspect import isawaitable
+from typing import TYPE_CHECKING, Any, Final
+
+from barrel_p2p.entities.hosting import events
+from barrel_p2p.entities.reminders.migrate import REMIND
+from barrel_p2p.entities.request import call_in
+from barrel_p2p.process.api import receive
+from barrel_p2p.process.methods import methods_of
+from barrel_p2p.process.process import RUNNING
+from barrel_p2p.process.reasons import SHUTDOWN, TIMEOUT, user_traceback
+from barrel_p2p.process.results import NOREPLY, Stop
+from barrel_p2p.process.steps import cancels_of, is_unwinding
+from barrel_p2p.support.clock import Timers
+
+if TYPE_CHECKING:
+    from barrel_p2p.entities.hosting.process import EntityLoop, ProcessHost
+
+log = logging.getLogger("barrel_p2p.entities")
+
+POLL_INTERVAL_S: Final = 0.05  # The interval at which a draining process checks whether its calls are answered.
+HAND_OVER_S: Final = 10.0  # The time for ``handoff``, the last save and ``terminate`` after ``drain_timeout``.
+
+
+class Drain:
+    """The end of one process, from the moment at which its host asks for it.
+
+    Attributes:
+        is_idle: The process ends because nobody needs it, and not because it moves.
+    """
+
+    def __init__(self, entity: EntityLoop, host: ProcessHost, *, is_idle: bool) -> None:
+        self._entity = entity
+        self._host = host
+        self.is_idle = is_idle
+        self._step = 1
+        self._awaited = entity.open_calls()  # These were open when the present step began, and may still be.
+        self._is_cut = self._has_cancelled = False
+        self._is_done = False  # The process ends because of the drain, and not by itself.
+        self._timers = Timers(host.context)
+        self._timers.start("poll", POLL_INTERVAL_S, self._poll, True)
+        self._timers.start("cut", host.drain_timeout, self._cut, f"its drain_timeout of {host.drain_timeout:g} s")
+
+    def cut_after(self, seconds: float) -> None:
+        """Give the process less time than its ``drain_timeout``."""
+        if not self._is_cut:
+            self._timers.start("cut", seconds, self._cut, f"{seconds:g} s")
+
+    def stop_if_done(self) -> None:
+        if self._is_cut or not self._entity.open_calls():
+            self._is_done = True
+            raise Stop(SHUTDOWN)
+
+    async def next_message(self, timeout: float | None) -> Any:
+        self._advance()
+        slow = set(self._awaited.values())
+        try:
+            return await receive(lambda message: self._takes(message, slow), timeout)
+        except TimeoutError:
+            return TIMEOUT
+
+    def _takes(self, message: Any, slow_names: set[str]) -> bool:
+        if self._step == 1 or (call := call_in(message)) is None or call.name == REMIND:
+            return True
+        if call.is_stream:
+            return False
+        method = methods_of(type(self._entity.server)).get(call.name)
+        if method is not None and not method.concurrent and not method.streams:
+            return True
+        return self._step == 2 and call.name not in slow_names
+
+    def _advance(self) -> bool:
+        """Note which calls have ended. Return whether the process must look at its mailbox again."""
+        still_open, before = self._entity.open_calls(), set(self._awaited.values())
+        self._awaited = {ref: name for ref, name in still_open.items() if ref in self._awaited}
+        if not self._awaited:
+            self._awaited, self._step = still_open, self._step + 1
+        return not self._awaited or (self._step == 2 and before != set(self._awaited.values()))
+
+    def _poll(self, is_first: bool = False) -> None:
+        if self._entity.takes_messages:
+            self._timers.start("poll", POLL_INTERVAL_S, self._poll)
+            if self._advance():
+                self._entity.wake()
+            if is_first:
+                self._host.tell(events.Lingers(self._entity.key))
+
+    def _cut(self, limit: str) -> None:
+        entity, self._is_cut = self._entity, True
+        self._timers.start("kill", HAND_OVER_S, self._kill)
+        if entity.takes_messages and entity.process.task is not None:
+            text = "%s is still busy after %s, and is interrupted. Calls that fail: %d"
+            log.error(text, entity.activity, limit, len(entity.open_calls()), extra=entity.activity.fields())
+            self._has_cancelled = entity.process.task.cancel()
+
+    def _kill(self) -> None:
+        text = "%s has not ended %g s after its drain_timeout, and is killed. What it has not saved is lost"
+        log.error(text, self._entity.activity, HAND_OVER_S, extra=self._entity.activity.fields())
+        self._host.kill(self._entity)
+
+    def has_caused(self, end: BaseException) -> bool:
+        """Whether the loop has ended because of the drain. Call this once: it takes back the cut's cancellation."""
+        process = self._entity.process
+        if self._has_cancelled and process.task is not None:
+            process.task.uncancel()
+            self._is_done |= not isinstance(end, Stop) and process.status == RUNNING
+        return self._is_done
+
+    async def hand_over(self) -> None:
+        """Save what ``handoff`` returns, unless the process has ended by itself."""
+        if not self._is_done:
+            return
+        entity, cancels = self._entity, cancels_of(self._entity.process)
+        try:
+            state = entity.server.handoff()
+            if isawaitable(state):
+                state = await state
+            if state is not NOREPLY:
+                await entity.save(state)
+        except BaseException as error:
+            if is_unwinding(error, entity.process, cancels):
+                raise
+            text = "%s moves without what it has done since its last save: %r"
+            extra = entity.activity.fields() | {"method": "handoff"}
+            log.error(text, entity.activity, error, exc_info=user_traceback(error), extra=extra)
+        entity.is_over = True
+
+    def close(self) -> None:
+        self._timers.close()
