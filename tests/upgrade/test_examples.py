@@ -120,8 +120,12 @@ def demo(stage: Stage) -> None:
 
 
 def orders(stage: Stage) -> None:
-    paid, gone = re.findall(r"(\d+) [a-z ]*paid, (\d+) teas are gone", stage.run("demo.py"))[-1]
-    assert paid == gone != "0"
+    stage.environ["BARREL_COOKIE"] = COOKIE
+    for name in "one", "two", "three":
+        words = "start", f"{name}@127.0.0.1", "--app", "orders:Order,Balance", "--contact-nodes", "one@127.0.0.1"
+        line_with(stage.start(*BARREL, *words), " is up")
+    paid, gone, spent = map(int, re.findall(r"\d+", stage.run("shop.py")))
+    assert paid == gone == spent / 10 > 0
 
 
 def demo_with_exact_output(stage: Stage) -> None:

@@ -13,8 +13,10 @@ from __future__ import annotations
 
 import logging
 from inspect import isawaitable
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final, Protocol
 
+from barrel_p2p.distribution.context import ServiceContext
+from barrel_p2p.entities.atomic.running import EntityProcess
 from barrel_p2p.entities.hosting import events
 from barrel_p2p.entities.reminders.migrate import REMIND
 from barrel_p2p.entities.request import call_in
@@ -26,13 +28,27 @@ from barrel_p2p.process.results import NOREPLY, Stop
 from barrel_p2p.process.steps import cancels_of, is_unwinding
 from barrel_p2p.support.clock import Timers
 
-if TYPE_CHECKING:
-    from barrel_p2p.entities.hosting.process import EntityLoop, ProcessHost
-
 log = logging.getLogger("barrel_p2p.entities")
 
 POLL_INTERVAL_S: Final = 0.05  # The interval at which a draining process checks whether its calls are answered.
 HAND_OVER_S: Final = 10.0  # The time for ``handoff``, the last save and ``terminate`` after ``drain_timeout``.
+
+
+class Draining(EntityProcess, Protocol):
+    """What a drain needs of its process."""
+
+    @property
+    def takes_messages(self) -> bool: ...
+    def open_calls(self) -> dict[bytes, str]: ...
+    def wake(self) -> None: ...
+
+
+class DrainingHost(Protocol):
+    context: ServiceContext
+    drain_timeout: float
+
+    def tell(self, event: Any) -> None: ...
+    def kill(self, entity: Any) -> None: ...
 
 
 class Drain:
@@ -42,7 +58,7 @@ class Drain:
         is_idle: The process ends because nobody needs it, and not because it moves.
     """
 
-    def __init__(self, entity: EntityLoop, host: ProcessHost, *, is_idle: bool) -> None:
+    def __init__(self, entity: Draining, host: DrainingHost, *, is_idle: bool) -> None:
         self._entity = entity
         self._host = host
         self.is_idle = is_idle
@@ -129,7 +145,7 @@ class Drain:
             if isawaitable(state):
                 state = await state
             if state is not NOREPLY:
-                await entity.save(state)
+                await entity.change(entity.lease.saving(state))
         except BaseException as error:
             if is_unwinding(error, entity.process, cancels):
                 raise

@@ -19,11 +19,10 @@ from enum import Enum, auto
 from math import inf
 from typing import Any, Final, Protocol
 
-from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.entities.atomic.host import AtomicMethods, stage
 from barrel_p2p.entities.atomic.running import AtomicState
 from barrel_p2p.entities.atomic.wire import ACK, NOT_ATOMIC, RETRY
-from barrel_p2p.entities.hosting.drain import Drain
+from barrel_p2p.entities.hosting.drain import Drain, DrainingHost
 from barrel_p2p.entities.hosting.health import Activity, Health
 from barrel_p2p.entities.hosting.timers import Left, OwnTimers
 from barrel_p2p.entities.keys import Key
@@ -63,19 +62,15 @@ class Phase(Enum):
 STARTING, FAILED, BUSY, WAITING, STOPPING = Phase
 
 
-class ProcessHost(Protocol):
+class ProcessHost(DrainingHost, Protocol):
     """What a process needs of its host."""
 
-    context: ServiceContext
     kind: str
-    drain_timeout: float
     reminders: OwnReminders
     atomic: AtomicMethods
     health: Health
     store_load: Pool
 
-    def tell(self, event: Any) -> None: ...
-    def kill(self, entity: EntityLoop) -> None: ...
     def may_serve(self) -> bool: ...
     def is_running(self, entity: EntityLoop) -> bool: ...
     def replace(self, entity: EntityLoop) -> None: ...
