@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any, Protocol, TypeVar
 
@@ -23,7 +23,7 @@ class Worker(Protocol):
     async def run(self, work: Callable[..., Result], *args: Any) -> Result:
         """Call a function. It needs the GIL after each system call, so this is for rare work."""
 
-    async def execute(self, database: Database, script: Sequence[Statement]) -> list[Outcome]:
+    def execute(self, database: Database, script: Sequence[Statement]) -> Awaitable[list[Outcome]]:
         """Do ``Database.run`` without the GIL. It wakes the event loop once. Raises StoreError if it can't begin."""
 
     def close(self) -> None: ...
@@ -41,14 +41,14 @@ class LocalWorker:
         make_way(result.done)
         return await result
 
-    async def execute(self, database: Database, script: Sequence[Statement]) -> list[Outcome]:
+    def execute(self, database: Database, script: Sequence[Statement]) -> Awaitable[list[Outcome]]:
         if self._scripts is None:
             try:
                 self._scripts = _Scripts(asyncio.get_running_loop())
             except OSError as error:
                 text = f"could not start a thread for the disk: {error}; raise the limits on open files and threads"
                 raise StoreError(text) from None
-        return await self._scripts.submit(database, script)
+        return self._scripts.submit(database, script)
 
     def close(self) -> None:
         self._functions.shutdown()

@@ -99,6 +99,9 @@ class Kernel:
         self.telemetry: Final = telemetry
         self.codec: Final = options.codec(exact_empty_str=True)
         self.runtime: Final = Runtime(name, creation, references=references)
+        self.now: Final[Callable[[], float]] = self.runtime.loop.time
+        self.call_at: Final[Callable[..., Timer]] = self.runtime.loop.call_at
+        self.call_soon: Final[Callable[..., Any]] = self.runtime.loop.call_soon
         self.runtime.worker_count = options.offload_workers
         self.runtime.tracing = propagation
         self.runtime.calendar = calendar
@@ -162,20 +165,11 @@ class Kernel:
 
     # --- the context of services ------------------------------------------------------------------------------------
 
-    def now(self) -> float:
-        return self.runtime.loop.time()
-
-    def call_at(self, when: float, callback: Callable[..., Any], /, *args: Any) -> Timer:
-        return self.runtime.loop.call_at(when, callback, *args)
-
     async def sleep(self, seconds: float) -> None:
         await asyncio.sleep(seconds)
 
     def timeout(self, seconds: float | None) -> AbstractAsyncContextManager[Any]:
         return asyncio.timeout(seconds)
-
-    def call_soon(self, callback: Callable[..., Any], /, *args: Any) -> None:
-        self.runtime.loop.call_soon(callback, *args)
 
     def defer(self, step: Callable[[], bool | None]) -> None:
         self.carrier.scheduler.queue(step)

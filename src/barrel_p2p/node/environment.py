@@ -49,9 +49,7 @@ class LocalEnvironment:
     """The environment of a real node."""
 
     rng = random.SystemRandom()
-
-    def wall_ms(self) -> int:
-        return wall_ms()
+    wall_ms = staticmethod(wall_ms)
 
     def calendar(self) -> Calendar:
         return Calendar(asyncio.get_running_loop(), self.wall_ms)

@@ -133,7 +133,7 @@ class Connections(Driver):
 
     def existing(self, name: Atom) -> Channel | Pending | None:
         """Do the same as ``to``, but make no channel."""
-        return self.to(name) if name in self._channels or name in self._retired else None
+        return self.to(name) if name in self._retired else self._channels.get(name)
 
     def refused_by(self, name: Atom) -> bool:
         """Whether the last dial failed by something that an operator must mend, such as a wrong cookie."""

@@ -85,12 +85,12 @@ class Replies:
 
     def pin(self, header: CallHeader, reply: Reply) -> None:
         """Keep a new or a stored reply for the caller of ``header``."""
-        reply = self._all.get(header.id, reply)
+        if header.id in self._all:
+            self._unindex(header.id, reply := self._all[header.id])
         callers = reply.callers if len(reply.callers) < MAX_CALLERS else (*_digests(reply), _OTHERS)
         callers += (header.ticket,) if header.ticket else ()
         kept_ms = max(header.pinned_s * 1000 + SKEW_MS, EXTERNAL_MS if reply.is_external and not reply.until_ms else 0)
         until_ms = max(reply.until_ms, self._context.calendar.wall_ms() + kept_ms)
-        self._unindex(header.id, reply)
         pinned_s = max(reply.pinned_s, header.pinned_s)
         self._put(header.id, replace(reply, pinned_s=pinned_s, until_ms=until_ms, callers=callers))
 
@@ -98,11 +98,11 @@ class Replies:
         for ticket in tickets:
             if (id_ := self._ids.pop(ticket, None)) in self._deadlines:
                 reply = self._all[id_]
-                others = tuple([each for each in reply.callers if each != ticket])
-                if others == _digests(reply):
-                    self._unpin(id_)
-                else:
+                others = tuple(filter(ticket.__ne__, reply.callers))
+                if others and others != _digests(reply):
                     self._set(id_, replace(reply, callers=others))
+                else:
+                    self._unpin(id_)
 
     def store_in(self, record: Record) -> Record:
         recent, wall_ms = self._recent, self._context.calendar.wall_ms()

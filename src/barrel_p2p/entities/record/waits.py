@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
-from collections import OrderedDict
+from collections import OrderedDict, defaultdict
 from collections.abc import Callable, Iterator
 from typing import Final
+
+from msgspec import Struct
 
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.entities.keys import Key
@@ -16,20 +18,16 @@ from barrel_p2p.support.clock import Timers
 REPORT_INTERVAL_S: Final = 0.5  # A working store answers within milliseconds.
 
 
-class Wait:
+class Wait(Struct, eq=False):
     """A ``with`` block in which a key waits. ``reason`` is the last error of the store."""
 
-    __slots__ = ("_waits", "is_measured", "key", "reason", "since")
-
-    def __init__(self, waits: StoreWaits, key: Key, since: float) -> None:
-        self._waits = waits
-        self.key = key
-        self.since = since
-        self.is_measured = True
-        self.reason: str | None = None
+    _waits: StoreWaits
+    key: Key
+    since: float
+    is_measured: bool = True
+    reason: str | None = None
 
     def __enter__(self) -> Wait:
-        self._waits.add(self)
         return self
 
     def __exit__(self, error: object, *_: object) -> None:
@@ -55,27 +53,24 @@ class StoreWaits:
         self._states = states
         self._stalled = stalled
         self._failed = failed
-        self._waiting: dict[int, OrderedDict[Wait, None]] = {}  # by partition, whose keys have the same replicas
+        # The waits are grouped by partition, because its keys have the same replicas.
+        self._waiting: dict[int, OrderedDict[Wait, None]] = defaultdict(OrderedDict)
         self.pool = Pool()
         self._timers = Timers(context)
 
     def watch(self, key: Key) -> Wait:
         if "report" not in self._timers:
             self._timers.start("report", REPORT_INTERVAL_S, self._report)
-        return Wait(self, key, self._context.now())
-
-    def add(self, wait: Wait) -> None:
-        waits = self._waiting.get(wait.key.part)
-        if waits is None:
-            waits = self._waiting[wait.key.part] = OrderedDict()
-        waits[wait] = None
+        wait = Wait(self, key, self._context.now())
+        self._waiting[key.part][wait] = None
         self.pool.enter(wait.since)
+        return wait
 
     def remove(self, wait: Wait, *, is_served: bool) -> None:
-        waits = self._waiting[wait.key.part]
+        waits = self._waiting[part := wait.key.part]
         del waits[wait]
         if not waits:
-            del self._waiting[wait.key.part]
+            del self._waiting[part]
         self.pool.leave(wait.since, self._context.now(), is_served=is_served)
 
     def is_slow(self) -> bool:

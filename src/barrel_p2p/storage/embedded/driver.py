@@ -173,13 +173,14 @@ class RosterDriver(Driver):
 
     def _serve(self, peer: str, requests: Requests) -> None:
         roster, machine = self.machine.roster, self.machine
-        reply = partial(self._reply, peer, requests.voter_id, [number for number, _ in requests.items])
+        numbers, orders = zip(*requests.items, strict=True) if requests.items else ((), ())
+        reply = partial(self._reply, peer, requests.voter_id, numbers)
         if roster is None or roster.step != requests.step or requests.voter_id != machine.record.voter_id:
-            reply([wire.failed("it is at another step of the roster")] * len(requests.items))
-        elif any(type(one) is wire.Collect and one.step != roster.step for _, one in requests.items):
-            reply([wire.failed("the sweep has ended")] * len(requests.items))
+            reply([wire.failed("it is at another step of the roster")] * len(orders))
+        elif any(type(one) is wire.Collect and one.step != roster.step for one in orders):
+            reply([wire.failed("the sweep has ended")] * len(orders))
         else:
-            self.file.submit([request for _, request in requests.items], reply)
+            self.file.submit(orders, reply)
 
     def _reply(self, peer: str, voter_id: int, numbers: Sequence[int], replies: Sequence[Reply]) -> None:
         items: list[tuple[int, Reply]] = []

@@ -25,7 +25,7 @@ from barrel_p2p.storage.embedded.roster.messages import Record
 from barrel_p2p.storage.embedded.schema import FORMAT, WITH_ROSTER
 from barrel_p2p.storage.embedded.table import Batch
 from barrel_p2p.storage.embedded.wire import Check, Collect, Copy, Get, Reply, Write, failed
-from barrel_p2p.support.clock import Timers
+from barrel_p2p.support.machine import EARLY
 from barrel_p2p.support.tasks import start_task
 
 log = logging.getLogger("barrel_p2p.storage")
@@ -36,6 +36,8 @@ MAX_WAITING_BYTES: Final = 128 << 20  # The size limit of that queue: the full w
 HUNG_S: Final = 8.0  # The timeout of a transaction, below the default lease. Others then go on without this disk.
 MAX_DAMAGED: Final = 10_000  # The most damaged keys that are tracked. Further ones are found again later.
 RECORD: Final = "roster"  # the name of the note
+
+_Callbacks = list[tuple[int, Callable[[Sequence[Reply]], None]]]  # Each has the number of its orders.
 
 
 class _Outcome(Struct):
@@ -77,7 +79,8 @@ class StateFile:
         self.collections = 0
         self._floor = 0
         self._is_beyond_repair = False
-        self._timers = Timers(context)
+        self._running: tuple[float, _Callbacks] | None = None  # The transaction: when it began, and who waits.
+        self._watchdog: asyncio.TimerHandle | None = None
         self._hangs = False
         self._disk = context.disk
         self._loop = context.runtime.loop
@@ -89,7 +92,7 @@ class StateFile:
         self._outdated: list[tuple[int, Outdated]] = []  # These rows go with the record of that serial, or a later one.
         self._orders: list[Order] = []
         self._bytes = 0
-        self._callbacks: list[tuple[int, Callable[[Sequence[Reply]], None]]] = []
+        self._callbacks: _Callbacks = []
         self._busy: asyncio.Task[None] | None = None
         self._is_due = False
         self._is_closed = False
@@ -133,6 +136,8 @@ class StateFile:
         self._is_closed = True
         if self._busy is not None:
             await self._busy
+        if self._watchdog is not None:
+            self._watchdog.cancel()
         await self._worker.run(self._close)
         self._worker.close()
 
@@ -141,9 +146,11 @@ class StateFile:
             while self._is_due:
                 self._is_due = False
                 record, (orders, callbacks) = self._record, self._take_orders()
-                self._timers.start("hung", HUNG_S, self._give_up, callbacks)
+                self._running = self._loop.time(), callbacks
+                self._watchdog = self._watchdog or self._loop.call_later(HUNG_S, self._watch)
                 outcome = await self._perform(record, orders)
-                self._timers.cancel("hung")
+                if outcome.error is not None:
+                    outcome = await self._recover(outcome, record, orders)
                 if self._hangs:  # the roster has been told of a failure, and writes its record again
                     self._hangs, record = False, None
                 if outcome.loaded is not None and self._was_open:
@@ -157,11 +164,17 @@ class StateFile:
                     done(outcome.replies[start : start + count])
                     start += count
         finally:
-            self._busy = None
+            self._busy = self._running = None
 
-    def _give_up(self, callbacks: list[tuple[int, Callable[[Sequence[Reply]], None]]]) -> None:
-        if not self.has_others:
-            self._timers.start("hung", HUNG_S, self._give_up, callbacks)
+    def _watch(self) -> None:
+        """Give up a transaction that hangs. One timer serves all transactions."""
+        self._watchdog = None
+        if self._running is None:
+            return
+        began, callbacks = self._running
+        left = began + HUNG_S - self._loop.time() if self.has_others else HUNG_S
+        if left > EARLY:
+            self._watchdog = self._loop.call_later(left, self._watch)
             return
         self._hangs = True
         waiting, callbacks[:] = callbacks + self._take_orders()[1], []
@@ -169,7 +182,7 @@ class StateFile:
         for count, done in waiting:
             done([failed("its disk is too slow")] * count)
 
-    def _take_orders(self) -> tuple[list[Order], list[tuple[int, Callable[[Sequence[Reply]], None]]]]:
+    def _take_orders(self) -> tuple[list[Order], _Callbacks]:
         taken = self._orders, self._callbacks
         self._orders, self._callbacks, self._bytes = [], [], 0
         return taken
@@ -213,30 +226,30 @@ class StateFile:
         self.to_restore.update(new, self.damaged.intersection(batch.blocked))
         self.found_damage()
 
-    async def _perform(self, record: events.Persist | None, orders: Sequence[Order]) -> _Outcome:
-        outcome = await self._try(record, orders)
+    async def _recover(self, outcome: _Outcome, record: events.Persist | None, orders: Sequence[Order]) -> _Outcome:
+        """If a transaction has failed because the file is corrupt, repair or replace the file."""
         error = outcome.error
         if self._store is None or not (isinstance(error, StoreError) and error.corrupt):
             return outcome
         if not self._is_beyond_repair and await self._worker.run(self._mend):
             log.error("%s. Its indexes were built again", error)
-            loaded, outcome = outcome.loaded, await self._try(record, orders)
+            loaded, outcome = outcome.loaded, await self._perform(record, orders)
             outcome.loaded, error = loaded, outcome.error
             if not (isinstance(error, StoreError) and error.corrupt):
                 return outcome
         self._is_beyond_repair = True
-        if self.is_spare or record is not None or not all(isinstance(order, READS) for order in orders):
+        if self.is_spare or record is not None or not READS.issuperset(map(type, orders)):
             return await self._worker.run(self._begin_anew, error, len(orders))
         return outcome
 
-    async def _try(self, record: events.Persist | None, orders: Sequence[Order]) -> _Outcome:
-        loaded = None
-        notes = [] if record is None else [set_note(RECORD, msgspec.msgpack.encode(record.record))]
-        if record is not None and record.drops_rows:
-            notes.append(Statement("DELETE FROM states"))
-        outdated = [rows for serial, rows in self._outdated if record is not None and serial <= record.serial]
-        notes += [statement for rows in outdated for statement in schema.set_aside(rows.floor, rows.own)]
-        writes = record is not None or not all(isinstance(order, READS) for order in orders)
+    async def _perform(self, record: events.Persist | None, orders: Sequence[Order]) -> _Outcome:
+        loaded, notes, outdated = None, [], []
+        if record is not None:
+            notes.append(set_note(RECORD, msgspec.msgpack.encode(record.record)))
+            notes += [Statement("DELETE FROM states")] if record.drops_rows else []
+            outdated = [rows for serial, rows in self._outdated if serial <= record.serial]
+            notes += [statement for rows in outdated for statement in schema.set_aside(rows.floor, rows.own)]
+        writes = record is not None or not READS.issuperset(map(type, orders))
         try:
             if self._store is None:
                 loaded = await self._worker.run(self._open)

@@ -52,4 +52,4 @@ class DropParts(Struct, frozen=True):
 
 
 Order = Request | Differ | Compare | Merge | Restore | Doubt | FindEmpty | DropParts
-READS: Final = (Get, Check, List, Copy, Digest, Due, Differ, FindEmpty)
+READS: Final = frozenset((Get, Check, List, Copy, Digest, Due, Differ, FindEmpty))

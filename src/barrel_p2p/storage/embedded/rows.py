@@ -12,6 +12,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from hashlib import blake2b
 from itertools import groupby
+from operator import itemgetter
 from struct import Struct
 from typing import Any, Final, NoReturn
 from zlib import crc32
@@ -186,7 +187,7 @@ class Rows:
             for is_promise, some in groupby(rows, lambda row: row[2] == NO_VERSION)
         ]
         outcomes = await (self._run(*script, COMMIT) if commit else self._run(*script))
-        count = sum(changes for _, changes in outcomes[: len(script)])
+        count = sum(map(itemgetter(1), outcomes[: len(script)]))
         self.has_written |= count > 0
         return count
 

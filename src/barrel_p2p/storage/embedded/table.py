@@ -68,7 +68,7 @@ class Batch:
 
     async def perform(self, orders: Sequence[Order], *also: Statement) -> list[Reply]:
         """Return a reply for each order. The statements ``also`` share the transaction."""
-        if also or not all(isinstance(order, READS) for order in orders):
+        if also or not READS.issuperset(map(type, orders)):
             self.rows.begin(*also)
         replies: list[Reply] = []
         for some in _slices(orders):
