@@ -1,6 +1,6 @@
 # Built by Zensical, which reads this format (https://zensical.org). `make docs` writes the site into site/.
 site_name: barrel_p2p for Python
-site_description: Erlang distribution for Python over authenticated QUIC
+site_description: A peer-to-peer distribution layer for asyncio, with Erlang's semantics
 docs_dir: docs
 site_dir: site
 exclude_docs: "*.py"
@@ -72,10 +72,10 @@ nav:
       - What it is, and what it isn't: overview/what-it-is.md
       - Comparison: overview/comparison.md
       - Installation: overview/installation.md
-      - A web service that survives a crash: tutorials/web-service.md
+      - Your first cluster: tutorials/first-cluster.md
       - Glossary: overview/glossary.md
   - Tutorials:
-      - Mailboxes, links and monitors: tutorials/first-cluster.md
+      - A web service that survives a crash: tutorials/web-service.md
       - A chat on three nodes: tutorials/chat.md
       - AI agents that survive crashes: tutorials/agents.md
       - Python in a Phoenix program: tutorials/phoenix.md
@@ -87,6 +87,7 @@ nav:
           - Send bytes over streams: how-to/streams.md
           - Move a connection to another path: how-to/migration.md
       - Build:
+          - Develop locally: how-to/develop.md
           - Test your own cluster: how-to/test-a-cluster.md
           - Spread CPU-bound work over nodes: how-to/jobs.md
           - Make it fast: how-to/performance.md
@@ -94,7 +95,7 @@ nav:
       - Operate:
           - Run in production: how-to/production.md
           - Deploy your own code: how-to/deploy.md
-          - Manage saved states: how-to/saved-states.md
+          - Operate entities: how-to/saved-states.md
           - Keep states in PostgreSQL: how-to/postgres.md
           - Open the dashboard: how-to/dashboard.md
           - Observe a cluster: how-to/observe.md
@@ -105,6 +106,7 @@ nav:
       - Processes: concepts/processes.md
       - Membership: concepts/membership.md
       - Security: concepts/security.md
+      - Entities: concepts/entities.md
   - Reference:
       - Processes:
           - GenServer: reference/gen_server.md

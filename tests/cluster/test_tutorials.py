@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import os
 import re
-import signal
+import select
 import subprocess
 import sys
 import time
@@ -34,46 +34,67 @@ def test_a_tutorial_quotes_its_example(name: str) -> None:
     assert len(quoted) >= 2 and all(code in program for code in quoted)
 
 
-def interruptible() -> None:
-    """A test run in the background ignores Ctrl-C, and so would what it starts."""
-    signal.signal(signal.SIGINT, signal.default_int_handler)
+class Prompt:
+    """``barrel shell`` in a terminal."""
 
+    def __init__(self, terminal: int) -> None:
+        self._terminal = terminal
+        self._read()
 
-def start(directory: Path, name: str) -> subprocess.Popen[str]:
-    return subprocess.Popen(
-        [sys.executable, "-u", name],
-        cwd=directory,
-        stdout=subprocess.PIPE,
-        stderr=subprocess.PIPE,
-        text=True,
-        preexec_fn=interruptible,
-    )
+    def _read(self) -> list[str]:
+        text = b""
+        while not text.endswith(b">>> "):
+            assert select.select([self._terminal], [], [], 60)[0], text
+            text += os.read(self._terminal, 4096)
+        return text.decode().splitlines()[1:-1]
+
+    def enter(self, line: str, promised: str) -> None:
+        """A reader takes seconds to type, in which changes spread. So an outdated answer is asked for again."""
+
+        def answers() -> bool:
+            os.write(self._terminal, f"{line}\n".encode())
+            printed = self._read()
+            print(line, printed)
+            assert not any("Traceback" in one for one in printed)
+            return not promised or promised in printed
+
+        block_until(answers, 60)
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("end", [signal.SIGINT, signal.SIGKILL])
-def test_first_cluster(tmp_path: Path, end: signal.Signals) -> None:
-    programs = {code.splitlines()[0][2:]: code for code in blocks("first-cluster.md", "python")}
-    for name, code in programs.items():
-        (tmp_path / name).write_text(code)
-    promised, *farewells = blocks("first-cluster.md", "text")
-    farewell = farewells[end == signal.SIGKILL]
+def test_first_cluster(tmp_path: Path) -> None:
+    """Types each command and each line of the page."""
+    (program,) = blocks("first-cluster.md", "python")
+    (tmp_path / "greeter.py").write_text(program)
+    (tmp_path / "IPython.py").write_text("raise ImportError")  # the page shows the plain prompt
+    session = "".join(blocks("first-cluster.md", "(?:console|pycon)"))
+    environ = os.environ | {"XDG_DATA_HOME": str(tmp_path), "PYTHONPATH": str(tmp_path), "TERM": "dumb"}
+    exported: dict[str, str] = {}
+    jobs = []
 
-    bob = start(tmp_path, "bob.py")
-    assert bob.stdout is not None and "listens" in bob.stdout.readline()
-    alice = start(tmp_path, "alice.py")
-    try:
-        assert alice.stdout is not None
-        printed = "".join(alice.stdout.readline() for _ in promised.splitlines())
-        assert printed == promised
-        bob.send_signal(end)
-        assert alice.stdout.readline() == farewell
-        assert alice.wait(20) == 0
-    finally:
-        bob.kill()
-        alice.kill()
-        bob.wait()
-        alice.wait()
+    def barrel(words: list[str], **options: Any) -> subprocess.Popen[bytes]:
+        process = stack.enter_context(subprocess.Popen([*BARREL, *words], cwd=tmp_path, **options))
+        stack.callback(process.kill)
+        return process
+
+    with ExitStack() as stack:
+        ours, theirs = os.openpty()
+        stack.callback(os.close, ours)
+        stack.callback(os.close, theirs)
+        for line, promised in re.findall(r"^([$>].*)\n([^$>].*)?", session, re.MULTILINE):
+            match line.split():
+                case ["$", "export", *settings]:
+                    exported = dict(setting.split("=") for setting in settings)
+                case ["$", "barrel", *words, "&"]:
+                    jobs.append(barrel(words, env=environ | exported, stdout=subprocess.PIPE))
+                    assert b"is up" in jobs[-1].stdout.readline()
+                case ["$", "barrel", *words]:
+                    barrel(words, env=environ, stdin=theirs, stdout=theirs, stderr=theirs)
+                    prompt = Prompt(ours)
+                case ["$", "kill", "-9", job]:
+                    jobs[int(job[1:]) - 1].kill()
+                case _:
+                    prompt.enter(line.removeprefix(">>> "), promised)
 
 
 VOTERS = """

@@ -50,7 +50,7 @@ class Entities:
         await call(entity("conversation", "user-42"), "hello")           # from any node
 
     Each method takes a subclass of ``Entity`` in place of its kind.
-    ``docs/reference/entities.md`` says what happens when nodes come, go, or lose each other.
+    ``docs/concepts/entities.md`` says what happens when nodes come, go, or lose each other.
     """
 
     def __init__(self, service: EntitiesService, admin: StateAdmin) -> None:
