@@ -41,7 +41,9 @@ format: setup  ## Format Python and Rust
 	$(BIN)/ruff check --fix . ; $(BIN)/ruff format . ; cargo fmt --manifest-path rust/Cargo.toml ; cargo fmt --manifest-path rust/fuzz/Cargo.toml
 
 docs: $(VENV)/.docs  ## Build the documentation into site/, warnings are errors (`.venv/bin/zensical serve` shows it)
-	$(BIN)/zensical build --strict --clean
+	@# Only Zensical's own files: its --clean would also remove the releases and tools in .cache
+	@rm -f .cache/[0-9]* .cache/autorefs.json .cache/mkdocstrings.json .cache/objects.inv
+	$(BIN)/zensical build --strict
 
 clean:  ## Remove what the other targets made
 	rm -rf $(VENV) dist rust/target rust/fuzz/target rust/fuzz/corpus rust/fuzz/artifacts

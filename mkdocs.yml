@@ -89,7 +89,6 @@ nav:
       - Build:
           - Develop locally: how-to/develop.md
           - Test your own cluster: how-to/test-a-cluster.md
-          - Spread CPU-bound work over nodes: how-to/jobs.md
           - Make it fast: how-to/performance.md
           - Replicate a data type of your own: how-to/own-crdt.md
       - Operate:
@@ -154,9 +153,7 @@ nav:
       - Congestion control: internals/congestion.md
       - The fast path: internals/fast-path.md
       - The codec: internals/codec.md
-      - Faults on real nodes: internals/faults.md
       - The simulator: internals/simulator.md
-      - Fuzzing: internals/fuzzing.md
       - Replicated state: internals/crdt.md
       - The roster and saved states: internals/roster.md
       - The overlay: internals/overlay.md

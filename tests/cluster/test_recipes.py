@@ -1,63 +1,221 @@
-"""Pieces of code from the documentation that are no whole programs."""
+"""Runs the pieces of code in the manual that are no whole programs. ``tests/unit/test_docs.py`` runs the programs."""
 
 from __future__ import annotations
 
+import ast
 import asyncio
 import re
-from collections.abc import AsyncIterator
-from types import SimpleNamespace
-from typing import Any
+import subprocess
+import sys
+from dataclasses import asdict, dataclass, field
+from pathlib import Path
+from typing import Any, ClassVar
 
 import pytest
 
-from barrel_p2p import GenServer, Refused, receive, via
+import barrel_p2p
+from barrel_p2p import call, spawn, whereis
 from barrel_p2p.testing import LocalCluster
 from harness.paths import ROOT
+from harness.storage.postgres import Postgres
 from harness.waiting import LIMIT, until
 
+#: Other tests run these blocks: a page, and a text in the block.
+ELSEWHERE = [
+    ("how-to/erlang-cluster.md", ""),  # tests/interop
+    ("how-to/observe.md", "def metrics_of"),  # test_workers.py
+    ("how-to/test-a-cluster.md", "# test_"),  # testing/test_pytest_plugin.py
+    ("how-to/web.md", "# web.py"),  # test_examples.py
+    ("how-to/web.md", "# shop.py"),
+    ("reference/election.md", "def read_feed"),  # cluster/test_election_page.py
+    ("tutorials/agents.md", ""),  # test_web_tutorials.py
+    ("tutorials/chat.md", ""),
+    ("tutorials/first-cluster.md", "# greeter.py"),  # test_tutorials.py
+    ("tutorials/web-service.md", "# shop.py"),
+    ("tutorials/phoenix.md", "# clerk.py"),  # tests/interop
+]
+START = "asyncio.run(main())\n"
 
-def recipe(page: str, function: str, **names: Any) -> Any:
-    blocks = re.findall(r"^```python\n(.*?)^```", (ROOT / "docs" / page).read_text(), re.MULTILINE | re.DOTALL)
-    exec(next(block for block in blocks if f"def {function}(" in block), names)
-    return names[function]
+
+def blocks(page: str) -> list[str]:
+    return re.findall(r"^```python\n(.*?)^```", (ROOT / "docs" / page).read_text(), re.MULTILINE | re.DOTALL)
 
 
-class Stock(GenServer):
-    async def handle_call(self, wanted: int, from_: Any) -> str:
-        if wanted > 10:
-            raise Refused("only 10 left")
-        return "sold"
+def block(page: str, text: str) -> str:
+    """The block with that text, on loopback, and without the line that starts a program."""
+    (code,) = [code for code in blocks(page) if text in code]
+    return re.sub(r"10\.0\.0\.\d+", "127.0.0.1", code).removesuffix(START)
 
 
-async def test_the_retry_waits_for_a_service_and_repeats_no_refusal() -> None:
-    ask = recipe("reference/registry.md", "ask")
+async def run(code: str, **given: Any) -> dict[str, Any]:
+    """Return the names that the code defines. It may await, and use the library without an import."""
+    names = {"__name__": __name__, **{name: getattr(barrel_p2p, name) for name in barrel_p2p.__all__}, **given}
+    if waiting := eval(compile(code, "manual", "exec", ast.PyCF_ALLOW_TOP_LEVEL_AWAIT, dont_inherit=True), names):
+        await waiting
+    return names
+
+
+async def cart_class() -> Any:
+    return (await run(block("reference/entities.md", "class Cart")))["Cart"]
+
+
+@pytest.fixture(autouse=True)
+def directory_with_a_cookie(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    Path("cookie").touch(0o600)
+    Path("cookie").write_text("the cookie of the manual")
+
+
+def test_every_block_has_a_test() -> None:
+    tested = ELSEWHERE + re.findall(r'block\("(.+?)", "(.+?)"\)', Path(__file__).read_text())
+    for path in ROOT.glob("docs/**/*.md"):
+        page = path.relative_to(ROOT / "docs").as_posix()
+        for code in blocks(page):
+            is_program = code.endswith(START) and not code.startswith("# ")
+            assert is_program or any(page == one and text in code for one, text in tested), f"{page}:\n{code}"
+
+
+async def test_a_transfer_moves_money_once() -> None:
+    account = (await run(block("reference/atomic.md", "class Account")))["Account"]
+    transfer = (await run(block("reference/atomic.md", "class Transfer"), Account=account))["Transfer"]
+    async with LocalCluster(1) as cluster:
+        for kind in account, transfer:
+            cluster.nodes[0].entities.register(kind)
+        for _ in range(2):
+            await transfer.ref(17, timeout=LIMIT, request_id="once").begin("ann", "ben", 5)
+        await cluster.advance(60)
+        assert [await account.ref(key, timeout=LIMIT).deposit(0) for key in ("ann", "ben")] == [-5, 5]
+
+
+async def test_a_cart_expires_and_a_report_is_written_within_a_day() -> None:
+    cart, reports = (await run(block("reference/reminders.md", "class Cart")))["Cart"], asyncio.Queue()
     async with LocalCluster(1) as cluster:
         (node,) = cluster.nodes
-        early = asyncio.create_task(ask(node, "stock", 1))
-        await asyncio.sleep(0.01)
-        await Stock.start(name=via("registry", "stock"))
-        assert await early == "sold"
-        with pytest.raises(Refused):
-            await asyncio.wait_for(ask(node, "stock", 11), LIMIT)
+        node.entities.register(cart)
+        await run(block("reference/reminders.md", "def write_report"), node=node, save_report=reports.put)
+        await cart.ref("ann", timeout=LIMIT).add("tea")
+        assert await node.entities.state(cart, "ann") == ["tea"]
+        await cluster.advance(26 * 3600)
+        assert await node.entities.state(cart, "ann") is None
+        assert not reports.empty()
 
 
-async def test_the_websocket_handler_forwards_until_the_browser_leaves() -> None:
-    shown: list[str] = []
+async def test_a_worker_hosts_carts_and_a_handler_calls_them() -> None:
+    from fastapi import FastAPI
 
-    class Browser:
-        async def accept(self) -> None: ...
+    cart = await cart_class()
+    worker = await run(block("how-to/web.md", "slots=4"), FastAPI=FastAPI, Cart=cart)
+    handler = await run(block("reference/entities.md", "except Overloaded"), Cart=cart)
+    async with worker["app"].router.lifespan_context(worker["app"]), worker["node"].process():
+        assert await cart.ref("ann", timeout=LIMIT).add("tea") == ["tea"]
+        assert await handler["add_to_cart"]("ann", "jam") == 200
 
-        async def send_json(self, message: str) -> None:
-            shown.append(message)
 
-        async def iter_text(self) -> AsyncIterator[str]:
-            assert node.groups.members("online")
-            yield "hello"
-            await until(lambda: shown)
+@pytest.mark.long
+async def test_carts_are_kept_in_postgres() -> None:
+    cart, code = await cart_class(), block("how-to/postgres.md", "store=")
+    with Postgres() as server:
+        code = re.sub(r'"postgresql:.*"', repr(server.new_schema()), code)
+        for items in (["tea"], ["tea", "tea"]):
+            async with LocalCluster(1) as cluster:
+                await run(code, node=cluster.nodes[0], Cart=cart)
+                assert await cart.ref("ann", timeout=LIMIT).add("tea") == items
 
+
+async def test_classes_change() -> None:
+    @dataclass
+    class Cart:
+        lines: list[str] = field(default_factory=list)
+
+    added = await run(block("how-to/deploy.md", "tier:"), dataclass=dataclass)
+    assert asdict(added["Account"](1)) == {"visits": 1, "tier": "free"}
+    erased = await run(block("how-to/deploy.md", "fax:"), dataclass=dataclass, ClassVar=ClassVar)
+    assert asdict(erased["Account"](1)) == {"visits": 1}
+    renamed, server = await run(block("how-to/deploy.md", "def init"), Cart=Cart), barrel_p2p.GenServer()
+    await renamed["init"](server, "ann", {"items": ["tea"]})
+    assert server.cart == Cart(["tea"])
+
+
+async def test_a_counter_answers_a_client_and_many_requests() -> None:
+    bob = await run(block("reference/programs.md", "# bob.py"))
+    script = await run(block("reference/programs.md", "def total"))
+    async with barrel_p2p.Node("bob@127.0.0.1", cookie="my secret") as node:
+        spawn(bob["main"], node)
+        await until(lambda: whereis("counter"))
+        asked = await run(block("reference/gen_server.md", "multi_call"), node=node)
+        assert (asked["total"], asked["replies"]) == (1, [(node.name, 2)])
+        assert await script["total"]() == 2
+
+
+async def test_a_node_is_not_ready_while_it_loads() -> None:
+    cart, seen = await cart_class(), []
+
+    async def load_model() -> None:
+        seen.append(node.ready)
+
+    program = await run(block("reference/node.md", "hold_readiness"), load_model=load_model, Agent=lambda _: cart())
     async with LocalCluster(1) as cluster:
         (node,) = cluster.nodes
-        app = SimpleNamespace(websocket=lambda _: lambda handler: handler)
-        await recipe("how-to/web.md", "news", app=app, node=node, asyncio=asyncio, receive=receive)(Browser())
-        assert shown == ["hello"]
-        await until(lambda: not node.groups.members("online"))
+        await until(lambda: node.ready)
+        spawn(program["main"], node)
+        await until(lambda: seen == [False] and node.ready)
+
+
+async def test_options_come_from_a_file() -> None:
+    Path("node.toml").write_text('cookie_file = "cookie"\ndata_dir = "alice"')
+    await run(block("reference/configuration.md", "node.toml"))
+    assert Path("alice/keys/node.key").exists()
+
+
+#: These blocks change their interpreter or need a main module. Each is followed by lines that check it.
+SCRIPTS = {
+    "simulator": block("internals/simulator.md", "World"),
+    "sendable": f"""
+from dataclasses import dataclass
+from barrel_p2p.term.codec import decode, encode
+{block("reference/terms.md", "@sendable")}
+assert b"Elixir.Shop.Order" in (data := encode(Order("tea", 2))) and decode(data) == Order("tea", 2)
+""",
+    "offload": f"""
+{block("reference/programs.md", "class Thumbnails")}
+async def main(node):
+    assert await call(await Thumbnails.start(), "cat.png", timeout=None) == ("cat.png", 200)
+if __name__ == "__main__":
+    run(main, "one@127.0.0.1", cookie_file="cookie")
+""",
+    "observing": f"""
+{block("how-to/dashboard.md", "app.mount")}
+{block("how-to/observe.md", "propagate")}
+async def main():
+    sent = asyncio.Queue()
+    request = dict(type="http", method="GET", path="/cluster/healthz", query_string=b"")
+    async with app.router.lifespan_context(app):
+        await app(request | dict(headers=[(b"host", b"localhost")]), asyncio.Queue().get, sent.put)
+    assert sent.get_nowait()["status"] == 200
+{START}""",
+    "channels": f"""
+from channels.layers import get_channel_layer
+from django.conf import settings
+{block("how-to/web.md", "CHANNEL_LAYERS")}
+settings.configure(CHANNEL_LAYERS=CHANNEL_LAYERS)
+async def main():
+    layer = get_channel_layer()
+    await layer.send(channel := await layer.new_channel(), dict(type="hello"))
+    assert await layer.receive(channel) == dict(type="hello")
+{START}""",
+    "socketio": f"""
+import os, socketio
+{block("how-to/web.md", "socketio.AsyncServer")}
+asyncio.run(sio.emit("hello"))
+assert os.listdir("data")
+""",
+}
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("name", SCRIPTS)
+def test_script(name: str) -> None:
+    Path("images.py").write_text("def resize(*arguments): return arguments")
+    Path("script.py").write_text(f"import asyncio\nfrom barrel_p2p import *\n{SCRIPTS[name]}")
+    done = subprocess.run([sys.executable, "script.py"], capture_output=True, text=True, timeout=90)
+    assert done.returncode == 0 and "Traceback" not in done.stderr, done.stderr

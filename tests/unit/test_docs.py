@@ -1,9 +1,8 @@
 """The snippets in the documentation run.
 
 A ``python`` block that ends in ``asyncio.run(main())`` is a program: it must exit with status 0, and print exactly
-the lines of its ``# prints:`` comments, where ``...`` stands for any text. A block that opens with a comment naming a
-file (``# bob.py``) belongs to a story of several programs, told in ``tests/cluster/test_tutorials.py``. Every other
-block must at least compile.
+the lines of its ``# prints:`` comments, where ``...`` stands for any text. Every other block must compile, and
+``tests/cluster/test_recipes.py`` sees to it that a test runs those of the manual.
 """
 
 from __future__ import annotations

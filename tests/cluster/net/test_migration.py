@@ -166,12 +166,6 @@ def test_the_relay_examples_print_what_they_promise(program: str, number: int) -
     assert "Traceback" not in done.stderr
 
 
-def test_the_watchdog_of_the_documentation_is_the_one_that_runs() -> None:
-    page = (EXAMPLE.parents[1] / "docs" / "how-to" / "migration.md").read_text()
-    shown = re.search(r"^```python\n(async def watch.*?)^```", page, re.MULTILINE | re.DOTALL)
-    assert shown is not None and shown[1] in (EXAMPLE / "watchdog.py").read_text()
-
-
 async def test_links_monitors_messages_and_streams_ride_through_a_hundred_moves(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

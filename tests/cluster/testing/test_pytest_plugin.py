@@ -27,9 +27,9 @@ def pytest_on(directory: Path, **programs: str) -> str:
 @pytest.mark.long
 def test_the_programs_of_the_page_are_tests_that_pass(tmp_path: Path) -> None:
     programs = re.findall(r"^```python\n# (test_\w+)\.py\n(.*?)^```", PAGE.read_text(), re.MULTILINE | re.DOTALL)
-    assert len(programs) == 3
+    assert len(programs) == 2
     said = pytest_on(tmp_path, **dict(programs))
-    assert "3 passed" in said, said
+    assert "2 passed" in said, said
 
 
 FAILURES = """
