@@ -14,7 +14,7 @@ from typing import Any, ClassVar
 import pytest
 
 import barrel_p2p
-from barrel_p2p import call, spawn, whereis
+from barrel_p2p import spawn, whereis
 from barrel_p2p.testing import LocalCluster
 from harness.paths import ROOT
 from harness.storage.postgres import Postgres
@@ -161,9 +161,9 @@ async def test_a_node_is_not_ready_while_it_loads() -> None:
         await until(lambda: seen == [False] and node.ready)
 
 
-async def test_options_come_from_a_file() -> None:
+def test_options_come_from_a_file() -> None:
     Path("node.toml").write_text('cookie_file = "cookie"\ndata_dir = "alice"')
-    await run(block("reference/configuration.md", "node.toml"))
+    asyncio.run(run(block("reference/configuration.md", "node.toml")))
     assert Path("alice/keys/node.key").exists()
 
 

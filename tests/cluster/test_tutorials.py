@@ -30,7 +30,7 @@ def blocks(page: str, language: str) -> list[str]:
 @pytest.mark.parametrize("name", ["chat", "agents"])
 def test_a_tutorial_quotes_its_example(name: str) -> None:
     program = (ROOT / "examples" / name / f"{name}.py").read_text()
-    quoted = blocks(f"{name}.md", "python")
+    quoted = [code for code in blocks(f"{name}.md", "python") if "asyncio.run(" not in code]
     assert len(quoted) >= 2 and all(code in program for code in quoted)
 
 

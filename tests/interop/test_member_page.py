@@ -31,3 +31,16 @@ def test_both_sides_reach_each_other_by_global_names(epmd: Epmd, tmp_path: Path)
                 assert "hello" in member.stdout.readline()
             finally:
                 member.kill()
+
+
+def test_the_first_program_pings_calls_and_sends(epmd: Epmd, tmp_path: Path) -> None:
+    code = quoted(r"```python\n(# join\.py\n.*?)```")
+    command, promised = [sys.executable, "-u", "-c", code], re.findall(r"print\(.*  # (.*\n)", code)
+    with Erlang(epmd, "erl", cookie="secret") as erlang:
+        erlang.eval(quoted(r"1> (register\(echo.*?)\n"))
+        with subprocess.Popen(command, cwd=tmp_path, env=epmd.environment, stdout=subprocess.PIPE, text=True) as joined:
+            try:
+                assert joined.stdout is not None
+                assert [joined.stdout.readline() for _ in range(3)] == promised
+            finally:
+                joined.kill()
