@@ -161,6 +161,16 @@ async def test_a_node_is_not_ready_while_it_loads() -> None:
         await until(lambda: seen == [False] and node.ready)
 
 
+async def test_exported_carts_answer_remote_calls() -> None:
+    program = await run(block("how-to/erlang-cluster.md", "def open_to_erlang"))
+    async with LocalCluster(1) as cluster:
+        (node,) = cluster.nodes
+        node.entities.register(await cart_class())
+        program["open_to_erlang"](node)
+        request = [barrel_p2p.Atom("cart"), b"ann", (barrel_p2p.Atom("add"), b"tea"), 60_000]
+        assert await node.rpc(node.name, "barrel_p2p_entity", "call", request, timeout=LIMIT) == ["tea"]
+
+
 def test_options_come_from_a_file() -> None:
     Path("node.toml").write_text('cookie_file = "cookie"\ndata_dir = "alice"')
     asyncio.run(run(block("reference/configuration.md", "node.toml")))

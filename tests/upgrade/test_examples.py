@@ -233,11 +233,6 @@ STORIES: dict[str, Callable[[Stage], None]] = {
     "docs/how-to/erlang-cluster.md member.py": beside_erlang,
     "docs/reference/programs.md bob.py": counter,
 }
-#: No other test runs today's versions of these programs.
-ONLY_HERE = {
-    "docs/how-to/erlang-cluster.md join.py",
-    "docs/reference/programs.md bob.py",
-}
 
 
 def key(program: Program) -> str:
@@ -246,7 +241,7 @@ def key(program: Program) -> str:
 
 
 def distinct() -> Iterator[Any]:
-    seen = {program.code() for program in programs(TODAY.tree) if key(program) not in ONLY_HERE}
+    seen = {program.code() for program in programs(TODAY.tree)}
     if os.environ.get("TEST_EXAMPLES") == "all":
         seen.clear()
     for commit in COMMITS:

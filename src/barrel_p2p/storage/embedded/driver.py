@@ -82,7 +82,7 @@ class RosterDriver(Driver):
         self.file.wake()
 
     async def next_change(self, seconds: float) -> None:
-        """Wait for the next event of the roster, or for so long."""
+        """Wait for the next event of the roster, for at most ``seconds``."""
         with suppress(TimeoutError):
             async with self.context.timeout(seconds):
                 await self._change.wait()
