@@ -8,7 +8,7 @@ from itertools import pairwise
 
 import pytest
 
-from barrel_p2p import Entity, method, self_pid, send_after
+from barrel_p2p import Entity, idempotency_key, method, self_pid, send_after
 from barrel_p2p.testing import LocalCluster, calendar
 
 HOUR = 3600
@@ -143,3 +143,25 @@ async def test_the_real_time_of_handlers_and_concurrent_methods_does_not_count(i
         await Meter.ref("gas", timeout=30).plan()
         await cluster.advance(200)
         assert len(runs) == 20
+
+
+async def test_reminders_of_one_name_and_time_have_different_keys():
+    keys = []
+
+    class Batch(Entity):
+        kind = "batch"
+
+        @method
+        async def begin(self):
+            await self.remind_after("step", 100)
+
+        async def handle_reminder(self, name):
+            keys.append(idempotency_key())
+            if len(keys) < 5:
+                await self.remind_after("step", 0)
+
+    async with LocalCluster(1) as cluster:
+        cluster.nodes[0].entities.register(Batch)
+        await Batch.ref("wages", timeout=30).begin()
+        await cluster.advance(200)
+        assert len(set(keys)) == 5

@@ -25,16 +25,20 @@ _NONE: Final[Mapping[Any, Any]] = {}
 
 
 class Reminder(Struct, frozen=True, array_like=True, gc=False):
-    """``payload`` is a stored term, or empty."""
+    """``payload`` is a stored term, or empty.
+
+    ``nonce`` tells reminders with one name and time apart. A host of 0.3.0 skips it, and writes none.
+    """
 
     at_ms: int
     payload: bytes = b""
+    nonce: int = 0
 
     def released(self) -> Reminder:
-        return Reminder(self.at_ms - HOLD_MS, self.payload) if self.at_ms > HOLD_MS // 2 else self
+        return replace(self, at_ms=self.at_ms - HOLD_MS) if self.at_ms > HOLD_MS // 2 else self
 
     def held(self) -> Reminder:
-        return Reminder(self.released().at_ms + HOLD_MS, self.payload)
+        return replace(self, at_ms=self.released().at_ms + HOLD_MS)
 
 
 class Reply(Struct, frozen=True, array_like=True, gc=False):

@@ -89,7 +89,8 @@ class OwnReminders:
             self._postponed.setdefault(entity, {})[name] = seconds, payload
             return
         self._postponed.get(entity, {}).pop(name, None)
-        reminder = Reminder(self._context.calendar.wall_ms() + round(seconds * 1000), payload)
+        at_ms = self._context.calendar.wall_ms() + round(seconds * 1000)
+        reminder = Reminder(at_ms, payload, self._context.rng.getrandbits(63))
         key = stored_key(self._context, entity.key)
         await entity.change(lambda record: record.with_reminder(key, name, reminder))
 
@@ -132,9 +133,7 @@ class OwnReminders:
             if not entity.lease.is_stored:  # the store would go on finding the reminder
                 await entity.write(lambda record: record)
             return None
-        if reminder.at_ms == self._context.calendar.wall_ms():
-            await self._context.sleep(0.001)  # The next reminder of this name needs another time, which is in its id.
-        run = Run(entity, (name, reminder.at_ms, reminder.payload), entity.lease.inherited.get(name) != reminder)
+        run = Run(entity, (name, reminder.at_ms, reminder.nonce), entity.lease.inherited.get(name) != reminder)
         result = await run.perform(self._run(entity, name, reminder))
         if isinstance(result, Refused):
             return result
