@@ -1,6 +1,7 @@
 """The five rules of ``docs/reference/atomic.md``."""
 
 import asyncio
+from collections import namedtuple
 from dataclasses import field, make_dataclass
 
 import msgspec
@@ -153,6 +154,22 @@ def test_a_new_field_counts_only_if_it_differs_from_its_default(library):
 
     assert digest_with(1, amount=5) == digest_with(2, amount=5, unit="kg") == digest_with(3, amount=5)
     assert len({digest_with(3, amount=5), digest_with(3, amount=6), digest_with(3, amount=5, tags=[1])}) == 3
+
+
+@pytest.mark.parametrize("is_registered", [False, True])
+def test_a_new_field_of_a_named_tuple_counts_only_if_it_differs_from_its_default(is_registered):
+    def digest_with(size, *values):
+        kind = namedtuple("Line", ["amount", "unit", "note"][:size], defaults=["kg", ""][: size - 1])
+
+        class Order(Entity):
+            @method(atomic=True)
+            async def add(self, lines: list[kind]): ...
+
+        line = sendable("Rules.Row")(kind)(*values) if is_registered else tuple(kind(*values))
+        return normal_digest(methods_of(Order)["add"], ("add", [line]))
+
+    assert digest_with(1, 5) == digest_with(2, 5) == digest_with(3, 5, "kg")
+    assert len({digest_with(3, 5), digest_with(3, 5, "g"), digest_with(3, 5, "kg", "g")}) == 3
 
 
 @pytest.mark.parametrize("make_id", [idempotency_key, lambda: None])

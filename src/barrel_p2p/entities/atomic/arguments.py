@@ -27,7 +27,9 @@ def normal_digest(method: Method, request: Any) -> bytes | None:
         return None
     try:
         bound = signature.bind(*parts, **keywords)
-        bound.arguments = _without(defaults, bound.arguments)
+        # A named tuple arrives as a tuple, so only the annotation knows its defaults.
+        rebuilt = {name: method.parameters.rebuilt(name, value) for name, value in bound.arguments.items()}
+        bound.arguments = _without(defaults, rebuilt)
         return digest(method.request(bound.args[1:], bound.kwargs))[:DIGEST_BYTES]
     except (TypeError, ValueError, RecursionError):  # Only the very same request is equal to this one.
         return None
@@ -46,8 +48,11 @@ def _normal(value: Any) -> Any:
     kind: Any = type(value)
     if kind in (list, tuple):
         return kind(map(_normal, value))
-    if kind is dict:
+    if isinstance(value, dict) and kind not in classes.written:
         return _without({}, value)
+    if hasattr(kind, "_field_defaults") and kind not in classes.written:  # Only its last fields can be left out.
+        kept = _without(kind._field_defaults, value._asdict())
+        return _normal(value[: max(map(kind._fields.index, kept), default=-1) + 1])
     if (defaults := _defaults(kind)) is not None:
         with suppress(ConfigError):  # The codec has a form of its own for this class.
             struct = (classes.written.get(kind) or classes.of_plain_data(kind)[0])(value)
@@ -66,5 +71,5 @@ def _defaults(kind: Any) -> dict[str, Any] | None:
     elif dataclasses.is_dataclass(kind):
         fields = [(each.name, each.default, each.default_factory) for each in dataclasses.fields(kind)]
     else:
-        return None
+        return getattr(kind, "_field_defaults", None)
     return {name: factory() if isinstance(factory, type) else default for name, default, factory in fields}
