@@ -230,6 +230,7 @@ class EntitiesService(PeerListener, NodeService):
 
     async def stop(self) -> None:
         """The processes have ended."""
+        self._joins.close()
         await self._stop_probes()
         self.table.stop()
         await self._router.atomic.close()

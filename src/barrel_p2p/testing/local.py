@@ -59,6 +59,7 @@ class LocalCluster:
         self._outages = Outages()
         self._added: dict[Atom, dict[str, Any]] = {}  # the own options of each node that has ever run
         self._block: Process | None = None
+        self._started: list[Node] = []  # They stop in the reverse order.
         self.nodes: list[Node] = []
 
     async def __aenter__(self) -> LocalCluster:
@@ -78,12 +79,14 @@ class LocalCluster:
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> bool | None:
-        nodes = self.nodes.copy() if self._is_throwaway else []
+        nodes = [node for node in self._started if self._is_throwaway and node in self.nodes]
         self.nodes.clear()
-        for node in nodes:
-            for store in node._service(EmbeddedStore).kinds.values():
-                store.is_throwaway = True
-        if error is None and not self._outages.has_broken:  # a slow ``terminate`` may be what the test is about
+        is_healthy = error is None and not self._outages.has_broken
+        stores = [each for node in nodes for each in node._service(EmbeddedStore).kinds.items()]
+        # Healthy hosts stop one by one. All but the last hand their states over, or it would lack a majority.
+        for _, store in dict(reversed(stores)).items() if is_healthy else stores:
+            store.is_throwaway = True
+        if is_healthy:  # a slow ``terminate`` may be what the test is about
             return await self._stack.__aexit__(kind, error, trace)
         killer = start_task(self._kill_late(nodes))
         self._stack.push_async_callback(_drain, nodes)
@@ -215,6 +218,7 @@ class LocalCluster:
             },
         )
         node._environment = self._outages
+        self._started.append(node)
         return node
 
     async def _start(self, node: Node) -> None:

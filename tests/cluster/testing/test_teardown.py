@@ -62,3 +62,37 @@ async def test_servers_still_terminate(monkeypatch):
         for node in cluster.nodes:
             await Server.start(node=node)
     assert reasons == ["shutdown"] * 2
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("step", ["stop", "restart"])
+async def test_the_last_host_of_a_healthy_cluster_can_still_save(step, caplog):
+    class Cart(Entity):
+        kind = "cart"
+
+        async def init(self, key, state=None):
+            await self.save("started")
+
+        @method
+        async def touch(self):
+            pass
+
+        async def handoff(self):
+            return "ended"
+
+    async with LocalCluster(3) as cluster:
+        for node in cluster.nodes:
+            node.entities.register(Cart)
+        for key in range(10):
+            await Cart.ref(key, timeout=30).touch()
+        await getattr(cluster, step)(cluster.nodes[1])
+    assert not [text for text in ("taken over", "has moved") if text in caplog.text]
+
+
+async def test_a_node_that_is_killed_before_its_kind_has_joined_leaves_no_timer():
+    async with LocalCluster(2) as cluster:
+        node = cluster.nodes[1]
+        node.entities.register("cart", GenServer)
+        service = node.entities._service
+        await cluster.kill(node)
+        assert "join" not in service._joins
