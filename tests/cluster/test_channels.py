@@ -256,3 +256,22 @@ threading.Thread(target=send_late).start()
 def test_a_send_after_the_end_of_the_main_thread_warns(tmp_path):
     done = subprocess.run([sys.executable, "-c", LATE], cwd=tmp_path, capture_output=True, text=True, timeout=60)
     assert done.stderr.startswith("a message to room is lost")
+
+
+@pytest.mark.long
+async def test_a_reader_in_many_groups_loses_nothing(layers, monkeypatch):
+    monkeypatch.setattr("barrel_p2p.contrib.inboxes.STUCK_S", LIMIT)  # for a pause of the machine
+    (layer,) = await layers(1)
+    channel = await layer.new_channel()
+    for number in range(60):
+        await layer.group_add(f"room{number}", channel)
+
+    async def read():
+        for number in range(1800):
+            assert await take(layer, channel) == [{"number": number}]
+            await asyncio.sleep(0.001)
+
+    reading = asyncio.create_task(read())
+    for number in range(1800):
+        await layer.group_send(f"room{number % 60}", {"number": number})
+    await reading

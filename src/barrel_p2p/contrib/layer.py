@@ -10,6 +10,7 @@ import asyncio
 import contextlib
 import logging
 import os
+import random
 import secrets
 import threading
 import weakref
@@ -103,7 +104,8 @@ class Layer:
         if len(self._unpaced) > MAX_WINDOWS:
             self._unpaced.clear()
         count = self._unpaced[group] = self._unpaced.get(group, 0) + 1
-        if count >= WINDOW:
+        # A channel may be in many groups, none of which fills its window. A fixed rhythm could always miss them.
+        if count >= WINDOW or (len(self._unpaced) > 1 and random.randrange(WINDOW) == 0):
             await self._run(lambda exchange: exchange.pace(group))
             self._unpaced.pop(group, None)
         await asyncio.sleep(0)  # so that a loop of sends leaves time for the readers
