@@ -17,6 +17,8 @@ import sys
 from pathlib import Path
 from typing import Final
 
+from barrel_p2p.errors import ConfigError
+
 log = logging.getLogger("barrel_p2p.disk")
 
 # The first lock keeps others from deleting the log, and the second from emptying its index.
@@ -32,6 +34,10 @@ def lock_in_use(path: Path) -> list[int]:
                 descriptors.append(os.open(f"{path}{suffix}", os.O_RDONLY | os.O_CLOEXEC))
                 flock = struct.pack("hhqqi4x", fcntl.F_RDLCK, os.SEEK_SET, start, length, 0)
                 fcntl.fcntl(descriptors[-1], fcntl.F_OFD_SETLK, flock)
+        except FileNotFoundError:  # A reader has come before the first lock, and writes would go to a deleted log.
+            while descriptors:
+                os.close(descriptors.pop())
+            raise ConfigError(f"could not open {path}, because this process has read it meanwhile: try again") from None
         except OSError as error:
             log.warning("can't lock %s (%s): don't open it in this process, or writes may be lost", path, error)
     return descriptors

@@ -1,14 +1,17 @@
 """A process that reads the files of its own store loses no write."""
 
 import signal
+import sqlite3
 import subprocess
 import sys
 from contextlib import closing
 
 import pytest
 
+from barrel_p2p import ConfigError
 from barrel_p2p.disk.checkpoints import Checkpoints
 from barrel_p2p.disk.formats import Format
+from barrel_p2p.disk.locks import lock_in_use
 from barrel_p2p.disk.store import Store
 
 PROGRAM = """
@@ -40,3 +43,20 @@ def test_writes_after_a_read_survive_a_kill(tmp_path, reader):
     for name, count in ("data/m.db", 50), ("copy.db", 10):
         with closing(Store.open(tmp_path / name, Format("prices", 1), Checkpoints())) as store:
             assert len(list(store.rows())) == count
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="the locks are those of Linux")
+def test_a_store_whose_log_a_reader_has_deleted_before_the_lock_does_not_open(tmp_path, monkeypatch):
+    def read_first(path):
+        with closing(sqlite3.connect(path)) as reader:
+            reader.execute("SELECT * FROM rows").fetchall()
+        return lock_in_use(path)
+
+    arguments = tmp_path / "m.db", Format("prices", 1), Checkpoints()
+    with closing(Store.open(*arguments)) as store:
+        store.write([(b"1", b"tea")])
+    with monkeypatch.context() as patch, pytest.raises(ConfigError, match="has read it meanwhile"):
+        patch.setattr("barrel_p2p.disk.store.lock_in_use", read_first)
+        Store.open(*arguments)
+    with closing(Store.open(*arguments)) as store:
+        assert list(store.rows()) == [(b"1", b"tea")]
