@@ -11,6 +11,7 @@ import dataclasses
 import enum
 import functools
 import inspect
+import logging
 from collections.abc import Callable, Mapping
 from typing import Any, Final, TypeVar
 
@@ -19,6 +20,8 @@ import msgspec
 from barrel_p2p.errors import ConfigError
 from barrel_p2p.term import models, plain_classes, versions
 from barrel_p2p.term.types import Atom
+
+log = logging.getLogger("barrel_p2p.term")
 
 STRUCT: Final = Atom("__struct__")
 MAX_COMBINATIONS: Final = 4096  # of the flags of a class that are made for peers; not measured
@@ -130,7 +133,11 @@ def _as_struct(
 ) -> tuple[Writer, Reader]:
     """``factories`` are the fields whose defaults a peer must not cause to be made."""
 
+    is_validated = hasattr(kind, "__pydantic_fields__")
+
     def writer(value: Any) -> dict[Any, Any]:
+        if is_validated:
+            _warn_of_ambiguity(kind)
         return {STRUCT: name} | {Atom(attribute): part for attribute, part in dump(value).items()}
 
     def reader(struct: dict[Any, Any]) -> Any:
@@ -143,6 +150,16 @@ def _as_struct(
         return match.build(load, is_stored=False)
 
     return writer, reader
+
+
+@functools.lru_cache(1024)
+def _warn_of_ambiguity(kind: Any) -> None:
+    """Unregistered named tuples and enums travel as plain terms, and pydantic picks the first class that fits."""
+    for union in models.unions(kind):
+        plain = [each for each in union if each not in written and issubclass(each, (tuple, str, int))]
+        terms = [term for each in plain for term in getattr(each, "_value2member_map_", [tuple])]
+        if len(set(terms)) < len(terms):
+            log.warning("%s is ambiguous: one of %s may arrive as another. Register them with sendable", kind, plain)
 
 
 def conversion(kind: type) -> tuple[Dump, Load]:

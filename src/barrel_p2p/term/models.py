@@ -166,6 +166,16 @@ def parts(kind: Any) -> list[type] | None:
     return [each["cls"] for each in _schemas(kind) if each.get("type") == "model"]
 
 
+def unions(kind: Any) -> Iterator[list[Any]]:
+    """The classes of each union within a model, or within a dataclass of pydantic."""
+    shared = {str(each["ref"]): each for each in _schemas(kind) if "ref" in each}
+    for union in (each for each in _schemas(kind) if each.get("type") == "union"):
+        choices = [
+            shared.get(each.get("schema_ref", ""), each) for each in union.get("choices", ()) if type(each) is dict
+        ]
+        yield [made for each in choices if isinstance(made := each.get("cls") or each.get("function"), type)]
+
+
 def imports(kind: Any) -> bool:
     """Whether the validation of a model, or of a dataclass of pydantic, imports a module that its input names."""
     return any(getattr(each.get("function"), "__name__", "") == "import_string" for each in _schemas(kind))

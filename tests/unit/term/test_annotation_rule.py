@@ -8,6 +8,7 @@ from typing import Final, NamedTuple, Union
 
 import msgspec
 import pydantic
+import pytest
 from typing_extensions import TypeAliasType, TypedDict
 
 from barrel_p2p import Atom, sendable
@@ -118,3 +119,12 @@ def test_the_log_names_the_line_that_erases_a_dropped_field(caplog):
     old = codec.encode({Atom("__struct__"): Atom("Elixir.Rule.Aliased"), Atom("note"): 1})
     assert type(stored.read(codec, old, stored.Renamed.UNSTATED)) is dict
     assert "`note = None`" in caplog.text
+
+
+@pytest.mark.parametrize("is_registered", [False, True])
+@pytest.mark.parametrize("make", [lambda name: NamedTuple(name, [("n", int)]), lambda name: enum.IntEnum(name, "ONE")])
+def test_pydantic_does_not_pick_another_class_in_silence(make, is_registered, caplog):
+    first, second = (sendable(f"Rule.{name}")(make(name)) if is_registered else make(name) for name in "AB")
+    kind = sendable("Rule.Entry")(pydantic.create_model("Entry", part=(first | second, ...)))
+    back = codec.decode(codec.encode(kind(part=second(1)))).part
+    assert (type(back) is second) == ("ambiguous" not in caplog.text) == is_registered
