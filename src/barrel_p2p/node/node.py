@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, contextmanager
+from functools import partial
 from pathlib import Path
 from types import ModuleType, TracebackType
 from typing import TYPE_CHECKING, Any, Final, Unpack
@@ -183,7 +184,8 @@ class Node:
         self._serves = True
         if (slot := self._slot) is not None:
             slot.await_readiness(lambda: self.ready)
-            services.drain_steps.insert(0, Step("the wait for new workers", slot.await_successors, 20, slot.starting))
+            wait = partial(slot.await_successors, services.are_ready)
+            services.drain_steps.insert(0, Step("the wait for new workers", wait, 20, slot.starting))
 
     def _set_running(self, runtime: Runtime | None) -> None:
         self._runs_in = self.streams._runtime = runtime

@@ -182,3 +182,24 @@ async def test_a_second_worker_without_slots_hears_of_them(cluster):
     await cluster.node("web")
     with pytest.raises(ConfigError, match="need slots"):
         await cluster.node("web")
+
+
+@pytest.mark.long
+async def test_workers_that_stop_before_they_are_ready_leave_all_states_to_one(worker, monkeypatch):
+    async with worker().lifespan(Counter)(None):
+        await add(None)
+    async with AsyncExitStack() as stack:
+        nodes, joined, await_turn = [worker() for _ in range(4)], [], slots.Slot.await_turn
+        await asyncio.gather(*(hosts(stack, [node]) for node in nodes))
+        services = [node.entities._service for node in nodes]
+
+        async def note_turn(slot):
+            joined.extend("counter" in service._joined for service in services)
+            await await_turn(slot)
+
+        monkeypatch.setattr(slots.Slot, "await_turn", note_turn)
+        monkeypatch.setattr(slots, "JOIN_S", 10 * slots.JOIN_S)  # for a pause of the machine
+        await asyncio.gather(*(node.stop() for node in nodes))
+        assert joined and all(joined), "a voter that doesn't know the others can't hand its states over"
+    async with worker().lifespan(Counter)(None):
+        assert await add(None) == 2

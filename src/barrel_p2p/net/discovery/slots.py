@@ -42,6 +42,7 @@ STARTING, JOINING, READY, STOPPING = b"starting", b"joining ", b"ready   ", b"st
 HANDING_OVER: Final = b"handover"  # follows ``STOPPING``, for one worker at a time
 TAKE_S: Final = 120.0  # for a slot to become free; longer than a stop takes with default options
 SUCCESSORS_S: Final = 15.0  # for new workers to become ready; gunicorn kills an old worker after 30 s
+JOIN_S: Final = 4.0  # for a stopping worker to finish joining, which usually takes a second
 ADAPTER_WAIT_S: Final = 1.0  # for a stopping worker, which is a poor contact; an adapter needs nothing from it
 POLL_INTERVAL_S: Final = 0.1
 
@@ -157,9 +158,13 @@ class Slot:
         self._say(JOINING)
         self._timer = loop.call_later(POLL_INTERVAL_S, look)
 
-    async def await_successors(self) -> None:
-        """Keep this slot for the next worker, and wait until the workers that have started meanwhile are ready."""
+    async def await_successors(self, is_ready: Callable[[], bool]) -> None:
+        """Keep this slot for the next worker, and wait until the workers that have started meanwhile are ready.
+
+        A new worker first finishes joining. It may be a voter already, and can't hand over to voters it doesn't know.
+        """
         self._stop_timer()
+        await wait_until(is_ready, POLL_INTERVAL_S, JOIN_S)
         with contextlib.suppress(OSError):  # the node must stop in order all the same
             self._say(STOPPING)
         if not await wait_until(lambda: not self.starting(), POLL_INTERVAL_S, SUCCESSORS_S):
