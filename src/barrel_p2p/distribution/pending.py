@@ -84,9 +84,9 @@ class Pending:
     def __len__(self) -> int:
         return len(self._queue)
 
-    def count_signals(self) -> int:
-        """How many messages come from processes. Services recover from the loss of theirs."""
-        return sum(name is None for _, _, _, name, _ in self._queue)
+    def count_messages(self) -> int:
+        """How many messages come from processes. Services recover from a loss, and links and monitors fire."""
+        return sum(payload is not None and name is None for _, _, payload, name, _ in self._queue)
 
     def hand_over(self, channel: Channel, too_large: OnTooLarge) -> None:
         """Send the queue on ``channel``. Release the waiting senders and those who await the channel."""

@@ -375,7 +375,7 @@ class Connections(Driver):
 
     def _give_up(self, name: Atom, error: BarrelError) -> None:
         pending = self._pending.pop(name, None)
-        lost = 0 if pending is None else pending.count_signals()
+        lost = 0 if pending is None else pending.count_messages()
         # An absence passes. A wrong cookie, a changed key or a full disk needs an operator.
         passes = isinstance(error, NotConnected) and bool(error.reason)
         fault = "" if passes else str(getattr(error, "reason", "")) or "unknown"

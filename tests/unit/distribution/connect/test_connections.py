@@ -428,10 +428,11 @@ async def test_what_is_sent_while_one_connection_replaces_another_goes_over_the_
     await bench.connections.close()
 
 
-async def test_messages_of_services_do_not_count_as_lost(caplog: pytest.LogCaptureFixture) -> None:
+async def test_monitors_and_messages_of_services_do_not_count_as_lost(caplog: pytest.LogCaptureFixture) -> None:
     async with new_bench() as bench:
         pending = bench.connections.to(BOB)
         pending.send_to_name(None, BOB, "a question that its service repeats")
+        pending.send(None, (19, 0, 1, 2))
         pending.send(None, (2, 0, 1), "news")
         await bench.connections.close()
     assert "queued messages lost: 1" in caplog.text
