@@ -90,11 +90,17 @@ async def shop(world, place="other node"):
     return host, caller, database, seen
 
 
-async def offer(keys, rate=None, timeout=5.0):
+async def offer(keys, rate=None, timeout=5.0, answered=None):
     """Call at a fixed rate, or all at once. Return None or the error for each call."""
+
+    async def add(key):
+        await Cart.ref(key, timeout=timeout).add(1)
+        if answered is not None:
+            answered.append(key)
+
     calls = []
     for key in keys:
-        calls.append(asyncio.create_task(Cart.ref(key, timeout=timeout).add(1)))
+        calls.append(asyncio.create_task(add(key)))
         if rate and len(calls) % 10 == 0:
             await asyncio.sleep(10 / rate)
     return await asyncio.gather(*calls, return_exceptions=True)
@@ -165,15 +171,17 @@ async def test_a_burst_that_fits_its_timeouts_only_waits(world, keys, timeout):
 @story
 async def test_a_rush_of_new_keys_is_served_at_capacity(world, place, load):
     _, caller, database, seen = await shop(world, place)
-    database.request_s, capacity = 0.025, 20
-    rush = caller.run(offer, range(14 * load * capacity), load * capacity)
-    await asyncio.sleep(12)
+    database.request_s, capacity, answered = 0.025, 20, []
+    rush = caller.run(offer, range(14 * load * capacity), load * capacity, 5.0, answered)
+    await asyncio.sleep(8)
+    answered.clear()
+    await asyncio.sleep(4)
     for item in range(3):
         await caller.run(cast, entity("cart", "casts"), item)
     await asyncio.sleep(2)
+    assert len(answered) >= 0.8 * 6 * capacity
     calm = await caller.run(offer, range(-70, 0), capacity / 3)
     late = (await rush)[8 * load * capacity :]
-    assert late.count(None) >= 0.8 * 6 * capacity
     assert are_refusals(filter(None, late))
     assert not any(calm[35:])
     assert seen["casts"] == [0, 1, 2]

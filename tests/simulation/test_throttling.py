@@ -136,7 +136,7 @@ async def test_calls_that_get_no_answer_leave_their_lanes(world, event):
         await caller.run(lambda: [each.cancel() for each in calls])
     await asyncio.sleep(10)
     await caller.run(lambda: asyncio.gather(*calls, return_exceptions=True))
-    assert not (limiter._lanes or limiter._probes or limiter.unsent)
+    assert not (limiter._lanes or limiter.congested or limiter.unsent)
 
 
 @story
@@ -166,6 +166,16 @@ async def test_latency_is_no_overload(world, what):
     else:
         world.link(host, caller).latency_ms = world.link(caller, host).latency_ms = 900
     assert not any(await caller.run(offer, lambda number: Till.ref(number % 200).add(), 800, 100))
+
+
+@pytest.mark.long
+@story
+async def test_the_limit_grows_with_the_latency_of_a_store(world):
+    database, _, _, caller = await shop(world, 700)
+    database.latency_s = 1.5
+    caller.run(offer, lambda _: Till.ref(0).add(), 2, 10)
+    await asyncio.sleep(2)  # The host knows the latency now, so no probe overtakes a save.
+    assert not any(await caller.run(offer, lambda number: Till.ref(number % 700).add(), 3000, 250))
 
 
 @pytest.mark.long

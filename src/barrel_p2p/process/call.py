@@ -13,7 +13,6 @@ from __future__ import annotations
 import asyncio
 import math
 from collections.abc import Coroutine
-from functools import partial
 from typing import Any, Final
 
 from barrel_p2p._native import Waiter
@@ -32,7 +31,7 @@ from barrel_p2p.errors import (
 from barrel_p2p.process.current import caller_in, current, runtime_anywhere, runtime_of
 from barrel_p2p.process.deadlines import EXPIRED
 from barrel_p2p.process.isolation import CopyingWaiter
-from barrel_p2p.process.names import ServerName
+from barrel_p2p.process.names import Resolver, ServerName
 from barrel_p2p.process.process import Process, alias_in
 from barrel_p2p.process.reasons import NOCONNECTION, NOPROC, STATE_UNAVAILABLE, TIMEOUT, as_reason, is_word
 from barrel_p2p.process.runtime import Runtime
@@ -132,17 +131,16 @@ async def gen_call(
         resolver, process = to.resolver(runtime), current.get()
         if waited is None:
             if kind is GEN_CALL and not missed and resolver.is_limiting():
-                send = partial(gen_call, kind, to, request, timeout, runtime, names, ())
-                return await resolver.limit(to.name, timeout, send)
+                return await resolver.limit(to, request, timeout, names)
         elif timeout is not None and waited > WORTH_COUNTING:
             timeout = max(0.0, round(timeout - waited, 2))
         target = None if missed or (process is not None and process.gates) else resolver.known_pid(to.name)
         if target is None:
-            target, timeout = await _look_up(to, runtime, missed, timeout)
+            target, timeout = await _look_up(to, resolver, runtime, missed, timeout)
             if timeout == 0 and (missed or allowed) and resolver.starts_processes:  # Nobody sends after its deadline.
                 raise _timed_out(runtime, to, allowed, _call_location(to, request, allowed))
-        if target is not None and timeout is not None and kind is GEN_CALL:
-            sent = resolver.with_timeout(target, request, timeout)
+        if resolver.starts_processes and kind is GEN_CALL and timeout is not None and timeout < math.inf:
+            sent = WITHIN, float(timeout), request
         found = runtime.loop.time()
     monitor = fast.begin_call(runtime, target, sent, timeout) if kind is GEN_CALL and not names else None
     if monitor is None:
@@ -202,7 +200,7 @@ def _timed_out(runtime: Runtime, to: Any, timeout: float | None, location: Any) 
 
 def overloaded(to: Any, location: Any = None) -> Overloaded:
     """The error of a call that an entity or its host has shed."""
-    what = f"{address_text(to)} or its host is overloaded"
+    what = f"{to!r} or its host is overloaded"
     return Overloaded._unsent(TIMEOUT, what, "try again later", call=location)
 
 
@@ -227,14 +225,14 @@ def open_alias(runtime: Runtime, monitor: Monitor, waiter: Any) -> None:
 
 
 async def _look_up(
-    name: ServerName, runtime: Runtime, missed: tuple[Any, ...], timeout: float | None
+    name: ServerName, resolver: Resolver, runtime: Runtime, missed: tuple[Any, ...], timeout: float | None
 ) -> tuple[Any, float | None]:
     """Return the process of a name or None, and the rest of the timeout."""
     caller = caller_in(runtime)
     if caller is not None and caller.gates:
         timeout = await _pass_gates(caller, name, timeout)  # first, because the name may move meanwhile
     began = runtime.loop.time()
-    target = await name.whereis(runtime, missed, timeout)
+    target = await resolver.find_name(name.name, missed, timeout)
     waited = runtime.loop.time() - began
     if timeout is not None and waited > WORTH_COUNTING:
         timeout = max(0.0, round(timeout - waited, 2))

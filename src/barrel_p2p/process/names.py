@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import inspect
 from abc import ABC, abstractmethod
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Sequence
 from typing import TYPE_CHECKING, Any, ClassVar
 
 from barrel_p2p.errors import CallTimeout, ConfigError
@@ -23,7 +23,8 @@ class Resolver(ABC):
 
     Attributes:
         forgets_the_dead: It frees the names of dead processes by itself.
-        starts_processes: It starts a process for a name that has none. Messages then go by ``send_name``.
+        starts_processes: It starts a process for a name that has none. Messages then go by ``send_name``, and
+            calls carry their timeout.
     """
 
     forgets_the_dead: ClassVar[bool] = False
@@ -55,16 +56,12 @@ class Resolver(ABC):
         """The process for a call, if no search is needed."""
         return None
 
-    def with_timeout(self, pid: Pid, request: Any, timeout: float) -> Any:
-        """The request of a call, in a form that tells the process how long its caller waits."""
-        return request
-
     def is_limiting(self) -> bool:
         """Whether the number of open calls requires the next call to go through ``limit``."""
         return False
 
-    def limit(self, name: Any, timeout: float | None, send: Callable[[float], Awaitable[Any]]) -> Awaitable[Any]:
-        """Make a call when it is its turn. ``send`` gets the seconds that it has waited."""
+    def limit(self, to: ServerName, request: Any, timeout: float | None, names: tuple[str, ...]) -> Awaitable[Any]:
+        """Make a call when it is its turn."""
         raise NotImplementedError
 
     def timed_out(self, name: Any, text: str) -> CallTimeout | None:

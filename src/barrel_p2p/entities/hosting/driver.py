@@ -22,6 +22,7 @@ from barrel_p2p.entities.hosting.process import FAILED, IDLE_CHECKS, EntityLoop,
 from barrel_p2p.entities.hosting.timers import LeftTimers, OwnTimers
 from barrel_p2p.entities.hosts.probes import StoreProbe
 from barrel_p2p.entities.keys import Key
+from barrel_p2p.entities.overload.estimator import SAMPLE_S
 from barrel_p2p.entities.record.lease import StateLease
 from barrel_p2p.entities.record.record import Change
 from barrel_p2p.entities.record.schema import declared_key, has_atomic_methods, state_parameter
@@ -352,10 +353,16 @@ class HostDriver(Driver):
 
     def probed(self, peer: Atom, number: int) -> None:
         """Answer a ping of ``routing.probes`` after twice the present delay, so that it overtakes no queued call."""
-        starts = number % 2
-        delay = self.store_load.latency_s + (self.machine.start_delay_s(self.context.now()) if starts else 0.0)
-        self._pongs.start((peer, starts), 2 * delay, self._send, peer, (PONG, number))
+        self._pongs.start((peer, number % 2), 0, self._pong, peer, number, self.context.now())
         self.tell(events.Behind())
+
+    def _pong(self, peer: Atom, number: int, since: float) -> None:
+        starts, now = number % 2, self.context.now()
+        left = since - now + 2 * (self.store_load.latency_s + (self.machine.start_delay_s(now) if starts else 0.0))
+        if left > EARLY:  # The delay may change meanwhile.
+            self._pongs.start((peer, starts), min(left, SAMPLE_S), self._pong, peer, number, since)
+        else:
+            self._send(peer, (PONG, number))
 
     def _store_failed(self, key: Key, text: str) -> None:
         self.tell(events.StoreFailed(key, text))

@@ -3,6 +3,9 @@
 A start counts while it fetches its state. The window grows while the store answers quickly, and shrinks while requests
 queue there, as the window of TCP Vegas does. ``init`` doesn't count, because it may wait for other entities to start.
 But while those calls queue, as for a pool of the program, further starts are refused.
+
+The limit of the callers can't replace this window. A first call needs the store twice, and the fetches of later calls
+would queue in front of its save. Casts and hand-overs pass no limit at all.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Predicts whether a call would miss its deadline in a queue.
 
 The expected delay is the length of the queue times its pace (Little's law). Work is uneven, so a prediction alone
-rejects nothing: the queue must also have delayed a request by half the timeout.
+rejects nothing: the queue must also have delayed a request by a quarter of the timeout.
 
 A queue that rejected only hopeless calls would serve all others at the last moment, and half of them too late. So a
 queue that has missed a deadline is *overloaded*, and demands a margin. That ends one timeout after its last rejection.
@@ -15,7 +15,7 @@ from math import inf
 from typing import Final
 
 SAMPLE_S: Final = 0.5  # A sample of the pace covers at least this much work, which is many batches of a store.
-EVIDENCE_FRACTION: Final = 0.5  # of a timeout. Predictions count once a request has really waited for so long.
+EVIDENCE_FRACTION: Final = 0.25  # of a timeout. Predictions count once a request has really waited for so long.
 MARGIN_FRACTION: Final = 0.2  # of a timeout. An overloaded queue keeps so much in reserve.
 
 
@@ -23,13 +23,13 @@ class Estimator:
     """The pace of one queue. Call ``resume`` when work begins after a rest, and ``served`` for each result.
 
     Attributes:
-        pace_s: Seconds per request, or 0 if unknown. It is the best of three samples, so a pause doesn't count.
+        pace_s: Seconds per request, or 0 if unknown. It is the median of three samples, which ignores a pause.
     """
 
-    __slots__ = ("_busy_s", "_count", "_margin_s", "_moved_at", "_overloaded_until", "_samples", "pace_s")
+    __slots__ = ("_busy_s", "_count", "_moved_at", "_overloaded_until", "_samples", "_timeout", "pace_s")
 
     def __init__(self, now: float = 0.0) -> None:
-        self.pace_s = self._busy_s = self._margin_s = 0.0
+        self.pace_s = self._busy_s = self._timeout = 0.0
         self._samples = 0.0, 0.0, 0.0
         self._count = 0
         self._moved_at = now
@@ -44,29 +44,42 @@ class Estimator:
         self._count += 1
         if self._busy_s >= SAMPLE_S:
             self._samples = *self._samples[1:], self._busy_s / self._count
-            self.pace_s, self._busy_s, self._count = min(self._samples), 0.0, 0
+            self.pace_s, self._busy_s, self._count = sorted(self._samples)[1], 0.0, 0
 
     def has_moved(self, seconds: float, now: float) -> bool:
         return now - self._moved_at < seconds
 
     def margin_s(self, now: float) -> float:
         """The time that a call must have to spare. It is 0 unless the queue is overloaded."""
-        return max(self._margin_s, self.pace_s) if now < self._overloaded_until else 0.0
+        return max(self._timeout * MARGIN_FRACTION, self.pace_s) if now < self._overloaded_until else 0.0
 
     def missed(self, timeout: float, now: float) -> None:
         """A call has expired or was rejected. The margin follows its timeout, so a hasty call costs others little."""
         if now + timeout > self._overloaded_until:
-            self._overloaded_until, self._margin_s = now + timeout, timeout * MARGIN_FRACTION
+            self._overloaded_until, self._timeout = now + timeout, timeout
 
-    def rejects(self, ahead: int, timeout: float, now: float, *, waited: float = 0.0, delay: float) -> bool:
+    def rejects(
+        self,
+        ahead: int,
+        timeout: float,
+        now: float,
+        *,
+        waited: float = 0.0,
+        delay: float,
+        reserve: float = MARGIN_FRACTION,
+    ) -> bool:
         """Decide on a call that has ``waited`` already, and has so many requests ``ahead`` of it.
 
         ``delay`` is the evidence: the seconds that a recent request has really spent in this queue.
+        ``reserve`` is the margin in an overload, as a fraction of the timeout.
         """
-        margin = min(self.margin_s(now), max(timeout * MARGIN_FRACTION, self.pace_s))
-        if waited + (ahead + 1) * self.pace_s + margin <= timeout or not self.has_moved(timeout, now):
+        if now < self._overloaded_until:
+            needed = (ahead + 1) * self.pace_s + max(min(timeout, self._timeout) * reserve, self.pace_s)
+        elif delay >= timeout * EVIDENCE_FRACTION:
+            needed = (ahead + 1) * min(self._samples)  # The first rejection must hold even at the best pace.
+        else:
             return False
-        if not margin and delay < timeout * EVIDENCE_FRACTION:
+        if waited + needed <= timeout or not self.has_moved(timeout, now):
             return False
         self.missed(timeout, now)
         return True
@@ -101,5 +114,4 @@ class Pool:
         """If requests are served quickly, then the others don't queue, but wait for something that is out of reach."""
         if self.latency_s < timeout * MARGIN_FRACTION:
             return False
-        # A pool can't drop what it has admitted, so half the usual evidence is enough.
-        return self.estimator.rejects(self._count, timeout, now, waited=waited, delay=2 * self.latency_s)
+        return self.estimator.rejects(self._count, timeout, now, waited=waited, delay=self.latency_s)

@@ -2,16 +2,20 @@
 
 The limit keeps the queues of the target short. It grows while calls wait here although answers are quick. It shrinks
 while answers are slow or rejections, so several nodes share a target without knowing of each other.
+
+A call is cheapest to reject when it arrives. So an overloaded lane keeps its line short, as CoDel does (Nichols and
+Jacobson, 2012): it admits only calls that it expects to send within ``QUICK_FRACTION`` of their timeout.
 """
 
 from __future__ import annotations
 
+import asyncio
 from collections import OrderedDict
-from collections.abc import Iterator
+from collections.abc import Hashable
 from math import inf
-from typing import Final, Generic, TypeVar
+from typing import Final
 
-from barrel_p2p.entities.overload.estimator import MARGIN_FRACTION, Estimator
+from barrel_p2p.entities.overload.estimator import Estimator
 
 QUICK_FRACTION: Final = 0.1  # of a timeout. An answer within this time raises the limit.
 SLOW_FRACTION: Final = 0.4  # of a timeout. A later answer lowers the limit.
@@ -19,70 +23,72 @@ MIN_LIMIT_FRACTION: Final = 1 / 8  # of the first limit. The target must always 
 
 
 class Call:
-    """A call that began at ``since``. ``sent_at`` is None until it has passed all its lanes."""
+    """A call that began at ``since``. Its ``turn`` ends with True for a place, and with False for a rejection."""
 
-    __slots__ = ("sent_at", "since", "timeout")
+    __slots__ = ("host", "key", "sent_at", "since", "timeout", "turn")
 
-    def __init__(self, timeout: float, since: float) -> None:
+    def __init__(self, key: Hashable, host: Hashable, timeout: float, since: float, turn: asyncio.Future[object]):
+        self.key = key
+        self.host = host
         self.timeout = timeout
         self.since = since
+        self.turn = turn
         self.sent_at: float | None = None
 
+    def set_result(self, outcome: object) -> None:
+        if not self.turn.done():
+            self.turn.set_result(outcome)
 
-C = TypeVar("C", bound=Call)
 
-
-class Lane(Generic[C]):
-    """Each call that ``enter`` has seen must ``leave``. Call ``advance`` whenever a place may have become free.
+class Lane:
+    """A call must ``leave`` if it has used ``join`` or ``occupy``. Ask ``take`` whenever a place may be free.
 
     Attributes:
         line: The calls that wait, the oldest first. Only the lane changes it.
     """
 
-    __slots__ = ("_estimator", "_in_flight", "_limit", "_min_limit", "_waking", "line")
+    __slots__ = ("_estimator", "_in_flight", "_limit", "_min_limit", "_quickest_s", "line")
 
     def __init__(self, limit: int, now: float) -> None:
         self._limit: float = limit
         self._min_limit = limit * MIN_LIMIT_FRACTION
+        self._quickest_s = inf  # of all answers. A distant store needs so long without any queue.
         self._estimator = Estimator(now)
-        self._in_flight: dict[C, None] = {}
-        self._waking: set[C] = set()  # These calls have got a place, and a new call must not overtake their tasks.
-        self.line: OrderedDict[C, None] = OrderedDict()
+        self._in_flight: dict[Call, None] = {}
+        self.line: OrderedDict[Call, None] = OrderedDict()
 
     def is_empty(self) -> bool:
         return not (self._in_flight or self.line)
+
+    def is_overloaded(self, now: float) -> bool:
+        return self._estimator.margin_s(now) > 0
 
     def rejects(self, timeout: float, now: float) -> bool:
         """Decide on a new call. The first in line may always wait, because the calls in flight may be long polls."""
         if not self.line:
             return False
-        ahead = len(self._in_flight) + len(self.line)
-        return self._estimator.rejects(ahead, timeout, now, delay=now - next(iter(self.line)).since)
+        delay = now - next(iter(self.line)).since
+        return self._estimator.rejects(len(self.line), timeout, now, delay=delay, reserve=1 - QUICK_FRACTION)
 
-    def enter(self, call: C) -> bool:
-        """Return whether the call has a place. Otherwise it waits in line."""
-        has_place = not (self.line or self._waking) and len(self._in_flight) < self._limit
-        (self._in_flight if has_place else self.line)[call] = None
-        return has_place
+    def join(self, call: Call) -> bool:
+        """Return whether there is a place for the call. Otherwise it waits in line."""
+        if self.line or len(self._in_flight) >= self._limit:
+            self.line[call] = None
+        return not self.line
 
-    def advance(self, now: float) -> Iterator[tuple[C, bool]]:
-        """Yield the calls whose wait is over: with True if they have a place, and with False if they are rejected."""
-        while self.line and len(self._in_flight) < self._limit:
-            call, _ = self.line.popitem(last=False)
-            waited, margin = now - call.since, self._estimator.margin_s(now)
-            ahead = len(self._in_flight) * (2 if margin else 1)  # Several keys don't answer in order.
-            is_late = self._estimator.rejects(ahead, call.timeout, now, waited=waited, delay=waited)
-            # Calls that are sent at the last moment all time out. The lane would never learn its pace.
-            is_late |= waited + min(margin, call.timeout * MARGIN_FRACTION) > call.timeout
-            if not is_late:
-                self._in_flight[call] = None
-                self._waking.add(call)
-            yield call, not is_late
+    def take(self) -> Call | None:
+        """Remove the first call in line, if there is a place for it."""
+        return self.line.popitem(last=False)[0] if self.line and len(self._in_flight) < self._limit else None
 
-    def woke(self, call: C) -> None:
-        self._waking.discard(call)
+    def is_late(self, call: Call, now: float) -> bool:
+        """Decide again on a call that has left the line."""
+        waited = now - call.since
+        return self._estimator.rejects(len(self._in_flight), call.timeout, now, waited=waited, delay=waited)
 
-    def leave(self, call: C, now: float, *, is_answered: bool = False, is_late: bool = False) -> None:
+    def occupy(self, call: Call) -> None:
+        self._in_flight[call] = None
+
+    def leave(self, call: Call, now: float, *, is_answered: bool, is_late: bool) -> None:
         """A call has ended. It is neither answered nor late if it was cancelled, for example."""
         self.line.pop(call, None)
         had_place = call in self._in_flight
@@ -90,17 +96,20 @@ class Lane(Generic[C]):
         if call.sent_at is None:
             return
         if is_answered and had_place:
-            self._served(call, now - call.sent_at, now)
+            self._quickest_s = min(self._quickest_s, now - call.sent_at)
+            self._served(call, now - call.sent_at, now, self._quickest_s)
         if is_late and self.line and call.timeout < inf:
             self._estimator.missed(call.timeout, now)
+        if is_late:
+            self._limit = min(self._limit, len(self._in_flight) + 1)  # Unused places would delay the effect.
         if is_late or (had_place and now - call.sent_at > call.timeout * SLOW_FRACTION):
             self._limit = max(self._min_limit, self._limit - 0.5)  # It halves in one round trip.
 
-    def sent(self) -> list[C]:
+    def sent(self) -> list[Call]:
         """The calls that a probe would follow."""
         return [call for call in self._in_flight if call.sent_at is not None]
 
-    def release(self, calls: list[C], probed_at: float, now: float) -> bool:
+    def release(self, calls: list[Call], probed_at: float, now: float) -> bool:
         """A probe has overtaken these calls, so they are in no queue. Return whether that has freed a place."""
         calls = [call for call in calls if call in self._in_flight]
         for call in calls:
@@ -108,7 +117,7 @@ class Lane(Generic[C]):
             self._served(call, now - probed_at, now)
         return bool(calls)
 
-    def _served(self, call: C, seconds: float, now: float) -> None:
+    def _served(self, call: Call, seconds: float, now: float, latency_s: float = 0.0) -> None:
         self._estimator.served(now)
-        if self.line and seconds < call.timeout * QUICK_FRACTION:
+        if self.line and seconds < max(call.timeout * QUICK_FRACTION, latency_s * (1 + QUICK_FRACTION)):
             self._limit += 1  # It doubles in one round trip.

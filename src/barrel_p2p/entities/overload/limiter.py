@@ -1,6 +1,7 @@
 """Limits the calls that one node has in flight. A call that waits here is not encoded, monitored or looked up yet.
 
-A call passes two lanes: that of its key, and then that of its host. So a hot key takes few places of its host.
+A call passes two lanes: that of its host, and then that of its key. It holds no place while it waits, so a hot key
+takes few places of its host.
 
 A call needs its place only while it may be in a queue. The caller can't tell a queue from slow work, so a lane with a
 line sends a *probe* through the queues of its target. The calls that the probe overtakes give up their places. Thus
@@ -10,7 +11,8 @@ long polls don't fill a lane, and a nested call never waits for the call that ha
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Hashable
+import weakref
+from collections.abc import Awaitable, Hashable
 from contextvars import Context
 from math import inf
 from typing import Any, Final, Protocol
@@ -18,40 +20,32 @@ from typing import Any, Final, Protocol
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.entities.overload.lane import Call, Lane
 from barrel_p2p.errors import CallTimeout, Refused
+from barrel_p2p.process.call import GEN_CALL, gen_call
 from barrel_p2p.process.deadlines import EXPIRED, Deadlines
+from barrel_p2p.process.names import ServerName
 from barrel_p2p.support.backoff import Backoff
 from barrel_p2p.support.tasks import start_task
 
 FREE_CALLS: Final = 64  # A node with fewer open calls overloads nobody, so they need no lanes.
 KEY_LIMIT: Final = 32  # The first limit of the lane of a key.
 HOST_LIMIT: Final = 256  # The same for a host. It fills the batches of a store.
-REJECTION_S: Final = 0.002  # A rejection takes so long, or a caller that retries at once would block the event loop.
 PROBES: Final = Backoff(0.01, 0.5)  # The pause before a probe grows while probes free no place.
 
 
 class Targets(Protocol):
     """What the limiter needs of the router. A probe returns whether it has passed the queues of its target."""
 
-    def host_of(self, key: Any, name: Any) -> Hashable: ...
+    def host_of(self, key: Any, to: ServerName) -> Hashable: ...
     def probe_key(self, key: Any) -> Awaitable[bool]: ...
     def probe_host(self, host: Any) -> Awaitable[bool]: ...
-    def rejection(self, name: Any, expired_after: float | None = None) -> CallTimeout: ...
-
-
-class _Call(Call):
-    __slots__ = ("woken",)
-
-    woken: asyncio.Future[object]
-
-    def set_result(self, outcome: object) -> None:
-        if not self.woken.done():
-            self.woken.set_result(outcome)
+    def rejection(self, key: Any, to: ServerName, /, expired_after: float | None = None) -> CallTimeout: ...
 
 
 class Limiter:
-    """The lanes of one node. A lane exists only while it has calls.
+    """The lanes of one node. A lane exists only while it has calls, or is congested.
 
     Attributes:
+        congested: The targets whose lanes have a line or an overload, each with the task that probes it.
         unsent: For each key with calls that wait, their host and their number. Further calls must follow them.
     """
 
@@ -59,30 +53,32 @@ class Limiter:
         self._context = context
         self._loop = context.runtime.loop
         self._targets = targets
-        self._lanes: dict[Hashable, Lane[_Call]] = {}
-        self._probes: dict[Lane[_Call], asyncio.Task[None]] = {}
+        self._lanes: dict[Hashable, Lane] = {}
+        self.congested: dict[Hashable, asyncio.Task[None]] = {}
         self._deadlines: Any = Deadlines(self._loop)  # It needs only the ``set_result`` of a waiter.
+        self._last_rejected: object = None  # a weak reference to a task
         self.unsent: dict[Hashable, tuple[Hashable, int]] = {}
 
-    async def call(self, key: Hashable, name: Any, timeout: float, send: Callable[[float], Awaitable[Any]]) -> Any:
-        """Make a call as soon as it has its places. ``send`` gets the seconds that it has waited."""
-        call = _Call(timeout, self._context.now())
-        host = self.unsent[key][0] if key in self.unsent else self._targets.host_of(key, name)
+    async def call(self, key: Hashable, to: ServerName, request: Any, timeout: float | None, names: Any) -> Any:
+        """Make a call as soon as it has its places."""
+        now, seconds = self._context.now(), inf if timeout is None else timeout
+        host = self.unsent[key][0] if key in self.unsent else self._targets.host_of(key, to)
         for target in key, host:
-            if (lane := self._lanes.get(target)) is not None and lane.rejects(timeout, call.since):
-                await self._sleep(call, REJECTION_S)
-                raise self._targets.rejection(name)
-        entered: dict[Hashable, Lane[_Call]] = {}
+            if (lane := self._lanes.get(target)) is not None and lane.rejects(seconds, now):
+                previous, self._last_rejected = self._last_rejected, weakref.ref(asyncio.current_task(self._loop))
+                if previous is self._last_rejected:  # A task that retries at once would block the event loop.
+                    await self._context.sleep(PROBES.first)
+                raise self._targets.rejection(key, to)
+        call = Call(key, host, seconds, now, self._loop.create_future())
         is_answered = is_late = False
         try:
-            for target in key, host:
-                if (lane := self._lanes.get(target)) is None:
-                    lane = self._lanes[target] = Lane(KEY_LIMIT if target is key else HOST_LIMIT, self._context.now())
-                entered[target] = lane
-                if not lane.enter(call) and (outcome := await self._wait(call, lane, target, key, host)) is not True:
-                    raise self._targets.rejection(name, timeout if outcome is EXPIRED else None)
+            self._join(call, host, now)
+            if (key in self.unsent or not call.turn.done()) and (outcome := await self._wait(call)) is not True:
+                raise self._targets.rejection(key, to, timeout if outcome is EXPIRED else None)
             call.sent_at = self._context.now()
-            answer = await send(call.sent_at - call.since)
+            answer = await gen_call(
+                GEN_CALL, to, request, timeout, self._context.runtime, names, (), call.sent_at - now
+            )
             is_answered = True
             return answer
         except (Refused, CallTimeout) as error:
@@ -90,54 +86,67 @@ class Limiter:
             raise
         finally:
             now = self._context.now()
-            for target, lane in entered.items():
-                lane.leave(call, now, is_answered=is_answered, is_late=is_late)
-                self._advance(target, lane, now)
+            for target in key, host:
+                if (lane := self._lanes.get(target)) is not None:
+                    lane.leave(call, now, is_answered=is_answered, is_late=is_late)
+                    self._advance(target, lane, now)
 
-    async def _wait(self, call: _Call, lane: Lane[_Call], target: Hashable, key: Hashable, host: Hashable) -> object:
+    async def _wait(self, call: Call) -> object:
         """Return True for a place, False for a rejection, or ``EXPIRED``."""
-        if lane not in self._probes:
-            probing = self._keep_probing(target, lane, is_key=target is key)
-            self._probes[lane] = start_task(probing, self._loop, context=Context())
-        self.unsent[key] = host, self.unsent.get(key, (host, 0))[1] + 1
-        deadline = call.since + call.timeout
+        self.unsent[call.key] = call.host, self.unsent.get(call.key, (None, 0))[1] + 1
+        entry = self._deadlines.add(call, call.timeout) if call.timeout < inf else None
         try:
-            outcome = await self._sleep(call, round(deadline - self._context.now(), 2))  # Equal times share a timer.
+            if call.turn.done():
+                await asyncio.sleep(0)  # Earlier calls have their places too, but their tasks have not run yet.
+            outcome = await call.turn
         finally:
-            if others := self.unsent.pop(key)[1] - 1:
-                self.unsent[key] = host, others
-            lane.woke(call)
-            self._advance(target, lane, now := self._context.now())
-        return outcome if now < deadline else EXPIRED
+            if others := self.unsent.pop(call.key)[1] - 1:
+                self.unsent[call.key] = call.host, others
+            if entry is not None:
+                self._deadlines.remove(call, entry)
+        return outcome if self._context.now() < call.since + call.timeout else EXPIRED
 
-    async def _sleep(self, call: _Call, seconds: float) -> object:
-        call.woken = self._loop.create_future()
-        if seconds == inf:
-            return await call.woken
-        entry = self._deadlines.add(call, seconds)
-        try:
-            return await call.woken
-        finally:
-            self._deadlines.remove(call, entry)
+    def _lane(self, call: Call, target: Hashable, now: float) -> Lane:
+        if (lane := self._lanes.get(target)) is None:
+            lane = self._lanes[target] = Lane(KEY_LIMIT if target is call.key else HOST_LIMIT, now)
+        return lane
 
-    def _advance(self, target: Hashable, lane: Lane[_Call], now: float) -> None:
-        for call, has_place in lane.advance(now) if lane.line else ():
-            call.set_result(has_place)
-        if lane.is_empty() and self._lanes.get(target) is lane:
+    def _join(self, call: Call, target: Hashable, now: float) -> None:
+        lane = self._lane(call, target, now)
+        if lane.join(call):
+            self._pass(call, target, lane, now)
+        elif target not in self.congested:
+            probing = self._keep_probing(target, lane, is_key=target is call.key)
+            self.congested[target] = start_task(probing, self._loop, context=Context())
+
+    def _pass(self, call: Call, target: Hashable, lane: Lane, now: float) -> None:
+        if target == call.host:
+            self._join(call, call.key, now)
+        else:
+            lane.occupy(call)
+            self._lane(call, call.host, now).occupy(call)
+            call.set_result(True)
+
+    def _advance(self, target: Hashable, lane: Lane, now: float) -> None:
+        while (call := lane.take()) is not None:
+            if call.turn.done() or lane.is_late(call, now):
+                call.set_result(False)
+            else:
+                self._pass(call, target, lane, now)
+        if lane.is_empty() and target not in self.congested:
             del self._lanes[target]
-            if lane in self._probes:
-                self._probes.pop(lane).cancel()
 
-    async def _keep_probing(self, target: Hashable, lane: Lane[_Call], *, is_key: bool) -> None:
+    async def _keep_probing(self, target: Hashable, lane: Lane, *, is_key: bool) -> None:
         probe, now = self._targets.probe_key if is_key else self._targets.probe_host, self._context.now
         await self._context.sleep(pause := PROBES.first)
-        while lane.line:
+        while lane.line or (lane.is_overloaded(now()) and not lane.is_empty()):
             calls, began = lane.sent(), now()
-            has_freed = bool(calls) and await probe(target) and lane.release(calls, began, now())
+            has_freed = bool(lane.line and calls) and await probe(target) and lane.release(calls, began, now())
             self._advance(target, lane, now())
             await self._context.sleep(pause := PROBES.first if has_freed else PROBES.after(pause))
-        del self._probes[lane]
+        del self.congested[target]
+        self._advance(target, lane, now())
 
     def stop(self) -> None:
-        for task in self._probes.values():
+        for task in self.congested.values():
             task.cancel()

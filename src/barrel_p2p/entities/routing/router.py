@@ -13,6 +13,7 @@ from typing import Any, Final
 from msgspec import Struct
 
 from barrel_p2p._native import Waiter
+from barrel_p2p.cluster.placement.rendezvous import partition
 from barrel_p2p.distribution.channel import Channel
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.entities.atomic.caller import AtomicCalls
@@ -33,13 +34,14 @@ from barrel_p2p.errors import (
     StateUnavailable,
 )
 from barrel_p2p.metrics.instruments import CALLS
-from barrel_p2p.process.call import GEN_CAST, WITHIN, isolated, overloaded
+from barrel_p2p.process.call import GEN_CAST, isolated, overloaded
 from barrel_p2p.process.isolation import Isolation
-from barrel_p2p.process.names import Resolver, entity
+from barrel_p2p.process.names import Resolver, ServerName, entity
 from barrel_p2p.process.process import Gate, Process
 from barrel_p2p.process.reasons import NOCONNECTION, TIMEOUT, is_signal
 from barrel_p2p.process.signals import Monitor
 from barrel_p2p.process.traced import Within
+from barrel_p2p.storage.contract import PARTS
 from barrel_p2p.support.machine import Driver
 from barrel_p2p.support.reason_text import reason_text
 from barrel_p2p.support.shown import Shown
@@ -114,19 +116,15 @@ class Router(Driver, Resolver):
     # --- what ``ServerName`` asks -------------------------------------------------------------------------------------
 
     def known_pid(self, name: Any) -> Pid | None:
-        kind, key = _split(name)
-        return self._routes.pids.get((kind, key.encode() if key.__class__ is str else term_key(key)))
-
-    def with_timeout(self, pid: Pid, request: Any, timeout: float) -> Any:
-        return (WITHIN, float(timeout), request) if timeout < inf else request
+        return self._routes.pids.get(_id_of(name))
 
     def is_limiting(self) -> bool:
         """Each call that was sent has an alias."""
-        return len(self._runtime.aliases) + self._lookups >= FREE_CALLS or bool(self._limiter.unsent)
+        limiter = self._limiter
+        return len(self._runtime.aliases) + self._lookups >= FREE_CALLS or bool(limiter.congested or limiter.unsent)
 
-    def limit(self, name: Any, timeout: float | None, send: Callable[[float], Awaitable[Any]]) -> Awaitable[Any]:
-        kind, key = _split(name)
-        return self._limiter.call((kind, term_key(key)), name, inf if timeout is None else timeout, send)
+    def limit(self, to: ServerName, request: Any, timeout: float | None, names: tuple[str, ...]) -> Awaitable[Any]:
+        return self._limiter.call(_id_of(to.name), to, request, timeout, names)
 
     async def find_name(self, name: Any, missed: Sequence[Pid], timeout: float | None) -> Pid:
         """Return the pid of an entity, as soon as it runs.
@@ -171,7 +169,7 @@ class Router(Driver, Resolver):
         pid = self.known_pid(name)
         if pid is not None and self._context.now() - self._heard_at.get(pid.node, -inf) > ALIVE_S:
             self.tell(routes.Missed(name[0], Key(name[1]), pid))
-        kind, key = _split(name)
+        kind, key = name
         unavailable_reason = self._routes.unavailable_reason(kind, Key(key), self._context.now())
         return None if unavailable_reason is None else StateUnavailable(TIMEOUT, f"{text}: {unavailable_reason}")
 
@@ -212,11 +210,11 @@ class Router(Driver, Resolver):
 
     # --- what the limiter asks ----------------------------------------------------------------------------------------
 
-    def host_of(self, key: routes.Id, name: Any) -> tuple[str, Atom | None, bool]:
+    def host_of(self, key: routes.Id, to: ServerName) -> tuple[str, Atom | None, bool]:
         """Calls that need a start have a lane of their own, so that they don't hold up those of running entities."""
         if (pid := self._routes.pids.get(key)) is not None:
             return key[0], pid.node, False
-        return key[0], self._owner(key[0], Key(name[1]).part, None), True
+        return key[0], self._owner(key[0], partition(to.name[1], PARTS), None), True
 
     def probe_key(self, key: routes.Id) -> Awaitable[bool]:
         return self._probes.of_key(self._routes.pids.get(key))
@@ -224,15 +222,15 @@ class Router(Driver, Resolver):
     def probe_host(self, host: tuple[str, Atom | None, bool]) -> Awaitable[bool]:
         return self._probes.of_host(*host)
 
-    def rejection(self, name: Any, expired_after: float | None = None) -> CallTimeout:
+    def rejection(self, id: routes.Id, to: ServerName, /, expired_after: float | None = None) -> CallTimeout:
         """The error of a call that was never sent. One that has waited until its timeout may have met an outage."""
-        (kind, term), is_running = name, self.known_pid(name) is not None
+        (kind, term), is_running = to.name, id in self._routes.pids
         if expired_after is not None:
             key = Key(term)
             if not is_running or self._routes.unavailable_reason(kind, key, self._context.now()):
                 return self._not_found(kind, key, expired_after)
         self._context.telemetry.count(CALLS, kind, "handle_call" if is_running else "init", "shed")
-        return overloaded(entity(kind, term))
+        return overloaded(to)
 
     # --- messages that wait -------------------------------------------------------------------------------------------
 
@@ -324,7 +322,7 @@ class Router(Driver, Resolver):
             case routes.Fail(kind, key, item, node, reason):
                 self._fail(kind, key, item, node, reason)
             case routes.Refuse(kind, key, item) if isinstance(item, asyncio.Future) and not item.done():
-                item.set_exception(self.rejection((kind, key.term)))
+                item.set_exception(self.rejection((kind, key.id), entity(kind, key.term)))
 
     def _send_questions(self) -> None:
         questions, self._questions = self._questions, {}
@@ -415,7 +413,8 @@ class SilentHosts:
             watch.cancel()
 
 
-def _split(name: Any) -> tuple[str, Any]:
+def _id_of(name: Any) -> routes.Id:
     if not isinstance(name, tuple) or len(name) != 2 or not isinstance(name[0], str):
         raise ConfigError(f"the name of an entity is (kind, key), not {name!r:.200}: use entity(kind, key)")
-    return name
+    kind, key = name
+    return kind, key.encode() if key.__class__ is str else term_key(key)

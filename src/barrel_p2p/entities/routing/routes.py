@@ -19,7 +19,7 @@ from __future__ import annotations
 from collections import OrderedDict
 from collections.abc import Callable, Hashable, Sequence
 from math import inf
-from typing import Any, ClassVar, Final
+from typing import Any, Final
 
 from msgspec import Struct, field
 
@@ -211,7 +211,7 @@ class Routes(TableMachine[Event, Action]):
 
     # --- searches -----------------------------------------------------------------------------------------------------
 
-    def _wanted(self, event: Wanted) -> None:
+    def _on_wanted(self, event: Wanted) -> None:
         id = (event.kind, event.key.id)
         pid = self.pids.get(id)
         if pid is not None:
@@ -252,7 +252,7 @@ class Routes(TableMachine[Event, Action]):
             del self._asked[search.repeats][id]
         return search
 
-    def _dropped(self, event: Dropped) -> None:
+    def _on_dropped(self, event: Dropped) -> None:
         id = (event.kind, event.key.id)
         search = self._searches.get(id)
         if search is not None and search.items.pop(event.item, None) is not None and not search.items:
@@ -269,7 +269,7 @@ class Routes(TableMachine[Event, Action]):
 
     # --- answers ------------------------------------------------------------------------------------------------------
 
-    def _told(self, event: Told) -> None:
+    def _on_told(self, event: Told) -> None:
         what, subject, detail = event.message
         if what == STALLED:
             self._stalls[event.kind, event.peer] = _Stall(self._now + REASON_TTL_S, subject, detail)
@@ -317,7 +317,7 @@ class Routes(TableMachine[Event, Action]):
         if self._keep_items(search, {item: at for item, at in search.items.items() if at > last}):
             self._tell_host(search)
 
-    def _missed(self, event: Missed) -> None:
+    def _on_missed(self, event: Missed) -> None:
         self._forget((event.kind, event.key.id), event.pid)
 
     def _forget(self, id: Id, pid: Pid) -> None:
@@ -329,7 +329,7 @@ class Routes(TableMachine[Event, Action]):
 
     # --- repeats ------------------------------------------------------------------------------------------------------
 
-    def _peer_lost(self, event: PeerLost) -> None:
+    def _on_peer_lost(self, event: PeerLost) -> None:
         peer = event.peer
         if peer not in self._hosts:
             return
@@ -345,7 +345,7 @@ class Routes(TableMachine[Event, Action]):
                 self._outdated.append((id, peer))
         self._repeat()
 
-    def _moved(self, _: Moved) -> None:
+    def _on_moved(self, event: Moved) -> None:
         self._outdated = [(id, None) for id in reversed(self._searches)]
         self._repeat()
 
@@ -354,7 +354,7 @@ class Routes(TableMachine[Event, Action]):
             self._ticks = True
             self._out.append(StartTimer("tick", self._now + TICK_S))
 
-    def _timer_fired(self, event: TimerFired) -> None:
+    def _on_timer_fired(self, event: TimerFired) -> None:
         if event.timer == "tick":
             self._ticks = False
             self._left_before, self._left = self._left, {}
@@ -386,13 +386,3 @@ class Routes(TableMachine[Event, Action]):
 
     def _unexpired(self, search: _Search) -> dict[Any, float]:
         return {item: at for item, at in search.items.items() if self._now < search.expiries.get(item, inf)}
-
-    _handlers: ClassVar[dict[type, Callable[[Any, Any], None]]] = {
-        Wanted: _wanted,
-        Dropped: _dropped,
-        Told: _told,
-        Missed: _missed,
-        Moved: _moved,
-        PeerLost: _peer_lost,
-        TimerFired: _timer_fired,
-    }
