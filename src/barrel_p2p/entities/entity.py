@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from functools import cached_property
+from functools import cached_property, lru_cache
 from typing import TYPE_CHECKING, Any, ClassVar, Protocol, Self, TypeVar, overload
 
-from barrel_p2p.entities.atomic.caller import handle_of
+from barrel_p2p.entities.atomic.caller import atomic_handle_class, checked_request_id
 from barrel_p2p.entities.atomic.running import running
 from barrel_p2p.entities.hosting.process import EntityLoop
 from barrel_p2p.entities.record.schema import declared_key
@@ -13,7 +13,7 @@ from barrel_p2p.errors import ConfigError
 from barrel_p2p.process.gen_server import USE_TEST_KIT, GenServer, NoNode
 from barrel_p2p.process.method_calls import no_such_method
 from barrel_p2p.process.methods import refuse_marks
-from barrel_p2p.process.names import entity
+from barrel_p2p.process.names import ServerName
 
 if TYPE_CHECKING:
     from barrel_p2p.node.node import Node
@@ -116,8 +116,13 @@ class Entity(GenServer):
         Raises:
             ConfigError: the class has no ``kind``.
         """
-        handle: Class = handle_of(cls, entity(kind_of(cls), key), node, timeout, request_id)
-        return handle
+        server: Any = cls
+        handle = _handle_class(server, request_id is not None)(
+            ServerName("entities", (server.kind, key)), node, timeout
+        )
+        if request_id is not None:
+            handle._request_id = checked_request_id(request_id)
+        return handle  # type: ignore[no-any-return]
 
     if TYPE_CHECKING:
         #: The key of this entity, as ``init`` has got it.
@@ -160,6 +165,12 @@ class Entity(GenServer):
     if TYPE_CHECKING:
 
         def _itself(self) -> Self: ...
+
+
+@lru_cache(maxsize=1024)
+def _handle_class(server: type, has_id: bool) -> type[Any]:
+    kind_of(server)  # It raises for a class without a kind.
+    return atomic_handle_class(server, has_id)
 
 
 def kind_of(server: type) -> str:

@@ -16,7 +16,7 @@ import re
 from collections.abc import Callable, Hashable
 from contextlib import suppress
 from contextvars import Context
-from functools import lru_cache, wraps
+from functools import wraps
 from itertools import count
 from math import ceil, inf
 from typing import Any, Final
@@ -294,22 +294,17 @@ def _public_error(to: ServerName, refusal: Refused) -> CallError:
 # --- handles ----------------------------------------------------------------------------------------------------------
 
 
-def handle_of(server: type, to: ServerName, node: Any, timeout: float | None, request_id: Any) -> Any:
-    """The handle that ``Entity.ref`` returns."""
-    handle = _handle_class(server, request_id is not None)(to, node, timeout)
-    if request_id is not None:
-        if isinstance(request_id, (str, bytes)) and not request_id:
-            raise ValueError("a request_id can't be empty, or all such calls would count as one: pass None instead")
-        try:
-            Key(request_id)
-        except ValueError as error:
-            raise ValueError(f"a request_id is a value that could be the key of an entity, but {error}") from None
-        handle._request_id = request_id
-    return handle
+def checked_request_id(request_id: Any) -> Any:
+    if isinstance(request_id, (str, bytes)) and not request_id:
+        raise ValueError("a request_id can't be empty, or all such calls would count as one: pass None instead")
+    try:
+        return Key(request_id).term
+    except ValueError as error:
+        raise ValueError(f"a request_id is a value that could be the key of an entity, but {error}") from None
 
 
-@lru_cache(maxsize=1024)
-def _handle_class(server: type, has_id: bool) -> type[Any]:
+def atomic_handle_class(server: type, has_id: bool) -> type[Any]:
+    """Make the class of the handles that ``Entity.ref`` returns."""
     members: dict[str, Any] = {"__slots__": ("_request_id",)} if has_id else {"__slots__": (), "_request_id": None}
     plain = handle_class(server)
     for name, method in methods_of(server).items():
