@@ -5,9 +5,10 @@
 Each call saves 1,000 bytes, and has the default timeout. It goes to one hot key, to one of 200, or to a new one. One or
 eight nodes call. They share one core, and the hosts and PostgreSQL share another. Each combination has new hosts.
 
-The capacity is the best goodput at any load: that of 50 and 500 callers that wait for their answers, measured before
-and after the rush, and that of the rush itself. So no goodput exceeds 100 %. A rush has a fixed rate, see
-``offering.py``, and a third of the capacity follows it. Only the second half of each stretch counts.
+The capacity is the best goodput at any load: that of the rush, and that of 50 and 500 callers that wait for their
+answers. These run before and after the rush, and the mean counts, because the store grows meanwhile. No goodput
+exceeds 100 %. A rush has a fixed rate, see ``offering.py``, and a third of the capacity follows it. Only the second
+half of each stretch counts.
 
 ``pool-new-1`` is the rival. It writes to PostgreSQL itself, through a pool of asyncpg, with the same timeout.
 """
@@ -22,6 +23,7 @@ import sys
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from statistics import fmean
 from typing import Any, Final
 
 from barrel_p2p._native import PGO
@@ -77,18 +79,18 @@ def measure(part: str, given: argparse.Namespace) -> dict[str, Any]:
         def ask_all(*command: Any) -> list[tuple[float, ...]]:
             return list(zip(*threads.map(lambda each: ask(each, *command), generators), strict=True))
 
-        def capacity() -> float:
-            return max(sum(ask_all("capacity", callers // count, max(seconds / 6, 0.5))[0]) for callers in CALLERS)
+        def capacity() -> list[float]:
+            return [sum(ask_all("capacity", callers // count, max(seconds / 6, 0.5))[0]) for callers in CALLERS]
 
         def offer(load: float, *times: float) -> list[float]:
             """The latencies are those of the slowest node."""
             offered, answered, median, slow, *counts = ask_all("rush", before / count, load, *times)
             return [sum(offered), sum(answered), max(median), max(slow), *map(sum, counts)]
 
-        if not (before := capacity()):
+        if not (before := max(first := capacity())):
             sys.exit(f"{part}: no call has succeeded, so there is no capacity to measure against")
         light, rush = offer(LIGHT_LOAD, seconds / 2, 0, 0), offer(GOODPUT_LOAD, seconds, given.rest, seconds / 6)
-        capacities = [before, rush[1], capacity()]
+        capacities = [*map(fmean, zip(first, capacity(), strict=True)), rush[1]]
     rows = [row_of(before, max(capacities), *each) for each in ((LIGHT_LOAD, light), (GOODPUT_LOAD, rush))]
     print(*map(line_of, rows), sep="\n")
     return {
