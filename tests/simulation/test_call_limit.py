@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from barrel_p2p import Entity, method
+from barrel_p2p import Entity, Overloaded, method
 from harness.stories import story
 
 CALLS = 500  # more than the first limit of a host
@@ -24,6 +24,10 @@ class Room(Entity):
     @method(concurrent=True)
     async def poll(self) -> None:
         await asyncio.sleep(4)
+
+    @method
+    async def clean(self) -> None:
+        await asyncio.sleep(0.05)
 
     @method
     async def visit(self, other: int) -> int:
@@ -49,6 +53,27 @@ async def test_calls_that_wait_keep_their_order(world):
 @story
 async def test_long_polls_give_up_their_places(world, keys):
     assert await all_at_once(world, lambda number: Room.ref(number % keys).poll()) == [None] * CALLS
+
+
+@story
+async def test_an_overloaded_lane_rejects_on_arrival_but_lets_a_retrying_task_sleep(world):
+    (host,) = await world.cluster(1, lambda node: node.entities.register(Room))
+
+    async def seconds_until_rejection():
+        began = world.now
+        with pytest.raises(Overloaded):
+            await Room.ref(0).clean()
+        return world.now - began
+
+    async def rush():
+        await Room.ref(0, timeout=60).enter()
+        calls = asyncio.gather(*(Room.ref(0, timeout=20).clean() for _ in range(300)))
+        await asyncio.sleep(7)
+        assert await seconds_until_rejection() == 0
+        assert await seconds_until_rejection() > 0
+        assert not any(await calls)
+
+    await host.run(rush)
 
 
 @story

@@ -17,6 +17,7 @@ from typing import Final
 SAMPLE_S: Final = 0.5  # A sample of the pace covers at least this much work, which is many batches of a store.
 EVIDENCE_FRACTION: Final = 0.25  # of a timeout. Predictions count once a request has really waited for so long.
 MARGIN_FRACTION: Final = 0.2  # of a timeout. An overloaded queue keeps so much in reserve.
+GAIN: Final = 1 / 8  # of a moving average, as for the round trip time of TCP
 
 
 class Estimator:
@@ -106,7 +107,7 @@ class Pool:
         self._count -= 1
         if is_served:
             self.estimator.served(now)
-            self.latency_s += (now - since - self.latency_s) / 8  # the gain of TCP's smoothed round trip time
+            self.latency_s += (now - since - self.latency_s) * GAIN
         if not self._count:
             self.latency_s = 0.0
 

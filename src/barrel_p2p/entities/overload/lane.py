@@ -4,7 +4,7 @@ The limit keeps the queues of the target short. It grows while calls wait here a
 while answers are slow or rejections, so several nodes share a target without knowing of each other.
 
 A call is cheapest to reject when it arrives. So an overloaded lane keeps its line short, as CoDel does (Nichols and
-Jacobson, 2012): it admits only calls that it expects to send within ``QUICK_FRACTION`` of their timeout.
+Jacobson, 2012): it admits only calls that it expects to send within ``LINE_FRACTION`` of their timeout.
 """
 
 from __future__ import annotations
@@ -17,7 +17,9 @@ from typing import Final
 
 from barrel_p2p.entities.overload.estimator import Estimator
 
-QUICK_FRACTION: Final = 0.1  # of a timeout. An answer within this time raises the limit.
+LINE_FRACTION: Final = 0.1  # of a timeout. The line of an overloaded lane holds so much work.
+QUICK_FRACTION: Final = 0.02  # of a timeout. An answer within this time raises the limit.
+JITTER: Final = 1.1  # So does an answer within this multiple of the quickest one.
 SLOW_FRACTION: Final = 0.4  # of a timeout. A later answer lowers the limit.
 MIN_LIMIT_FRACTION: Final = 1 / 8  # of the first limit. The target must always find its next calls waiting.
 
@@ -68,7 +70,7 @@ class Lane:
         if not self.line:
             return False
         delay = now - next(iter(self.line)).since
-        return self._estimator.rejects(len(self.line), timeout, now, delay=delay, reserve=1 - QUICK_FRACTION)
+        return self._estimator.rejects(len(self.line), timeout, now, delay=delay, reserve=1 - LINE_FRACTION)
 
     def join(self, call: Call) -> bool:
         """Return whether there is a place for the call. Otherwise it waits in line."""
@@ -97,7 +99,7 @@ class Lane:
             return
         if is_answered and had_place:
             self._quickest_s = min(self._quickest_s, now - call.sent_at)
-            self._served(call, now - call.sent_at, now, self._quickest_s)
+            self._served(now - call.sent_at, now, max(call.timeout * QUICK_FRACTION, self._quickest_s * JITTER))
         if is_late and self.line and call.timeout < inf:
             self._estimator.missed(call.timeout, now)
         if is_late:
@@ -114,10 +116,10 @@ class Lane:
         calls = [call for call in calls if call in self._in_flight]
         for call in calls:
             del self._in_flight[call]
-            self._served(call, now - probed_at, now)
+            self._served(now - probed_at, now, call.timeout * LINE_FRACTION)
         return bool(calls)
 
-    def _served(self, call: Call, seconds: float, now: float, latency_s: float = 0.0) -> None:
+    def _served(self, seconds: float, now: float, quick_s: float) -> None:
         self._estimator.served(now)
-        if self.line and seconds < max(call.timeout * QUICK_FRACTION, latency_s * (1 + QUICK_FRACTION)):
+        if self.line and seconds < quick_s:
             self._limit += 1  # It doubles in one round trip.

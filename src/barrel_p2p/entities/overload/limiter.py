@@ -59,17 +59,25 @@ class Limiter:
         self._last_rejected: object = None  # a weak reference to a task
         self.unsent: dict[Hashable, tuple[Hashable, int]] = {}
 
-    async def call(self, key: Hashable, to: ServerName, request: Any, timeout: float | None, names: Any) -> Any:
-        """Make a call as soon as it has its places."""
+    def call(self, key: Hashable, to: ServerName, request: Any, timeout: float | None, names: Any) -> Awaitable[Any]:
+        """Make a call as soon as it has its places. Most rejections are raised at once, and cost no coroutine."""
         now, seconds = self._context.now(), inf if timeout is None else timeout
         host = self.unsent[key][0] if key in self.unsent else self._targets.host_of(key, to)
         for target in key, host:
             if (lane := self._lanes.get(target)) is not None and lane.rejects(seconds, now):
                 previous, self._last_rejected = self._last_rejected, weakref.ref(asyncio.current_task(self._loop))
-                if previous is self._last_rejected:  # A task that retries at once would block the event loop.
-                    await self._context.sleep(PROBES.first)
+                if previous is self._last_rejected:
+                    return self._reject_later(key, to)
                 raise self._targets.rejection(key, to)
-        call = Call(key, host, seconds, now, self._loop.create_future())
+        return self._call(Call(key, host, seconds, now, self._loop.create_future()), to, request, timeout, names)
+
+    async def _reject_later(self, key: Hashable, to: ServerName) -> None:
+        """A task that retries at once would otherwise block the event loop."""
+        await self._context.sleep(PROBES.first)
+        raise self._targets.rejection(key, to)
+
+    async def _call(self, call: Call, to: ServerName, request: Any, timeout: float | None, names: Any) -> Any:
+        key, host, now = call.key, call.host, call.since
         is_answered = is_late = False
         try:
             self._join(call, host, now)
