@@ -5,6 +5,7 @@ import asyncio
 import pytest
 
 from barrel_p2p import Entity, Overloaded, method
+from barrel_p2p.entities.hosting.process import EntityLoop
 from harness.stories import story
 
 CALLS = 500  # more than the first limit of a host
@@ -53,6 +54,14 @@ async def test_calls_that_wait_keep_their_order(world):
 @story
 async def test_long_polls_give_up_their_places(world, keys):
     assert await all_at_once(world, lambda number: Room.ref(number % keys).poll()) == [None] * CALLS
+
+
+@story
+async def test_a_long_poll_does_not_walk_through_all_open_calls(world, monkeypatch):
+    walk, walks = EntityLoop._awaited_calls, []
+    monkeypatch.setattr(EntityLoop, "_awaited_calls", lambda loop: walks.append(loop) or walk(loop))
+    await all_at_once(world, lambda _: Room.ref(0).poll())
+    assert len(walks) < 10
 
 
 @story

@@ -337,7 +337,7 @@ class EntityLoop(ServerLoop):
         """Forget a call that its result answers. With a ``Stop`` it stays open, and must not be repeated."""
         if result is not NOREPLY and not isinstance(result, Stop):
             del self._taken[ref]
-        elif len(self._taken) > MANY_TAKEN:
+        elif len(self._taken) > MANY_TAKEN + 2 * len(self.process.monitored_by or ()):  # Most of them are over.
             self._taken = self._awaited_calls()
         return result
 
