@@ -46,12 +46,13 @@ def verdict_on(ref: bytes, timeout: float, backlog: Backlog | None, store: Pool,
 class Backlog:
     """How long the calls in one mailbox have waited. It exists only while there are messages, or an overload."""
 
-    __slots__ = ("_arrivals", "_estimator", "_has_queue", "_is_serving", "_scanned_at", "_seen_at")
+    __slots__ = ("_arrivals", "_estimator", "_has_queue", "_is_serving", "_last_look", "_scanned_at", "_seen_at")
 
     def __init__(self, now: float) -> None:
         self._seen_at: dict[bytes, float] = {}  # by the reference of the call
         self._scanned_at = now
         self._arrivals = 0  # The process had got so many messages at the last scan.
+        self._last_look = 0, now  # The same number at the last update, and its time.
         self._estimator = Estimator(now)
         self._is_serving = False
         self._has_queue = True
@@ -61,21 +62,22 @@ class Backlog:
         if self._is_serving:
             self._is_serving = False
             self._estimator.served(now)
-        self._has_queue = bool(process.mailbox)
+        self._has_queue, arrivals = bool(process.mailbox), process.taken + len(process.mailbox)
         if not self._has_queue:
             self._seen_at.clear()
         elif now - self._scanned_at >= SCAN_INTERVAL_S:
-            self._scan(process, now)
+            self._scan(process, arrivals, now)
+        self._last_look = arrivals, now
         return self._has_queue or self._estimator.margin_s(now) > 0
 
-    def _scan(self, process: Process, now: float) -> None:
-        arrivals = process.taken + len(process.mailbox)
+    def _scan(self, process: Process, arrivals: int, now: float) -> None:
+        earlier, looked_at = self._last_look
         new, self._arrivals, self._scanned_at = max(0, arrivals - self._arrivals), arrivals, now
-        for message in islice(reversed(process.mailbox), new):
+        for behind, message in enumerate(islice(reversed(process.mailbox), new)):
             if (call := call_in(message)) is not None and call.timeout is not None:
                 if call.ref is None or call.ref in self._seen_at:
                     return
-                self._seen_at[call.ref] = now
+                self._seen_at[call.ref] = looked_at if arrivals - behind <= earlier else now
 
     def take(self, ref: bytes, timeout: float, store: Pool, now: float, *, awaited: bool) -> Any:
         """A call leaves the mailbox. The result is that of ``verdict_on``."""
