@@ -49,11 +49,11 @@ class Lane:
         line: The calls that wait, the oldest first. Only the lane changes it.
     """
 
-    __slots__ = ("_estimator", "_in_flight", "_limit", "_min_limit", "_quickest_s", "line")
+    __slots__ = ("_estimator", "_first_limit", "_in_flight", "_limit", "_quickest_s", "line")
 
     def __init__(self, limit: int, now: float) -> None:
         self._limit: float = limit
-        self._min_limit = limit * MIN_LIMIT_FRACTION
+        self._first_limit = limit
         self._quickest_s = inf  # of all answers. A distant store needs so long without any queue.
         self._estimator = Estimator(now)
         self._in_flight: dict[Call, None] = {}
@@ -105,7 +105,12 @@ class Lane:
         if is_late:
             self._limit = min(self._limit, len(self._in_flight) + 1)  # Unused places would delay the effect.
         if is_late or (had_place and now - call.sent_at > call.timeout * SLOW_FRACTION):
-            self._limit = max(self._min_limit, self._limit - 0.5)  # It halves in one round trip.
+            self._limit = max(self._first_limit * MIN_LIMIT_FRACTION, self._limit - 0.5)  # It halves in one round trip.
+
+    def lagged(self, seconds: float) -> None:
+        """This node's event loop is so late. If no answer can look quick, a lowered limit would never recover."""
+        if self._in_flight and seconds > next(iter(self._in_flight)).timeout * QUICK_FRACTION:
+            self._limit = max(self._limit, self._first_limit)
 
     def sent(self) -> list[Call]:
         """The calls that a probe would follow."""

@@ -151,7 +151,9 @@ class Limiter:
             calls, began = lane.sent(), now()
             has_freed = bool(lane.line and calls) and await probe(target) and lane.release(calls, began, now())
             self._advance(target, lane, now())
-            await self._context.sleep(pause := PROBES.first if has_freed else PROBES.after(pause))
+            pause, began = PROBES.first if has_freed else PROBES.after(pause), now()
+            await self._context.sleep(pause)
+            lane.lagged(now() - began - pause)
         del self.congested[target]
         self._advance(target, lane, now())
 
