@@ -25,6 +25,7 @@ from barrel_p2p.storage.embedded.roster.messages import Record
 from barrel_p2p.storage.embedded.schema import FORMAT, WITH_ROSTER
 from barrel_p2p.storage.embedded.table import Batch
 from barrel_p2p.storage.embedded.wire import Check, Collect, Copy, Get, Reply, Write, failed
+from barrel_p2p.support.clock import Timers
 from barrel_p2p.support.machine import EARLY
 from barrel_p2p.support.tasks import start_task
 
@@ -80,7 +81,8 @@ class StateFile:
         self._floor = 0
         self._is_beyond_repair = False
         self._running: tuple[float, _Callbacks] | None = None  # The transaction: when it began, and who waits.
-        self._watchdog: asyncio.TimerHandle | None = None
+        self._timers = Timers(context)
+        self._now = context.now
         self._hangs = False
         self._disk = context.disk
         self._loop = context.runtime.loop
@@ -136,8 +138,7 @@ class StateFile:
         self._is_closed = True
         if self._busy is not None:
             await self._busy
-        if self._watchdog is not None:
-            self._watchdog.cancel()
+        self._timers.close()
         await self._worker.run(self._close)
         self._worker.close()
 
@@ -146,8 +147,9 @@ class StateFile:
             while self._is_due:
                 self._is_due = False
                 record, (orders, callbacks) = self._record, self._take_orders()
-                self._running = self._loop.time(), callbacks
-                self._watchdog = self._watchdog or self._loop.call_later(HUNG_S, self._watch)
+                self._running = self._now(), callbacks
+                if "hung" not in self._timers:
+                    self._timers.start("hung", HUNG_S, self._watch)
                 outcome = await self._perform(record, orders)
                 if outcome.error is not None:
                     outcome = await self._recover(outcome, record, orders)
@@ -168,13 +170,12 @@ class StateFile:
 
     def _watch(self) -> None:
         """Give up a transaction that hangs. One timer serves all transactions."""
-        self._watchdog = None
         if self._running is None:
             return
         began, callbacks = self._running
-        left = began + HUNG_S - self._loop.time() if self.has_others else HUNG_S
+        left = began + HUNG_S - self._now() if self.has_others else HUNG_S
         if left > EARLY:
-            self._watchdog = self._loop.call_later(left, self._watch)
+            self._timers.start("hung", left, self._watch)
             return
         self._hangs = True
         waiting, callbacks[:] = callbacks + self._take_orders()[1], []
