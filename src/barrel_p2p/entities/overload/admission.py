@@ -51,7 +51,7 @@ class Backlog:
     def __init__(self, now: float) -> None:
         self._seen_at: dict[bytes, float] = {}  # by the reference of the call
         self._scanned_at = now
-        self._arrivals = 0  # The process had got so many messages at the last scan.
+        self._arrivals = 0  # The number of messages that had arrived by the last scan.
         self._last_look = 0, now  # The same number at the last update, and its time.
         self._estimator = Estimator(now)
         self._is_serving = False

@@ -15,8 +15,8 @@ from math import inf
 from typing import Final
 
 SAMPLE_S: Final = 0.5  # A sample of the pace covers at least this much work, which is many batches of a store.
-EVIDENCE_FRACTION: Final = 0.25  # of a timeout. Predictions count once a request has really waited for so long.
-MARGIN_FRACTION: Final = 0.2  # of a timeout. An overloaded queue keeps so much in reserve.
+EVIDENCE_FRACTION: Final = 0.25  # of a timeout. Predictions count once a request has really waited this long.
+MARGIN_FRACTION: Final = 0.2  # of a timeout. An overloaded queue keeps this time in reserve.
 GAIN: Final = 1 / 8  # of a moving average, as for the round trip time of TCP
 
 
@@ -69,7 +69,7 @@ class Estimator:
         delay: float,
         reserve: float = MARGIN_FRACTION,
     ) -> bool:
-        """Decide on a call that has ``waited`` already, and has so many requests ``ahead`` of it.
+        """Decide on a call that has ``waited`` already, and has a number of requests ``ahead`` of it.
 
         ``delay`` is the evidence: the seconds that a recent request has really spent in this queue.
         ``reserve`` is the margin in an overload, as a fraction of the timeout.

@@ -17,7 +17,7 @@ from typing import Final
 
 from barrel_p2p.entities.overload.estimator import Estimator
 
-LINE_FRACTION: Final = 0.1  # of a timeout. The line of an overloaded lane holds so much work.
+LINE_FRACTION: Final = 0.1  # of a timeout. The most work that the line of an overloaded lane holds.
 QUICK_FRACTION: Final = 0.02  # of a timeout. An answer within this time raises the limit.
 JITTER: Final = 1.1  # So does an answer within this multiple of the quickest one.
 SLOW_FRACTION: Final = 0.4  # of a timeout. A later answer lowers the limit.
@@ -54,7 +54,7 @@ class Lane:
     def __init__(self, limit: int, now: float) -> None:
         self._limit: float = limit
         self._first_limit = limit
-        self._quickest_s = inf  # of all answers. A distant store needs so long without any queue.
+        self._quickest_s = inf  # of all answers. A distant store needs this time without any queue.
         self._estimator = Estimator(now)
         self._in_flight: dict[Call, None] = {}
         self.line: OrderedDict[Call, None] = OrderedDict()

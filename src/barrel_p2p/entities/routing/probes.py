@@ -23,7 +23,7 @@ from barrel_p2p.process.reasons import is_word
 from barrel_p2p.term.types import Atom, Pid
 
 PROBE: Final = Atom("$probe")
-TIMEOUT_S: Final = 5.0  # After so long, a probe counts as lost, and the next one follows.
+TIMEOUT_S: Final = 5.0  # After this time, a probe counts as lost, and the next one follows.
 
 
 class Probes:

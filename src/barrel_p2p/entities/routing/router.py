@@ -53,12 +53,12 @@ from barrel_p2p.term.types import Atom, Pid
 
 log = logging.getLogger("barrel_p2p.entities")
 
-MAX_WAIT_S: Final = 60.0  # A message waits so long for its entity, which is several leases.
-FINISH_S: Final = 2.0  # A stopping node waits so long while no entity of its messages can start.
-POLL_INTERVAL_S: Final = 0.02  # A stopping node checks so often whether these messages have left.
+MAX_WAIT_S: Final = 60.0  # The longest wait of a message for its entity. It covers several leases.
+FINISH_S: Final = 2.0  # How long a stopping node waits while no entity of its messages can start.
+POLL_INTERVAL_S: Final = 0.02  # How often a stopping node checks whether these messages have left.
 ALIVE_S: Final = 1.0  # A host doesn't hang if it was heard within this time.
 OWN_FAULT_SHARE: Final = 0.25  # A timeout is this node's fault if it reads answers late by this share of it.
-MAX_LOGGED: Final = 10  # So many lost messages are logged one by one.
+MAX_LOGGED: Final = 10  # The number of lost messages that are logged one by one.
 
 Send = Callable[[str, Atom, Any], None]
 PROBE_S: Final = 2.0  # The timeout of a probe, and the pause between two. It allows a few lost packets.
@@ -109,7 +109,7 @@ class Router(Driver, Resolver):
         self._silent = SilentHosts(context)
         self._limiter = Limiter(context, self)
         self._probes = Probes(context, send)
-        self._lookups = 0  # So many calls wait for a pid.
+        self._lookups = 0  # The number of calls that wait for a pid.
         self.atomic = AtomicCalls(context)
         self._snapshots = Isolation(context.codec, None)  # the sender may change a key or a message while it waits
 

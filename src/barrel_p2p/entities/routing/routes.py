@@ -39,12 +39,12 @@ from barrel_p2p.entities.wire import (
 from barrel_p2p.support.machine import StartTimer, TableMachine, TimerFired
 from barrel_p2p.term.types import Atom, Pid
 
-MAX_PIDS: Final = 50_000  # A node caches so many pids, in some 15 MB. Then it forgets the oldest.
+MAX_PIDS: Final = 50_000  # The size of the cache of pids, some 15 MB. The oldest entry goes first.
 BACKOFF_S: Final = (1.0, 2.0, 4.0, 8.0)  # The pauses between the repeats of a question.
 TICK_S: Final = 1.0
-SLICE: Final = 256  # So many questions are repeated in one turn of the event loop.
+SLICE: Final = 256  # The number of questions that are repeated in one turn of the event loop.
 MAX_REASON: Final = 2000  # characters
-REASON_TTL_S: Final = 1.5  # A key counts as waiting for its store for so long. Hosts repeat that twice a second.
+REASON_TTL_S: Final = 1.5  # How long a report of a stalled store holds. Hosts repeat it twice a second.
 
 Id = tuple[str, Hashable]  # the kind and ``Key.id``
 
