@@ -260,5 +260,7 @@ async def test_a_live_entity_gives_the_collector_less_than_twice_the_objects_of_
     node = await cluster.node("shop")
     node.entities.register("cart", Cart)
     await call(entity("cart", -1), "tea", 60)
+    # Servers come first. What the calls leave for a moment would be freed during their count, and lower it.
+    servers = await objects_of(lambda _: Plain.start())
     entities = await objects_of(lambda key: call(entity("cart", key), "tea", 60))
-    assert entities < 2 * await objects_of(lambda _: Plain.start())
+    assert entities < 2 * servers
