@@ -152,6 +152,15 @@ def provider() -> tuple[Any, Any]:
     return reader, sdk.MeterProvider([reader])
 
 
+async def test_metrics_have_the_name_of_the_slot(tmp_path):
+    reader, meters = provider()
+    node = Node("web-{slot}@127.0.0.1", slots=2, cookie="secret", data_dir=tmp_path / "web", discovery_dir=tmp_path)
+    instrument(node, meters)
+    async with node:
+        metrics = reader.get_metrics_data().resource_metrics[0].scope_metrics[0].metrics
+    assert {point.attributes["node"] for each in metrics for point in each.data.data_points} == {"web-0@127.0.0.1"}
+
+
 async def test_a_reader_in_its_own_thread_sees_all_nodes_of_the_program(cluster: Cluster) -> None:
     reader, meters = provider()
     bob = Node("bob@127.0.0.1", **cluster.options("bob"))

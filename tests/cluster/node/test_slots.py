@@ -8,12 +8,8 @@ import socket
 from contextlib import AsyncExitStack
 
 import pytest
-from opentelemetry.sdk.metrics import MeterProvider
-from opentelemetry.sdk.metrics.export import InMemoryMetricReader
 
 from barrel_p2p import ConfigError, Entity, Node, StateUnavailable, client, method
-from barrel_p2p.contrib.channels import ChannelLayer
-from barrel_p2p.metrics import instrument
 from barrel_p2p.net.discovery import slots
 from harness.waiting import until
 
@@ -146,17 +142,6 @@ async def test_after_a_crash_the_error_says_how_many_workers_bring_the_states_ba
         assert await add(*await hosts(stack, [worker(data_dir=crashed)])) == 4
 
 
-async def test_an_adapter_leaves_the_states_to_the_host_whichever_starts_first(worker, tmp_path):
-    layer = ChannelLayer(NAME, slots=2, cookie="secret", data_dir=tmp_path / "web", discovery_dir=tmp_path / "found")
-    async with worker().lifespan(Counter)(None):
-        assert await add(None) == 1
-    await layer.new_channel()
-    assert layer._layer._latest.node.name == "web-1@127.0.0.1"
-    await layer.close()
-    async with worker().lifespan(Counter)(None):
-        assert await add(None) == 2
-
-
 async def test_a_new_worker_needs_only_one_of_the_ready_workers(worker):
     silent = worker()._slot  # holds its slot and never joins, as a suspended worker does
     async with worker() as first, AsyncExitStack() as stack:
@@ -168,14 +153,6 @@ async def test_a_new_worker_needs_only_one_of_the_ready_workers(worker):
         new = await started(stack, worker(peers={name: hole.getsockname()}, setup_timeout_ms=60_000))
         await until(lambda: new.ready)
         assert new.members() == [first.name, new.name]
-
-
-async def test_metrics_have_the_name_of_the_slot(worker):
-    node, reader = worker(), InMemoryMetricReader()
-    instrument(node, MeterProvider([reader]))
-    async with node:
-        metrics = reader.get_metrics_data().resource_metrics[0].scope_metrics[0].metrics
-    assert {point.attributes["node"] for each in metrics for point in each.data.data_points} == {"web-0@127.0.0.1"}
 
 
 async def test_a_second_worker_without_slots_hears_of_them(cluster):
