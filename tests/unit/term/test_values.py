@@ -111,6 +111,11 @@ def is_same(one: Any, other: Any) -> bool:
     return type(one) is type(other) and bool(one == other)
 
 
+@pytest.mark.parametrize("items", [[Size.SMALL], [7, Size.SMALL]])
+def test_a_list_of_small_numbers_keeps_its_registered_members(items):
+    assert list(map(type, sent(items))) == list(map(type, items))
+
+
 @pytest.mark.parametrize(
     "value",
     [

@@ -616,7 +616,7 @@ impl Encoder<'_, '_> {
     /// Writes STRING_EXT if all items are bytes. OTP does the same, and it takes a quarter of the space.
     #[inline]
     unsafe fn string(&mut self, object: *mut ffi::PyObject, n: isize) -> bool {
-        if !is_byte(ffi::PyList_GetItem(object, 0)) {
+        if !self.is_plain_byte(ffi::PyList_GetItem(object, 0)) {
             return false;
         }
         let start = self.out.len();
@@ -624,7 +624,7 @@ impl Encoder<'_, '_> {
             .extend_from_slice(&[tag::STRING, (n >> 8) as u8, n as u8]);
         for i in 0..n {
             let item = ffi::PyList_GetItem(object, i);
-            if !is_byte(item) {
+            if !self.is_plain_byte(item) {
                 self.out.truncate(start);
                 return false;
             }
@@ -632,6 +632,15 @@ impl Encoder<'_, '_> {
                 .push(ffi::PyLong_AsLongLongAndOverflow(item, &mut 0) as u8);
         }
         true
+    }
+
+    /// A member of a registered `IntEnum` is an integer too, but it travels with its class.
+    #[inline]
+    unsafe fn is_plain_byte(&self, item: *mut ffi::PyObject) -> bool {
+        let values = &self.codec.classes.values;
+        is_byte(item)
+            && (ffi::Py_TYPE(item) == &raw mut ffi::PyLong_Type
+                || !values.has_class_of(&Bound::from_borrowed_ptr(self.py, item)))
     }
 
     #[inline(never)]
