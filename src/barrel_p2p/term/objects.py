@@ -44,16 +44,21 @@ def create(kind: Any, arguments: tuple[Any, ...], fields: dict[str, Any]) -> Any
 
 @lru_cache(1024)
 def _warn_of_drop(kind: Any) -> None:
-    """A refusal would break the released programs whose callers send such keys."""
-    log.warning("a dict for %s has nested keys that no class declares, and they are ignored. Add the fields", kind)
+    """A refusal would break the released programs whose callers send such values."""
+    text = "a dict for %s loses nested keys that no class declares, duplicates or digits. Correct the class's fields"
+    log.warning(text, kind)
 
 
 def _drops(term: Any, made: Any) -> bool:
-    """msgspec and pydantic skip the unknown keys of a nested dict. A model's own validator may consume them."""
+    """Whether msgspec or pydantic has lost a part of a term. A model's own validator may consume any part."""
     if term is made or getattr(getattr(made, "__pydantic_decorators__", None), "model_validators", None):
         return False
     if isinstance(term, (list, tuple)) and isinstance(made, (list, tuple)):
         return any(map(_drops, term, made))
+    if isinstance(term, (list, tuple)) and isinstance(made, (set, frozenset)):
+        return len(made) < len(term)
+    if type(term) is int and type(made) is float:
+        return made != term
     kind: Any = type(made)
     if type(term) is not dict or getattr(kind, "__pydantic_root_model__", False):
         return False

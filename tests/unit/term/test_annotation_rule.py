@@ -13,7 +13,7 @@ from typing_extensions import TypeAliasType, TypedDict
 
 from barrel_p2p import Atom, sendable
 from barrel_p2p.process.parameters import Parameters
-from barrel_p2p.term import annotations, stored
+from barrel_p2p.term import annotations, objects, stored
 from barrel_p2p.term.annotations import converter_for
 from barrel_p2p.term.codec import Codec
 
@@ -113,6 +113,22 @@ def test_depth_and_cycles():
 def test_a_nested_field_is_not_dropped_in_silence(caplog):
     term = {"previous": {"count": 1, "note": "fragile"}}
     assert converter_for(Order)(term).previous.count == 1 and "no class declares" in caplog.text
+
+
+@dataclass
+class Reading:
+    tags: set[int] | None = None
+    level: float = 0.0
+
+
+@pytest.mark.parametrize(
+    ("term", "is_lossy"),
+    [({"tags": [1, 1]}, True), ({"tags": [1, 2]}, False), ({"level": 2**60 + 1}, True), ({"level": 2**60}, False)],
+)
+def test_a_conversion_that_loses_duplicates_or_digits_warns(term, is_lossy, caplog):
+    objects._warn_of_drop.cache_clear()
+    assert type(converter_for(Reading)(term)) is Reading
+    assert ("duplicates or digits" in caplog.text) is is_lossy
 
 
 def test_the_log_names_the_line_that_erases_a_dropped_field(caplog):
