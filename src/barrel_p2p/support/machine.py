@@ -75,7 +75,7 @@ class TableMachine(Generic[EventT, ActionT]):
     """A machine with a method for each type of event. The methods add actions to ``_out``.
 
     A method whose name begins with ``_on_`` handles the type that its ``event`` is annotated with, as with
-    ``functools.singledispatch``. That type may be a union. A class can also list handlers in ``_handlers``.
+    ``functools.singledispatch``. That type may be a union.
     """
 
     _handlers: ClassVar[dict[type, Callable[[Any, Any], None]]] = {}

@@ -20,6 +20,7 @@ from barrel_p2p.errors import ConfigError, StoreError
 from barrel_p2p.storage.embedded import schema
 from barrel_p2p.storage.embedded.orders import READS, Order
 from barrel_p2p.storage.embedded.roster import events
+from barrel_p2p.storage.embedded.roster.events import DiskEvent
 from barrel_p2p.storage.embedded.roster.forks import Outdated
 from barrel_p2p.storage.embedded.roster.messages import Record
 from barrel_p2p.storage.embedded.schema import FORMAT, WITH_ROSTER
@@ -68,7 +69,7 @@ class StateFile:
     """
 
     def __init__(
-        self, context: ServiceContext, name: str, tell: Callable[[events.Event], None], describe: Callable[[bytes], str]
+        self, context: ServiceContext, name: str, tell: Callable[[DiskEvent], None], describe: Callable[[bytes], str]
     ) -> None:
         context.disk.refuse_later(name, FORMAT)
         self.name = name
@@ -106,7 +107,7 @@ class StateFile:
             record = replace(record, drops_rows=True)
         if record.sets_aside is not None:
             self._outdated.append((record.serial, record.sets_aside))
-        self._record, self._floor = record, _floor_of(record.record)
+        self._record, self._floor = record, record.record.floor
         self.wake()
 
     def submit(self, orders: Sequence[Order], done: Callable[[Sequence[Reply]], None]) -> None:
@@ -335,10 +336,6 @@ class StateFile:
                 store.close()
         except StoreError as error:
             log.error("%s", error)
-
-
-def _floor_of(record: Record) -> int:
-    return 0 if record.roster is None else record.roster.floor
 
 
 def _size(order: Order) -> int:

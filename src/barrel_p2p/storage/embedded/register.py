@@ -172,7 +172,7 @@ class Registers(Store):
         history = claim.history
         while history.renewal is not None:
             await history.renewal.wait()
-        if history.epoch == refused and refused < self._floor():
+        if history.epoch == refused and refused < self._machine.record.floor:
             history.renewal = asyncio.Event()
             try:
                 await self._take_again(claim.key, history)
@@ -184,17 +184,13 @@ class Registers(Store):
     async def _take_again(self, key: bytes, history: _History) -> None:
         """Read first, because a promise would end the claim of a process that has replaced this one."""
         rows = [row for _, row in _rows(await self._until_answered(Get(key, LAST_VERSION), key[0]))]
-        floor = self._floor()
+        floor = self._machine.record.floor
         taken = (row.promise > (floor if row.version == NO_VERSION else history.epoch) for row in rows)
         if any(taken) or not history.knows(rows):
             return
         round = await self._until_answered(Promise(key, floor + 1, LAST_VERSION), key[0])
         if round.result == "granted" and history.knows(rows := [row for _, row in _rows(round)]):
             history.epoch, history.found = floor + 1, max(row.version for row in rows)
-
-    def _floor(self) -> int:
-        roster = self._machine.record.roster
-        return 0 if roster is None else roster.floor
 
     async def read(self, kind: str, key: bytes) -> bytes | None:
         if key in self._driver.file.damaged:
@@ -290,7 +286,9 @@ class Registers(Store):
 
     def _newest(self, round: Round, known: Row) -> Row:
         rows = [row for _, row in _rows(round)]
-        if versions.epoch_of(known.version) < self._floor() and all(row.version == NO_VERSION for row in rows):
+        if versions.epoch_of(known.version) < self._machine.record.floor and all(
+            row.version == NO_VERSION for row in rows
+        ):
             known = Row(known.key)  # The key may have been deleted and collected since our copy was read.
         newest = max([known, *rows], key=lambda row: (row.version, row.data is not None))
         if newest.version == NO_VERSION:

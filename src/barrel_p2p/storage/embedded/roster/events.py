@@ -115,22 +115,7 @@ class LogWarning(Struct, frozen=True):
     text: str
 
 
-Event = (
-    Loaded
-    | Hosts
-    | Heard
-    | ConnectionChanged
-    | Suspected
-    | Stored
-    | DiskFailed
-    | RowsWritten
-    | FirstSaveSeen
-    | CaughtUp
-    | NoRosterFound
-    | GiveUp
-    | Sweep
-    | Leave
-    | Stop
-    | TimerFired
-)
+DiskEvent = Loaded | Stored | DiskFailed | RowsWritten
+PeerEvent = Hosts | Heard | ConnectionChanged | Suspected | FirstSaveSeen
+Event = DiskEvent | PeerEvent | CaughtUp | NoRosterFound | GiveUp | Sweep | Leave | Stop | TimerFired
 Action = Send | Persist | Open | LogWarning | StartTimer

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from math import inf
 from random import Random
-from typing import Any, ClassVar, Final
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -32,7 +32,7 @@ from barrel_p2p.storage.embedded.roster.met import MetNodes
 from barrel_p2p.storage.embedded.roster.peers import SILENT_S, Peers
 from barrel_p2p.storage.embedded.roster.roster import ID_BITS, Roster, Voter, Voters, is_majority
 from barrel_p2p.support.backoff import Backoff
-from barrel_p2p.support.machine import StartTimer, TableMachine, TimerFired
+from barrel_p2p.support.machine import TableMachine, TimerFired
 from barrel_p2p.term.node_name import is_visitor
 
 TICK_S: Final = 0.25  # The poll interval while something is unsettled.
@@ -104,7 +104,6 @@ class RosterMachine(TableMachine[events.Event, events.Action]):
         self._able: list[int] = []  # These voters could vote when ``_next_proposal`` was set.
         self.stepped_at = self._copying_at = self._greeted_at = -inf
         self._dead_since: dict[int, float] = {}
-        self._next_tick = inf
 
     def handle(self, event: events.Event, *, now: float) -> list[events.Action]:
         actions = super().handle(event, now=now)
@@ -173,7 +172,7 @@ class RosterMachine(TableMachine[events.Event, events.Action]):
         self._written[self._serial] = record
         self._out.append(events.Persist(record, self._serial, drops_rows, sets_aside))
 
-    def _loaded(self, event: events.Loaded) -> None:
+    def _on_loaded(self, event: events.Loaded) -> None:
         """This also happens when a damaged file is replaced by an empty one."""
         known = self.record
         self.is_loaded, self._has_rows = True, event.has_rows
@@ -187,7 +186,7 @@ class RosterMachine(TableMachine[events.Event, events.Action]):
         )
         self._write(replace(record, has_saved=record.has_saved or known.has_saved or event.has_rows))
 
-    def _stored(self, event: events.Stored) -> None:
+    def _on_stored(self, event: events.Stored) -> None:
         record = self._on_disk = self._written[event.serial]
         self._written = {serial: later for serial, later in self._written.items() if serial > event.serial}
         self._failed_at = None
@@ -199,7 +198,7 @@ class RosterMachine(TableMachine[events.Event, events.Action]):
         for _, peer, answer in due:
             self._send(peer, answer)
 
-    def _disk_failed(self, _: events.DiskFailed) -> None:
+    def _on_disk_failed(self, event: events.DiskFailed) -> None:
         self._failed_at = self._now
         self._held.clear()
         self._written = {serial: record for serial, record in self._written.items() if serial == self._serial}
@@ -207,8 +206,11 @@ class RosterMachine(TableMachine[events.Event, events.Action]):
             self._founding = self._on_disk = None  # a write that has failed may be there after a restart
             self._write(self.record)
 
-    def _rows_written(self, _: events.RowsWritten) -> None:
+    def _on_rows_written(self, event: events.RowsWritten) -> None:
         self._has_rows = True
+        self._note_saves()
+
+    def _on_first_save_seen(self, event: events.FirstSaveSeen) -> None:
         self._note_saves()
 
     def _note_saves(self) -> None:
@@ -219,7 +221,7 @@ class RosterMachine(TableMachine[events.Event, events.Action]):
 
     def _send(self, peer: str, message: Message) -> None:
         if peer == self._name:
-            self._heard(events.Heard(peer, 0, message))
+            self._on_heard(events.Heard(peer, 0, message))
         else:
             self._out.append(events.Send(peer, message))
 
@@ -232,7 +234,7 @@ class RosterMachine(TableMachine[events.Event, events.Action]):
         knows_you = self.peers.is_connected(peer) and self._on_disk is not None
         self._send(peer, Hello(self._status(), asks, knows_you))
 
-    def _heard(self, event: events.Heard) -> None:
+    def _on_heard(self, event: events.Heard) -> None:
         peer, message = event.peer, event.message
         if isinstance(message, Hello):
             if self.peers.heard(peer, event.creation, message) or message.asks:
@@ -248,33 +250,39 @@ class RosterMachine(TableMachine[events.Event, events.Action]):
             if answer.grants:
                 self._back_off(message.ballot)
 
-    def _hosts(self, event: events.Hosts) -> None:
+    def _on_hosts(self, event: events.Hosts) -> None:
         known = self.peers.unheard()
         self.peers.set_hosts(event.names, self._now)
         if self.peers.unheard().keys() - known.keys():
             self._greeted_at = -inf
 
-    def _connection_changed(self, event: events.ConnectionChanged) -> None:
+    def _on_connection_changed(self, event: events.ConnectionChanged) -> None:
         self.peers.reset(event.peer)
         if event.peer in self.peers.unheard():
             self._greeted_at = -inf
 
-    def _caught_up(self, event: events.CaughtUp) -> None:
+    def _on_suspected(self, event: events.Suspected) -> None:
+        self._greet(event.peer, asks=True)
+
+    def _on_sweep(self, event: events.Sweep) -> None:
+        self.wanted_floor = event.floor
+
+    def _on_caught_up(self, event: events.CaughtUp) -> None:
         if self.roster is not None and event.step == self.roster.step:
             self._catch_up = event.catch_up
 
-    def _leave(self, _: events.Leave) -> None:
+    def _on_leave(self, event: events.Leave) -> None:
         self._leaves, self.owes_hand_over = True, self.record.has_saved
 
-    def _stop(self, _: events.Stop) -> None:
+    def _on_stop(self, event: events.Stop) -> None:
         """A graceful stop leaves no closed port as evidence for ``_is_survivor``, so this host gives its word."""
         self._has_stopped = True
         if self.record.roster is not None and len(self.record.roster.present.members) == 2 and self.is_voter():
             for peer in self.peers.connected():
                 self._greet(peer, asks=False)
 
-    def _timer_fired(self, _: TimerFired) -> None:
-        self._next_tick = inf
+    def _on_timer_fired(self, event: TimerFired) -> None:
+        self._wakes.pop("tick", None)
         if self._failed_at is not None and self._now - self._failed_at >= REPEAT_S and self._founding is None:
             self._failed_at = self._now
             self._write(self.record)
@@ -306,9 +314,7 @@ class RosterMachine(TableMachine[events.Event, events.Action]):
                 self._greet(peer, asks=True)
         if awaited or self._failed_at is not None:
             wait = TICK_S
-        if self._now + wait < self._next_tick:
-            self._next_tick = self._now + wait
-            self._out.append(StartTimer("tick", self._next_tick))
+        self._wake_at("tick", self._now + wait)
 
     def _learn(self) -> None:
         """Take over what other hosts know."""
@@ -389,7 +395,7 @@ class RosterMachine(TableMachine[events.Event, events.Action]):
 
     # --- new rosters --------------------------------------------------------------------------------------------------
 
-    def _no_roster_found(self, _: events.NoRosterFound) -> None:
+    def _on_no_roster_found(self, event: events.NoRosterFound) -> None:
         if self.may_found():
             self._found(self.record.generation)
             if self._founding is not None and self._founding.roster is not None and not self._serves_alone:
@@ -426,7 +432,7 @@ class RosterMachine(TableMachine[events.Event, events.Action]):
             return
         record = self.record
         voters = Voters((Voter(record.voter_id, self._name),), self._replicas)
-        roster_id, floor = self._rng.randrange(1, 1 << ID_BITS), record.roster.floor if record.roster else 0
+        roster_id, floor = self._rng.randrange(1, 1 << ID_BITS), record.floor
         roster = Roster(roster_id, generation, self._wall_ms(), parent.id if parent else 0, 0, voters, floor=floor)
         ancestors = (parent.parent, *record.ancestors)[:MAX_ANCESTORS] if parent and parent.parent else ()
         awaits = self._serves_alone and parent is None
@@ -437,7 +443,7 @@ class RosterMachine(TableMachine[events.Event, events.Action]):
         self._told = None
         self._persist(self._founding)
 
-    def _give_up(self, _: events.GiveUp) -> None:
+    def _on_give_up(self, event: events.GiveUp) -> None:
         roster = self.record.roster
         if roster is None or not self.is_voter() or not plan.can_change(roster, self.peers.living(roster)):
             self._found(self.record.generation + 1)
@@ -542,25 +548,6 @@ class RosterMachine(TableMachine[events.Event, events.Action]):
             self._ask_voters(proposal.request)
         elif proposal.chosen is not None:
             self._step_to(proposal.chosen, self.record)
-
-    _handlers: ClassVar[dict[type, Callable[[Any, Any], None]]] = {
-        events.Loaded: _loaded,
-        events.Hosts: _hosts,
-        events.Heard: _heard,
-        events.ConnectionChanged: _connection_changed,
-        events.Suspected: lambda self, event: self._greet(event.peer, asks=True),
-        events.Stored: _stored,
-        events.DiskFailed: _disk_failed,
-        events.RowsWritten: _rows_written,
-        events.FirstSaveSeen: lambda self, _: self._note_saves(),
-        events.CaughtUp: _caught_up,
-        events.NoRosterFound: _no_roster_found,
-        events.GiveUp: _give_up,
-        events.Sweep: lambda self, event: setattr(self, "wanted_floor", event.floor),
-        events.Leave: _leave,
-        events.Stop: _stop,
-        TimerFired: _timer_fired,
-    }
 
 
 def _has_missed_sweep(before: Record, after: Record) -> bool:

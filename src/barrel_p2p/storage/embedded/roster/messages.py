@@ -44,6 +44,11 @@ class Record(Struct, frozen=True, array_like=True):
     forks: Line = ()
     origin: Line = ()
 
+    @property
+    def floor(self) -> int:
+        """The promise of each key that has no row."""
+        return 0 if self.roster is None else self.roster.floor
+
 
 class Status(Struct, frozen=True, array_like=True):
     """What a host says of itself. The first four fields are those of its ``Record``.

@@ -9,6 +9,7 @@ from msgspec import Struct
 
 from barrel_p2p.storage.embedded.roster.messages import Hello, Status
 from barrel_p2p.storage.embedded.roster.roster import MAX_VOTERS, Roster, Voter
+from barrel_p2p.support.bounded import put_newest
 
 SILENT_S: Final = 2.0  # The timeout of a hello, which passes other messages. It allows many round trips.
 
@@ -60,9 +61,7 @@ class Peers:
         self.lost.pop(name, None)
         peer = self._connected.pop(name, None)
         if peer is not None and peer.knows_us:
-            self.lost[name] = peer.status, peer.creation
-            if len(self.lost) > MAX_VOTERS:
-                del self.lost[next(iter(self.lost))]
+            put_newest(self.lost, name, (peer.status, peer.creation), MAX_VOTERS)
 
     def asked(self, name: str, now: float) -> None:
         self._asked.setdefault(name, now)
