@@ -25,18 +25,13 @@ _IF_THEY_RUN = (
 
 
 class RosterAdmin:
-    """The roster of one kind, from this host.
+    """The roster of one kind, from this host."""
 
-    Args:
-        members: The living nodes, whether they are hosts or not.
-    """
-
-    def __init__(self, store: KindStore, members: Collection[str]) -> None:
+    def __init__(self, store: KindStore) -> None:
         self._store = store
         self._driver = store.driver
         self._machine = store.machine
         self._peers = store.machine.peers
-        self._members = members
 
     def hosts(self) -> list[EntityHost]:
         roster = self._machine.record.roster
@@ -102,7 +97,8 @@ class RosterAdmin:
                 f"Nothing is lost by forgetting {_list(missing)}: the other hosts have every saved state of {kind!r}."
             )
             return Forgetting(tuple(missing), False, text)
-        idle = [name for name in missing if name in self._members and name not in self._peers.statuses]
+        members = self._driver.members.members()
+        idle = [name for name in missing if name in members and name not in self._peers.statuses]
         if idle and (roster is not None or not named):  # without a roster, its states may be those of a former program
             advice = "stop it" if roster is not None else "name it to give up its states"
             raise Refused(
@@ -177,15 +173,10 @@ class RosterAdmin:
 
     def _has_settled(self, gone: set[int]) -> bool:
         roster = self._machine.roster
-        if (
-            roster is None
-            or roster.next is not None
-            or gone & roster.present.voter_ids()
-            or self._driver.awaited_hosts()
-        ):
+        if roster is None or roster.next is not None or gone & roster.present.voter_ids():
             return False
         able = [status for status in self._peers.statuses.values() if not (status.is_failing or status.leaves)]
-        return all(status.roster == roster and status.is_stored for status in able)
+        return not self._driver.awaited_hosts() and all(status.roster == roster and status.is_stored for status in able)
 
 
 def _status(status: Status, *, votes: bool) -> HostStatus:

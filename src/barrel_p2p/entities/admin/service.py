@@ -228,7 +228,7 @@ class StateAdmin(NodeService):
     def _roster(self, states: StateStore) -> RosterAdmin:
         if states.embedded is None:
             raise Refused(f"the hosts of {states.kind!r} keep no states on their disks, so none has to be forgotten")
-        return RosterAdmin(states.embedded, self._members.members())
+        return RosterAdmin(states.embedded)
 
 
 def _is_bare(data: bytes) -> bool:

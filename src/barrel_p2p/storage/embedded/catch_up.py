@@ -54,9 +54,8 @@ async def catch_up(driver: RosterDriver, roster: Roster, stalled: Callable[[str]
         lacking = (part for part in mine if present[part] != future[part])
         return bytes(p for p in lacking if source in present[p] and not meets_every_majority(copied, present[p]))
 
-    sources = list(
-        dict.fromkeys([me, *roster.donors, *sorted(roster.present.holders(), key=lambda voter_id: voter_id ^ me)])
-    )
+    nearest_first = sorted(roster.present.holders(), key=lambda voter_id: voter_id ^ me)
+    sources = dict.fromkeys([me, *roster.donors, *nearest_first])
     has_copied = False
     while True:
         for source in sources:

@@ -69,6 +69,7 @@ class RosterDriver(Driver):
         )
         super().__init__(self.machine, context)
         self.context = context
+        self.members = members
         self.kind = kind
         self.describe = describe
         self.copies = copies

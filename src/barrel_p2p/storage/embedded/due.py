@@ -44,10 +44,7 @@ class ReplicaIndexes:
     async def _ask(self, voter_id: int, parts: bytes, until_ms: int, found: Found) -> bool:
         """Return whether the voter has listed all."""
         request = Due(parts, until_ms, 0, b"")
-        while True:
-            round = await self._driver.ask(request, only=voter_id)
-            if round.result != "granted":
-                break
+        while (round := await self._driver.ask(request, only=voter_id)).result == "granted":
             rows = round.grants[voter_id].rows
             for row in rows:
                 await found(row.key, row.promise)

@@ -12,7 +12,6 @@ from typing import Final
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.membership.joining.machine import is_seed
 from barrel_p2p.membership.joining.service import JoiningService
-from barrel_p2p.membership.table import MembershipTable
 from barrel_p2p.storage.embedded.driver import RosterDriver
 from barrel_p2p.storage.embedded.known import KnownKinds
 from barrel_p2p.storage.embedded.roster import events
@@ -40,13 +39,11 @@ class Founding:
         knows_hosts: The living hosts of the kind are known.
     """
 
-    def __init__(
-        self, driver: RosterDriver, members: MembershipTable, known: KnownKinds, joining: JoiningService
-    ) -> None:
+    def __init__(self, driver: RosterDriver, known: KnownKinds, joining: JoiningService) -> None:
         self._driver = driver
         self._machine = driver.machine
         self._context = driver.context
-        self._members = members
+        self._members = members = driver.members
         self._known = known
         self._joining = joining
         self._timers = Timers(driver.context)

@@ -7,7 +7,6 @@ import logging
 from collections.abc import Callable, Collection, Mapping
 from typing import Final
 
-from barrel_p2p.membership.table import MembershipTable
 from barrel_p2p.storage.contract import PARTS
 from barrel_p2p.storage.embedded.catch_up import catch_up
 from barrel_p2p.storage.embedded.driver import TICK_S, RosterDriver
@@ -34,11 +33,9 @@ class KindStore:
         changed: Called when ``is_ready`` or ``holds_saved_states`` may have changed.
     """
 
-    def __init__(
-        self, driver: RosterDriver, members: MembershipTable, founding: Founding, changed: Callable[[], None]
-    ) -> None:
+    def __init__(self, driver: RosterDriver, founding: Founding, changed: Callable[[], None]) -> None:
         self._context = driver.context
-        self._members = members
+        self._members = driver.members
         self._changed = changed
         self._followed: tuple[int, Roster | None] = (0, None)
         self._catching_up: asyncio.Task[None] | None = None

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Collection
+from contextlib import closing
 from typing import Final
 
 from barrel_p2p.disk.formats import Format
@@ -93,28 +94,24 @@ class KnownKinds:
             self._busy = start_task(self._work(), self._context.runtime.loop)
 
     async def _work(self) -> None:
-        worker = self._context.disk.worker()
         unsaved: dict[str, tuple[str, ...]] = {}
         try:
-            while self._unsaved or not self._is_read:
-                unsaved, self._unsaved = self._unsaved, {}
-                self._hosts = await worker.run(self._exchange, unsaved) | self._hosts
-                self._is_read, self._error = True, None
+            with closing(self._context.disk.worker()) as worker:
+                while self._unsaved or not self._is_read:
+                    unsaved, self._unsaved = self._unsaved, {}
+                    self._hosts = await worker.run(self._exchange, unsaved) | self._hosts
+                    self._is_read, self._error = True, None
         except (StoreError, ConfigError) as error:
             self._unsaved = unsaved | self._unsaved  # for the next attempt
             self._error = error
             log.error("%s", error)
         finally:
-            worker.close()
             self._busy = None
         self.changed()
 
     def _exchange(self, unsaved: dict[str, tuple[str, ...]]) -> dict[str, tuple[str, ...]]:
-        store = self._context.disk.open(NAME, FORMAT)
-        try:
+        with closing(self._context.disk.open(NAME, FORMAT)) as store:
             if INITIALIZED in unsaved:
                 store.flush_each_write()
             store.write([(kind.encode(), "\n".join(hosts).encode()) for kind, hosts in unsaved.items()])
             return {kind.decode(): tuple(hosts.decode().split("\n")) for kind, hosts in store.rows()}
-        finally:
-            store.close()

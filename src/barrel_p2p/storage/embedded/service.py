@@ -45,8 +45,8 @@ class EmbeddedStore(PeerListener, NodeService):
         self.known = KnownKinds(context)
         context.serve(wire.SERVICE, self._received)
         context.listen(self)
-        context.telemetry.observe(VOTERS, lambda: list(self._count_voters()))
         membership.watch(self._lease_changed)
+        context.telemetry.observe(VOTERS, self._count_voters)
         context.telemetry.observe(LAGGING_REPLICAS, lambda: self._counts(lambda kind: kind.repair.count_lagging()))
         context.telemetry.observe(DAMAGED_ROWS, lambda: self._counts(lambda kind: len(kind.driver.file.damaged)))
 
@@ -67,8 +67,7 @@ class EmbeddedStore(PeerListener, NodeService):
         driver = RosterDriver(
             self._context, self._members, kind, copies=copies, serves_alone=serves_alone, describe=describe
         )
-        founding = Founding(driver, self._members, self.known, self._joining)
-        self.kinds[kind] = KindStore(driver, self._members, founding, changed)
+        self.kinds[kind] = KindStore(driver, Founding(driver, self.known, self._joining), changed)
         return self.kinds[kind]
 
     async def stop(self) -> None:
