@@ -6,10 +6,10 @@ import asyncio
 import contextvars
 import logging
 from collections import defaultdict, deque
-from dataclasses import dataclass, field
 from typing import Any, Final
 
-from barrel_p2p.errors import StateUnavailable
+from msgspec import Struct, field
+
 from barrel_p2p.storage.contract import unavailable
 from barrel_p2p.storage.postgres.address import Address
 from barrel_p2p.storage.postgres.session import Outage, Refusal, Session
@@ -26,8 +26,7 @@ RETRY: Final = Backoff(0.05, 1.0)  # The backoff between attempts to connect.
 UNKNOWN_FATE: Final = "It is unknown whether the new state was stored."
 
 
-@dataclass(eq=False)
-class Request:
+class Request(Struct, eq=False):
     statement: str
     arguments: tuple[Any, ...]  # the first is the tag, if there are any
     row: tuple[Any, ...]  # a statement can change a row only once, and locks its rows in the order of this field
@@ -176,7 +175,8 @@ class Batches:
 
     def _fail(self, request: Request, text: str) -> None:
         if not request.answer.done():
-            request.answer.set_exception(_error(request, text))
+            fate = UNKNOWN_FATE if request.sent or request.in_doubt else "Nothing was stored."
+            request.answer.set_exception(unavailable(f"{text}. {fate}" if request.writes else f"{text}."))
 
 
 def _answer(batch: list[Request], rows: list[Any]) -> None:
@@ -186,9 +186,3 @@ def _answer(batch: list[Request], rows: list[Any]) -> None:
     for request in batch:
         if not request.answer.done():
             request.answer.set_result(by_tag[request.arguments[0]] if rows else [])
-
-
-def _error(request: Request, text: str) -> StateUnavailable:
-    if not request.writes:
-        return unavailable(f"{text}.")
-    return unavailable(f"{text}. {UNKNOWN_FATE if request.sent or request.in_doubt else 'Nothing was stored.'}")

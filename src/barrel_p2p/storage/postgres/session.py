@@ -12,8 +12,9 @@ import inspect
 import logging
 import secrets
 from collections.abc import Iterable
-from dataclasses import dataclass
 from typing import Any, Final
+
+from msgspec import Struct
 
 from barrel_p2p.errors import ConfigError
 from barrel_p2p.storage.contract import ONE_PLACE
@@ -35,16 +36,14 @@ _GENERAL: Final = ("08", "0A", "25", "26", "28", "3D", "3F", "42", "53", "55", "
 _NO_ENTRY: Final = ("28", "3D", "42501")  # The server has no such login or database.
 
 
-@dataclass(frozen=True)
-class Outage:
+class Outage(Struct, frozen=True):
     """No request can succeed now. ``in_doubt`` says that the statement may have been committed."""
 
     text: str
     in_doubt: bool = False
 
 
-@dataclass(frozen=True)
-class Refusal:
+class Refusal(Struct, frozen=True):
     """The statement was rolled back because of some of its requests. ``passing`` says that a retry may succeed."""
 
     text: str

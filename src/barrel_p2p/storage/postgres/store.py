@@ -10,6 +10,8 @@ from collections.abc import AsyncIterator
 from dataclasses import dataclass, field
 from typing import Any, Final
 
+from msgspec import Struct
+
 from barrel_p2p.errors import ConfigError, StaleEpoch
 from barrel_p2p.storage.contract import Claim, IdentifiedStore, Identity, unavailable
 from barrel_p2p.storage.postgres import due, sql
@@ -22,8 +24,7 @@ PATIENCE_S: Final = 15.0  # longer than a restart of the database
 _LARGEST_STATE: Final = 1 << 20
 
 
-@dataclass(slots=True)
-class _Writes:
+class _Writes(Struct):
     empty_at: int | None  # The key has had no state since the write with this serial. None: it may have one.
     serial: int = 0
 
