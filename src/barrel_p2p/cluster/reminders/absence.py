@@ -17,12 +17,10 @@ No wait is endless, because the other nodes may be gone for good, and a reminder
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from itertools import islice
 from math import inf
 from typing import Final
-
-from msgspec import Struct
 
 from barrel_p2p.cluster.reminders.copy import Copy
 from barrel_p2p.distribution.channel import Channel
@@ -32,7 +30,8 @@ from barrel_p2p.membership.joining.machine import is_seed
 from barrel_p2p.membership.joining.service import JoiningService
 from barrel_p2p.membership.lease_table import NodeAlive, NodeDead
 from barrel_p2p.membership.service import Membership
-from barrel_p2p.support.machine import Driver, StartTimer, TableMachine, TimerFired
+from barrel_p2p.support.clock import Timers
+from barrel_p2p.support.machine import EARLY
 from barrel_p2p.term.node_name import host_of, is_visitor
 from barrel_p2p.term.types import Atom
 
@@ -47,118 +46,105 @@ MAX_ASK_S: Final = 60.0  # between two of them
 REMEMBER_S: Final = 600.0  # a member that has ended; it may restart while this node does
 MAX_MEMBERS: Final = 16  # that are remembered; one that answers is enough
 
-# --- events -----------------------------------------------------------------------------------------------------------
 
-
-class Started(Struct, frozen=True):
-    has_reminders: bool
-
-
-class Dialled(Struct, frozen=True):
-    """A node has answered, or it is certain that it doesn't run."""
-
-    peer: Atom
-    runs: bool
-
-
-Event = Started | Dialled | NodeAlive | NodeDead | TimerFired
-
-# --- actions ----------------------------------------------------------------------------------------------------------
-
-
-class Release(Struct, frozen=True):
-    """The old reminders may fire."""
-
-
-class Dial(Struct, frozen=True):
-    peer: Atom
-
-
-class Compare(Struct, frozen=True):
-    """Compare the reminders with those of a neighbour."""
-
-
-class Remember(Struct, frozen=True):
-    members: Sequence[Atom]
-
-
-class Warn(Struct, frozen=True):
-    """The old reminders wait for these nodes."""
-
-    silent: Sequence[Atom]
-
-
-Action = Release | Dial | Compare | Remember | Warn | StartTimer
-
-# --- the machine ------------------------------------------------------------------------------------------------------
-
-
-class Absence(TableMachine[Event, Action]):
+class Absence(PeerListener):
     """The wait of one start, and the members to remember for the next one.
 
     Args:
-        former: The members of the last ``Remember``.
-        has_contacts: Whether the node has another contact than itself.
-        caught_up: Returns whether the node is ready, and its copy has been equal to that of a neighbour.
+        release: Called when the old reminders may fire.
     """
 
-    def __init__(self, former: Sequence[Atom], *, has_contacts: bool, caught_up: Callable[[], bool]) -> None:
-        super().__init__()
-        self._has_contacts = has_contacts
-        self._caught_up = caught_up
-        self._remembered = list(former[:MAX_MEMBERS])
+    def __init__(
+        self, kernel: Kernel, membership: Membership, joining: JoiningService, copy: Copy, release: Callable[[], None]
+    ) -> None:
+        self._kernel = kernel
+        self._joining = joining
+        self._copy = copy
+        self._release = release
+        self._timers = Timers(kernel)
+        self._remembered = copy.former_members[:MAX_MEMBERS]
         self._silent = dict.fromkeys(self._remembered, True)  # False: it doesn't run
         self._alive: dict[Atom, None] = {}
         self._ended: dict[Atom, float] = dict.fromkeys(self._remembered, inf)  # with the time to forget each
         self._started = self._next_ask = 0.0
         self._met = inf  # since when there has been a member
-        self._warned = False
+        self._has_warned = self._is_stopped = False
+        kernel.listen(self)
+        membership.watch(self._lease_changed)
 
-    def _on_started(self, event: Started) -> None:
-        self._started, self._next_ask = self._now, self._now + ASK_S
-        if event.has_reminders:
+    def start(self) -> None:
+        self._started = self._kernel.now()
+        self._next_ask = self._started + ASK_S
+        if self._copy.entries():
             self._look()
         else:
-            self._release()
+            self._end_wait()
+
+    def stop(self) -> None:
+        self._is_stopped = True
+        self._timers.close()
+
+    # --- the wait -----------------------------------------------------------------------------------------------------
 
     def _look(self) -> None:
-        age = self._now - self._started
-        silent = [peer for peer, is_silent in self._silent.items() if is_silent]
+        now = self._kernel.now()
+        age, silent = now - self._started, [peer for peer, is_silent in self._silent.items() if is_silent]
         if self._alive:  # Erlang nodes don't compare, and busy copies may never be equal
-            over = self._caught_up() or self._now - self._met >= ALONE_S
+            is_over = (self._joining.ready and self._copy.caught_up) or now - self._met >= ALONE_S
         else:
-            over = age >= (SILENT_S if silent else ALONE_S if self._silent or self._has_contacts else 0)
-        if over:
-            self._release()
+            has_contacts = not is_seed(self._kernel.name, self._kernel.options.contact_nodes)
+            is_over = age >= (SILENT_S if silent else ALONE_S if self._silent or has_contacts else 0)
+        if is_over:
+            self._end_wait()
             return
-        if self._now >= self._next_ask:
-            self._next_ask = self._now + min(age, MAX_ASK_S)
-            self._out += [Compare()] if self._alive else map(Dial, silent)
-        if age >= ALONE_S and not self._alive and not self._warned:
-            self._warned = True
-            self._out.append(Warn(silent))
-        self._out.append(StartTimer("look", self._now + LOOK_S))
+        self._timers.start("look", LOOK_S, self._look)
+        if now >= self._next_ask:
+            self._next_ask = now + min(age, MAX_ASK_S)
+            if self._alive:
+                self._copy.compare()
+            else:
+                for peer in silent:
+                    self._kernel.dial(peer, "reminders")
+        if age >= ALONE_S and not self._alive and not self._has_warned:
+            self._has_warned = True
+            log.warning(
+                "the reminders from before this start wait, because %s may have fired them and can't be reached. "
+                "They fire when this node has joined another one, or %d minutes after its start",
+                ", ".join(silent),
+                SILENT_S // 60,
+            )
 
-    def _release(self) -> None:
-        self._out.append(Release())
-        self._ended = {peer: min(until, self._now + REMEMBER_S) for peer, until in self._ended.items()}
+    def _end_wait(self) -> None:
+        self._release()
+        self._ended = {peer: min(until, self._kernel.now() + REMEMBER_S) for peer, until in self._ended.items()}
         self._remember()
 
-    def _on_dialled(self, event: Dialled) -> None:
-        if event.peer in self._silent:
-            self._silent[event.peer] = event.runs
+    def peer_up(self, channel: Channel) -> None:
+        if channel.name in self._silent:
+            self._silent[channel.name] = True
 
-    def _on_node_alive(self, event: NodeAlive) -> None:
-        if not self._alive:
-            self._met = self._now
-        self._alive[event.node] = None
-        self._ended.pop(event.node, None)
-        self._remember()
+    def peer_unreachable(self, peer: Atom) -> None:
+        failure = self._kernel.connections.failure(peer)
+        # A missing address may be a fault of DNS. But no network lies between two nodes of one host.
+        is_local = host_of(peer) == host_of(self._kernel.name)
+        if peer in self._silent and (failure == "unreachable" or (failure == "unknown_address" and is_local)):
+            self._silent[peer] = False
 
-    def _on_node_dead(self, event: NodeDead) -> None:
-        self._alive.pop(event.node, None)
-        if event.node in self._remembered:
-            self._ended[event.node] = self._now + REMEMBER_S
+    # --- the members to remember --------------------------------------------------------------------------------------
+
+    def _lease_changed(self, change: NodeAlive | NodeDead) -> None:
+        if self._is_stopped or is_visitor(change.node):
+            return
+        if isinstance(change, NodeAlive):
+            if not self._alive:
+                self._met = self._kernel.now()
+            self._alive[change.node] = None
+            self._ended.pop(change.node, None)
+            self._remember()
+            return
+        self._alive.pop(change.node, None)
+        if change.node in self._remembered:
+            self._ended[change.node] = self._kernel.now() + REMEMBER_S
             self._remember()
 
     def _remember(self) -> None:
@@ -167,66 +153,10 @@ class Absence(TableMachine[Event, Action]):
         self._ended = {peer: until for peer, until in self._ended.items() if peer in members}
         if members != self._remembered:
             self._remembered = members
-            self._out.append(Remember(members))
+            self._copy.note_members(members)
         if (first := min(self._ended.values(), default=inf)) < inf:
-            self._out.append(StartTimer("forget", first))
+            self._timers.start_at("forget", first + EARLY, self._forget_ended)
 
-    def _on_timer_fired(self, event: TimerFired) -> None:
-        if event.timer == "look":
-            self._look()
-        else:
-            self._ended = {peer: until for peer, until in self._ended.items() if until > self._now}
-            self._remember()
-
-
-class AbsenceDriver(Driver, PeerListener):
-    """Drives ``Absence``, and calls ``release`` when the wait is over."""
-
-    def __init__(
-        self, kernel: Kernel, membership: Membership, joining: JoiningService, copy: Copy, release: Callable[[], None]
-    ) -> None:
-        machine = Absence(
-            copy.former_members,
-            has_contacts=not is_seed(kernel.name, kernel.options.contact_nodes),
-            caught_up=lambda: joining.ready and copy.caught_up,
-        )
-        super().__init__(machine, kernel)
-        self._kernel = kernel
-        self._copy = copy
-        self._release = release
-        kernel.listen(self)
-        membership.watch(self._lease_changed)
-
-    def start(self, *, has_reminders: bool) -> None:
-        self.tell(Started(has_reminders))
-
-    def peer_up(self, channel: Channel) -> None:
-        self.tell(Dialled(channel.name, runs=True))
-
-    def peer_unreachable(self, peer: Atom) -> None:
-        failure = self._kernel.connections.failure(peer)
-        # A missing address may be a fault of DNS. But no network lies between two nodes of one host.
-        if failure == "unreachable" or (failure == "unknown_address" and host_of(peer) == host_of(self._kernel.name)):
-            self.tell(Dialled(peer, runs=False))
-
-    def _lease_changed(self, change: NodeAlive | NodeDead) -> None:
-        if not is_visitor(change.node):
-            self.tell(change)
-
-    def _perform(self, action: Action) -> None:
-        match action:
-            case Release():
-                self._release()
-            case Dial(peer):
-                self._kernel.dial(peer, "reminders")
-            case Compare():
-                self._copy.compare()
-            case Remember(members):
-                self._copy.note_members(members)
-            case Warn(silent):
-                log.warning(
-                    "the reminders from before this start wait, because %s may have fired them and can't be reached. "
-                    "They fire when this node has joined another one, or %d minutes after its start",
-                    ", ".join(silent),
-                    SILENT_S // 60,
-                )
+    def _forget_ended(self) -> None:
+        self._ended = {peer: until for peer, until in self._ended.items() if until > self._kernel.now()}
+        self._remember()

@@ -7,7 +7,7 @@ from typing import Any
 
 from barrel_p2p.cluster.placement.service import PlacementService
 from barrel_p2p.cluster.reminders import runs
-from barrel_p2p.cluster.reminders.absence import AbsenceDriver
+from barrel_p2p.cluster.reminders.absence import Absence
 from barrel_p2p.cluster.reminders.copy import Copy
 from barrel_p2p.cluster.reminders.kinds import parked
 from barrel_p2p.cluster.reminders.relay import Relay
@@ -59,14 +59,14 @@ class RemindersService(NodeService):
         self.runner = Runner(kernel, copy, registry, joining, placement)
         self._delivery = self.runner.delivery
         self._relay = Relay(kernel, membership, self._store)
-        self._absence = AbsenceDriver(kernel, membership, joining, copy, self.runner.release_old)
+        self._absence = Absence(kernel, membership, joining, copy, self.runner.release_old)
         copy.attach(replication, membership, self.runner.changed)
         if not self._is_client:
             copy.replicate()
         overlay.listen(self._view_changed)
 
     def start(self) -> None:
-        self._absence.start(has_reminders=bool(self.copy.entries()))
+        self._absence.start()
 
     async def drain(self) -> None:
         self._delivery.drain()
