@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from typing import Final
 
 from barrel_p2p.cluster.placement import rendezvous
@@ -19,8 +19,6 @@ EVENT: Final = Atom("barrel_p2p_shard")  # as in the Erlang library
 ACQUIRED: Final = Atom("acquired")
 RELEASED: Final = Atom("released")
 
-Watcher = Callable[[Sequence[int]], None]
-
 
 class PlacementService(NodeService):
     def __init__(self, runtime: Runtime, membership: Membership) -> None:
@@ -30,11 +28,11 @@ class PlacementService(NodeService):
         self._table = membership.table
         self._subscribers = Subscribers()
         self.api = Placement(runtime, self._ring, self._subscribers)
-        self._watchers: list[Watcher] = []
+        self._watchers: list[Callable[[], None]] = []
         membership.watch(self._lease_changed)
 
-    def watch(self, watcher: Watcher) -> None:
-        """Call ``watcher`` with the partitions that have a new owner."""
+    def watch(self, watcher: Callable[[], None]) -> None:
+        """Call ``watcher`` whenever partitions may have new owners."""
         self._watchers.append(watcher)
 
     def _lease_changed(self, what: NodeAlive | NodeDead) -> None:
@@ -54,4 +52,4 @@ class PlacementService(NodeService):
                 if owners[part] == self._name:
                     self._subscribers.tell((EVENT, (kind, part)))
         for watcher in self._watchers:
-            watcher(moved)
+            watcher()

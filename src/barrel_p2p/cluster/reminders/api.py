@@ -75,7 +75,7 @@ class Reminders:
         count = _count_arguments(function, (0, 1), "the time of the run, or nothing")
         run: Callable[..., Any] = function
         service, progress = self._service, self._service.runner.progress
-        service.add(Schedule(self._context, service.copy, progress, name, run if count else lambda _: run(), times))
+        service.add(Schedule(service.copy, progress, name, run if count else lambda _: run(), times))
 
     def handle(self, kind: str, function: Callable[[Any, Any], Any]) -> None:
         """Call ``await function(key, payload)`` for the reminders whose key is a tuple ``(kind, ...)``.
@@ -94,14 +94,13 @@ class Reminders:
         """
         _check_name("kind of a reminder", kind)
         _count_arguments(function, (2,), "a key and a payload")
-        service = self._service
         converter = cache(partial(_payload_converter, function))  # at the first call, all names are defined
 
         def run(key: Any, payload: Any, token: int) -> Any:
             convert = converter()
             return function(key, payload if convert is None else convert(payload))
 
-        service.add(Handler(self._context, service.copy, str(kind), run, waits_at_stop=True))
+        self._service.add(Handler(self._service.copy, str(kind), run))
 
     async def remind(self, key: Any, at: datetime | float, payload: Any = None) -> None:
         """Set a reminder, or replace the one of the same key.

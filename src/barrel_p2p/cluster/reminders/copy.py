@@ -77,7 +77,7 @@ class Copy(NodeService):
     _replica: ReplicaDriver
 
     def __init__(self, context: ServiceContext, clock: Clock) -> None:
-        self._context = context
+        self.context = context
         self._state = ReminderState(
             context.name,
             context.wall_ms(),
@@ -102,11 +102,11 @@ class Copy(NodeService):
 
     async def load(self) -> None:
         """Read the disk, and let the event loop turn meanwhile."""
-        if self._context.disk.exists(FILE):
-            file = ReminderFile(self._context, FILE, REMINDER_FORMAT, self._state)
+        if self.context.disk.exists(FILE):
+            file = ReminderFile(self.context, FILE, REMINDER_FORMAT, self._state)
             with closing(file.load()) as steps:
                 for _ in steps:
-                    await self._context.sleep(0)
+                    await self.context.sleep(0)
             self._file = file
             async for entries in in_slices(self.entries(), INDEXED_AT_ONCE):
                 for entry in entries:
@@ -178,12 +178,12 @@ class Copy(NodeService):
 
     def value(self, at_ms: int, payload: Any) -> tuple[int, Any, Any]:
         """The value of a reminder, with a new token."""
-        return at_ms, payload, to_term(self._state.clock.now(self._context.wall_ms()))
+        return at_ms, payload, to_term(self._state.clock.now(self.context.wall_ms()))
 
     def prepare(self, operation: Put | Remove) -> Entry:
         """Check a write. Raises ValueError if it is too large, or if there is no room."""
         try:
-            return self._state.prepare(operation, self._context.wall_ms())
+            return self._state.prepare(operation, self.context.wall_ms())
         except MapFull:
             raise ValueError("the reminder isn't set: the cluster has too many reminders already") from None
 
@@ -197,8 +197,8 @@ class Copy(NodeService):
         self._confirm_soon()
         await file.sync()
         # Stamps of different nodes have no order within a millisecond. The caller's next write must win on any node.
-        if entry.stamp >= pack(self._context.wall_ms()):
-            await self._context.sleep(NEXT_MS_S)
+        if entry.stamp >= pack(self.context.wall_ms()):
+            await self.context.sleep(NEXT_MS_S)
 
     def remove_fired(self, entry: Entry) -> None:
         """The tombstone is just above the entry, so it can't remove a newer reminder of the same key."""
@@ -214,13 +214,13 @@ class Copy(NodeService):
     def put(self, key: Any, at_ms: int, payload: Any, version: Any = None) -> None:
         """Write without waiting for the disk. Raises ValueError if there is no room."""
         value = (at_ms, payload, version) if version else self.value(at_ms, payload)
-        self._commit(self._state.prepare(Put(key, value), self._context.wall_ms()))
+        self._commit(self._state.prepare(Put(key, value), self.context.wall_ms()))
         self._confirm_soon()
 
     def set_again(self, entry: Entry) -> None:
         """Bring back a reminder that has fired. It needs a new stamp, because other nodes have seen the old one."""
         try:
-            self._commit(self._state.prepare(Put(entry.key, entry.value), self._context.wall_ms()))
+            self._commit(self._state.prepare(Put(entry.key, entry.value), self.context.wall_ms()))
         except (MapFull, MessageTooLarge) as error:
             log.error("a reminder that its subscriber has not read is lost: %s", error)
         self._confirm_soon()
@@ -229,7 +229,7 @@ class Copy(NodeService):
         """Write to memory. The writes of one turn of the event loop share a transaction and a broadcast."""
         self._replica.write(Commit(entry))
         if not self._unsaved:
-            self._context.call_soon(self._save)
+            self.context.call_soon(self._save)
         self._unsaved.append(entry)
 
     def _save(self) -> None:
@@ -244,7 +244,7 @@ class Copy(NodeService):
         """Return whether a neighbour has all that this node has written. Wait some seconds for that."""
         self._save()
         self._timers.close()
-        self._unconfirmed |= bool(self._state.map) and not is_visitor(self._context.name)  # it may know more, too
+        self._unconfirmed |= bool(self._state.map) and not is_visitor(self.context.name)  # it may know more, too
         for seconds in HAND_OVER_S:
             if not self._unconfirmed or not self.compare():
                 break
@@ -253,7 +253,7 @@ class Copy(NodeService):
 
     def count_own(self) -> int:
         """How many of the reminders this node has set."""
-        return sum(entry.node == self._context.name for entry in self._state.map.view.values())
+        return sum(entry.node == self.context.name for entry in self._state.map.view.values())
 
     def compare(self) -> bool:
         """Compare with the oldest neighbour, and exchange vectors. False if there is no neighbour that can."""
@@ -267,21 +267,21 @@ class Copy(NodeService):
         members = [peer for peer in self._replication.python_neighbours if not is_visitor(peer)]
         if members or not self._replication.neighbours:
             return members
-        return [peer for peer in self._others() if self._context.channel(peer) is not None]
+        return [peer for peer in self._others() if self.context.channel(peer) is not None]
 
     def _others(self) -> list[Atom]:
         """The Python members that are no neighbours."""
-        near = {self._context.name, *self._replication.neighbours}
+        near = {self.context.name, *self._replication.neighbours}
         return [peer for peer in self._table.python_nodes() if peer not in near and not is_visitor(peer)]
 
     def neighbour_up(self, peer: Atom) -> None:
         if self._is_closed:
             return
-        if not is_visitor(self._context.name):
+        if not is_visitor(self.context.name):
             if is_visitor(peer) and "partner" not in self._timers:
                 self._timers.start("partner", COMPARE.first, self._find_partner)
         elif not is_visitor(peer):
-            channel = self._context.channel(peer)
+            channel = self.context.channel(peer)
             if channel is not None and not channel.understands(Feature.REMINDER_WRITES):
                 self.replicate()  # Erlang nodes have no partner, and may have no other neighbour
 
@@ -294,12 +294,12 @@ class Copy(NodeService):
             is_urgent = not self.caught_up and bool(self._members)  # this node has just started
             self._timers.start("partner", PARTNER_S if is_urgent else COMPARE.longest, self._find_partner)
             if others:
-                self._partner = self._context.rng.choice(others)
-                self._context.dial(self._partner, "reminders")
+                self._partner = self.context.rng.choice(others)
+                self.context.dial(self._partner, "reminders")
                 self._timers.start("dialled", COMPARE.first, self._compare_with, self._partner)
 
     def _compare_with(self, partner: Atom) -> None:
-        if self._context.channel(partner) is not None:
+        if self.context.channel(partner) is not None:
             self._replica.tell(replica_events.PeerUp(partner, True))
 
     def _confirm_soon(self) -> None:
@@ -323,7 +323,7 @@ class Copy(NodeService):
     def _has_news_of_clients(self) -> bool:
         """A client often has only one neighbour, which must not be the only node that knows its writes."""
         clients = [peer for peer in self._replication.python_neighbours if is_visitor(peer)]
-        if not clients or not self._state.map or is_visitor(self._context.name):
+        if not clients or not self._state.map or is_visitor(self.context.name):
             return False
         before = self._clients
         self._clients = {node: span for node, span, _ in self._state.seen.items() if node in clients}
@@ -343,7 +343,7 @@ class Copy(NodeService):
         """Let the writes so far survive a power failure, without waiting for the disk."""
         self._save()
         if self._file is not None:
-            self._flushing = start_task(self._flush(self._file, self._flushing), self._context.runtime.loop)
+            self._flushing = start_task(self._flush(self._file, self._flushing), self.context.runtime.loop)
 
     async def _flush(self, file: ReminderFile, earlier: asyncio.Task[None] | None) -> None:
         if earlier is not None:
@@ -357,7 +357,7 @@ class Copy(NodeService):
         members = [] if self._file is None else self._file.members()
         if members is not None:
             return members
-        name = self._context.name
+        name = self.context.name
         heard = {node: stamp for node, _, stamp in self._state.seen.items() if node != name and not is_visitor(node)}
         since = max(heard.values(), default=0) - pack(RECENT_MS)
         return [node for node, stamp in heard.items() if stamp >= since]
@@ -365,7 +365,7 @@ class Copy(NodeService):
     def _open(self) -> ReminderFile:
         """The file. It is made for the first reminder, because most clusters never have one."""
         if self._file is None:
-            file = ReminderFile(self._context, FILE, REMINDER_FORMAT, self._state)
+            file = ReminderFile(self.context, FILE, REMINDER_FORMAT, self._state)
             for _ in file.load():
                 pass
             self._file = file

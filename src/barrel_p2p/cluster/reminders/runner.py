@@ -28,7 +28,6 @@ from barrel_p2p.cluster.reminders.kinds import MARK, OURS, SCHEDULE, YEAR_MS, du
 from barrel_p2p.cluster.reminders.progress import Progress
 from barrel_p2p.cluster.reminders.subscribers import Delivery
 from barrel_p2p.cluster.reminders.work import Call, Schedule, Work
-from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.errors import ConfigError
 from barrel_p2p.membership.joining.service import JoiningService
 from barrel_p2p.process.current import current
@@ -86,19 +85,14 @@ class Runner(Driver):
     """
 
     def __init__(
-        self,
-        context: ServiceContext,
-        copy: Copy,
-        registry: RegistryService,
-        joining: JoiningService,
-        placement: PlacementService,
+        self, copy: Copy, registry: RegistryService, joining: JoiningService, placement: PlacementService
     ) -> None:
+        context = self._context = copy.context
         self._machine = runs.Runs(
             is_ready=self._is_ready,
             is_claimed=lambda index: any(each.node != context.name for each in registry.lookup(_claim(index))),
         )
         super().__init__(self._machine, context.calendar)
-        self._context = context
         self._copy = copy
         self._registry = registry
         self._joining = joining
@@ -107,7 +101,7 @@ class Runner(Driver):
         self._old = copy.by_index()  # from before the start of this node; they wait for ``release_old``
         self._changed: deque[Entry] = deque()  # that the machine has yet to hear of
         self.progress = Progress(self._old.values())
-        self.delivery = Delivery(context, copy, registry, self.is_for_function)
+        self.delivery = Delivery(copy, registry, self.is_for_function)
         self._work: dict[str, Work] = {}
         self.failures = Failures(context)
         self._attempts: dict[Hashable, _Attempt] = {}
@@ -116,7 +110,7 @@ class Runner(Driver):
         self._variables = copy_context()
         self._variables.run(current.set, None)
         registry.watch(self._services_changed)
-        placement.watch(lambda _: self.follow_placement())
+        placement.watch(self.follow_placement)
         self.follow_placement()
 
     def add(self, work: Work) -> None:
@@ -169,9 +163,7 @@ class Runner(Driver):
         kind = kind_of(key)
         if kind is None:
             return False
-        return (
-            kind in self._work or kind.startswith(OURS) or self._marked_until(kind) > self._context.calendar.wall_ms()
-        )
+        return kind in self._work or kind.startswith(OURS) or self._marked_for_ms(kind) > 0
 
     def is_near_miss(self, key: Any) -> bool:
         """Whether a reminder has no function, but seems to be meant for one."""
@@ -199,9 +191,10 @@ class Runner(Driver):
         """What the test clock waits for."""
         return [(self, index) for index in self._attempts] + ([self] if self._changed else [])
 
-    def _marked_until(self, kind: str) -> int:
+    def _marked_for_ms(self, kind: str) -> int:
+        """For how much longer the map says that a kind belongs to functions."""
         mark = self._copy.find(term_key((MARK, kind)))
-        return 0 if mark is None else due_ms(mark)
+        return 0 if mark is None else due_ms(mark) - self._context.calendar.wall_ms()
 
     def _register(self, name: Atom | str, meta: dict[str, Any]) -> None:
         lives_with_node = self._context.runtime.names["net_kernel"]
@@ -270,7 +263,7 @@ class Runner(Driver):
         if isinstance(work, Schedule):
             if not any(self._is_old(span.entry) for span in self.progress.spans(work.kind)):
                 self._update(work, work.index(None))
-        elif not work.kind.startswith(OURS) and self._marked_until(work.kind) < wall_ms + MARK_MS:
+        elif not work.kind.startswith(OURS) and self._marked_for_ms(work.kind) < MARK_MS:
             try:
                 self._copy.put((MARK, work.kind), parked(wall_ms + MARK_MS + DAY_MS, wall_ms), None)
             except ValueError as error:
@@ -287,9 +280,8 @@ class Runner(Driver):
                 try:
                     self._begin(action)
                 except Exception as error:  # such as a full map, or a payload that this node can't rebuild
-                    log.error(
-                        "a reminder of %r can't begin, and is tried again in %g s: %r", job.kind, backoff_s, error
-                    )
+                    text = "a reminder of %r can't begin, and is tried again in %g s: %r"
+                    log.error(text, job.kind, backoff_s, error)
                     self.tell(runs.Ended(job, backoff_s))
             case runs.Claim(index, True):
                 self._register(_claim(index), {})

@@ -56,7 +56,7 @@ class RemindersService(NodeService):
         self._membership = membership
         self._stopped = False
         self.copy = copy
-        self.runner = Runner(kernel, copy, registry, joining, placement)
+        self.runner = Runner(copy, registry, joining, placement)
         self._delivery = self.runner.delivery
         self._relay = Relay(kernel, membership, self._store)
         self._absence = Absence(kernel, membership, joining, copy, self.runner.release_old)

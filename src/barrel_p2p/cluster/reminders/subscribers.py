@@ -20,7 +20,6 @@ from barrel_p2p.cluster.reminders.kinds import OURS, is_parked, token
 from barrel_p2p.cluster.reminders.runs import BACKOFF, PER_TURN, Job
 from barrel_p2p.cluster.reminders.work import Work
 from barrel_p2p.distribution.channel import Channel
-from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.process.process import DEAD, Process
 from barrel_p2p.process.subscribers import Subscribers
 from barrel_p2p.registry.service import RegistryService
@@ -49,10 +48,8 @@ class _Mailbox(deque[Any]):
 class Delivery(Work):
     """The subscribers of this node. ``is_for_function`` tells which keys they must not get."""
 
-    def __init__(
-        self, context: ServiceContext, copy: Copy, registry: RegistryService, is_for_function: Callable[[Any], bool]
-    ) -> None:
-        super().__init__(context, copy, KIND)
+    def __init__(self, copy: Copy, registry: RegistryService, is_for_function: Callable[[Any], bool]) -> None:
+        super().__init__(copy, KIND)
         self._registry = registry
         self._is_for_function = is_for_function
         self._subscribers = Subscribers()
@@ -60,7 +57,7 @@ class Delivery(Work):
         self._watched: dict[Process, _Mailbox] = {}  # also after ``unsubscribe``, which leaves the messages there
         self._sent: dict[Hashable, tuple[Any, Entry]] = {}  # the latest message of each key
         self._unread: dict[Hashable, Entry] = {}  # that are yet to be set again
-        context.serve(LISTENERS, self._received)
+        self._context.serve(LISTENERS, self._received)
 
     def subscribe(self, process: Process) -> None:
         runtime = self._context.runtime

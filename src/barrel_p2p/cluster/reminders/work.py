@@ -17,7 +17,6 @@ from barrel_p2p.cluster.reminders.kinds import SCHEDULE, YEAR_MS, due_ms, is_par
 from barrel_p2p.cluster.reminders.progress import Progress, Span
 from barrel_p2p.cluster.reminders.runs import Job
 from barrel_p2p.cluster.reminders.timetable import MAKE_UP_MS, Timetable
-from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.support.shown import shown
 from barrel_p2p.term.keys import term_key
 
@@ -51,8 +50,8 @@ class Work(ABC):
 
     waits_at_stop = True
 
-    def __init__(self, context: ServiceContext, copy: Copy, kind: str) -> None:
-        self._context = context
+    def __init__(self, copy: Copy, kind: str) -> None:
+        self._context = copy.context
         self._copy = copy
         self.kind = kind
 
@@ -72,18 +71,9 @@ class Work(ABC):
 class Handler(Work):
     """Calls ``function(key, payload, token)`` for each reminder of a kind."""
 
-    def __init__(
-        self,
-        context: ServiceContext,
-        copy: Copy,
-        kind: str,
-        function: Callable[[Any, Any, int], Any],
-        *,
-        waits_at_stop: bool,
-    ) -> None:
-        super().__init__(context, copy, kind)
+    def __init__(self, copy: Copy, kind: str, function: Callable[[Any, Any, int], Any]) -> None:
+        super().__init__(copy, kind)
         self._function = function
-        self.waits_at_stop = waits_at_stop
 
     def job(self, index: Hashable) -> Job | None:
         entry = self._copy.find(index)
@@ -114,20 +104,14 @@ class Schedule(Work):
     """
 
     def __init__(
-        self,
-        context: ServiceContext,
-        copy: Copy,
-        progress: Progress,
-        name: str,
-        function: Callable[[datetime], Any],
-        times: Timetable,
+        self, copy: Copy, progress: Progress, name: str, function: Callable[[datetime], Any], times: Timetable
     ) -> None:
-        super().__init__(context, copy, SCHEDULE + name)
+        super().__init__(copy, SCHEDULE + name)
         self.times = times
         self._progress = progress
         self._name = name
         self._function = function
-        self._since_ms = context.calendar.wall_ms()
+        self._since_ms = self._context.calendar.wall_ms()
         self._owned_ms: int | None = None  # since when this node is the owner
 
     def note_owner(self, is_ours: bool) -> None:
@@ -202,11 +186,8 @@ class Schedule(Work):
 
     def _spans(self) -> list[Span]:
         """A time far ahead was written by a wrong clock, and must not stop the schedule until then."""
-        return [
-            span
-            for span in self._progress.spans(self.kind)
-            if span.done_ms <= self._context.calendar.wall_ms() + MAKE_UP_MS
-        ]
+        latest_ms = self._context.calendar.wall_ms() + MAKE_UP_MS
+        return [span for span in self._progress.spans(self.kind) if span.done_ms <= latest_ms]
 
     def _record(self, since_ms: int, done_ms: int) -> None:
         if not any(span.since_ms == since_ms and span.done_ms >= done_ms for span in self._spans()):

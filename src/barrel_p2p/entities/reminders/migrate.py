@@ -32,7 +32,8 @@ from barrel_p2p.errors import DecodeError, StaleEpoch, StateUnavailable
 from barrel_p2p.process.call import GEN_CALL, gen_call
 from barrel_p2p.process.names import entity
 from barrel_p2p.storage.contract import PARTS, Store, unavailable
-from barrel_p2p.support.tasks import start_task
+from barrel_p2p.support.slices import batched
+from barrel_p2p.support.tasks import cancel_and_wait, start_task
 from barrel_p2p.term.keys import term_key
 from barrel_p2p.term.types import Atom
 
@@ -80,14 +81,12 @@ class Ledger:
             times = self._times(data)
             if times.get(name) == at_ms:
                 del times[name]
-            try:
+            with suppress(StaleEpoch):
                 if times:
                     await self._store.write(claim, self._codec.encode_stored((key.term, times)))
                 else:
                     await self._store.delete(claim)
-            except StaleEpoch:
-                continue
-            return
+                return
         raise unavailable(f"Another process keeps changing the reminders of {key!r}, so nothing was stored.")
 
     def _times(self, data: bytes | None) -> dict[str, int]:
@@ -97,6 +96,7 @@ class Ledger:
 class _Alarms(Handler):
     """Also tells which entries there are. The runner holds back those that others may have run since."""
 
+    waits_at_stop = False  # The entity itself removes the reminder.
     noted: Callable[[Hashable], None]
 
     def job(self, index: Hashable) -> Job | None:
@@ -136,16 +136,13 @@ class TableReminders:
         self._task: asyncio.Task[None] | None = None
 
     def start(self) -> None:
-        # A node that stops needn't wait for these calls: the entity itself removes the reminder.
-        work = _Alarms(self._context, self._copy, self._tag, self._call, waits_at_stop=False)
+        work = _Alarms(self._copy, self._tag, self._call)
         work.noted = self._noted
         self._service.runner.add(work)
         self._task = start_task(self._look_after(), self._context.runtime.loop, context=Context())
 
     async def close(self) -> None:
-        if self._task is not None:
-            self._task.cancel()
-            await asyncio.wait([self._task])
+        await cancel_and_wait(self._task)
 
     def _turn(self, key: Key) -> asyncio.Lock:
         return self._turns.setdefault(key.id, asyncio.Lock())
@@ -191,9 +188,8 @@ class TableReminders:
         _, name, at_ms, number = request
         async with self._turn(key):
             if not self._copy.is_outdated((self._tag, key.term, name), number):
-                await self._move(
-                    key, name, at_ms if self._ledger is None else await self.time_of(key, name), number, write
-                )
+                at_ms = at_ms if self._ledger is None else await self.time_of(key, name)
+                await self._move(key, name, at_ms, number, write)
 
     async def _call(self, alarm: Any, at_ms: Any, number: int) -> None:
         _, key, name = alarm
@@ -271,10 +267,9 @@ class TableReminders:
             self._restored = ours
 
     async def _move_all(self, ours: frozenset[int]) -> None:
-        alarms, failure = list(self._alarms.values()), None
-        for start in range(0, len(alarms), AT_ONCE):
-            some = [(key, name) for key, name in alarms[start : start + AT_ONCE] if key.part in ours]
-            moves = (self.move(key, name, partial(self._edit, key)) for key, name in some)
+        failure = None
+        for alarms in batched(list(self._alarms.values()), AT_ONCE):
+            moves = (self.move(key, name, partial(self._edit, key)) for key, name in alarms if key.part in ours)
             for outcome in await asyncio.gather(self._context.sleep(0), *moves, return_exceptions=True):
                 failure = failure or outcome
         if failure is not None:
