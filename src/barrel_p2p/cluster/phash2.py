@@ -11,21 +11,19 @@ A ``str`` has the hash of the binary that Erlang sees. A date or a set has that 
 from __future__ import annotations
 
 from collections.abc import Mapping
-from functools import lru_cache
+from functools import lru_cache, reduce
+from itertools import groupby
 from struct import pack, unpack
 from typing import Any, Final
 
 from barrel_p2p._native import jenkins_mix
+from barrel_p2p.support.slices import batched
 from barrel_p2p.term.types import Atom, BitString, Export, Fun, ImproperList, NativeRecord, Pid, Port, Reference
 from barrel_p2p.term.values import outgoing, registered
 
 _M: Final = 0xFFFFFFFF
 _GOLDEN: Final = 0x9E3779B9
 _C: Final = [n * _GOLDEN & _M for n in range(20)]
-_C2, _C3, _C4, _C5 = _C[2:6]
-_C9, _C10, _C11, _C12, _C13 = _C[9:14]
-_C15, _C16 = _C[15:17]
-_C19 = _C[19]
 _NIL: Final = 3468870702
 
 
@@ -58,21 +56,21 @@ def hash_on(h: int, term: Any) -> int:
     if isinstance(term, str):
         return _binary(h, term.encode())
     if isinstance(term, tuple):
-        return _tuple(h, term)
+        return reduce(hash_on, term, hash_tuple_of(h, len(term)))
     if isinstance(term, list):
         return _end(_elements(h, term))
     if isinstance(term, Mapping):
         return _map(h, term)
     if isinstance(term, float):
         high, low = unpack(">II", pack(">d", term or 0.0))
-        return _mix(_C12 + high, _C12 + low, h)
+        return _mix(_C[12] + high, _C[12] + low, h)
     if isinstance(term, ImproperList):
         return hash_on(_elements(h, term.elements), term.tail)
     if isinstance(term, Pid):
-        return _mix(_C5 + term.id, _C5, h)
+        return _mix(_C[5] + term.id, _C[5], h)
     if isinstance(term, BitString):
-        h = _block(term.data[:-1], _C13 + h & _M)
-        return _mix(_C15 + term.bits, _C15 + (term.data[-1] >> (8 - term.bits)), h)
+        h = _block(term.data[:-1], _C[13] + h & _M)
+        return _mix(_C[15] + term.bits, _C[15] + (term.data[-1] >> (8 - term.bits)), h)
     if isinstance(term, (Reference, Port, Export, Fun, NativeRecord)):
         raise ValueError(f"no portable hash for {type(term).__name__}")
     return hash_on(h, outgoing(term, exact=False, for_keys=True))  # a date, a set, or another value of Python
@@ -83,7 +81,7 @@ def hash_integer(h: int, x: int) -> int:
         if x < 0:
             h = _mix(_GOLDEN - x, _GOLDEN, h)
         return _mix(_GOLDEN + x, _GOLDEN, h)
-    c = _C10 if x < 0 else _C11
+    c = _C[10] if x < 0 else _C[11]
     x = abs(x)
     while x:
         h = _mix(c + (x & _M), c + (x >> 32 & _M), h)
@@ -93,7 +91,7 @@ def hash_integer(h: int, x: int) -> int:
 
 def hash_tuple_of(h: int, arity: int) -> int:
     """Fold in the head of a tuple. Its elements must follow."""
-    return _mix(_C9 + arity, _C9, h)
+    return _mix(_C[9] + arity, _C[9], h)
 
 
 def _mix(a: int, b: int, c: int) -> int:
@@ -102,7 +100,7 @@ def _mix(a: int, b: int, c: int) -> int:
 
 def _atom(h: int, name: str) -> int:
     value = _atom_value(name)
-    return _mix(_C3 + value, _C3, h) if h else value
+    return _mix(_C[3] + value, _C[3], h) if h else value
 
 
 @lru_cache(maxsize=4096)
@@ -118,7 +116,7 @@ def _atom_value(name: str) -> int:
 
 
 def _binary(h: int, data: bytes) -> int:
-    return _block(data, _C13 + h & _M) if data else _C13 + h & _M
+    return _block(data, _C[13] + h & _M) if data else _C[13] + h & _M
 
 
 def _block(data: bytes, c: int) -> int:
@@ -134,41 +132,27 @@ def _block(data: bytes, c: int) -> int:
     return _mix(a & _M, b & _M, c & _M)
 
 
-def _tuple(h: int, term: tuple[Any, ...]) -> int:
-    h = hash_tuple_of(h, len(term))
-    for item in term:
-        h = hash_on(h, item)
-    return h
-
-
 def _end(h: int) -> int:
     """Fold in the end of a list."""
-    return _mix(_C2 + 2, _C2, h) if h else _NIL
+    return _mix(_C[2] + 2, _C[2], h) if h else _NIL
 
 
 def _elements(h: int, items: Any) -> int:
     """Fold in the elements of a list. Integers up to 255 are packed in groups of four."""
-    word = count = 0
-    for item in items:
-        if item.__class__ is int and 0 <= item <= 255:
-            word = word << 8 | item
-            count += 1
-            if count == 4:
-                h = _mix(_C4 + word, _C4, h)
-                word = count = 0
-            continue
-        if count:
-            h = _mix(_C4 + word, _C4, h)
-            word = count = 0
-        h = hash_on(h, item)
-    return _mix(_C4 + word, _C4, h) if count else h
+    for are_bytes, run in groupby(items, lambda item: item.__class__ is int and 0 <= item <= 255):
+        if are_bytes:
+            for word in batched(run, 4):
+                h = _mix(_C[4] + int.from_bytes(word), _C[4], h)
+        else:
+            h = reduce(hash_on, run, h)
+    return h
 
 
 def _map(h: int, term: Mapping[Any, Any]) -> int:
-    h = _mix(_C16 + len(term), _C16, h)
+    h = _mix(_C[16] + len(term), _C[16], h)
     if not term:
         return h
     total = 0
     for key, value in term.items():
         total ^= hash_on(hash_on(0, key), value)
-    return _mix(_C19 + total, _C19, h)
+    return _mix(_C[19] + total, _C[19], h)

@@ -33,7 +33,7 @@ def partition(key: Any, ring_size: int = RING_SIZE) -> int:
 
 def owners(members: Iterable[Atom], part: int, count: int) -> list[Atom]:
     """The first ``count`` members for a partition. The owner is the first, and each next one takes over in its turn."""
-    return sorted(members, key=lambda node: _rank(node, part), reverse=True)[:count]
+    return sorted(members, key=lambda node: (score(node, part), node), reverse=True)[:count]
 
 
 def score(node: Atom, part: int) -> int:
@@ -68,10 +68,8 @@ class Ring:
         taken = []
         for part, (mine, best) in enumerate(zip(_scores(node), self._best, strict=True)):
             if mine >= best and (mine, node) > (best, self.owners[part]):
-                self._best[part] = mine
+                self._best[part], self.owners[part] = mine, node
                 taken.append(part)
-        for part in taken:
-            self.owners[part] = node
         return taken
 
     def remove(self, node: Atom) -> list[int]:
@@ -81,10 +79,6 @@ class Ring:
         for part in lost:
             self._best[part], self.owners[part] = max((row[part], member) for row, member in rows)
         return lost
-
-
-def _rank(node: Atom, part: int) -> tuple[int, Atom]:
-    return score(node, part), node
 
 
 @lru_cache(maxsize=4096)
