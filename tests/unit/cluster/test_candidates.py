@@ -27,6 +27,7 @@ from barrel_p2p.replication.crdt import Applied
 from barrel_p2p.replication.hlc import Clock, pack, to_term
 from barrel_p2p.replication.wire import PART_ENTRIES, SLICE_ENTRIES
 from barrel_p2p.term.codec import decode, encode
+from barrel_p2p.term.keys import term_key
 from barrel_p2p.term.types import Atom, Pid
 from harness.names import NAMES, every, many
 
@@ -43,6 +44,11 @@ class Node:
 
     def write(self, operation: Any, wall_ms: int = NOW) -> Applied:
         return self.state.write(operation, wall_ms)
+
+    def fence(self, name: Any) -> int | None:
+        """The token of our candidate, if it leads."""
+        campaign = self.state._campaigns.get(term_key(name))
+        return None if campaign is None else campaign.fence
 
     def lead(self, priority: int = 0, wall_ms: int = NOW) -> Applied:
         self.write(StartCandidacy(self.election, Pid(self.name, 1, 0, 1), priority), wall_ms)
@@ -62,7 +68,7 @@ def test_priority_leads_and_then_the_first_name(name: Any) -> None:
     a, b, c = Node(A, name), Node(B, name), Node(C, name)
     for node, priority in ((a, 1), (b, 2), (c, 2)):
         [elected] = node.lead(priority).changes
-        assert node.state.fence(name) == elected.fence
+        assert node.fence(name) == elected.fence
     assert a.hear(b) == [Revoked(name)] and c.hear(b) == [Revoked(name)]
     assert b.hear(a) == [] == b.hear(c) and a.hear(c) == []
     assert {node.state.leader(name) for node in (a, b, c)} == {Pid(B, 1, 0, 1)}
@@ -84,7 +90,7 @@ def test_no_candidate_leads_between_two_slices_of_a_delta(name: Any) -> None:
     assert max(map(len, slices)) == SLICE_ENTRIES
     for part in slices:
         b.state.merge(part, NOW)
-        assert b.state.fence(name) is None
+        assert b.fence(name) is None
     assert b.state.leader(name) == Pid(C, 1, 0, 1)
 
 
@@ -140,8 +146,8 @@ def test_a_resignation_ends_its_own_candidacy_and_no_other(name: Any) -> None:
     assert b.hear(a) == [] and b.lead().changes == []
     [delta] = a.write(Resign(name)).broadcast
     changes = b.state.merge(decode(encode(delta)), NOW).changes
-    assert Elected(name, b.state.fence(name)) in changes
-    assert a.state.leader(name) is None and a.state.fence(name) is None
+    assert Elected(name, b.fence(name)) in changes
+    assert a.state.leader(name) is None and a.fence(name) is None
     assert {node.state.leader(other) for node in (a, b) for other in others} == {Pid(A, 2, 0, 1)}
 
 
@@ -151,12 +157,12 @@ REPORT = NAMES["words"]
 def test_a_candidate_leads_only_once_it_has_settled_and_may_stand_again() -> None:
     a = Node(A, REPORT)
     assert a.write(StartCandidacy(REPORT, Pid(A, 1, 0, 1), 0)).changes == [CandidatesChanged(REPORT)]
-    assert a.state.fence(REPORT) is None and a.state.greatest_fence(REPORT) == 0
+    assert a.fence(REPORT) is None and a.state.greatest_fence(REPORT) == 0
     a.write(Resign(REPORT))
     assert a.write(Settled(REPORT)).changes == [] == a.write(Resign(REPORT)).changes
     elected = a.lead()
     assert elected.changes == [Elected(REPORT, a.state.greatest_fence(REPORT))]
-    assert elected.custom == [(REPORT, to_term(a.state.fence(REPORT)))], "other nodes hear the token"
+    assert elected.custom == [(REPORT, to_term(a.fence(REPORT)))], "other nodes hear the token"
     assert a.state.tidy(NOW + 1000).changes == [], "the token stays"
 
 
@@ -180,7 +186,7 @@ def test_a_candidate_takes_over_from_a_node_that_never_shows_a_lease() -> None:
     assert b.lead().changes == []
     assert b.state.tidy(NOW + GRACE_MS).changes == [
         CandidatesChanged(REPORT),
-        Elected(REPORT, b.state.fence(REPORT)),
+        Elected(REPORT, b.fence(REPORT)),
     ]
 
 
@@ -206,8 +212,9 @@ def test_the_tokens_of_a_bounded_number_of_names_are_kept(monkeypatch: pytest.Mo
     assert [name for name in tokens if state.greatest_fence(name)] == ["billing", "backups"], "the latest ones"
 
 
-def test_too_many_candidates_are_refused_with_a_reason() -> None:
-    state = Candidates(A, NOW, clock=Clock(), max_candidates=1)
+def test_too_many_candidates_are_refused_with_a_reason(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(candidates, "MAX_CANDIDATES", 1)
+    state = Node(A, REPORT).state
     state.write(StartCandidacy("billing", Pid(A, 1, 0, 1), 0), NOW)
     for _ in range(2):
         with pytest.raises(ValueError, match="no candidate for 'reports': there are too many candidates of all nodes"):

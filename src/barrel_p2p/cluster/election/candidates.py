@@ -16,7 +16,7 @@ stepped down. The Erlang library has no such pause, so its nodes often elect the
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Iterable, Iterator, Mapping
+from collections.abc import Hashable, Iterator, Mapping
 from itertools import chain
 from math import inf
 from typing import Any, Final
@@ -124,22 +124,14 @@ class Candidates:
     applied.changes  # [Elected("nightly", fence)]
     """
 
-    def __init__(
-        self,
-        node: Atom,
-        wall_ms: int,
-        *,
-        clock: Clock,
-        alive: Alive | None = None,
-        max_candidates: int = MAX_CANDIDATES,
-    ) -> None:
+    def __init__(self, node: Atom, wall_ms: int, *, clock: Clock, alive: Alive | None = None) -> None:
         self.entries: Final = OwnedMap(
             node,
             wall_ms,
             is_valid=_is_candidacy,
             alive=alive,
             clock=clock,
-            max_entries=max_candidates,
+            max_entries=MAX_CANDIDATES,
             share=MAX_BYTES // SHARES,
             shares=SHARES,
         )
@@ -155,11 +147,6 @@ class Candidates:
         """The leader as far as this node knows."""
         entry = self._first(name)
         return None if entry is None else entry.value[0]
-
-    def fence(self, name: Any) -> int | None:
-        """The token of our candidate, if it leads."""
-        campaign = self._campaigns.get(term_key(name))
-        return None if campaign is None else campaign.fence
 
     def greatest_fence(self, name: Any) -> int:
         known = self._fences.get(term_key(name))
@@ -177,6 +164,7 @@ class Candidates:
             NameTaken: This node has a candidate for the name.
             ValueError: The name is too large or no term, or there are too many candidates.
         """
+        applied = Applied()
         match operation:
             case StartCandidacy(name, pid, priority):
                 if term_key(name) in self._campaigns:
@@ -184,19 +172,15 @@ class Candidates:
                 applied = self._put(name, (pid, priority), wall_ms)
                 self._campaigns[term_key(name)] = _Campaign(name)
             case Settled(name):
-                campaign = self._campaigns.get(term_key(name))
-                if campaign is None:
-                    return Applied()
-                campaign.settled = True
-                applied = Applied()
-                self._decide(campaign, applied, wall_ms)
+                if (campaign := self._campaigns.get(term_key(name))) is not None:
+                    campaign.settled = True
+                    self._decide(campaign, applied, wall_ms)
                 return applied
             case LeaderRecorded(name, pid, fence):
                 applied = self._put(name, (pid, 0), wall_ms)
                 self._announce(name, fence, applied)
             case FloorKnown(floor):
                 self._last_token = max(self._last_token, floor)
-                applied = Applied()
                 for campaign in self._campaigns.values():
                     if campaign.fence is not None and campaign.fence <= floor:
                         self._take_token(campaign, applied, wall_ms)
@@ -311,7 +295,7 @@ class Candidates:
     def snapshot(self, wall_ms: int, *, python: bool) -> Iterator[Any]:
         """``{Candidacies, Tokens}``, in parts. An Erlang node needs both even if they are empty."""
         parts = iter(self.entries.snapshot(wall_ms, python=python))
-        yield next(parts, {}), _tokens(self._fences.values())
+        yield next(parts, {}), term_map([(fence.name, to_term(fence.stamp)) for fence in self._fences.values()])
         for part in parts:
             yield part, {}
 
@@ -354,10 +338,6 @@ def _rank(pair: tuple[Any, Any]) -> tuple[float, str]:
         case ((_, Atom() as node), (_, (_, int(priority)), _)):
             return -priority, node
     return inf, ""
-
-
-def _tokens(fences: Iterable[_Fence]) -> Mapping[Any, Any]:
-    return term_map([(fence.name, to_term(fence.stamp)) for fence in fences])
 
 
 def is_name(name: Any) -> bool:
