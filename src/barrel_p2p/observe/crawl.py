@@ -11,7 +11,8 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping
 from math import isfinite
-from typing import Any, Final
+from types import FunctionType
+from typing import Any, Final, cast
 
 from msgspec import Struct, field
 
@@ -94,124 +95,98 @@ class Cluster(Struct):
 async def look(source: Source, path: list[Atom]) -> Snapshot:
     """Get the snapshot of the last node of ``path``, or of the target if it is empty. Raises BarrelError."""
     answer = await source.ask(SNAPSHOT, path)
-    if not _is_snapshot(answer):
+    if not _fits(answer, _SNAPSHOT):
         name = path[-1] if path else source.target
         raise NotConnected(f"{name} sent an invalid snapshot: it may run another version of barrel_p2p")
-    snapshot: Snapshot = answer
-    return snapshot
+    return cast("Snapshot", answer)
 
 
 async def consult(source: Source) -> Snapshot:
     """Get what the target knows of its cluster: services, living nodes and recent events. Raises BarrelError."""
     answer = await source.ask(DIRECTORY, [])
-    if not _is_directory(answer):
+    if not _fits(answer, _DIRECTORY):
         raise NotConnected(f"{source.target} sent an invalid directory: it may run another version of barrel_p2p")
-    directory: Snapshot = answer
-    return directory
+    return cast("Snapshot", answer)
 
 
-_NUMBER: Final = (int, float)
-_TEXT: Final = (str, bytes)
-_NODE: Final[dict[str, Any]] = {
-    "node": Atom, "version": _TEXT, "carrier": Atom, "seconds": _NUMBER, "up": _NUMBER, "processes": int,
-    "waiting": int, "longest": int, "lag_ms": _NUMBER, "active": list, "passive": list, "eager": list, "lazy": list,
-    "missing": int, "dropped": int, "idle_closed": int, "replicas": dict, "entities": dict, "peers": list, "top": list,
-}  # fmt: skip
-_PEER: Final[dict[str, Any]] = {
-    "node": Atom, "kind": Atom, "hidden": bool, "sent": int, "received": int, "sent_bytes": int,
-    "received_bytes": int, "queued": int, "busy": bool, "round_trip_ms": (int, float, type(None)),
-}  # fmt: skip
-_PROCESS: Final[dict[str, Any]] = {"pid": Pid, "name": _TEXT, "mailbox": int, "wakes": int, "state": Atom}
-_DIRECTORY: Final[dict[str, Any]] = {"members": int, "service_count": int, "services": list, "events": list}
-_SCHEDULE: Final[dict[str, Any]] = {"name": _TEXT, "when": _TEXT, "node": Atom}
-_NEXT_RUN: Final[dict[str, Any]] = {"at": _TEXT, "wait": _NUMBER}
-_PROBLEM: Final[dict[str, Any]] = {
-    "what": _TEXT, "detail": _TEXT, "kind": _TEXT, "subject": _TEXT, "method": _TEXT, "age": (*_NUMBER, type(None)),
-    "quiet": _NUMBER, "count": int,
-}  # fmt: skip
-_WORK: Final[dict[str, Any]] = {
-    "kind": Atom, "calls": int, "errors": int, "seconds": _NUMBER, "buckets": list, "busiest": list,
-}  # fmt: skip
-_VIEWS: Final = ("active", "passive", "eager", "lazy")
+# --- the shapes of answers --------------------------------------------------------------------------------------------
 
 
-def _is_snapshot(answer: Any) -> bool:
-    return (
-        _fits(answer, _NODE)
-        and all(_is_name(name) for view in _VIEWS for name in answer[view])
-        and all(_are_counts(answer[what]) for what in ("replicas", "entities"))
-        and all(_fits(peer, _PEER) and _is_name(peer["node"]) for peer in answer["peers"])
-        and all(_fits(process, _PROCESS) for process in answer["top"])
-        and all(_is(answer.get(what, []), list) for what in ("kinds", "schedules"))  # 88e6931 sends neither
-        and len(answer.get("kinds", ())) <= MAX_KINDS
-        and all(map(_is_kind, answer.get("kinds", ())))
-        and all(map(_is_schedule, answer.get("schedules", ())))
-        and _is_list(answer.get("problems", []), MAX_PROBLEMS, _is_problem)  # 0.2.0 sends neither
-        and _is_list(answer.get("work", []), MAX_KINDS, _is_work)
-    )
+class _ListOf(Struct, frozen=True):
+    item: Any
+    most: int = MAX_PEERS
 
 
-def _is_list(items: Any, most: int, is_item: Callable[[Any], bool]) -> bool:
-    return isinstance(items, list) and len(items) <= most and all(map(is_item, items))
+def _fits(value: Any, shape: Any) -> bool:
+    """Whether a value has a shape, and no more than an honest node sends. More could block the event loop.
 
-
-def _is_problem(problem: Any) -> bool:
-    return _fits(problem, _PROBLEM) and "age" in problem
-
-
-def _is_work(work: Any) -> bool:
-    return (
-        _fits(work, _WORK)
-        and _is(work.get("rejected", 0), int)  # 0.3.0 doesn't send it
-        and _is_list(work["buckets"], MAX_BUCKETS, lambda count: _is(count, int))
-        and _is_list(work["busiest"], MAX_KEYS, lambda key: _are(key, (_TEXT, _NUMBER)))
-    )
-
-
-def _is_kind(kind: Any) -> bool:
-    return (
-        _are(kind, (Atom, list, list))
-        and len(kind[1]) <= MAX_KEYS
-        and len(kind[2]) <= MAX_HOSTS
-        and all(_is(key, _TEXT) for key in kind[1])
-        and all(_are(host, (Atom, Atom, bool)) and _is_name(host[0]) for host in kind[2])
-    )
-
-
-def _is_schedule(one: Any) -> bool:
-    return _fits(one, _SCHEDULE) and _is_name(one["node"]) and ("at" not in one or _fits(one, _NEXT_RUN))
-
-
-def _is_directory(answer: Any) -> bool:
-    return (
-        _fits(answer, _DIRECTORY)
-        and all(_are(service, (str, int, list)) and all(map(_is_name, service[2])) for service in answer["services"])
-        and all(_are(event, (_NUMBER, Atom, Atom, str, str)) and _is_name(event[2]) for event in answer["events"])
-    )
-
-
-def _are_counts(value: dict[Any, Any]) -> bool:
-    return all(isinstance(name, Atom) and _is(size, int) for name, size in value.items())
-
-
-def _are(values: Any, kinds: tuple[Any, ...]) -> bool:
-    return isinstance(values, tuple) and len(values) == len(kinds) and all(map(_is, values, kinds))
-
-
-def _fits(value: Any, shape: dict[str, Any]) -> bool:
-    return isinstance(value, dict) and all(_is(value.get(key), kind) for key, kind in shape.items())
-
-
-def _is(value: Any, kind: Any) -> bool:
-    """Whether a value has the right type and no more than an honest node sends. More could block the event loop."""
+    A shape is a type, a function that checks the value, a ``_ListOf``, or a dict or a tuple of shapes.
+    """
+    match shape:
+        case dict():
+            return isinstance(value, dict) and all(key in value and _fits(value[key], shape[key]) for key in shape)
+        case tuple():
+            return isinstance(value, tuple) and len(value) == len(shape) and all(map(_fits, value, shape))
+        case _ListOf(item, most):
+            return isinstance(value, list) and len(value) <= most and all(_fits(each, item) for each in value)
+        case FunctionType():
+            return bool(shape(value))
     if (isinstance(value, int) and value.bit_length() > 64) or (isinstance(value, float) and not isfinite(value)):
         return False
-    most = MAX_NAME if isinstance(value, (str, bytes)) else MAX_PEERS
-    return isinstance(value, kind) and not (hasattr(value, "__len__") and len(value) > most)
+    return isinstance(value, shape) and not (isinstance(value, _TEXT) and len(value) > MAX_NAME)
 
 
 def _is_name(value: Any) -> bool:
     return isinstance(value, Atom) and is_node_name(value)
+
+
+def _are_counts(value: Any) -> bool:
+    return isinstance(value, dict) and len(value) <= MAX_PEERS and all(_fits(one, (Atom, int)) for one in value.items())
+
+
+def _is_schedule(value: Any) -> bool:
+    return _fits(value, _SCHEDULE) and ("at" not in value or _fits(value, {"at": _TEXT, "wait": _NUMBER}))
+
+
+def _is_work(value: Any) -> bool:
+    return _fits(value, _WORK) and _fits(value.get("rejected", 0), int)  # 0.3.0 doesn't send it
+
+
+_NUMBER: Final = int | float
+_TEXT: Final = str | bytes
+_NAMES: Final = _ListOf(_is_name)
+_KIND: Final = (Atom, _ListOf(_TEXT, MAX_KEYS), _ListOf((_is_name, Atom, bool), MAX_HOSTS))
+_SCHEDULE: Final = {"name": _TEXT, "when": _TEXT, "node": _is_name}
+_PROCESS: Final = {"pid": Pid, "name": _TEXT, "mailbox": int, "wakes": int, "state": Atom}
+_PEER: Final = {
+    "node": _is_name, "kind": Atom, "hidden": bool, "sent": int, "received": int, "sent_bytes": int,
+    "received_bytes": int, "queued": int, "busy": bool, "round_trip_ms": _NUMBER | None,
+}  # fmt: skip
+_PROBLEM: Final = {
+    "what": _TEXT, "detail": _TEXT, "kind": _TEXT, "subject": _TEXT, "method": _TEXT, "age": _NUMBER | None,
+    "quiet": _NUMBER, "count": int,
+}  # fmt: skip
+_WORK: Final = {
+    "kind": Atom, "calls": int, "errors": int, "seconds": _NUMBER, "buckets": _ListOf(int, MAX_BUCKETS),
+    "busiest": _ListOf((_TEXT, _NUMBER), MAX_KEYS),
+}  # fmt: skip
+_SNAPSHOT: Final = {
+    "node": Atom, "version": _TEXT, "carrier": Atom, "seconds": _NUMBER, "up": _NUMBER, "processes": int,
+    "waiting": int, "longest": int, "lag_ms": _NUMBER, "missing": int, "dropped": int, "idle_closed": int,
+    "active": _NAMES, "passive": _NAMES, "eager": _NAMES, "lazy": _NAMES, "peers": _ListOf(_PEER),
+    "top": _ListOf(_PROCESS), "replicas": _are_counts, "entities": _are_counts, "kinds": _ListOf(_KIND, MAX_KINDS),
+    "work": _ListOf(_is_work, MAX_KINDS), "problems": _ListOf(_PROBLEM, MAX_PROBLEMS),
+    "schedules": _ListOf(_is_schedule),
+}  # fmt: skip
+_DIRECTORY: Final = {
+    "members": int,
+    "service_count": int,
+    "services": _ListOf((str, int, _NAMES)),
+    "events": _ListOf((_NUMBER, Atom, _is_name, str, str)),
+}
+
+
+# --- crawling ---------------------------------------------------------------------------------------------------------
 
 
 async def crawl(source: Source, max_nodes: int) -> Cluster:
@@ -220,7 +195,10 @@ async def crawl(source: Source, max_nodes: int) -> Cluster:
     try:
         cluster.seen[source.target] = await look(source, [])
     except RemoteError as error:
-        raise BarrelError(_refusal(error, source.target)) from error
+        if not _is_undefined(error):
+            raise BarrelError(f"{source.target} could not report its state: {error}") from error
+        advice = "start it with `barrel start --observable`, or call export_observer(node) in its program"
+        raise BarrelError(f"{source.target} is not observable: {advice}") from error
     limit = asyncio.Semaphore(MAX_AT_ONCE)
     paths: dict[Atom, list[Atom]] = {source.target: []}
     edge = [source.target]
@@ -274,13 +252,3 @@ async def _ask(source: Source, path: list[Atom], limit: asyncio.Semaphore) -> Sn
 def _is_undefined(error: RemoteError) -> bool:
     """Whether the node exports no observer."""
     return error.kind == "error" and error.reason == "undef"
-
-
-def _refusal(error: RemoteError, target: Atom) -> str:
-    """The error message when the target itself gives no snapshot."""
-    if _is_undefined(error):
-        return (
-            f"{target} is not observable: start it with `barrel start --observable`, or call export_observer(node) in "
-            "its program"
-        )
-    return f"{target} could not report its state: {error}"

@@ -44,11 +44,11 @@ def problems(now: Cluster) -> list[Row]:
 
 def all_clear(now: Cluster) -> str:
     """The text for a cluster without problems. A node that can't report any is not known to be well."""
-    silent = sum(why != CLIENT for why in now.unseen.values()) + sum("problems" not in one for one in now.seen.values())
+    silent = sum(why != CLIENT for why in now.unseen.values())
     if not silent:
         return "Nothing is wrong."
     nodes = "1 node is" if silent == 1 else f"{silent} nodes are"
-    return f"No problems are known, but {nodes} not observable, or too old to report any."
+    return f"No problems are known, but {nodes} not observable."
 
 
 def _of_hosts(now: Cluster) -> Iterator[Finding]:
@@ -66,7 +66,7 @@ def _of_nodes(now: Cluster) -> Iterator[Finding]:
         if why not in (CLIENT, NOT_OBSERVABLE):
             yield Finding("no answer", name, why)
     for name, snapshot in now.seen.items():
-        for told in snapshot.get("problems", ()):
+        for told in snapshot["problems"]:
             texts = {field: safe_text(told[field]) for field in ("what", "detail", "kind", "subject", "method")}
             yield Finding(node=name, age=told["age"], quiet=told["quiet"], count=told["count"], **texts)
         if snapshot["lag_ms"] >= LATE_MS:
@@ -119,7 +119,7 @@ def follow(trends: Trends, now: Cluster, before: Cluster) -> Trends:
         earlier = before.seen.get(name, {})
         past = {work["kind"]: work for work in earlier.get("work", ())}
         seconds = tables.seconds_between(snapshot, earlier)
-        for work in snapshot.get("work", ()):
+        for work in snapshot["work"]:
             if (old := past.get(work["kind"])) is not None and 0.001 < seconds <= snapshot["up"]:
                 counts = [work.get(of, 0) - old.get(of, 0) for of in ("calls", "errors", "rejected", "seconds")]
                 counts += [new - was for new, was in zip(work["buckets"], old["buckets"], strict=False)]
@@ -167,7 +167,7 @@ def busiest(now: Cluster) -> list[Row]:
     keys = [
         (rate, f"{safe_text(work['kind'])} {safe_text(key)}", name)
         for name, snapshot in now.seen.items()
-        for work in snapshot.get("work", ())
+        for work in snapshot["work"]
         for key, rate in work["busiest"]
     ]
     return [(key, name, _number(rate)) for rate, key, name in sorted(keys, reverse=True)[:BUSIEST]]

@@ -101,7 +101,7 @@ def hosts(now: Cluster) -> list[Row]:
     """The hosts of each kind, as the nearest of them sees them. Those that are not up come first."""
     views: dict[Atom, list[Any]] = {}
     for snapshot in now.seen.values():
-        for kind, _, view in snapshot.get("kinds", ()):
+        for kind, _, view in snapshot["kinds"]:
             views.setdefault(kind, view)
     rows = [
         (safe_text(kind), name, "voter" if votes else "-", safe_text(status))
@@ -111,15 +111,10 @@ def hosts(now: Cluster) -> list[Row]:
     return sorted(rows, key=lambda row: (row[3] == "up", row))
 
 
-def schedules(now: Cluster) -> list[Row] | None:
-    """The schedules, as the nearest node knows them that reports any. None if no node can report them."""
-    reports = [snapshot["schedules"] for snapshot in now.seen.values() if "schedules" in snapshot]
-    if not reports:
-        return None
-    return [
-        (safe_text(one["name"]), safe_text(one["when"]), *_next_run(one), one["node"])
-        for one in next(filter(None, reports), [])
-    ]
+def schedules(now: Cluster) -> list[Row]:
+    """The schedules, as the nearest node knows them that reports any."""
+    known = next((snapshot["schedules"] for snapshot in now.seen.values() if snapshot["schedules"]), ())
+    return [(safe_text(one["name"]), safe_text(one["when"]), *_next_run(one), one["node"]) for one in known]
 
 
 def _next_run(schedule: Any) -> tuple[str, str]:

@@ -89,11 +89,6 @@ async def test_the_page_and_top_show_problems_hosts_and_schedules(cluster: Clust
         page = (await get(app(alice), "/")).text
     assert all(part in page for part in (">schedule fails<", ">unready<", ">voters<", ">report<")) and EVIL not in page
 
-    for snapshot in now.seen.values():  # as nodes of 88e6931 answer
-        del snapshot["kinds"], snapshot["schedules"], snapshot["problems"], snapshot["work"]
-        snapshot["lag_ms"] = 0
-    assert "too old to report" in View(alice.name).frame(now, now, "")
-
 
 async def test_a_client_is_no_node_that_fails_to_answer(tmp_path: Path) -> None:
     async with LocalCluster(1, directory=tmp_path) as cluster:

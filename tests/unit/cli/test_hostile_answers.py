@@ -8,7 +8,7 @@ import pytest
 
 from barrel_p2p.cli.call import _failure
 from barrel_p2p.errors import RemoteError
-from barrel_p2p.observe.crawl import _is_snapshot
+from barrel_p2p.observe.crawl import _SNAPSHOT, _fits
 from barrel_p2p.term.types import Atom, Pid
 
 EVIL = "a\n\x1b[2J\x9b1m\u202e"
@@ -33,7 +33,7 @@ def test_an_error_is_told_line_by_line(error: RemoteError) -> None:
 
 def snapshot(**more: Any) -> dict[Any, Any]:
     numbers = ("seconds", "up", "processes", "waiting", "longest", "lag_ms", "missing", "dropped", "idle_closed")
-    lists = ("active", "passive", "eager", "lazy", "peers", "top")
+    lists = ("active", "passive", "eager", "lazy", "peers", "top", "kinds", "work", "problems", "schedules")
     peer = {
         "node": Atom("b@h"), "kind": Atom("python"), "hidden": False, "sent": 0, "received": 0, "sent_bytes": 0,
         "received_bytes": 0, "queued": 0, "busy": False, "round_trip_ms": None,
@@ -67,5 +67,5 @@ def snapshot(**more: Any) -> dict[Any, Any]:
     ids=str([*range(15)]).strip("[]").split(", "),
 )
 def test_an_answer_with_names_that_are_none_or_endless_numbers_makes_no_sense(bent: dict[str, Any]) -> None:
-    assert _is_snapshot(snapshot())
-    assert not _is_snapshot(snapshot(**bent))
+    assert _fits(snapshot(), _SNAPSHOT)
+    assert not _fits(snapshot(**bent), _SNAPSHOT)

@@ -43,7 +43,7 @@ def test_a_key_that_has_moved_is_one_problem():
 
 def test_a_node_that_reports_nothing_is_not_called_well():
     assert health.all_clear(cluster(snapshot(A, problems=[]), unseen={B: "a client"})) == "Nothing is wrong."
-    assert "2 nodes" in health.all_clear(cluster(snapshot(A), unseen={B: "not observable"}))
+    assert "2 nodes" in health.all_clear(cluster(snapshot(A), unseen=dict.fromkeys((B, C), "not observable")))
 
 
 def test_loads_add_up_over_nodes_but_not_over_a_restart():
