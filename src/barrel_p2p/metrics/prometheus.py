@@ -12,7 +12,7 @@ from itertools import accumulate
 from typing import Final
 
 from barrel_p2p.metrics.instruments import CATALOGUE, Instrument
-from barrel_p2p.metrics.telemetry import Distribution, Measured, Values
+from barrel_p2p.metrics.telemetry import Distribution, Measured
 
 #: The content type for the HTTP response.
 CONTENT_TYPE: Final = "text/plain; version=0.0.4; charset=utf-8"
@@ -36,7 +36,7 @@ def prometheus_text(*nodes: Measured) -> str:
         lines.append(f"# TYPE {name} {instrument.kind}")
         for node, metrics in measured:
             for values, number in metrics[instrument.name].series.items():
-                lines += _lines(name, _labels(instrument, node, values), number)
+                lines += _lines(name, [("node", node), *zip(instrument.attributes, values, strict=True)], number)
     return "\n".join(lines) + "\n"
 
 
@@ -58,10 +58,6 @@ def _lines(name: str, labels: list[tuple[str, str]], number: float | Distributio
         yield f"{name}_bucket{_in_braces([*labels, ('le', bound)])} {count}"
     yield f"{name}_sum{_in_braces(labels)} {_number(number.total)}"
     yield f"{name}_count{_in_braces(labels)} {number.count}"
-
-
-def _labels(instrument: Instrument, node: str, values: Values) -> list[tuple[str, str]]:
-    return [("node", node), *zip(instrument.attributes, values, strict=True)]
 
 
 def _in_braces(labels: Iterable[tuple[str, str]]) -> str:

@@ -11,6 +11,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from bisect import bisect_left
+from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping
 from typing import Final, Protocol
 
@@ -76,7 +77,7 @@ class Telemetry:
     """The metrics of one node."""
 
     def __init__(self) -> None:
-        self._counts: dict[Instrument, dict[Values, float]] = {}
+        self._counts: defaultdict[Instrument, dict[Values, float]] = defaultdict(dict)
         self._distributions: dict[Instrument, dict[Values, Buckets]] = {}
         self._sources: dict[Instrument, Source] = {}
         self.listeners: Final[list[Listener]] = []
@@ -91,9 +92,7 @@ class Telemetry:
 
     def count(self, counter: Instrument, *values: str, by: float = 1) -> None:
         """Add to a counter. ``values`` are the values of its attributes, in their order."""
-        series = self._counts.get(counter)
-        if series is None:
-            series = self._counts[counter] = {}
+        series = self._counts[counter]
         if values not in series and (len(series) >= MAX_SERIES or any(map(is_visitor, values))):
             values = without_names(counter, values)
         series[values] = series.get(values, 0) + by

@@ -86,10 +86,8 @@ def _of_entities(node: Node) -> Iterator[Finding]:
     for kind, host in node._service(EntitiesService).hosts.items():
         for each in host.health.problems():
             count = 0 if each.what == "stuck" else each.count
-            key = shown(each.key.term, MAX_KEY)
-            yield Finding(
-                each.what, name, each.detail, kind, key, each.method, now - each.since, now - each.last, count
-            )
+            key, age, quiet = shown(each.key.term, MAX_KEY), now - each.since, now - each.last
+            yield Finding(each.what, name, each.detail, kind, key, each.method, age, quiet, count)
 
 
 def _of_reminders(node: Node) -> Iterator[Finding]:

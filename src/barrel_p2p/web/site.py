@@ -90,7 +90,7 @@ class Guard:
 
     def __init__(self, app: Any, hosts: Sequence[str]) -> None:
         self._app = app
-        self._hosts = frozenset(map(str.lower, hosts))
+        self._hosts = {"localhost", *map(str.lower, hosts)}
 
     async def __call__(self, scope: Any, receive: Any, send: Any) -> None:
         if scope["type"] != "http":
@@ -103,14 +103,11 @@ class Guard:
             await send(message)
 
         host = _host(Headers(scope=scope).get("host", ""))
-        if self._allows(host) or scope["path"].endswith(PROBES):
+        if host in self._hosts or is_ip(host) or scope["path"].endswith(PROBES):
             await self._app(scope, receive, send_with_headers)
         else:
             text = f"unknown DNS name {host!r}: allow it with web.app(node, hosts=[...]), or use the IP address\n"
             await PlainTextResponse(text, 421)(scope, receive, send_with_headers)
-
-    def _allows(self, host: str) -> bool:
-        return host == "localhost" or host in self._hosts or is_ip(host)
 
 
 def _host(header: str) -> str:

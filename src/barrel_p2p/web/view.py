@@ -60,10 +60,10 @@ def view(look: Look, target: Atom, selected: str | None) -> dict[str, Any]:
         "hosts": list(_hosts(look).items())[:MAX_ROWS],
         "schedules": tables.schedules(now),
         "short": _shortener(look),
-        "events": [_event(event) for event in look.directory["events"]],
+        "events": list(_events(look)),
         "selected": name,
         "detail": None if name is None else _detail(look, name),
-        "figure": _figure(look, name),
+        "figure": [*_links(look), _nodes(look, name)],
     }
 
 
@@ -134,16 +134,11 @@ def _plot(values: list[float]) -> str:
     return " ".join(f"{at * step:.1f},{20 - 20 * (value / top):.1f}" for at, value in enumerate(values))
 
 
-def _event(event: tuple[Any, ...]) -> dict[str, str]:
-    ago, kind, node, service, reason = event
-    return {
-        "ago": time_text(max(0, ago)),
-        "node": node,
-        "what": EVENTS.get(kind, ""),
-        "service": safe_text(service),
-        "reason": safe_text(reason),
-        "kind": kind if kind in EVENTS else "",
-    }
+def _events(look: Look) -> Iterator[tuple[str, ...]]:
+    """The kind of each event, its age, its node, what has happened, the service and the reason."""
+    for ago, told, node, service, reason in look.directory["events"]:
+        kind = told if told in EVENTS else ""
+        yield kind, time_text(max(0, ago)), node, EVENTS.get(kind, ""), safe_text(service), safe_text(reason)
 
 
 def _detail(look: Look, name: Atom) -> dict[str, Any]:
@@ -170,12 +165,8 @@ def _detail(look: Look, name: Atom) -> dict[str, Any]:
 # --- the picture ------------------------------------------------------------------------------------------------------
 
 
-def _figure(look: Look, selected: Atom | None) -> list[dict[str, Any]]:
-    """The traces for Plotly: one for each kind of link, and the nodes. The page colours them."""
-    return [*_links(look), _nodes(look, selected)]
-
-
 def _links(look: Look) -> Iterator[dict[str, Any]]:
+    """The traces for Plotly, one for each kind of link. The page colours them, and the trace of the nodes too."""
     for kind, style in reversed(STYLES.items()):  # the strongest on top
         xs: list[float | None] = []
         ys: list[float | None] = []
