@@ -16,7 +16,7 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from datetime import date, time
 from decimal import Decimal
 from typing import Any
@@ -30,16 +30,18 @@ MAX_DEPTH = 100  # levels of brackets; not measured, far more than anybody types
 _ATOM = re.compile(r":([a-zA-Z_][\w@.]*[?!]?)")
 _NUMBER = re.compile(r"-?\d+(\.\d+)?([eE][+-]?\d+)?")
 _STRING = re.compile(r'"(?:[^"\\]|\\.)*"', re.DOTALL)
-_WORDS: dict[str, Any] = {"null": None, "true": True, "false": False}
+_SPACE = re.compile(r"\s*")
+_WORD = re.compile(r"(null|true|false)(?![^\W_])")
+_BYTE_ESCAPE = re.compile(r'\\x([0-9a-fA-F]{2})|\\([nrt0"\\])|(\\.{,3})|[^\\]+', re.DOTALL)
 _BYTE_ESCAPES = {"n": b"\n", "r": b"\r", "t": b"\t", "0": b"\0", '"': b'"', "\\": b"\\"}
 
 
 def parse(text: str) -> Any:
     """Read one value. The text of a ValueError says what is wrong and where."""
-    value, end = _value(text, _skip(text, 0), 0)
-    end = _skip(text, end)
-    if end != len(text):
-        raise ValueError(f"{text[end:]!r:.40} follows after the end of the value")
+    reader = _Reader(text)
+    value = reader.value(0)
+    if rest := text[reader.at :].lstrip():
+        raise ValueError(f"{rest!r:.40} follows after the end of the value")
     return value
 
 
@@ -72,11 +74,9 @@ def as_json(value: Any) -> str:
 
 def _flat(value: Any) -> str:
     match value:
-        case None | bool() | int() | float():
-            return _dumped(value)
         case Atom():
             return f":{value}" if _ATOM.fullmatch(f":{value}") else ":" + _dumped(value)
-        case str():
+        case None | bool() | int() | float() | str():
             return _dumped(value)
         case bytes():
             return 'b"' + "".join(map(_byte, value)) + '"'
@@ -104,22 +104,18 @@ def _byte(byte: int) -> str:
 
 def _plain(value: Any) -> Any:
     match value:
-        case Atom():
+        case Atom() | Decimal() | UUID():
             return str(value)
         case None | bool() | int() | float() | str():
             return value
         case bytes():
             return value.decode("utf-8", "backslashreplace")
-        case list() | tuple():
+        case list() | tuple() | set() | frozenset():
             return [_plain(item) for item in value]
         case Mapping():
             return {_key(key): _plain(item) for key, item in value.items()}
-        case set() | frozenset():
-            return [_plain(item) for item in value]
         case date() | time():
             return value.isoformat()
-        case Decimal() | UUID():
-            return str(value)
     return repr(value)
 
 
@@ -131,117 +127,100 @@ def _key(key: Any) -> str:
 # --- reading ----------------------------------------------------------------------------------------------------------
 
 
-def _value(text: str, at: int, depth: int) -> tuple[Any, int]:
-    if depth > MAX_DEPTH:
-        raise ValueError(f"more than {MAX_DEPTH} levels of brackets")
-    if (found := python_values.read(text, at)) is not None:
-        return found
-    head = text[at : at + 1]
-    if head in ("[", "("):
-        closing = "]" if head == "[" else ")"
-        items, end = _items(text, at + 1, closing, depth)
-        return (items if head == "[" else tuple(items)), end
-    if head == "{":
-        return _map(text, at + 1, depth)
-    if head == '"':
-        return _string(text, at)
-    if head == ":":
-        return _atom(text, at)
-    if head == "b" and text[at + 1 : at + 2] == '"':
-        return _bytes(text, at + 1)
-    for word, value in _WORDS.items():
-        if text.startswith(word, at) and not text[at + len(word) : at + len(word) + 1].isalnum():
-            return value, at + len(word)
-    number = _NUMBER.match(text, at)
-    if number is not None:
-        is_float = number[1] is not None or number[2] is not None
-        return (float(number[0]) if is_float else int(number[0])), number.end()
-    if at >= len(text):
-        raise ValueError("the value ends too early")
-    raise ValueError(f'no value begins with {text[at:]!r:.40}; a string needs quotes ("..."), an atom a colon')
+class _Reader:
+    """Reads a text from left to right. ``at`` is the first character that has not been read."""
 
+    def __init__(self, text: str) -> None:
+        self._text = text
+        self.at = 0
 
-def _skip(text: str, at: int) -> int:
-    while text[at : at + 1].isspace():
-        at += 1
-    return at
+    def value(self, depth: int) -> Any:
+        if depth > MAX_DEPTH:
+            raise ValueError(f"more than {MAX_DEPTH} levels of brackets")
+        self._match(_SPACE)
+        if (found := python_values.read(self._text, self.at)) is not None:
+            value, self.at = found
+            return value
+        if self._take("["):
+            return [self.value(depth + 1) for _ in self._items("]")]
+        if self._take("("):
+            return tuple(self.value(depth + 1) for _ in self._items(")"))
+        if self._take("{"):
+            return dict(self._pair(depth + 1) for _ in self._items("}"))
+        rest = self._text[self.at :]
+        if rest.startswith('"'):
+            return self._string()
+        if rest.startswith(":"):
+            return self._atom()
+        if rest.startswith('b"'):
+            self.at += 1
+            return b"".join(map(_unescaped, _BYTE_ESCAPE.finditer(self._quoted("binary")[1:-1])))
+        if word := self._match(_WORD):
+            return json.loads(word[0])
+        if number := self._match(_NUMBER):
+            return float(number[0]) if number[1] or number[2] else int(number[0])
+        if not rest:
+            raise ValueError("the value ends too early")
+        raise ValueError(f'no value begins with {rest!r:.40}; a string needs quotes ("..."), an atom a colon')
 
+    def _items(self, closing: str) -> Iterator[None]:
+        """Yield whenever the caller has to read an item. This reads the commas and the closing bracket."""
+        while not self._take(closing):
+            yield
+            if not self._take(",") and not self._text.startswith(closing, self.at):
+                found = f"not {self._text[self.at]!r}" if self.at < len(self._text) else "but the value ends"
+                raise ValueError(f"',' or {closing!r} is expected at character {self.at + 1}, {found}")
 
-def _items(text: str, at: int, closing: str, depth: int) -> tuple[list[Any], int]:
-    items: list[Any] = []
-    at = _skip(text, at)
-    while not text.startswith(closing, at):
-        value, at = _value(text, at, depth + 1)
-        items.append(value)
-        at = _comma(text, at, closing)
-    return items, at + 1
-
-
-def _map(text: str, at: int, depth: int) -> tuple[dict[Any, Any], int]:
-    found: dict[Any, Any] = {}
-    at = _skip(text, at)
-    while not text.startswith("}", at):
-        key, at = _value(text, at, depth + 1)
-        at = _skip(text, at)
-        if not text.startswith(":", at):
+    def _pair(self, depth: int) -> tuple[Any, Any]:
+        key = self.value(depth)
+        if not self._take(":"):
             raise ValueError(f"':' is missing after the key {_flat(key)}")
-        value, at = _value(text, _skip(text, at + 1), depth + 1)
+        value = self.value(depth)
         try:
-            found[key] = value
+            hash(key)
         except TypeError:
             raise ValueError(f"{_flat(key)} can't be a key, because it is or contains a list or a map") from None
-        at = _comma(text, at, "}")
-    return found, at + 1
+        return key, value
 
+    def _string(self) -> str:
+        quoted = self._quoted("string")
+        try:
+            return str(json.loads(quoted, strict=False))
+        except json.JSONDecodeError as error:
+            raise ValueError(f"{quoted!r:.40} is not a JSON string: {error.msg}") from None
 
-def _comma(text: str, at: int, closing: str) -> int:
-    at = _skip(text, at)
-    if text.startswith(",", at):
-        return _skip(text, at + 1)
-    if not text.startswith(closing, at):
-        found = f"not {text[at]!r}" if at < len(text) else "but the value ends"
-        raise ValueError(f"',' or {closing!r} is expected at character {at + 1}, {found}")
-    return at
-
-
-def _string(text: str, at: int) -> tuple[str, int]:
-    match = _STRING.match(text, at)
-    if match is None:
-        raise ValueError(f"the string that begins with {text[at : at + 20]!r} has no closing quote")
-    try:
-        return str(json.loads(match[0], strict=False)), match.end()
-    except json.JSONDecodeError as error:
-        raise ValueError(f"{match[0]!r:.40} is not a JSON string: {error.msg}") from None
-
-
-def _atom(text: str, at: int) -> tuple[Atom, int]:
-    if text.startswith('"', at + 1):
-        name, end = _string(text, at + 1)
-    else:
-        match = _ATOM.match(text, at)
-        if match is None:
-            raise ValueError(f'{text[at : at + 20]!r} is not an atom: write :name or :"any text"')
-        name, end = match[1], match.end()
-    if len(name) > 255:
-        raise ValueError("an atom has at most 255 characters")
-    return Atom(name), end
-
-
-def _bytes(text: str, at: int) -> tuple[bytes, int]:
-    match = _STRING.match(text, at)
-    if match is None:
-        raise ValueError(f"the binary that begins with {text[at : at + 20]!r} has no closing quote")
-    body, out, i = match[0][1:-1], bytearray(), 0
-    while i < len(body):
-        if body[i] != "\\":
-            out += body[i].encode()
-            i += 1
-        elif body[i + 1] == "x" and re.fullmatch("[0-9a-fA-F]{2}", body[i + 2 : i + 4]):
-            out.append(int(body[i + 2 : i + 4], 16))
-            i += 4
-        elif body[i + 1] in _BYTE_ESCAPES:
-            out += _BYTE_ESCAPES[body[i + 1]]
-            i += 2
+    def _atom(self) -> Atom:
+        if self._text.startswith(':"', self.at):
+            self.at += 1
+            name = self._string()
+        elif match := self._match(_ATOM):
+            name = match[1]
         else:
-            raise ValueError(f"{body[i : i + 4]!r} is not an escape in a binary; use \\xff, \\n, \\r, \\t or \\0")
-    return bytes(out), match.end()
+            raise ValueError(f'{self._text[self.at :][:20]!r} is not an atom: write :name or :"any text"')
+        if len(name) > 255:
+            raise ValueError("an atom has at most 255 characters")
+        return Atom(name)
+
+    def _quoted(self, what: str) -> str:
+        if match := self._match(_STRING):
+            return match[0]
+        raise ValueError(f"the {what} that begins with {self._text[self.at :][:20]!r} has no closing quote")
+
+    def _take(self, sign: str) -> bool:
+        """Skip white space, and then ``sign`` if it follows."""
+        self._match(_SPACE)
+        follows = self._text.startswith(sign, self.at)
+        self.at += follows
+        return follows
+
+    def _match(self, pattern: re.Pattern[str]) -> re.Match[str] | None:
+        if match := pattern.match(self._text, self.at):
+            self.at = match.end()
+        return match
+
+
+def _unescaped(piece: re.Match[str]) -> bytes:
+    digits, letter, wrong = piece.groups()
+    if wrong:
+        raise ValueError(f"{wrong!r} is not an escape in a binary; use \\xff, \\n, \\r, \\t or \\0")
+    return bytes.fromhex(digits) if digits else _BYTE_ESCAPES[letter] if letter else piece[0].encode()
