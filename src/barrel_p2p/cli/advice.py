@@ -272,9 +272,5 @@ def advise(reason: str, *, code: int = 0, waiting_for: str = "", over_tcp: bool 
     known = {"node": "NODE", "own_name": "OUR_NAME", "own_key": "HEX", "presented": "HEX", "ours": "", "answered": "?"}
     known["carrier"] = "inet_tcp"
     known |= {name: str(value) for name, value in values.items()}
-    return Advice(
-        found.step,
-        found.whose.format_map(known),
-        found.what.format_map(known),
-        tuple(line.format_map(known) for line in found.commands),
-    )
+    whose, what, *commands = (text.format_map(known) for text in (found.whose, found.what, *found.commands))
+    return Advice(found.step, whose, what, tuple(commands))

@@ -51,11 +51,11 @@ class Parser(argparse.ArgumentParser):
     def _add_setting(self, group: Any, setting: Setting, text: str | None) -> None:
         details: dict[str, Any] = {"dest": _SETTING + setting.name, "help": text}
         if setting.kind.is_flag:
-            added = group.add_argument(setting.argument, action="store_const", const=["true"], **details)
+            added = group.add_argument(setting.argument, action="store_const", const="true", **details)
             no = setting.argument.replace("--", "--no-", 1)
-            group.add_argument(no, action="store_const", const=["false"], dest=details["dest"], help=argparse.SUPPRESS)
+            group.add_argument(no, action="store_const", const="false", dest=details["dest"], help=argparse.SUPPRESS)
         else:
-            action = "append" if setting.kind.is_many else _Once
+            action = "append" if setting.kind.is_many else "store"
             added = group.add_argument(setting.argument, action=action, metavar=setting.kind.metavar, **details)
         if text is None:
             self._undescribed.append((added, setting))
@@ -91,7 +91,7 @@ class Parser(argparse.ArgumentParser):
 def given(arguments: argparse.Namespace) -> dict[str, Given]:
     """The node's options from the file, the environment and the arguments; see ``node.config.gather``."""
     texts = {
-        name.removeprefix(_SETTING): value
+        name.removeprefix(_SETTING): value if isinstance(value, list) else [value]
         for name, value in vars(arguments).items()
         if name.startswith(_SETTING) and value is not None
     }
@@ -109,13 +109,6 @@ def _may_be_secret(word: str, words: list[str]) -> bool:
     flags = {setting.argument for setting in SETTINGS if setting.name in SECRETS}
     after = [at + (1 if "=" in flag else 2) for at, flag in enumerate(words) if flag.partition("=")[0] in flags]
     return shown_value(word) == HIDDEN or any(words[at : at + 1] == [word] for at in after)
-
-
-class _Once(argparse.Action):
-    """Keeps the last value, as a list like that of repeated options."""
-
-    def __call__(self, parser: Any, namespace: Any, values: Any, option_string: str | None = None) -> None:
-        setattr(namespace, self.dest, [values])
 
 
 class _Formatter(argparse.HelpFormatter):

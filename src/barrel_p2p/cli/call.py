@@ -55,7 +55,6 @@ async def run(arguments: argparse.Namespace) -> int:
     args = [_value(number, text) for number, text in enumerate(texts, 1)]
     sys.set_int_max_str_digits(0)  # the result may be an integer of any length, and is printed whole
     async with client(arguments) as visitor:
-        await visitor.connect()
         if arguments.server is not None:
             result = await call((arguments.server, visitor.target), args[0], timeout=arguments.timeout)
         else:

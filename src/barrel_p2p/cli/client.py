@@ -11,11 +11,10 @@ from typing import Any
 
 from msgspec import Struct, field
 
-from barrel_p2p import Atom, AuthError, ConfigError, HandshakeError, Node, NotConnected
+from barrel_p2p import Atom, AuthError, HandshakeError, Node, NotConnected
 from barrel_p2p.auth.keys import KeyStore
 from barrel_p2p.cli import logs
 from barrel_p2p.cli.arguments import Parser, given
-from barrel_p2p.cli.exits import Usage
 from barrel_p2p.cli.identity import alive_name, own_host, seat
 from barrel_p2p.distribution.connect.establish import LAST_WORDS_SECONDS
 from barrel_p2p.membership.service import Membership
@@ -126,19 +125,17 @@ class Client(Struct):
 
 
 @contextlib.asynccontextmanager
-async def client(arguments: argparse.Namespace, *, joins: bool = False) -> AsyncIterator[Client]:
+async def client(arguments: argparse.Namespace, *, connects: bool = True, joins: bool = False) -> AsyncIterator[Client]:
     """Run a temporary node for the length of the block.
 
     Args:
+        connects: Connect to the target first, as ``Client.connect`` does.
         joins: The node will join the cluster, so it finds other nodes by itself, and they can connect to it.
 
     Raises:
         Usage, ConfigError: An argument or option can't be used.
     """
-    try:
-        target = validate_node_name(arguments.node)
-    except ConfigError as error:
-        raise Usage(str(error)) from None
+    target = validate_node_name(arguments.node)
     found = {
         name: entry
         for name, entry in given(arguments).items()
@@ -155,11 +152,13 @@ async def client(arguments: argparse.Namespace, *, joins: bool = False) -> Async
             data_dir, alive = stack.enter_context(seat())
         else:
             data_dir, alive = given_dir, alive_name(KeyStore(given_dir / "keys").load_or_create().public_key)
-        over_tcp = options.over_tcp
-        name = arguments.own_name or f"{alive}@{await own_host(host_of(target), short=over_tcp)}"
+        name = arguments.own_name or f"{alive}@{await own_host(host_of(target), short=options.over_tcp)}"
         async with Node(name, **_node_options(found, options, data_dir, joins=joins)) as node:
             node._service(Membership).mark_as_command()
-            yield Client(node, target, options, given_dir)
+            visitor = Client(node, target, options, given_dir)
+            if connects:
+                await visitor.connect()
+            yield visitor
 
 
 def _node_options(found: dict[str, Given], options: Options, data_dir: Path, *, joins: bool) -> dict[str, Any]:

@@ -48,11 +48,10 @@ def parser(name: str) -> Parser:
 
 
 async def run(arguments: argparse.Namespace) -> int:
-    async with client(arguments) as visitor:
+    async with client(arguments, connects=False) as visitor:
         source = _persistent(visitor)
         app = make_app(source, arguments.allow_host)
-        listener = _listen(arguments.host, arguments.port)
-        with listener:
+        with _listen(arguments.host, arguments.port) as listener:
             await visitor.connect()
             await crawl(source, max_nodes=1)  # the error of a node that is not observable
             host, port = listener.getsockname()[:2]

@@ -49,9 +49,8 @@ def parser(name: str) -> Parser:
 
 async def run(arguments: argparse.Namespace) -> int:
     try:
-        async with client(arguments) as visitor:
-            over_tcp = visitor.options.over_tcp
-            return await (TcpExamination if over_tcp else Examination)(visitor).run()
+        async with client(arguments, connects=False) as visitor:
+            return await (TcpExamination if visitor.options.over_tcp else Examination)(visitor).run()
     except NotConnected as error:
         if error.reason != "no_epmd":
             raise
@@ -65,6 +64,7 @@ class Examination:
     """One connection over QUIC, reported step by step."""
 
     steps: tuple[str, ...] = STEPS
+    transport = "UDP (QUIC 1, TLS 1.3, ALPN erlang-dist)"
 
     def __init__(self, visitor: Client) -> None:
         self.visitor = visitor
@@ -148,7 +148,7 @@ class Examination:
 
     def _transport_passed(self) -> None:
         host, port = self.address
-        self.list.passed("transport", f"{host}:{port} answers over UDP (QUIC 1, TLS 1.3, ALPN erlang-dist)")
+        self.list.passed("transport", f"{host}:{port} answers over {self.transport}")
 
     # --- the key exchange and the distribution handshake --------------------------------------------------------------
 
@@ -180,7 +180,9 @@ class Examination:
 
     def _connected(self, info: PeerInfo) -> None:
         self._transport_passed()
-        self._keys_passed(info)
+        if "key" in self.steps:
+            self._key_passed(info.public_key, info.first_contact, stored=True)
+            self._clock_passed(info.clock_offset_ms)
         self.list.passed("name", f"{self.target} accepts us as {self.node.name}")
         lacking = explain(DEFAULT & ~info.flags & ~Flags.PYTHON & ~Flags.PUBLISHED)
         kind = "a Python node" if info.flags & Flags.PYTHON else "an Erlang node"
@@ -191,10 +193,6 @@ class Examination:
         public = options.cookie == DEFAULT_COOKIE and options.cluster_secret is None
         notes = ["It is the public default. Set your own cookie on all nodes."] if public else []
         self.list.passed("cookie", "the same on both sides", notes)
-
-    def _keys_passed(self, info: PeerInfo) -> None:
-        self._key_passed(info.public_key, info.first_contact, stored=True)
-        self._clock_passed(info.clock_offset_ms)
 
     def _key_passed(self, key: bytes | None, first_contact: bool, *, stored: bool) -> None:
         if key is None:
@@ -245,6 +243,7 @@ class TcpExamination(Examination):
     """One connection over TCP. epmd knows the port of the node, and there are no keys and no clocks to compare."""
 
     steps = TCP_STEPS
+    transport = "TCP"
 
     def _introduce(self) -> None:
         if self.visitor.options.proto_dist == "inet_tls":
@@ -295,13 +294,6 @@ class TcpExamination(Examination):
         notes = [] if last else ["The next address is tried."]
         self.list.failed("transport", str(error), self._advice(error.reason), notes)
 
-    def _transport_passed(self) -> None:
-        host, port = self.address
-        self.list.passed("transport", f"{host}:{port} answers over TCP")
-
-    def _keys_passed(self, info: PeerInfo) -> None:
-        """There are none."""
-
     def _advice(self, reason: str, **details: Any) -> Advice:
         carrier = self.visitor.options.proto_dist
         return advise(reason, over_tcp=True, node=self.target, own_name=self.node.name, carrier=carrier, **details)
@@ -309,9 +301,5 @@ class TcpExamination(Examination):
 
 def _told(details: Any) -> dict[str, str]:
     """The details of an error that an advice may repeat."""
-    presented = details.get("presented")
-    return {
-        "presented": presented.hex() if presented else "HEX",
-        "waiting_for": details.get("waiting_for", ""),
-        "answered": details.get("answered", ""),
-    }
+    told = {name: details.get(name, "") for name in ("waiting_for", "answered")}
+    return told | {"presented": details["presented"].hex()} if details.get("presented") else told

@@ -101,7 +101,6 @@ async def run(arguments: argparse.Namespace) -> int:
             raise Usage(f"barrel entities {arguments.command}: - stands for a pipe or a redirection, not a terminal")
     sys.set_int_max_str_digits(0)  # a state is printed whole
     async with client(arguments) as visitor:
-        await visitor.connect()
         return await _COMMANDS[arguments.command](visitor.node.entities, arguments)
 
 

@@ -42,7 +42,6 @@ async def run(arguments: argparse.Namespace) -> int:
     if arguments.output is not None and not arguments.output.parent.is_dir():
         raise Usage(f"barrel graph: there is no directory {arguments.output.parent}")
     async with client(arguments) as visitor:
-        await visitor.connect()
         cluster = await crawl(Source.through(visitor.node, visitor.target), arguments.max_nodes)
     nodes = len(cluster.seen) + len(cluster.unseen)
     picture = draw(cluster, f"Overlay of {nodes} nodes, seen from {visitor.target}")

@@ -24,7 +24,6 @@ def parser(name: str) -> Parser:
 
 async def run(arguments: argparse.Namespace) -> int:
     async with client(arguments) as visitor:
-        await visitor.connect()
         started = time.perf_counter()
         if not await visitor.node.ping(visitor.target):
             raise NotConnected(f"{visitor.target} accepted the connection, but its net_kernel does not answer")

@@ -108,7 +108,6 @@ class Member:
 async def _visit(arguments: argparse.Namespace, joined: Future[Member]) -> None:
     try:
         async with client(arguments, joins=True) as visitor:
-            await visitor.connect()
             if visitor.options.proto_dist == "barrel_p2p":
                 await visitor.node.join(visitor.target)
             member = Member(visitor.node, visitor.target)

@@ -58,7 +58,6 @@ async def run(arguments: argparse.Namespace) -> int:
     if arguments.svg is not None and not arguments.svg.parent.is_dir():
         raise Usage(f"barrel top: there is no directory {arguments.svg.parent}")
     async with client(arguments) as visitor:
-        await visitor.connect()
         source = Source.through(visitor.node, visitor.target)
         first = await crawl(source, arguments.max_nodes)
         if sys.stdout.isatty() and not arguments.once:

@@ -36,7 +36,6 @@ async def unpin_on(peers: list[str], arguments: argparse.Namespace) -> int:
 
 async def _ask(arguments: argparse.Namespace, name: Atom) -> bool:
     async with client(arguments) as visitor:
-        await visitor.connect()
         channel = visitor.node._kernel.channel(visitor.target)
         if channel is not None and not channel.understands(Feature.KEY_ADMIN):
             raise Refused("it is an Erlang node, which can't remove a pin while it runs: stop it, and use --data-dir")
