@@ -1,18 +1,33 @@
-"""Draws the overlay of a cluster as SVG."""
+"""Draws the overlay of a cluster as SVG, and writes the pictures of commands to their files."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
+from pathlib import Path
 from typing import Final
 from xml.sax.saxutils import escape, quoteattr
 
 from barrel_p2p import Atom
+from barrel_p2p.cli.exits import Usage
 from barrel_p2p.observe.crawl import Cluster
 from barrel_p2p.observe.overlay import STYLES, Point, Style, layout, links_of
 
 MARGIN: Final = 90
 HEAD: Final = 46
 LEGEND: Final = 92
+
+
+def check_target(command: str, path: Path | None) -> None:
+    """Refuse the path of a picture before the command connects."""
+    if path is not None and not path.parent.is_dir():
+        raise Usage(f"barrel {command}: there is no directory {path.parent}")
+
+
+def save(command: str, path: Path, picture: str) -> None:
+    try:
+        path.write_text(picture, encoding="utf-8")
+    except OSError as error:
+        raise Usage(f"barrel {command}: {path} can't be written: {error.strerror}") from None
 
 
 def draw(cluster: Cluster, title: str) -> str:

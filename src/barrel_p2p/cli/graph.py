@@ -7,7 +7,7 @@ from pathlib import Path
 
 from barrel_p2p.cli.arguments import Parser
 from barrel_p2p.cli.client import client, client_parser
-from barrel_p2p.cli.drawing import draw
+from barrel_p2p.cli.drawing import check_target, draw, save
 from barrel_p2p.cli.exits import OK, Usage
 from barrel_p2p.observe.crawl import Source, crawl
 from barrel_p2p.observe.overlay import links_of
@@ -39,8 +39,7 @@ def parser(name: str) -> Parser:
 async def run(arguments: argparse.Namespace) -> int:
     if arguments.max_nodes < 1:
         raise Usage("barrel graph: --max-nodes must be at least 1")
-    if arguments.output is not None and not arguments.output.parent.is_dir():
-        raise Usage(f"barrel graph: there is no directory {arguments.output.parent}")
+    check_target("graph", arguments.output)
     async with client(arguments) as visitor:
         cluster = await crawl(Source.through(visitor.node, visitor.target), arguments.max_nodes)
     nodes = len(cluster.seen) + len(cluster.unseen)
@@ -48,10 +47,7 @@ async def run(arguments: argparse.Namespace) -> int:
     if arguments.output is None:
         print(picture, end="")
         return OK
-    try:
-        arguments.output.write_text(picture, encoding="utf-8")
-    except OSError as error:
-        raise Usage(f"barrel graph: {arguments.output} can't be written: {error.strerror}") from None
+    save("graph", arguments.output, picture)
     by_name = f" ({len(cluster.unseen)} by name only)" if cluster.unseen else ""
     print(f"{arguments.output}: {nodes} nodes{by_name}, {len(links_of(cluster))} links")
     return OK

@@ -68,9 +68,8 @@ def main(argv: Sequence[str] | None = None) -> int:
     words = list(sys.argv[1:] if argv is None else argv)
     try:
         if not words or words[0] in ("-h", "--help", "help"):
-            print(
-                HELP.format(commands="\n".join(f"  {name:<21} {text}" for name, (text, _) in COMMANDS.items())), end=""
-            )
+            commands = "\n".join(f"  {name:<21} {text}" for name, (text, _) in COMMANDS.items())
+            print(HELP.format(commands=commands), end="")
             return OK if words else USAGE
         if words[0] == "--version":
             print(f"barrel {__version__}")

@@ -8,11 +8,13 @@ import shutil
 import sys
 import time
 from collections.abc import Callable
+from itertools import count
 from pathlib import Path
 
 from barrel_p2p import Atom, BarrelError, NodeDown
 from barrel_p2p.cli.arguments import Parser
 from barrel_p2p.cli.client import client, client_parser
+from barrel_p2p.cli.drawing import check_target, save
 from barrel_p2p.cli.exits import OK, Usage
 from barrel_p2p.cli.top_screen import Screen
 from barrel_p2p.cli.top_view import ORDERS, View, picture
@@ -55,8 +57,7 @@ async def run(arguments: argparse.Namespace) -> int:
         raise Usage("barrel top: --interval must be at least 0.1, --rows and --max-nodes at least 1")
     if arguments.svg is not None and not arguments.once:
         raise Usage("barrel top: --svg needs --once")
-    if arguments.svg is not None and not arguments.svg.parent.is_dir():
-        raise Usage(f"barrel top: there is no directory {arguments.svg.parent}")
+    check_target("top", arguments.svg)
     async with client(arguments) as visitor:
         source = Source.through(visitor.node, visitor.target)
         first = await crawl(source, arguments.max_nodes)
@@ -71,12 +72,11 @@ async def run(arguments: argparse.Namespace) -> int:
             return OK
 
         def show(now: Cluster, before: Cluster, trends: Trends) -> None:
-            view = View(
-                visitor.target, arguments.rows or ROWS, arguments.sort, shutil.get_terminal_size((110, 40)).columns
-            )
+            width = shutil.get_terminal_size((110, 40)).columns
+            view = View(visitor.target, arguments.rows or ROWS, arguments.sort, width)
             text = view.frame(now, before, time.strftime("%H:%M:%S"), trends)
             if arguments.svg is not None:
-                _save(arguments.svg, text)
+                save("top", arguments.svg, picture(text, "barrel top"))
             else:
                 print(text, end="\n" if arguments.once else "\n\n", flush=True)
 
@@ -93,9 +93,8 @@ async def _watch(
     views: int | None,
 ) -> None:
     """Show the cluster after each interval. ``views`` is their number, or None for no end."""
-    shown = 0
     trends: Trends = {}
-    while views is None or shown < views:
+    for _ in count() if views is None else range(views):
         await asyncio.sleep(arguments.interval)
         try:
             now = await crawl(source, arguments.max_nodes)
@@ -104,11 +103,3 @@ async def _watch(
         trends = follow(trends, now, before)
         show(now, before, trends)
         before = now
-        shown += 1
-
-
-def _save(path: Path, text: str) -> None:
-    try:
-        path.write_text(picture(text, "barrel top"), encoding="utf-8")
-    except OSError as error:
-        raise Usage(f"barrel top: {path} can't be written: {error.strerror}") from None
