@@ -88,6 +88,7 @@ class Member(Host):
         self.alive = False
         self.membership.stop()
         self.broadcast.stop()
+        self.cluster.network.detach(self)
 
     def tell(self, driver: Any, event: Any) -> None:
         """Give an event of the scenario to ``membership`` or ``broadcast``."""
@@ -141,21 +142,15 @@ class Member(Host):
 
     # --- actions ------------------------------------------------------------------------------------------------------
 
-    def _send(self, action: view.Send) -> None:
+    def _send(self, action: view.Send | tree.Send, name: Atom, wire: Any) -> None:
         if action.peer in self.ends:
-            self.cluster.sent[type(action.message)] += 1
-            wire = self.hyparview_wire
-            message = action.message if wire is None else wire.encode(action.message)
-            self.post(action.peer, hyparview_wire.PROCESS, message)
+            self._count(action.message)
+            self.post(action.peer, name, action.message if wire is None else wire.encode(action.message))
 
-    def _send_broadcast(self, action: tree.Send) -> None:
-        if action.peer in self.ends:
-            self.cluster.sent[type(action.message)] += 1
-            if isinstance(action.message, tree.Gossip):
-                self.cluster.ledger.count_payload(action.message.id)
-            wire = self.plumtree_wire
-            message = action.message if wire is None else wire.encode(action.message)
-            self.post(action.peer, plumtree_wire.PROCESS, message)
+    def _count(self, message: Any) -> None:
+        self.cluster.sent[type(message)] += 1
+        if isinstance(message, tree.Gossip):
+            self.cluster.ledger.count_payload(message.id)
 
     def _deliver(self, action: tree.Deliver) -> None:
         end = self.ends.get(action.peer) if action.peer is not None else None
@@ -195,11 +190,11 @@ class Member(Host):
         plumtree_wire.PROCESS: _broadcast_received,
     }
     performers: ClassVar[dict[type, Callable[[Any, Any], None]]] = {
-        view.Send: _send,
+        view.Send: lambda self, action: self._send(action, hyparview_wire.PROCESS, self.hyparview_wire),
         view.Notify: _notify,
         view.Connect: lambda self, action: self.dial(action.peer),
         view.Release: _release,
-        tree.Send: _send_broadcast,
+        tree.Send: lambda self, action: self._send(action, plumtree_wire.PROCESS, self.plumtree_wire),
         tree.Deliver: _deliver,
         tree.Missed: lambda self, action: None,  # the ledger finds each broadcast that a node lacks
         tree.Hint: lambda self, action: self.membership.tell(view.TrafficSeen(action.peer)),
@@ -272,7 +267,6 @@ class Cluster(Generic[MemberT]):
         """Stop a member at once, without a word."""
         member.stop()
         member.died_ms = self.disturbed_ms = self.clock.ms
-        self.network.detach(member)
 
     def leave(self, member: Member) -> None:
         """Let a member leave, and stop it once its peers know."""

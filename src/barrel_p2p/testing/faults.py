@@ -26,9 +26,6 @@ class Faults:
         live = self._cluster.live
         return self._cluster.rng.sample(live, min(round(share * len(live)), max(len(live) - 1, 0)))
 
-    def _between(self, bounds: tuple[float, float]) -> float:
-        return bounds[0] + self._random() * (bounds[1] - bounds[0])
-
     # --- each kind ----------------------------------------------------------------------------------------------------
 
     def _crash(self, fault: Fault) -> None:
@@ -89,7 +86,7 @@ class Faults:
         left = (end_ms - self._clock.ms) / 1000
         if left <= CHAOS_LASTS[0]:
             return
-        lasts = min(self._between(CHAOS_LASTS), left)
+        lasts = min(self._cluster.rng.uniform(*CHAOS_LASTS), left)
         some = Fault(kind="crash", share=share * self._random(), restart=lasts / 1.5, lasts=lasts)
         choice = self._random()
         if choice < 0.35:
@@ -102,4 +99,4 @@ class Faults:
             self._slow(some)
         else:
             self._exchange()
-        self._clock.after(self._between(CHAOS_EVERY) * 1000, self._some_chaos, end_ms, share)
+        self._clock.after(self._cluster.rng.uniform(*CHAOS_EVERY) * 1000, self._some_chaos, end_ms, share)

@@ -430,13 +430,6 @@ def _kind(term: Any) -> str:
 
 def _size(term: Any) -> int:
     """The number of parts of a term."""
-    count, todo = 0, [term]
-    while todo:
-        part = todo.pop()
-        count += 1
-        if isinstance(part, (tuple, list)):
-            todo.extend(part)
-        elif isinstance(part, dict):
-            todo.extend(part)
-            todo.extend(part.values())
-    return count
+    if isinstance(term, dict):
+        term = [*term, *term.values()]
+    return 1 + sum(map(_size, term)) if isinstance(term, (tuple, list)) else 1

@@ -85,7 +85,7 @@ class SimulatedNetwork:
         self._clock = clock
         self._random = rng.random
         self._hosts = hosts
-        self._jitter = settings.jitter_ms
+        self._uniform = rng.uniform
         self._plain = settings.plain
         self._cut: Callable[[Host, Host], bool] | None = None  # whether nothing gets from the first to the second
 
@@ -93,39 +93,22 @@ class SimulatedNetwork:
 
     def send(self, end: End, name: Atom, message: Any) -> None:
         """Send a message to a registered name at the other end."""
-        clock = self._clock
-        peer = end.peer
-        ms = int(clock.ms + end.latency + self._random() * self._jitter)
-        if peer.slow_ms:
-            ms += int(peer.slow_ms)
-        if not self._plain:
-            self._send_through_trouble(end, name, message, ms)
-            return
-        if ms < end.last_ms:
-            ms = end.last_ms
-        else:
-            end.last_ms = ms
-        clock.at(ms, peer.received, end.other, name, message)
-
-    def _send_through_trouble(self, end: End, name: Atom, message: Any, ms: int) -> None:
-        settings = self._settings
-        cut = self._cut is not None and self._cut(end.member, end.peer)
-        if settings.mode == "channel":
-            if cut:
+        settings, clock, peer = self._settings, self._clock, end.peer
+        ms = int(clock.ms + end.latency + self._random() * settings.jitter_ms) + int(peer.slow_ms)
+        if self._cut is not None and self._cut(end.member, peer):
+            if settings.mode == "channel":
                 end.held.append((name, message))
-                return
-            while self._random() < settings.loss:
+        elif settings.mode == "channel":
+            while not self._plain and self._random() < settings.loss:
                 ms += int(settings.resend_ms)
             end.last_ms = max(ms, end.last_ms)
-            self._clock.at(end.last_ms, end.peer.received, end.other, name, message)
-        elif not cut and self._random() >= settings.loss:
+            clock.at(end.last_ms, peer.received, end.other, name, message)
+        elif self._random() >= settings.loss:
             if self._random() < settings.reorder:
                 ms += int(self._random() * settings.resend_ms)
-            self._clock.at(ms, end.peer.received, end.other, name, message)
+            clock.at(ms, peer.received, end.other, name, message)
             if self._random() < settings.duplicate:
-                self._clock.at(
-                    ms + int(self._random() * settings.resend_ms), end.peer.received, end.other, name, message
-                )
+                clock.at(ms + int(self._random() * settings.resend_ms), peer.received, end.other, name, message)
 
     # --- channels -----------------------------------------------------------------------------------------------------
 
@@ -135,8 +118,7 @@ class SimulatedNetwork:
         if end is not None and end.open and end.other.open:
             self._clock.after(0, self._tell_again, end)
             return
-        low, high = self._settings.latency_ms
-        latency = low + self._random() * (high - low)
+        latency = self._uniform(*self._settings.latency_ms)
         target = self._hosts.get(peer)
         apart = target is not None and self._apart(host, target)
         reachable = target is not None and target.alive and not apart
@@ -206,8 +188,7 @@ class SimulatedNetwork:
         host.ends.clear()
 
     def _detection(self) -> float:
-        low, high = self._settings.detection
-        return 1000 * (low + self._random() * (high - low))
+        return 1000 * self._uniform(*self._settings.detection)
 
     # --- partitions ---------------------------------------------------------------------------------------------------
 

@@ -96,9 +96,7 @@ class NodeMember(Member, PeerListener):
         elif kind is view.Notify:
             self._watch_join(action.event)
         elif kind in (view.Send, tree.Send) and action.peer in self.ends:
-            self.cluster.sent[type(action.message)] += 1
-            if isinstance(action.message, tree.Gossip):
-                self.cluster.ledger.count_payload(action.message.id)
+            self._count(action.message)
         perform(action)
 
     def peer_up(self, channel: Channel) -> None:
@@ -174,10 +172,6 @@ class Nodes(Cluster[NodeMember]):
     def running(self) -> Iterator[None]:
         with self.world.running() as self.loop:
             yield
-
-    def crash(self, member: Member) -> None:
-        member.stop()
-        member.died_ms = self.disturbed_ms = self.clock.ms
 
     def _stop(self, member: NodeMember) -> None:
         if member.alive:

@@ -70,7 +70,9 @@ def run(
     if not plan.services:  # real nodes make garbage with cycles
         gc.disable()  # it takes a third of the time, and the memory of dead members is small
     try:
-        return _Run(plan, source, progress, make).run()
+        cluster: Cluster[Any] = Nodes(plan, plan.seed) if plan.services else Cluster(plan, plan.seed, make)
+        with cluster.running() if isinstance(cluster, Nodes) else nullcontext():
+            return _Run(cluster, source, progress).run()
     finally:
         if collects:
             gc.enable()
@@ -80,21 +82,17 @@ _ALL = {**checkers.ALWAYS, **checkers.QUIET}
 
 
 class _Run:
-    def __init__(self, plan: Scenario, source: str, progress: Progress | None, make: MakeMember | None) -> None:
-        self._plan = plan
+    def __init__(self, cluster: Cluster[Any], source: str, progress: Progress | None) -> None:
+        self._plan = plan = cluster.scenario
         self._source = source
         self._progress = progress
-        self._cluster: Cluster[Any] = Nodes(plan, plan.seed) if plan.services else Cluster(plan, plan.seed, make)
+        self._cluster = cluster
         self._malice: Malice | None = None
         self._clock = self._cluster.clock
         self._end_ms = int((plan.ready + plan.duration) * 1000)
         self._phases: dict[str, graph.Shape] = {}
 
     def run(self) -> Report:
-        with self._cluster.running() if isinstance(self._cluster, Nodes) else nullcontext():
-            return self._run()
-
-    def _run(self) -> Report:
         began = time.process_time(), time.perf_counter()
         plan, clock = self._plan, self._clock
         ready_ms = int(plan.ready * 1000)
@@ -106,10 +104,10 @@ class _Run:
                 clock.at(ready_ms + int((group.at + number * group.every) * 1000), self._broadcast, group)
         clock.at(int(plan.check_every * 1000), self._check_always)
         if self._progress is not None:
-            clock.at(0, self._tell_progress)
+            clock.at(0, self._tell_progress, self._progress)
         self._run_clock()
         self._check(_ALL)
-        self._phases["end"] = self._shape()
+        self._phases["end"] = graph.shape(self._cluster.live, self._cluster.rng)
         return self._report(time.process_time() - began[0], time.perf_counter() - began[1])
 
     def _run_clock(self) -> None:
@@ -133,8 +131,8 @@ class _Run:
             self._clock.at(at_ms, self._cluster.start, f"n{number}@sim", contact)
 
     def _ready(self) -> None:
-        self._phases["ready"] = self._shape()
         cluster, plan = self._cluster, self._plan
+        self._phases["ready"] = graph.shape(cluster.live, cluster.rng)
         besiegers = 0 if plan.malicious is None else plan.malicious.besiegers
         if plan.malicious is not None and besiegers:
             Siege(cluster, cluster.live[-besiegers:], per_minute=plan.malicious.per_minute)
@@ -153,13 +151,9 @@ class _Run:
         self._clock.after(every_ms, self._measure, cluster, every_ms)
         cluster.measure()
 
-    def _shape(self) -> graph.Shape:
-        return graph.shape(self._cluster.live, self._cluster.rng)
-
-    def _tell_progress(self) -> None:
-        if self._progress is not None:
-            self._progress(self._clock.seconds, self._end_ms / 1000, len(self._cluster.live))
-            self._clock.after(PROGRESS_MS, self._tell_progress)
+    def _tell_progress(self, progress: Progress) -> None:
+        progress(self._clock.seconds, self._end_ms / 1000, len(self._cluster.live))
+        self._clock.after(PROGRESS_MS, self._tell_progress, progress)
 
     # --- broadcasts ---------------------------------------------------------------------------------------------------
 
