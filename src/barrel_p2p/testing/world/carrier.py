@@ -101,7 +101,7 @@ class SimulatedCarrier(Carrier):
         peer: SimulatedCarrier | None = port.listener
         if peer is None or self._port.listener is not self:
             raise NotConnected(f"{name}: nobody listens on that port", "unreachable")
-        if self._links.connect_failure and self._links.rng.random() < self._links.connect_failure:
+        if (share := self._links.settings.connect_failure) and self._links.rng.random() < share:
             raise NotConnected(f"no answer from {name}", "no_answer")
         window_ms = min(self._options.auth_timestamp_window_ms, peer._options.auth_timestamp_window_ms)
         if abs(self._wall_ms() - peer._wall_ms()) > 2 * window_ms:

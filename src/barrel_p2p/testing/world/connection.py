@@ -301,7 +301,7 @@ class SimulatedConnection(Connection):
     def close(self, code: int, reason: str) -> None:
         if not self.closed:
             self.vanish()
-            ms = self._link.latency_ms + self._links.jitter_ms  # it overtakes data that is slow or lost
+            ms = self._link.latency_ms + self._links.settings.jitter_ms  # it overtakes data that is slow or lost
             self._clock.after(ms, self._close_arrives, CloseReason("application", code, reason))
 
     def _close_arrives(self, reason: CloseReason) -> None:

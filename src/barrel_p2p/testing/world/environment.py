@@ -25,11 +25,8 @@ class SimulatedEnvironment:
         self.rng = rng
         self._links = links
         self._drive = drive
-        self._wall_ms = wall_ms
+        self.wall_ms = wall_ms
         self._carrier: SimulatedCarrier | None = None
-
-    def wall_ms(self) -> int:
-        return self._wall_ms()
 
     def calendar(self) -> Calendar:
         return Calendar(asyncio.get_running_loop(), self.wall_ms)
@@ -42,7 +39,7 @@ class SimulatedEnvironment:
         return SimulatedDisk(self._drive)
 
     def carrier(self, *args: Any) -> Carrier:
-        self._carrier = SimulatedCarrier(self._links, self.rng, self._wall_ms, *args)
+        self._carrier = SimulatedCarrier(self._links, self.rng, self.wall_ms, *args)
         return self._carrier
 
     def release(self) -> None:

@@ -6,6 +6,8 @@ from collections.abc import Callable, Hashable
 from random import Random
 from typing import Any
 
+from msgspec import Struct
+
 from barrel_p2p.testing.clock import Clock
 from barrel_p2p.testing.scenario import Network
 
@@ -37,7 +39,7 @@ class Port:
             watch()
 
 
-class Link:
+class Link(Struct, eq=False):
     """One direction between two hosts. All connections between them share it.
 
     Attributes:
@@ -46,15 +48,12 @@ class Link:
         cut: Nothing passes. ``World.cut`` sets this.
     """
 
-    __slots__ = ("_free_ms", "bandwidth", "cut", "latency_ms", "source", "target")
-
-    def __init__(self, source: Port, target: Port, latency_ms: float) -> None:
-        self.source = source
-        self.target = target
-        self.latency_ms = latency_ms
-        self.bandwidth: float | None = None
-        self.cut = False
-        self._free_ms = 0.0
+    source: Port
+    target: Port
+    latency_ms: float
+    bandwidth: float | None = None
+    cut: bool = False
+    _free_ms: float = 0.0
 
     @property
     def works(self) -> bool:
@@ -81,22 +80,20 @@ class Links:
         self.rng = rng
         self.ports: dict[str, Port] = {}
         self.tap: Callable[[str, str, bytes], None] | None = None
-        self.jitter_ms = settings.jitter_ms
-        self.connect_failure = settings.connect_failure
-        self._settings = settings
+        self.settings = settings
         self._links: dict[tuple[Port, Port], Link] = {}
 
     def between(self, source: Port, target: Port) -> Link:
         if (source, target) not in self._links:
-            latency_ms = self.rng.uniform(*self._settings.latency_ms)
+            latency_ms = self.rng.uniform(*self.settings.latency_ms)
             self._links[source, target] = Link(source, target, latency_ms)
             self._links[target, source] = Link(target, source, latency_ms)
         return self._links[source, target]
 
     def delay_ms(self) -> float:
         """Draw the jitter of a packet, with the time for retransmissions."""
-        settings = self._settings
-        delay = self.rng.random() * self.jitter_ms
+        settings = self.settings
+        delay = self.rng.random() * settings.jitter_ms
         while settings.loss and self.rng.random() < settings.loss:
             delay += settings.resend_ms
         return delay
