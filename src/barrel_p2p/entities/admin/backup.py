@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterable
-from contextlib import aclosing, asynccontextmanager
+from contextlib import aclosing, asynccontextmanager, closing
 from itertools import islice
 from pathlib import Path
 from typing import Any, BinaryIO, TypeVar
@@ -105,7 +105,6 @@ async def restore(
 @asynccontextmanager
 async def _opened(admin: StateAdmin, file: Reader | Writer, attempt: str) -> AsyncIterator[Callable[..., Any]]:
     """Open a file on a worker of its own. Yield the function that runs further steps there."""
-    worker = admin.context.disk.worker()
 
     async def run(step: Callable[..., Any], *arguments: Any) -> Any:
         try:
@@ -113,14 +112,12 @@ async def _opened(admin: StateAdmin, file: Reader | Writer, attempt: str) -> Asy
         except OSError as error:
             raise ConfigError(f"could not {attempt}: {error.strerror or error}") from None
 
-    try:
-        await run(file.open)
-        yield run
-    finally:
+    with closing(admin.context.disk.worker()) as worker:
         try:
-            await run(file.close)
+            await run(file.open)
+            yield run
         finally:
-            worker.close()
+            await run(file.close)
 
 
 async def _all(requests: Iterable[Awaitable[Result]]) -> list[Result]:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, AsyncIterator, Callable
+from collections.abc import AsyncGenerator, Callable
 from random import Random
 from typing import Final, Generic, TypeVar
 
@@ -21,10 +21,10 @@ class Listings(Generic[Item]):
     def __init__(self, rng: Random, size: Callable[[Item], int]) -> None:
         self._rng = rng
         self._size = size
-        self._open: dict[tuple[str, str, int], AsyncIterator[Item]] = {}
+        self._open: dict[tuple[str, str, int], AsyncGenerator[Item, None]] = {}
 
     async def page(
-        self, asker: str, kind: str, begin: Callable[[], AsyncIterator[Item]], cursor: int
+        self, asker: str, kind: str, begin: Callable[[], AsyncGenerator[Item, None]], cursor: int
     ) -> tuple[tuple[Item, ...], int]:
         """Return a page, and the cursor of the next page or 0."""
         rows = self._open.pop((asker, kind, cursor), None) if cursor else begin()
@@ -47,6 +47,4 @@ class Listings(Generic[Item]):
 
     async def close(self, keep: int = 0) -> None:
         while len(self._open) > keep:
-            rows = self._open.pop(next(iter(self._open)))
-            if isinstance(rows, AsyncGenerator):
-                await rows.aclose()
+            await self._open.pop(next(iter(self._open))).aclose()

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, AsyncIterator
+from collections.abc import AsyncGenerator
 from contextlib import aclosing
 
 from barrel_p2p.entities.admin import wire
@@ -21,7 +21,7 @@ def _items(host: HostDriver) -> aclosing[AsyncGenerator[tuple[bytes, bytes | Non
     return aclosing(listing.items(host.states.checked_store(), host.kind, LAYOUT_ROW.__ne__))
 
 
-async def rows_with_states(host: HostDriver) -> AsyncIterator[bytes]:
+async def rows_with_states(host: HostDriver) -> AsyncGenerator[bytes, None]:
     if await host.states.layout.look():
         async with _items(host) as items:
             async for row, data in items:
@@ -33,7 +33,7 @@ async def rows_with_states(host: HostDriver) -> AsyncIterator[bytes]:
                 yield row
 
 
-async def reminders(host: HostDriver, *, also_of_records: bool) -> AsyncIterator[wire.Reminder]:
+async def reminders(host: HostDriver, *, also_of_records: bool) -> AsyncGenerator[wire.Reminder, None]:
     """Yield reminders as a backup without records has them, without their payloads."""
     encode = host.context.codec.encode_stored
     async for key, name, at_ms in host.table_reminders.all():

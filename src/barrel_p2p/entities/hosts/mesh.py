@@ -53,15 +53,9 @@ class HostMesh:
         if monitor is not None and monitor.ref == ref:
             del self._monitors[host]
             if "reconnect" not in self._timers:
-                self._timers.start("reconnect", RECONNECT_S, self._reconnect)
-
-    def _reconnect(self) -> None:
-        self.keep(self._hosts)
+                self._timers.start("reconnect", RECONNECT_S, lambda: self.keep(self._hosts))
 
     def stop(self) -> None:
+        self.keep(())
         self._is_stopped = True
-        self._hosts.clear()
         self._timers.close()
-        for monitor in self._monitors.values():
-            self._runtime.end_monitor(monitor)
-        self._monitors.clear()
