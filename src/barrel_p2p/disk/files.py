@@ -162,7 +162,7 @@ def restore_modes(path: Path) -> None:
         raise unusable(path, "restore the modes in", error) from None
 
 
-def require_own(path: Path, option: str = "data_dir") -> None:
+def require_own(path: Path) -> None:
     """Refuse a directory of another user, who could read and replace what is in it.
 
     Directories of root are accepted, because root can read everything. Root may use the directories of all users: in
@@ -172,8 +172,8 @@ def require_own(path: Path, option: str = "data_dir") -> None:
     if user != 0 and owner not in (user, 0):
         raise ConfigError(
             f"{path} belongs to {user_name(owner)}, who could read and replace the keys in it: choose another "
-            f"{option}, or check its content and let root run chown {user} {path}",
-            option,
+            f"data_dir, or check its content and let root run chown {user} {path}",
+            "data_dir",
         )
 
 

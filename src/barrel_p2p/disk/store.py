@@ -308,7 +308,7 @@ def set_note(name: str, note: bytes) -> Statement:
     return Statement(_NOTE, [(name, note)])
 
 
-def set_aside(path: Path, error: Exception) -> Path:
+def set_aside(path: Path, error: Exception) -> None:
     """Rename a damaged file and its log, so that people can examine them."""
     aside = stamped(f"{path}.corrupt-")
     os.rename(path, aside)
@@ -316,7 +316,6 @@ def set_aside(path: Path, error: Exception) -> Path:
         with contextlib.suppress(FileNotFoundError):
             os.rename(f"{path}{suffix}", f"{aside}{suffix}")
     log.error("%s is damaged (%s): it was renamed to %s, and a new file takes its place", path, error, aside.name)
-    return aside
 
 
 def files_set_aside(path: Path) -> list[Path]:
