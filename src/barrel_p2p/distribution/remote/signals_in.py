@@ -35,7 +35,9 @@ log = logging.getLogger("barrel_p2p.dispatch")
 #: all at once. Chosen because no peer has as many processes worth watching here.
 MAX_BONDS = 200_000
 MAX_UNKNOWN = 256  # unknown operations that are logged, each once
-MAX_BATCH_S = 0.00005  # after which the rest of a batch waits, so that other peers get their turn
+#: After this time the rest of a batch waits, so that other peers get their turn. It covers several messages of the
+#: embedded store, which share a transaction and their replies only if they are handled in one turn.
+MAX_BATCH_S = 0.0005
 
 Handler = Callable[[Channel, Control, Any], None]
 Receiver = Callable[[Channel, Any], None]
