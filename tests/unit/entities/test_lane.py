@@ -2,12 +2,12 @@
 
 import pytest
 
-from barrel_p2p.entities.overload.lane import Call, Lane
+from barrel_p2p.entities.overload.lane import Lane, LimitedCall
 
 
 def fill(lane):
     calls = []
-    while lane.join(call := Call("key", "host", 5.0, 0.0, None)):
+    while lane.join(call := LimitedCall("key", "host", 5.0, 0.0, None)):
         lane.occupy(call)
         call.sent_at = 0.0
         calls.append(call)

@@ -28,6 +28,7 @@ from barrel_p2p.entities.atomic import wire
 from barrel_p2p.entities.atomic.running import KEY_PREFIX, Run, current_run
 from barrel_p2p.entities.atomic.wire import NOT_ATOMIC, RETRY, CallHeader, digest
 from barrel_p2p.entities.keys import Key
+from barrel_p2p.entities.request import ATOMIC
 from barrel_p2p.errors import (
     BarrelError,
     CallError,
@@ -151,7 +152,7 @@ class AtomicCalls:
                         break
                     left = inf if timeout == inf else round(deadline - context.now(), 3)
                 acks = self._take_acks(address, header)
-                sent = wire.ATOMIC, (wire.encode_header(header), given), request
+                sent = ATOMIC, (wire.encode_header(header), given), request
                 reply = await gen_call(GEN_CALL, to, sent, left, self._runtime, names)
                 acks = None
                 return reply

@@ -11,7 +11,6 @@ from typing import Annotated, Any, Final
 
 from msgspec import DecodeError, Meta, Struct, msgpack
 
-from barrel_p2p.entities.request import ATOMIC as ATOMIC
 from barrel_p2p.term.keys import canonical
 from barrel_p2p.term.types import Atom
 

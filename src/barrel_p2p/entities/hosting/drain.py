@@ -41,6 +41,7 @@ class Draining(EntityProcess, Protocol):
     def takes_messages(self) -> bool: ...
     def open_calls(self) -> dict[bytes, str]: ...
     def wake(self) -> None: ...
+    async def save(self, state: Any) -> None: ...
 
 
 class DrainingHost(Protocol):
@@ -76,12 +77,13 @@ class Drain:
             self._timers.start("cut", seconds, self._cut, f"{seconds:g} s")
 
     def stop_if_done(self) -> None:
-        if self._is_cut or not self._entity.open_calls():
+        """Call this before the process waits for a message."""
+        self._advance()
+        if self._is_cut or not self._awaited:
             self._is_done = True
             raise Stop(SHUTDOWN)
 
     async def next_message(self, timeout: float | None) -> Any:
-        self._advance()
         slow = set(self._awaited.values())
         try:
             return await receive(lambda message: self._takes(message, slow), timeout)
@@ -145,7 +147,7 @@ class Drain:
             if isawaitable(state):
                 state = await state
             if state is not NOREPLY:
-                await entity.change(entity.lease.saving(state))
+                await entity.save(state)
         except BaseException as error:
             if is_unwinding(error, entity.process, cancels):
                 raise

@@ -24,7 +24,7 @@ SLOW_FRACTION: Final = 0.4  # of a timeout. A later answer lowers the limit.
 MIN_LIMIT_FRACTION: Final = 1 / 8  # of the first limit. The target must always find its next calls waiting.
 
 
-class Call:
+class LimitedCall:
     """A call that began at ``since``. Its ``turn`` ends with True for a place, and with False for a rejection."""
 
     __slots__ = ("host", "key", "sent_at", "since", "timeout", "turn")
@@ -56,8 +56,8 @@ class Lane:
         self._first_limit = limit
         self._quickest_s = inf  # of all answers. A distant store needs this time without any queue.
         self._estimator = Estimator(now)
-        self._in_flight: dict[Call, None] = {}
-        self.line: OrderedDict[Call, None] = OrderedDict()
+        self._in_flight: dict[LimitedCall, None] = {}
+        self.line: OrderedDict[LimitedCall, None] = OrderedDict()
 
     def is_empty(self) -> bool:
         return not (self._in_flight or self.line)
@@ -72,25 +72,25 @@ class Lane:
         delay = now - next(iter(self.line)).since
         return self._estimator.rejects(len(self.line), timeout, now, delay=delay, reserve=1 - LINE_FRACTION)
 
-    def join(self, call: Call) -> bool:
+    def join(self, call: LimitedCall) -> bool:
         """Return whether there is a place for the call. Otherwise it waits in line."""
         if self.line or len(self._in_flight) >= self._limit:
             self.line[call] = None
         return not self.line
 
-    def take(self) -> Call | None:
+    def take(self) -> LimitedCall | None:
         """Remove the first call in line, if there is a place for it."""
         return self.line.popitem(last=False)[0] if self.line and len(self._in_flight) < self._limit else None
 
-    def is_late(self, call: Call, now: float) -> bool:
+    def is_late(self, call: LimitedCall, now: float) -> bool:
         """Decide again on a call that has left the line."""
         waited = now - call.since
         return self._estimator.rejects(len(self._in_flight), call.timeout, now, waited=waited, delay=waited)
 
-    def occupy(self, call: Call) -> None:
+    def occupy(self, call: LimitedCall) -> None:
         self._in_flight[call] = None
 
-    def leave(self, call: Call, now: float, *, is_answered: bool, is_late: bool) -> None:
+    def leave(self, call: LimitedCall, now: float, *, is_answered: bool, is_late: bool) -> None:
         """A call has ended. It is neither answered nor late if it was cancelled, for example."""
         self.line.pop(call, None)
         had_place = call in self._in_flight
@@ -112,11 +112,11 @@ class Lane:
         if self._in_flight and seconds > next(iter(self._in_flight)).timeout * QUICK_FRACTION:
             self._limit = max(self._limit, self._first_limit)
 
-    def sent(self) -> list[Call]:
+    def sent(self) -> list[LimitedCall]:
         """The calls that a probe would follow."""
         return [call for call in self._in_flight if call.sent_at is not None]
 
-    def release(self, calls: list[Call], probed_at: float, now: float) -> bool:
+    def release(self, calls: list[LimitedCall], probed_at: float, now: float) -> bool:
         """A probe has overtaken these calls, so they are in no queue. Return whether that has freed a place."""
         calls = [call for call in calls if call in self._in_flight]
         for call in calls:

@@ -18,7 +18,7 @@ from math import inf
 from typing import Any, Final, Protocol
 
 from barrel_p2p.distribution.context import ServiceContext
-from barrel_p2p.entities.overload.lane import Call, Lane
+from barrel_p2p.entities.overload.lane import Lane, LimitedCall
 from barrel_p2p.errors import CallTimeout, Refused
 from barrel_p2p.process.call import GEN_CALL, gen_call
 from barrel_p2p.process.deadlines import EXPIRED, Deadlines
@@ -69,14 +69,14 @@ class Limiter:
                 if previous is self._last_rejected:
                     return self._reject_later(key, to)
                 raise self._targets.rejection(key, to)
-        return self._call(Call(key, host, seconds, now, self._loop.create_future()), to, request, timeout, names)
+        return self._call(LimitedCall(key, host, seconds, now, self._loop.create_future()), to, request, timeout, names)
 
     async def _reject_later(self, key: Hashable, to: ServerName) -> None:
         """A task that retries at once would otherwise block the event loop."""
         await self._context.sleep(PROBES.first)
         raise self._targets.rejection(key, to)
 
-    async def _call(self, call: Call, to: ServerName, request: Any, timeout: float | None, names: Any) -> Any:
+    async def _call(self, call: LimitedCall, to: ServerName, request: Any, timeout: float | None, names: Any) -> Any:
         key, host, now = call.key, call.host, call.since
         is_answered = is_late = False
         try:
@@ -99,7 +99,7 @@ class Limiter:
                     lane.leave(call, now, is_answered=is_answered, is_late=is_late)
                     self._advance(target, lane, now)
 
-    async def _wait(self, call: Call) -> object:
+    async def _wait(self, call: LimitedCall) -> object:
         """Return True for a place, False for a rejection, or ``EXPIRED``."""
         self.unsent[call.key] = call.host, self.unsent.get(call.key, (None, 0))[1] + 1
         entry = self._deadlines.add(call, call.timeout) if call.timeout < inf else None
@@ -114,12 +114,12 @@ class Limiter:
                 self._deadlines.remove(call, entry)
         return outcome if self._context.now() < call.since + call.timeout else EXPIRED
 
-    def _lane(self, call: Call, target: Hashable, now: float) -> Lane:
+    def _lane(self, call: LimitedCall, target: Hashable, now: float) -> Lane:
         if (lane := self._lanes.get(target)) is None:
             lane = self._lanes[target] = Lane(KEY_LIMIT if target is call.key else HOST_LIMIT, now)
         return lane
 
-    def _join(self, call: Call, target: Hashable, now: float) -> None:
+    def _join(self, call: LimitedCall, target: Hashable, now: float) -> None:
         lane = self._lane(call, target, now)
         if lane.join(call):
             self._pass(call, target, lane, now)
@@ -127,7 +127,7 @@ class Limiter:
             probing = self._keep_probing(target, lane, is_key=target is call.key)
             self.congested[target] = start_task(probing, self._loop, context=Context())
 
-    def _pass(self, call: Call, target: Hashable, lane: Lane, now: float) -> None:
+    def _pass(self, call: LimitedCall, target: Hashable, lane: Lane, now: float) -> None:
         if target == call.host:
             self._join(call, call.key, now)
         else:

@@ -2,6 +2,9 @@
 
 A record that has only a state is the bytes of that state, as in all releases. Any other record is a header and
 MessagePack. The header is that of ``storage.due`` if the record needs attention at some time, and else ``UNTIMED``.
+
+The header has the version of the layout. Within a version, a structure may only gain last fields that have defaults:
+each release skips the fields that it doesn't know, so hosts of two releases can share a record.
 """
 
 from __future__ import annotations

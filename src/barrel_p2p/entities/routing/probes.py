@@ -15,7 +15,8 @@ from itertools import count
 from typing import Any, Final
 
 from barrel_p2p.distribution.context import ServiceContext
-from barrel_p2p.entities.atomic.wire import ATOMIC, NOT_ATOMIC
+from barrel_p2p.entities.atomic.wire import NOT_ATOMIC
+from barrel_p2p.entities.request import ATOMIC
 from barrel_p2p.entities.wire import PING
 from barrel_p2p.errors import BarrelError, Refused
 from barrel_p2p.process.call import GEN_CALL, gen_call
