@@ -301,3 +301,23 @@ async def test_a_reader_in_many_groups_loses_nothing(layers, monkeypatch):
     for number in range(1800):
         await layer.group_send(f"room{number % 60}", {"number": number})
     await reading
+
+
+@pytest.mark.parametrize("sender", [0, 1])
+async def test_concurrent_senders_wait_for_a_reader_too(layers, sender, monkeypatch):
+    monkeypatch.setattr("barrel_p2p.contrib.inboxes.STUCK_S", LIMIT)  # for a pause of the machine
+    both = await layers(2)
+    channel = await both[0].new_channel()
+    await both[0].group_add("room", channel)
+
+    async def read():
+        numbers = []
+        while (message := await both[0].receive(channel)) != END:
+            numbers.append(message["number"])
+            await asyncio.sleep(0.0005)
+        return numbers
+
+    reading = asyncio.create_task(read())
+    await asyncio.gather(*(both[sender].group_send("room", {"number": number}) for number in range(2000)))
+    await both[sender].send(channel, END)
+    assert sorted(await reading) == list(range(2000))

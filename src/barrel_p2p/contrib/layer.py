@@ -60,6 +60,7 @@ class Layer:
         self._latest: Exchange | None = None
         self._joined: dict[int, Exchange] = {}  # by OS process, because a forked child needs its own
         self._unpaced: dict[str, int] = {}
+        self._turns: weakref.WeakValueDictionary[str, asyncio.Lock] = weakref.WeakValueDictionary()
         self._may_be_alone = False  # It has readers of its own, or it has warned.
         _layers.add(self)
         weakref.finalize(owner, self._drop).atexit = False
@@ -98,17 +99,30 @@ class Layer:
         self._warn_if_lost(exchange, group)
         if exchange.has_left:
             return
-        exchange.node.pubsub.broadcast(exchange.topic_of(group), (group, message))
+        # A channel may be in many groups, none of which fills its window. A fixed rhythm could always miss them.
+        if len(self._unpaced) > 1 and random.randrange(WINDOW) == 0:
+            self._unpaced[group] = WINDOW
+        if self._unpaced.get(group, 0) < WINDOW:
+            self._broadcast(exchange, group, message)
+        else:
+            await self._run(lambda exchange: self._broadcast_in_turn(exchange, group, message))
         if group in exchange.normal_members:
             await self._run(lambda exchange: exchange.send_to_normal_members(group, message))
+        await asyncio.sleep(0)  # so that a loop of sends leaves time for the readers
+
+    def _broadcast(self, exchange: Exchange, group: str, message: bytes) -> None:
         if len(self._unpaced) > MAX_WINDOWS:
             self._unpaced.clear()
-        count = self._unpaced[group] = self._unpaced.get(group, 0) + 1
-        # A channel may be in many groups, none of which fills its window. A fixed rhythm could always miss them.
-        if count >= WINDOW or (len(self._unpaced) > 1 and random.randrange(WINDOW) == 0):
-            await self._run(lambda exchange: exchange.pace(group))
-            self._unpaced.pop(group, None)
-        await asyncio.sleep(0)  # so that a loop of sends leaves time for the readers
+        self._unpaced[group] = self._unpaced.get(group, 0) + 1
+        exchange.node.pubsub.broadcast(exchange.topic_of(group), (group, message))
+
+    async def _broadcast_in_turn(self, exchange: Exchange, group: str, message: bytes) -> None:
+        """Concurrent senders queue here, on the node's event loop, so that they share one window."""
+        async with self._turns.setdefault(group, asyncio.Lock()):
+            if self._unpaced.get(group, 0) >= WINDOW:
+                await exchange.pace(group)
+                self._unpaced.pop(group, None)
+            self._broadcast(exchange, group, message)
 
     def _warn_if_lost(self, exchange: Exchange, to: str) -> None:
         if exchange.has_left:
