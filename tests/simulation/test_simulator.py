@@ -255,7 +255,7 @@ class Box:
 
     def send(self, sender: Member, ttl: int) -> None:
         peer = "b" if sender is self.a else "a"
-        sender._send(membership.Send(peer, membership.ForwardJoin("x", ttl)))
+        sender.performers[membership.Send](sender, membership.Send(peer, membership.ForwardJoin("x", ttl)))
 
     def heard(self, name: str) -> list[int]:
         return [event.message.ttl for _, who, event in self.told if who == name and hasattr(event, "message")]
