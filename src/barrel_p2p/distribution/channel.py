@@ -92,42 +92,20 @@ class Channel:
         settled: Both nodes have agreed to close the channel. They hold back what they send for the next one.
     """
 
-    __slots__ = (
+    __slots__ = (  # for the fast path
+        "__dict__",
         "__weakref__",
-        "_anonymous",
-        "_backpressure",
-        "_busy_above",
-        "_busy_since",
-        "_busy_time",
-        "_first_excess",
-        "_hard_limit",
         "_high_water",
-        "_max_message",
-        "_owner",
-        "announcement",
         "calls",
-        "close_kind",
         "connection",
-        "creation",
-        "flags",
-        "gate",
         "is_admin",
-        "is_published",
         "is_python",
-        "lacks",
-        "limits",
         "name",
-        "number",
         "passing",
-        "proven",
         "received_messages",
         "receiver",
         "sent_messages",
         "settled",
-        "steps",
-        "system_messages",
-        "unlinks",
-        "waiting_for",
     )
 
     def __init__(

@@ -49,8 +49,6 @@ _WITH_REASON_INSIDE: Final = {
 class LimitedChannel(Channel):
     """Sends only what the flags of the peer allow. No signal passes another."""
 
-    __slots__ = ("_codec",)
-
     def __init__(self, *arguments: Any, codec: Codec) -> None:
         super().__init__(*arguments)
         self._codec = codec

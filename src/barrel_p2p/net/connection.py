@@ -76,8 +76,6 @@ class Connection(Protocol):
         setup_seconds: Duration of the dial.
     """
 
-    __slots__ = ()
-
     closed: bool
     send: Callable[..., int]
     setup_seconds: float

@@ -26,25 +26,7 @@ class QuicConnection(Connection):
         inbox: Takes what the peer sends.
     """
 
-    __slots__ = (
-        "_available",
-        "_early",
-        "_handler",
-        "_held",
-        "_lanes",
-        "_moved",
-        "_native",
-        "_paused",
-        "_streams",
-        "_transport",
-        "address",
-        "certificate_der",
-        "closed",
-        "inbox",
-        "on_stream",
-        "send",
-        "setup_seconds",
-    )
+    __slots__ = ("_handler", "_native", "closed", "inbox")  # for the fast path
 
     def __init__(self, native: _native.QuicConnection, transport: Transport) -> None:
         self._native = native

@@ -29,28 +29,7 @@ _BLOCKED, _RELIEVED, _BROKEN = 1, 2, 4
 class TcpConnection(Connection):
     """Made by ``TcpTransport``."""
 
-    __slots__ = (
-        "_fd",
-        "_handler",
-        "_high_water",
-        "_inbox",
-        "_last_stats",
-        "_native",
-        "_paused",
-        "_silence_timer",
-        "_socket",
-        "_tick_time_ms",
-        "_tls",
-        "_transport",
-        "_unsent",
-        "_writing",
-        "closed",
-        "is_dialer",
-        "local_address",
-        "peer_address",
-        "send",
-        "setup_seconds",
-    )
+    __slots__ = ("is_dialer", "local_address", "peer_address")  # in place of the properties of ``Connection``
 
     streams = 0
     keeps_order = True

@@ -39,8 +39,6 @@ class TlsConnection(TcpConnection):
         server_name: The name that the certificate of a dialled peer must have. None if the peer has dialled.
     """
 
-    __slots__ = ("_fault", "_has_heard", "_held", "_server_name")
-
     _tls: TlsSession
 
     def __init__(

@@ -60,33 +60,22 @@ class Runtime(Signals):
         references: returns the function that makes references like a given one.
     """
 
-    __slots__ = (
+    __slots__ = (  # for the fast path
+        "__dict__",
         "_last_id",
         "_last_serial",
         "_max_id",
         "_newborn",
         "_task_options",
         "aliases",
-        "calendar",
         "creation",
         "deadlines",
-        "exit_grace",
         "loop",
-        "name_resolvers",
         "names",
-        "node",
-        "own_timers",
         "processes",
         "reference",
-        "remote_resolver",
-        "successors",
         "supervisors",
         "thread",
-        "timers",
-        "tracing",
-        "user",
-        "worker_count",
-        "workers",
     )
 
     def __init__(

@@ -43,21 +43,10 @@ _ANSWER = int(Op.ANSWER)
 class SignalsOut:
     """The implementation of ``process.signals.Remote``."""
 
-    __slots__ = (
-        "_anonymous",
-        "_channels",
-        "_propagation",
-        "_spawner",
-        "_to",
-        "_unlink_ids",
-        "_up",
-        "away",
-        "run_exported",
-        "spawn_request",
-    )
+    __slots__ = ("__dict__", "_channels", "_propagation")  # for the fast path
 
     def __init__(self, connections: Connections, spawner: Spawner, propagation: Propagation) -> None:
-        self._channels = connections.open  # for the fast path
+        self._channels = connections.open
         self._up = connections.up
         self._to = connections.to
         self.away = connections.away
