@@ -35,6 +35,21 @@ Sink = Process | Waiter | asyncio.Future[Any] | Callable[[Any], None]
 _UNSPAWNED: Final = Atom("")  # in place of the pid of a process that another node has not spawned yet
 
 
+class SpawnOptions(Struct, frozen=True):
+    """How another node starts a process. The first three are as for ``spawn``.
+
+    Attributes:
+        link: Whether to link the new process with the caller.
+        monitor: The reference to monitor the new process by.
+    """
+
+    name: str | None = None
+    max_mailbox: int | None = None
+    when_full: str = "wait"
+    link: bool = False
+    monitor: Reference | None = None
+
+
 class Remote(Protocol):
     """Sends signals to other nodes. The node implements it.
 
@@ -91,16 +106,7 @@ class Remote(Protocol):
         ...
 
     def spawn_request(
-        self,
-        caller: Process | None,
-        node: Atom,
-        function: Any,
-        args: tuple[Any, ...],
-        *,
-        link: bool,
-        monitor: Reference | None,
-        name: Atom | None,
-        bound: tuple[int, str] | None = None,
+        self, caller: Process | None, node: Atom, function: Any, args: tuple[Any, ...], options: SpawnOptions
     ) -> Awaitable[Pid]:
         """Spawn an exported function on ``node``. The awaitable returns the pid, or raises.
 

@@ -3,29 +3,27 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Coroutine, Generator
-from typing import Any, overload
+from typing import Any, TypedDict, Unpack, overload
 
 from barrel_p2p.errors import NotConnected
 from barrel_p2p.process.current import HasRuntime, current_process, runtime_of
+from barrel_p2p.process.signals import SpawnOptions
 from barrel_p2p.support import fast
 from barrel_p2p.term.types import Atom, Pid, Reference
 
-Function = Callable[..., Coroutine[Any, Any, Any]]
+Function = Callable[..., Coroutine[Any, Any, Any]] | Coroutine[Any, Any, Any]
+
+
+class _Options(TypedDict, total=False):
+    name: str | None
+    max_mailbox: int | None
+    when_full: str
 
 
 @overload
-def spawn(
-    func: Function | Coroutine[Any, Any, Any],
-    *args: Any,
-    node: HasRuntime | None = None,
-    name: str | None = None,
-    max_mailbox: int | None = None,
-    when_full: str = "wait",
-) -> Pid: ...
+def spawn(func: Function, *args: Any, node: HasRuntime | None = None, **options: Unpack[_Options]) -> Pid: ...
 @overload
-def spawn(
-    func: Any, *args: Any, node: str, name: str | None = None, max_mailbox: int | None = None, when_full: str = "wait"
-) -> Awaitable[Pid]: ...
+def spawn(func: Any, *args: Any, node: str, **options: Unpack[_Options]) -> Awaitable[Pid]: ...
 def spawn(
     func: Any,
     *args: Any,
@@ -60,24 +58,15 @@ def spawn(
         return pid
     if isinstance(node, str):
         if node != current_process().runtime.name:
-            return _spawn_remote(node, func, args, name, max_mailbox, when_full, link=False)
+            return _spawn_remote(node, func, args, SpawnOptions(name, max_mailbox, when_full))
         node, func = None, _exported(func)
     return runtime_of(node).spawn(func, args, name=name, max_mailbox=max_mailbox, when_full=when_full).pid
 
 
 @overload
-def spawn_link(
-    func: Function | Coroutine[Any, Any, Any],
-    *args: Any,
-    node: None = None,
-    name: str | None = None,
-    max_mailbox: int | None = None,
-    when_full: str = "wait",
-) -> Pid: ...
+def spawn_link(func: Function, *args: Any, node: None = None, **options: Unpack[_Options]) -> Pid: ...
 @overload
-def spawn_link(
-    func: Any, *args: Any, node: str, name: str | None = None, max_mailbox: int | None = None, when_full: str = "wait"
-) -> Awaitable[Pid]: ...
+def spawn_link(func: Any, *args: Any, node: str, **options: Unpack[_Options]) -> Awaitable[Pid]: ...
 def spawn_link(
     func: Any,
     *args: Any,
@@ -96,7 +85,7 @@ def spawn_link(
     process = current_process()
     if node is not None:
         if node != process.runtime.name:
-            return _spawn_remote(node, func, args, name, max_mailbox, when_full, link=True)
+            return _spawn_remote(node, func, args, SpawnOptions(name, max_mailbox, when_full, link=True))
         func = _exported(func)
     return process.runtime.spawn(
         func, args, link_to=process, name=name, max_mailbox=max_mailbox, when_full=when_full
@@ -105,16 +94,11 @@ def spawn_link(
 
 @overload
 def spawn_monitor(
-    func: Function | Coroutine[Any, Any, Any],
-    *args: Any,
-    node: None = None,
-    name: str | None = None,
-    max_mailbox: int | None = None,
-    when_full: str = "wait",
+    func: Function, *args: Any, node: None = None, **options: Unpack[_Options]
 ) -> tuple[Pid, Reference]: ...
 @overload
 def spawn_monitor(
-    func: Any, *args: Any, node: str, name: str | None = None, max_mailbox: int | None = None, when_full: str = "wait"
+    func: Any, *args: Any, node: str, **options: Unpack[_Options]
 ) -> Awaitable[tuple[Pid, Reference]]: ...
 def spawn_monitor(
     func: Any,
@@ -138,9 +122,8 @@ def spawn_monitor(
     ref = process.runtime.reference()
     if node is not None:
         if node != process.runtime.name:
-            return _monitored(
-                ref, _spawn_remote(node, func, args, name, max_mailbox, when_full, link=False, monitor=ref)
-            )
+            options = SpawnOptions(name, max_mailbox, when_full, monitor=ref)
+            return _monitored(ref, _spawn_remote(node, func, args, options))
         func = _exported(func)
     spawned = process.runtime.spawn(
         func, args, monitor_by=(process, ref), name=name, max_mailbox=max_mailbox, when_full=when_full
@@ -166,25 +149,11 @@ def _exported(func: Any) -> Any:
     return lambda *args: remote.run_exported(func, args)
 
 
-def _spawn_remote(
-    node: str,
-    func: Any,
-    args: tuple[Any, ...],
-    name: str | None,
-    max_mailbox: int | None,
-    when_full: str,
-    *,
-    link: bool,
-    monitor: Reference | None = None,
-) -> Awaitable[Pid]:
+def _spawn_remote(node: str, func: Any, args: tuple[Any, ...], options: SpawnOptions) -> Awaitable[Pid]:
     process = current_process()
     if process.runtime.remote is None:
         raise NotConnected(f"can't spawn on {node}: this runtime has no network")
-    registered = None if name is None else Atom(name)
-    bound = None if max_mailbox is None else (max_mailbox, when_full)
-    return process.runtime.remote.spawn_request(
-        process, Atom(node), func, args, link=link, monitor=monitor, name=registered, bound=bound
-    )
+    return process.runtime.remote.spawn_request(process, Atom(node), func, args, options)
 
 
 async def _monitored(ref: Reference, spawned: Awaitable[Pid]) -> tuple[Pid, Reference]:

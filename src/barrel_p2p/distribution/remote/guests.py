@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Coroutine
 from typing import Any
 
 from barrel_p2p.errors import BarrelError
@@ -27,18 +26,10 @@ class Guests:
         self._of: dict[str, dict[Process, None]] = {}
         self._logged: set[str] = set()  # peers that were logged because they have too many
 
-    def spawn(
-        self,
-        host_of: str,
-        func: Callable[..., Coroutine[Any, Any, Any]],
-        args: tuple[Any, ...],
-        *,
-        leader: Pid | None = None,
-        name: str | None = None,
-        max_mailbox: int | None = None,
-        when_full: str = "wait",
-    ) -> Process:
+    def spawn(self, host_of: str, func: Any, args: tuple[Any, ...], *, leader: Pid | None, **options: Any) -> Process:
         """Start a process that counts for ``host_of``. ``leader`` becomes its group leader.
+
+        ``options`` are those of ``Runtime.spawn``.
 
         Raises:
             TooManyGuests, NameTaken, ValueError: Nothing was started.
@@ -50,7 +41,7 @@ class Guests:
                 text = "%s has %d processes running here; no more are spawned for it (said once, until all have ended)"
                 log.warning(text, host_of, len(mine), extra={"peer": host_of})
             raise TooManyGuests(f"{host_of} has {len(mine)} processes running here")
-        process = self._runtime.spawn(func, args, name=name, max_mailbox=max_mailbox, when_full=when_full)
+        process = self._runtime.spawn(func, args, **options)
         process.group_leader = leader
         self._of.setdefault(host_of, mine)[process] = None
         process.task.add_done_callback(lambda _: self._ended(host_of, process))  # type: ignore[union-attr]

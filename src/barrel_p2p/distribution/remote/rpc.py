@@ -10,6 +10,7 @@ from barrel_p2p.distribution.remote.spawner import Spawner
 from barrel_p2p.errors import CallTimeout, EncodeError, NodeDown, Refused, RemoteError
 from barrel_p2p.process.names import Resolver
 from barrel_p2p.process.reasons import is_word
+from barrel_p2p.process.signals import SpawnOptions
 from barrel_p2p.support.reason_text import reason_text
 from barrel_p2p.term.types import Atom, Pid, Reference
 
@@ -46,9 +47,7 @@ async def _ask(spawner: Spawner, node: Atom, module: str, function: str, args: l
     down: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
     call = (result, Atom(module), Atom(function), args)
     try:
-        spawned = spawner.request(
-            None, node, ("erpc", "execute_call"), call, link=False, monitor=request, name=None, down=down
-        )
+        spawned = spawner.request(None, node, ("erpc", "execute_call"), call, SpawnOptions(monitor=request), down)
         await asyncio.wait([down, spawned], return_when=asyncio.FIRST_EXCEPTION)
         if not down.done() and spawned.done():
             spawned.result()

@@ -41,7 +41,7 @@ from barrel_p2p.process.current import current
 from barrel_p2p.process.process import RUNNING, Process, check_bound
 from barrel_p2p.process.reasons import NOPROC
 from barrel_p2p.process.runtime import Runtime
-from barrel_p2p.process.signals import Monitor
+from barrel_p2p.process.signals import Monitor, SpawnOptions
 from barrel_p2p.support.reason_text import ReasonText
 from barrel_p2p.support.shown import Shown, printable
 from barrel_p2p.support.tasks import start_task
@@ -87,30 +87,23 @@ class Spawner:
         node: Atom,
         function: Any,
         args: tuple[Any, ...],
-        *,
-        link: bool,
-        monitor: Reference | None,
-        name: Atom | None,
+        options: SpawnOptions,
         down: asyncio.Future[Any] | None = None,
-        bound: tuple[int, str] | None = None,
     ) -> asyncio.Future[Pid]:
         """Ask ``node`` to spawn. The future returns the pid.
 
         Args:
             function: ``"module:function"``, a pair, or a Python function.
-            monitor: The reference to monitor the new process by.
             down: Gets the exit reason of the monitored process. Default: ``caller`` gets a DOWN message.
-            bound: ``max_mailbox`` and ``when_full``.
         """
         module, function_name = _mfa(function)
-        options: list[Any] = [Atom("link")] if link else []
-        if bound is not None:
-            check_bound(*bound)
+        terms = _terms_of(options)
+        if options.max_mailbox is not None:
             channel = self._connections.channels.get(node)
             if channel is None:  # only the handshake tells whether the node would ignore the bound
-                again = partial(self.request, caller, node, function, args, link=link, monitor=monitor, name=name)
-                owner_needed = caller if link or monitor is not None else None
-                task = start_task(self._connected(node, owner_needed, partial(again, down=down, bound=bound)))
+                again = partial(self.request, caller, node, function, args, options, down)
+                owner_needed = caller if options.link or options.monitor is not None else None
+                task = start_task(self._connected(node, owner_needed, again))
                 self._connecting.add(task)
                 task.add_done_callback(self._connecting.discard)
                 return task
@@ -119,25 +112,19 @@ class Spawner:
                     f"{node} can't bound the mailbox of a spawned process, because it is an Erlang node: "
                     "spawn without max_mailbox"
                 )
-            options.append((BOUND, bound[0], Atom(bound[1])))
-        if monitor is not None:
-            options.append(Atom("monitor"))
-        if name is not None:
-            options.append((Atom("name"), name))
-        ref = monitor or self.runtime.reference()
+        ref = options.monitor or self.runtime.reference()
         owner = caller.pid if caller is not None else self.runtime.pid
         request = _Request(node, owner, asyncio.get_running_loop().create_future())
         request.future.add_done_callback(lambda future: future.cancelled() or future.exception())
         way = self._connections.to(node)
         leader = self.runtime.group_leader_of(caller if caller is not None else current.get())
         mfa = (Atom(module), Atom(function_name), len(args))
-        control: Control = (int(Op.SPAWN_REQUEST), ref, owner, leader, mfa, options)
-        control = self._propagation.outgoing(way, control)
+        control = self._propagation.outgoing(way, (int(Op.SPAWN_REQUEST), ref, owner, leader, mfa, terms))
         self._requests[ref] = request
-        if link:
+        if options.link:
             self._linking[ref] = request
         sink = caller if down is None else down
-        if monitor is not None and sink is not None:
+        if options.monitor is not None and sink is not None:
             request.monitor = self.runtime.expect_down(node, owner, sink, ref)
         try:
             way.send(caller, control, list(args))
@@ -291,6 +278,19 @@ class Spawner:
         except EncodeError as error:  # the result has no form as a term
             outcome = outcome_of(error)
         raise Exit((ref, *outcome))
+
+
+def _terms_of(options: SpawnOptions) -> list[Any]:
+    """The list of options in a SPAWN_REQUEST. Raises ValueError for a wrong bound."""
+    terms: list[Any] = [Atom("link")] if options.link else []
+    if options.max_mailbox is not None:
+        check_bound(options.max_mailbox, options.when_full)
+        terms.append((BOUND, options.max_mailbox, Atom(options.when_full)))
+    if options.monitor is not None:
+        terms.append(Atom("monitor"))
+    if options.name is not None:
+        terms.append((Atom("name"), Atom(options.name)))
+    return terms
 
 
 def _mfa(function: Any) -> tuple[str, str]:
