@@ -61,7 +61,7 @@ class NodeMonitors(PeerListener):
             self._watches.setdefault(node, {})[ref] = _Watch(
                 process,
                 runtime.monitor(runtime.pid, kernel_ended, (Atom("net_kernel"), node), ref),
-                runtime.monitor(runtime.pid, lambda _: self._end_watch(node, ref), process.pid, runtime.reference()),
+                runtime.watch(process.pid, lambda _: self._end_watch(node, ref)),
             )
 
     def _end_watch(self, node: Atom, ref: Reference) -> None:

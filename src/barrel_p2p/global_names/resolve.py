@@ -93,8 +93,5 @@ class Resolver:
 
     def _kill(self, pid: Pid) -> None:
         runtime = self._kernel.runtime
-        if pid.node != runtime.name:
-            if runtime.remote is not None and self._reaches(pid.node):
-                runtime.remote.exit(runtime.pid, pid, KILL)
-        elif pid not in runtime.protected and (process := runtime.find(pid)) is not None:  # whoever gave them a name
-            runtime.exit_signal(process, runtime.pid, KILL, linked=False)
+        if self._reaches(pid.node) and pid not in runtime.protected:  # whoever gave them a name
+            runtime.send_exit(runtime.pid, pid, KILL)

@@ -60,9 +60,7 @@ class GroupsService(NodeService):
         self._replica.write(Join(name))
         ours = self._ours.get(pid)
         if ours is None:
-            monitor = self._runtime.monitor(
-                self._runtime.pid, lambda _: self._died(pid), pid, self._runtime.reference()
-            )
+            monitor = self._runtime.watch(pid, lambda _: self._died(pid))
             ours = self._ours[pid] = _Ours(monitor)
         ours.names[group_key(active.name, group)] = name
         active.tell(pg.Joined(group, pid))

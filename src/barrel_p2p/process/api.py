@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Final, NoReturn, overload
 
 from barrel_p2p._native import Waiter
 from barrel_p2p.errors import Exit, ReceiveConflict
-from barrel_p2p.process.current import caller_in, current, current_process, runtime_anywhere
+from barrel_p2p.process.current import caller_in, current, current_process, running_task, runtime_anywhere
 from barrel_p2p.process.names import ServerName
 from barrel_p2p.process.process import EXITING, RUNNING, Process
 from barrel_p2p.process.reasons import DOWN, KILLED, NORMAL, as_reason, is_signal
@@ -271,11 +271,7 @@ def demonitor(ref: Reference, flush: bool = False) -> bool:
     process = current_process()
     ended = process.runtime.demonitor(process, ref)
     if flush and not ended:
-        for position, message in enumerate(process.mailbox):
-            if is_signal(message, DOWN, 5) and message[1] == ref:
-                del process.mailbox[position]
-                process.taken += 1
-                break
+        process.discard(lambda message: is_signal(message, DOWN, 5) and message[1] == ref)
     return ended
 
 
@@ -303,17 +299,12 @@ def exit(*args: Any) -> None:
     reason = as_reason(reason)
     process = current_process()
     runtime = process.runtime
-    if pid == process.pid and process.status == RUNNING and process.task is _task_here():
+    if pid == process.pid and process.status == RUNNING and process.task is running_task():
         hard = reason == "kill" and isinstance(reason, Atom)
         if hard or not process.trap_exit:
             runtime.begin_exit(process, KILLED if hard else reason)
             raise runtime.steps_of(process).unwind_here()
-    if pid.node == runtime.name:
-        target = runtime.find(pid)
-        if target is not None:
-            runtime.exit_signal(target, process.pid, reason, linked=False)
-    elif runtime.remote is not None:
-        runtime.remote.exit(process.pid, pid, reason)
+    runtime.send_exit(process.pid, pid, reason)
 
 
 def _pid(what: str, pid: Any) -> Pid:
@@ -321,13 +312,6 @@ def _pid(what: str, pid: Any) -> Pid:
         hint = f"; whereis({pid!r}) finds it" if isinstance(pid, str) else ""
         raise TypeError(f"{what} needs a pid, not {pid!r}{hint}")
     return pid
-
-
-def _task_here() -> asyncio.Task[Any] | None:
-    try:
-        return asyncio.current_task()
-    except RuntimeError:  # a callback of the loop, which inherits the context but is no task
-        return None
 
 
 def process_flag(flag: str, value: Any) -> Any:

@@ -164,7 +164,7 @@ async def gen_call(
         raise unsendable if sent is request else unsendable.in_content() from None
     finally:
         if monitor is not None and not fast.end_call(runtime, monitor):
-            _end_call(runtime, monitor)
+            end_call(runtime, monitor)
         if caller is not None and caller.bounded:
             caller.end_selective_receive()
     answer = monitor.sink.result()
@@ -291,14 +291,14 @@ def _begin_call(
         if timeout is not None:
             monitor.limit = runtime.deadlines.add(waiter, timeout)
     except BaseException as error:
-        _end_call(runtime, monitor)
+        end_call(runtime, monitor)
         if isinstance(error, EncodeError):
             raise error.in_content() from None
         raise
     return monitor
 
 
-def _end_call(runtime: Runtime, monitor: Monitor) -> None:
+def end_call(runtime: Runtime, monitor: Monitor) -> None:
     """Remove the alias, the monitor and the timeout of a call."""
     # Twin in Rust: `end_call` in rust/src/py/fast/calls.rs. Change both.
     runtime.aliases.pop(monitor.ref._etf, None)

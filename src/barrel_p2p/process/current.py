@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from _thread import get_ident
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, Protocol
@@ -40,6 +41,14 @@ def current_process() -> Process:
     if get_ident() != process.runtime.thread:
         raise _wrong_thread(process.runtime)
     return process
+
+
+def running_task() -> asyncio.Task[Any] | None:
+    """The current task. A callback of the event loop has none, and neither has another thread."""
+    try:
+        return asyncio.current_task()
+    except RuntimeError:
+        return None
 
 
 def runtime_of(node: Any) -> Runtime:

@@ -154,6 +154,14 @@ class Process(StepRunner):
         """Append the message of a signal (EXIT, DOWN). Signals ignore the bound of the mailbox."""
         Process.put(self, message)
 
+    def discard(self, match: Callable[[Any], bool]) -> None:
+        """Remove the first message that matches, if there is one."""
+        for position, message in enumerate(self.mailbox):
+            if match(message):
+                del self.mailbox[position]
+                self.taken += 1
+                return
+
     def release_senders(self) -> None:
         """Let waiting senders go on if the mailbox has room again."""
 

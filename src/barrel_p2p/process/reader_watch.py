@@ -15,16 +15,10 @@ from collections.abc import Callable
 from typing import Any, Final
 from weakref import ref
 
+from barrel_p2p.process.current import running_task
+
 #: Seconds for another task to take over a stream, or for a reader to send a heartbeat. The default timeout of a call.
 GRACE: Final = 5.0
-
-
-def running_task() -> asyncio.Task[Any] | None:
-    """The current task. Any thread may prepare a read, and hand it to the event loop."""
-    try:
-        return asyncio.current_task()
-    except RuntimeError:
-        return None
 
 
 class ReaderWatch:

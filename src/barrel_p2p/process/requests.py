@@ -18,6 +18,7 @@ from barrel_p2p.process.call import (
     address_text,
     alias_tag,
     call_error,
+    end_call,
     find_server,
     isolated,
     open_alias,
@@ -28,7 +29,7 @@ from barrel_p2p.process.deadlines import EXPIRED
 from barrel_p2p.process.names import ServerName
 from barrel_p2p.process.reasons import NOPROC, TIMEOUT
 from barrel_p2p.process.runtime import Runtime
-from barrel_p2p.process.signals import Down, Monitor
+from barrel_p2p.process.signals import Down
 from barrel_p2p.process.threads import loop_only
 from barrel_p2p.term.types import Atom
 
@@ -103,7 +104,8 @@ def send_request(to: Any, request: Any, *, node: Any = None) -> Request:
     ref = runtime.reference()
     monitor = runtime.monitor(pid, partial(_set_down, future), target, ref)  # if it raises, there is nothing to release
     open_alias(runtime, monitor, future)
-    future.add_done_callback(partial(_release, runtime, monitor))
+    # The callback must not refer to the ``Request``, else the request could never be collected.
+    future.add_done_callback(lambda _: end_call(runtime, monitor))
     if not future.done():
         try:
             message = (GEN_CALL, (pid, alias_tag(ref)), isolated(monitor.target, request))
@@ -202,12 +204,3 @@ def _set_down(future: asyncio.Future[Any], reason: Any) -> None:
 def _abandon(future: asyncio.Future[Any]) -> None:
     if not future.done():
         future.set_result(EXPIRED)
-
-
-def _release(runtime: Runtime, monitor: Monitor, future: asyncio.Future[Any]) -> None:
-    """Release the alias and the monitor of a request.
-
-    This callback must not refer to the ``Request``, else the request could never be collected.
-    """
-    runtime.aliases.pop(monitor.ref._etf, None)
-    runtime.end_monitor(monitor)

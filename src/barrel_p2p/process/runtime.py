@@ -24,7 +24,7 @@ from barrel_p2p.process.isolation import CopyingWaiter
 from barrel_p2p.process.names import Resolver, ServerName
 from barrel_p2p.process.process import DEAD, EXITING, RUNNING, BoundedProcess, Process, alias_in
 from barrel_p2p.process.reasons import KILL, NOPROC, NORMAL, SHUTDOWN, reason_of
-from barrel_p2p.process.signals import Remote, Signals, is_answer, name_on_node
+from barrel_p2p.process.signals import Signals, is_answer, name_on_node
 from barrel_p2p.process.task import new_task
 from barrel_p2p.process.traced import Tracing
 from barrel_p2p.support.clock import Clock, LoopClock
@@ -55,24 +55,19 @@ class Runtime(Signals):
     Args:
         name: the name of the node, which is part of every pid.
         creation: distinguishes this start of the node from earlier ones, 1 to 2**32 - 1.
-        remote: sends signals to other nodes. Without it, all other nodes are unreachable.
         exit_grace: seconds that a process may take to unwind after an exit signal (5.0, OTP's default ``shutdown``).
         references: returns the function that makes references like a given one.
     """
 
     __slots__ = (  # for the fast path
-        "__dict__",
         "_last_id",
         "_last_serial",
         "_max_id",
         "_newborn",
         "_task_options",
         "aliases",
-        "creation",
         "deadlines",
         "loop",
-        "names",
-        "processes",
         "reference",
         "supervisors",
         "thread",
@@ -83,19 +78,11 @@ class Runtime(Signals):
         name: Atom,
         creation: int,
         *,
-        remote: Remote | None = None,
         exit_grace: float = 5.0,
         references: Callable[[Reference], Callable[[], Reference]] = ReferenceMaker,
     ) -> None:
-        super().__init__()
-        self.name = Atom(name)
-        self.creation: Final = creation
-        self.remote = remote
+        super().__init__(name, creation)
         self.exit_grace = exit_grace
-        #: The sender of signals that no process sends, such as the shutdown of the node.
-        self.pid = Pid(self.name, 0, 0, creation)
-        self.processes: dict[int, Process] = {}  # key: pid.id
-        self.names: dict[str, Process] = {}
         #: The local supervisor of each supervised process.
         self.supervisors: dict[Pid, Process] = {}
         #: The active aliases. An alias leads to the mailbox of a process, or to the future of a call for one reply.
@@ -125,7 +112,7 @@ class Runtime(Signals):
         self._max_id: Final = MAX_ID  # a slot, for the fast path
         self._last_id = self._last_serial = 0  # of a pid
         #: Creates a reference. It is random, because anybody who knows the reference of a call could answer the call.
-        self.reference: Final = references(Reference(self.name, creation, (0, 0, 0)))
+        self.reference = references(Reference(self.name, creation, (0, 0, 0)))
         self._newborn = Process(self, self.pid)  # the fast path starts each process as a copy
         self._task_options: dict[str, Any] = {"loop": self.loop, "name": "process"}
 
@@ -142,25 +129,12 @@ class Runtime(Signals):
             if self._last_id not in self.processes:
                 return Pid(self.name, self._last_id, self._last_serial, self.creation)
 
-    def find(self, pid: Pid) -> Process | None:
-        """The process with that pid, or ``None`` if it is dead or not of this node."""
-        # Twin in Rust: `find` in rust/src/py/fast/processes.rs. Change both.
-        process = self.processes.get(pid.id)
-        if process is None or process.pid is pid:
-            return process
-        is_same = pid.serial == process.pid.serial and pid.creation == self.creation and pid.node == self.name
-        return process if is_same else None
-
     def group_leader_of(self, process: Process | None) -> Pid:
         """The group leader of a process. ``None`` stands for code outside of any process."""
         leader = process.group_leader if process is not None and process.runtime is self else None
         return leader or self.user or (self.pid if process is None else process.pid)
 
     # --- names ------------------------------------------------------------------------------------------------------
-
-    def find_name(self, name: str) -> Process | None:
-        """The process that is registered as ``name`` on this node."""
-        return self.names.get(name)
 
     def register(self, name: str, pid: Pid) -> None:
         """Register a live process of this node.
@@ -342,8 +316,8 @@ class Runtime(Signals):
         func: Callable[..., Coroutine[Any, Any, Any]] | Coroutine[Any, Any, Any],
         args: tuple[Any, ...] = (),
         *,
-        link_to: Process | Pid | None = None,
-        monitor_by: tuple[Process | Pid, Reference] | None = None,
+        link_to: Process | None = None,
+        monitor_by: tuple[Process, Reference] | None = None,
         name: str | None = None,
         max_mailbox: int | None = None,
         when_full: str = "wait",
@@ -352,10 +326,8 @@ class Runtime(Signals):
         """Start a process that runs ``func(*args)``, or a coroutine.
 
         Args:
-            link_to: the process to link with the new one before it runs. A pid of another node is recorded without a
-                signal, because the reply to the spawn request informs that node.
-            monitor_by: the process that monitors the new one, and the reference of the monitor. The process may be a
-                pid of another node, too.
+            link_to: the process to link with the new one before it runs.
+            monitor_by: the process that monitors the new one, and the reference of the monitor.
             name: the name to register the new process as.
             max_mailbox, when_full: the bound of the mailbox and its policy, see ``BoundedProcess``.
 
@@ -370,13 +342,13 @@ class Runtime(Signals):
         except BaseException:
             coro.close()
             raise
-        if trap_exit:
-            process.trap_exit = True
+        process.trap_exit = trap_exit
         process.coro = coro
         if link_to is not None:
-            self._link_spawned(process, link_to)
+            self.link(link_to, process.pid)
         if monitor_by is not None:
-            self._monitor_spawned(process, *monitor_by)
+            watcher, ref = monitor_by
+            self.monitor(watcher.pid, watcher, process.pid, ref)
         process.task = new_task(process, self._task_options)
         return process
 
@@ -394,18 +366,6 @@ class Runtime(Signals):
                 del self.processes[pid.id]
                 raise
         return process
-
-    def _link_spawned(self, process: Process, other: Process | Pid) -> None:
-        if isinstance(other, Process):
-            self.link(other, process.pid)
-        else:
-            self.add_link(process.pid, other)
-
-    def _monitor_spawned(self, process: Process, watcher: Process | Pid, ref: Reference) -> None:
-        if isinstance(watcher, Process):
-            self.monitor(watcher.pid, watcher, process.pid, ref)
-        else:
-            self.monitor_in(watcher, process.pid, ref)
 
     def finish(self, process: Process, reason: Any) -> None:
         """Remove a process that has ended, then fire its links and monitors."""

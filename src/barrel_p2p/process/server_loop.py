@@ -446,9 +446,7 @@ async def start_server(
         raise _name_taken(runtime, local, error) from None
     process.label = server._title
     pid = process.pid
-    watch = runtime.monitor(
-        runtime.pid, lambda reason: loop._finish_start(StartFailure(reason)), pid, runtime.reference()
-    )
+    watch = runtime.watch(pid, lambda reason: loop._finish_start(StartFailure(reason)))
     try:
         async with asyncio.timeout(timeout):
             outcome = await loop.started
@@ -476,7 +474,7 @@ async def start_server(
 async def _ended(runtime: Runtime, pid: Pid) -> None:
     """Wait until a killed process is gone, which takes a second at most."""
     gone: asyncio.Future[Any] = runtime.loop.create_future()
-    runtime.monitor(runtime.pid, gone, pid, runtime.reference())
+    runtime.watch(pid, gone)
     await gone
 
 

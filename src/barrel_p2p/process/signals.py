@@ -165,22 +165,35 @@ class Peer(Struct, eq=False):
 
 
 class Signals:
-    __slots__ = ("__weakref__", "name", "peers", "pid", "protected", "remote", "watching")
+    __slots__ = ("__dict__", "__weakref__", "creation", "name", "names", "peers", "processes", "remote", "watching")
 
-    name: Atom
-    pid: Pid
-    remote: Remote | None
+    reference: Callable[[], Reference]
 
-    def __init__(self) -> None:
+    def __init__(self, name: Atom, creation: int) -> None:
+        self.name = Atom(name)
+        self.creation: Final = creation
+        #: The sender of signals that no process sends, such as the shutdown of the node.
+        self.pid = Pid(self.name, 0, 0, creation)
+        #: Sends signals to other nodes. Until the node sets it, all other nodes are unreachable.
+        self.remote: Remote | None = None
+        self.processes: dict[int, Process] = {}  # key: pid.id
+        self.names: dict[str, Process] = {}
         self.peers: defaultdict[Atom, Peer] = defaultdict(Peer)
         self.watching: dict[bytes, Monitor] = {}  # our monitors on processes of other nodes, by reference
         self.protected: dict[Pid, None] = {}  # the node's own processes: no other node can end them
 
     def find(self, pid: Pid) -> Process | None:
-        raise NotImplementedError
+        """The process with that pid, or ``None`` if it is dead or not of this node."""
+        # Twin in Rust: `find` in rust/src/py/fast/processes.rs. Change both.
+        process = self.processes.get(pid.id)
+        if process is None or process.pid is pid:
+            return process
+        is_same = pid.serial == process.pid.serial and pid.creation == self.creation and pid.node == self.name
+        return process if is_same else None
 
     def find_name(self, name: str) -> Process | None:
-        raise NotImplementedError
+        """The process that is registered as ``name`` on this node."""
+        return self.names.get(name)
 
     def count_links_and_monitors(self, node: Atom) -> int:
         """How many links and monitors the processes of ``node`` have with ours."""
@@ -221,6 +234,14 @@ class Signals:
             process.put_signal(Genuine(message) if is_kernel else message)
         elif not _is(reason, NORMAL) or (not linked and sender == process.pid):
             self.terminate(process, reason, sender=sender)
+
+    def send_exit(self, sender: Pid, pid: Pid, reason: Any) -> None:
+        """Send an exit signal to a process of any node, as ``exit(pid, reason)`` does."""
+        if pid.node != self.name:
+            if self.remote is not None:
+                self.remote.exit(sender, pid, reason)
+        elif (process := self.find(pid)) is not None:
+            self.exit_signal(process, sender, reason, linked=False)
 
     def is_exit_by_node(self, process: Process, message: tuple[Any, ...]) -> bool:
         """Whether an EXIT message asks the process to end because the node stops.
@@ -362,6 +383,10 @@ class Signals:
             self.remote.monitor(watcher, target, ref)
         return monitor
 
+    def watch(self, target: Pid | NameOnNode, sink: Sink) -> Monitor:
+        """Monitor a process for the library itself. No process is the watcher."""
+        return self.monitor(self.pid, sink, target, self.reference())
+
     def call_remote(self, caller: Process | None, monitor: Monitor, request: Any) -> None:
         """Set a new monitor on a server of another node, and send the server a request (``Remote.call``)."""
         # Twin in Rust: `begin_call` in rust/src/py/fast/calls.rs. Change both.
@@ -396,8 +421,7 @@ class Signals:
         except EncodeError:
             return False
         peer.watched.pop(ref._etf, None)
-        if monitor.target is not None and monitor.target.monitored_by:
-            monitor.target.monitored_by.pop(monitor, None)
+        _remove_watcher(monitor)
         return True
 
     def expect_down(self, node: Atom, watcher: Pid, sink: Sink, ref: Reference) -> Monitor:
@@ -429,8 +453,7 @@ class Signals:
         if isinstance(monitor.sink, Process) and monitor.sink.monitors:
             monitor.sink.monitors.pop(monitor.ref._etf, None)
         if monitor.target is not None:
-            if monitor.target.monitored_by:
-                monitor.target.monitored_by.pop(monitor, None)
+            _remove_watcher(monitor)
         elif self._forget_watching(monitor) and self.remote is not None and not _is_unspawned(monitor):
             _tell(self.remote.demonitor, monitor.watcher, monitor.reported_as, monitor.ref)
 
@@ -452,9 +475,8 @@ class Signals:
 
     def demonitor_in(self, watcher: Pid, ref: Reference) -> None:
         """DEMONITOR received."""
-        monitor = self._forget_watched(watcher, ref)
-        if monitor is not None and monitor.target is not None and monitor.target.monitored_by:
-            monitor.target.monitored_by.pop(monitor, None)
+        if (monitor := self._forget_watched(watcher, ref)) is not None:
+            _remove_watcher(monitor)
 
     def down_in(self, target: Pid | Atom, ref: Reference, reason: Any, *, node: Atom, missed: bool = False) -> None:
         """MONITOR_P_EXIT received: a process of ``node`` that we monitor has ended, or never existed (``missed``)."""
@@ -495,8 +517,7 @@ class Signals:
         if peer is None:
             return
         for monitor in peer.watched.values():
-            if monitor.target is not None and monitor.target.monitored_by:
-                monitor.target.monitored_by.pop(monitor, None)
+            _remove_watcher(monitor)
         for key in peer.watching:
             del self.watching[key]
         for process, remote in peer.links:
@@ -544,8 +565,7 @@ class Signals:
 
         A caller then knows that its request wasn't handled.
         """
-        if monitor.target is not None and monitor.target.monitored_by:
-            monitor.target.monitored_by.pop(monitor, None)
+        _remove_watcher(monitor)
         if monitor.sink is not None:
             _fire(monitor, NOPROC, missed=True)
         elif self._forget_watched(monitor.watcher, monitor.ref) is not None and self.remote is not None:
@@ -612,6 +632,11 @@ def _add_watcher(process: Process, monitor: Monitor) -> None:
     if process.monitored_by is None:
         process.monitored_by = {}
     process.monitored_by[monitor] = None
+
+
+def _remove_watcher(monitor: Monitor) -> None:
+    if monitor.target is not None and monitor.target.monitored_by:
+        monitor.target.monitored_by.pop(monitor, None)
 
 
 def _is(reason: Any, atom: Atom) -> bool:

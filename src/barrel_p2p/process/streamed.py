@@ -24,10 +24,10 @@ from msgspec import Struct
 from barrel_p2p.errors import CallError, CallTimeout, EncodeError, MessageTooLarge, Refused
 from barrel_p2p.process.api import monitor, receive
 from barrel_p2p.process.call import GEN_CALL, address_text, gen_call, isolated
-from barrel_p2p.process.current import caller_in, current_process, runtime_of
+from barrel_p2p.process.current import caller_in, current_process, running_task, runtime_of
 from barrel_p2p.process.names import ServerName
 from barrel_p2p.process.process import RUNNING, Process
-from barrel_p2p.process.reader_watch import GRACE, ReaderWatch, running_task
+from barrel_p2p.process.reader_watch import GRACE, ReaderWatch
 from barrel_p2p.process.reasons import DOWN, SHUTDOWN, TIMEOUT, is_signal
 from barrel_p2p.process.signals import Monitor
 from barrel_p2p.process.steps import TRIES
@@ -153,7 +153,7 @@ class _Reader:
             relay = self._relay = runtime.spawn(_relay, (to, self._request, caller_in(runtime), self._arrived))
             relay.label = "stream reader"
             self._node, self._request = runtime, None
-            self._watch = runtime.monitor(runtime.pid, self._lose, relay.pid, runtime.reference())
+            self._watch = runtime.watch(relay.pid, self._lose)
 
     async def _wait(self) -> Any:
         to, runtime = self._to, self._node
@@ -247,7 +247,7 @@ async def write_stream(process: Process, relay: Pid, items: AsyncGenerator[Any, 
         is_left = True
         task.cancel()
 
-    watch = runtime.monitor(runtime.pid, cancel, relay, runtime.reference())
+    watch = runtime.watch(relay, cancel)
     receipts: dict[bytes, asyncio.Future[Any]] = {}  # two are under way, so the generator needn't wait for a round trip
     count = 0
     step: Awaitable[Any] = anext(items)

@@ -17,7 +17,6 @@ from barrel_p2p.errors import CallError, ConfigError, Exit, StartError
 from barrel_p2p.process.api import demonitor, exit, monitor, process_flag, receive, unlink
 from barrel_p2p.process.call import GEN_CAST, call, stop
 from barrel_p2p.process.child import Child, ChildSpec
-from barrel_p2p.process.current import current_process
 from barrel_p2p.process.gen_server import GenServer
 from barrel_p2p.process.reasons import DOWN, EXIT, KILL, SHUTDOWN, is_orderly, is_signal, is_word
 from barrel_p2p.process.results import IGNORE, Stop
@@ -412,20 +411,12 @@ class _SupervisorServer(GenServer):
             down = await _down(ref, None)
         finally:
             demonitor(ref, flush=True)
-            self._drop_exit(pid)
+            # An EXIT may have arrived before the unlink.
+            self._loop.process.discard(lambda message: is_signal(message, EXIT, 3) and message[1] == pid)
         expected = ("killed",) if shutdown == "brutal_kill" else ("shutdown", "normal", "noproc")
         if not is_orderly(down[4]) and down[4] not in expected:
             text = "supervisor %s: child %r ended with %s during its shutdown"
             logger.error(text, self._loop.process, child.spec.id, ReasonText(down[4]))
-
-    @staticmethod
-    def _drop_exit(pid: Pid) -> None:
-        """Remove an EXIT that arrived before the unlink."""
-        mailbox = current_process().mailbox
-        for position, message in enumerate(mailbox):
-            if is_signal(message, EXIT, 3) and message[1] == pid:
-                del mailbox[position]
-                break
 
 
 async def _down(ref: Any, timeout: float | None) -> Any:

@@ -173,7 +173,7 @@ def _suspend(loop: ServerLoop, node: Atom) -> None:
 
     if node != runtime.name and can_end:
         kernel = (Atom("net_kernel"), node)  # lives as long as its node, while the asking process may end at once
-        loop.suspender = runtime.monitor(runtime.pid, lost, kernel, runtime.reference())
+        loop.suspender = runtime.watch(kernel, lost)
 
 
 def forget_suspender(loop: ServerLoop) -> None:

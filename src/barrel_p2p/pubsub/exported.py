@@ -111,7 +111,7 @@ class ExportedTopics:
         def ended(_: Any) -> None:
             self._context.call_soon(self._end_relay, pid, relay)  # a monitor of a dead process fires at once
 
-        relay.monitors += [runtime.monitor(runtime.pid, ended, one, runtime.reference()) for one in (pid, process.pid)]
+        relay.monitors += [runtime.watch(one, ended) for one in (pid, process.pid)]
         return relay
 
     def _end_relay(self, pid: Pid, relay: _Relay) -> None:

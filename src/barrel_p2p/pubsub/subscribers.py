@@ -54,7 +54,7 @@ class Subscribers:
         subscriber = self._subscribers.get(process)
         if subscriber is None:
             runtime = self._runtime
-            end = runtime.monitor(runtime.pid, lambda _: self._forget(process), process.pid, runtime.reference())
+            end = runtime.watch(process.pid, lambda _: self._forget(process))
             subscriber = self._subscribers[process] = _Subscriber(end)
         subscriber.topics[key] = None
         is_new = key not in self.topics

@@ -108,7 +108,7 @@ class RegistryService(PeerListener, NodeService):
         else:
             provider = self._providers[service.pid] = _Provider({key: name})
             died = partial(self._died, service.pid, provider)
-            provider.monitor = self._runtime.monitor(self._runtime.pid, died, service.pid, self._runtime.reference())
+            provider.monitor = self._runtime.watch(service.pid, died)
 
     def update(self, name: Any, meta: Mapping[Any, Any]) -> None:
         """Change the metadata of a service of ours in one step, so that no node sees it gone. Others are skipped."""

@@ -123,9 +123,7 @@ class Streams:
             runtime = self._kernel().runtime
             if runtime.find(acceptor) is None:
                 raise NoProc(NOPROC, f"can't register {acceptor!r} for {tag!r}: it is no live process of this node")
-            self._monitors[key] = runtime.monitor(
-                runtime.pid, lambda reason: self._forget(key), acceptor, runtime.reference()
-            )
+            self._monitors[key] = runtime.watch(acceptor, lambda reason: self._forget(key))
         elif not callable(acceptor):
             raise TypeError(f"an acceptor is an async function or a pid, not {acceptor!r}")
         self._acceptors[key] = acceptor
@@ -229,7 +227,7 @@ class Streams:
             process.label = ("stream", tag, peer)
             stream.own(process)
             self._handlers.add(pid := process.pid)
-            runtime.monitor(runtime.pid, lambda _: self._handlers.discard(pid), pid, runtime.reference())
+            runtime.watch(pid, lambda _: self._handlers.discard(pid))
 
     # --- stopping ---------------------------------------------------------------------------------------------------
 

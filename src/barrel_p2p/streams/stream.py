@@ -234,7 +234,7 @@ class Stream:
         self.owner = process.pid
         runtime = self._runtime
         if not self._bytes.has_ended:
-            self._monitor = runtime.monitor(runtime.pid, self._owner_died, process.pid, runtime.reference())
+            self._monitor = runtime.watch(process.pid, self._owner_died)
 
     def _owner_died(self, reason: Any) -> None:
         self._monitor = None

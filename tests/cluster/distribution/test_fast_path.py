@@ -240,7 +240,7 @@ async def short_process(bob: Node, echo: Pid, server: Pid) -> None:
     ("work", "twins"),
     [
         (round_trip, {"Runtime.send", "SignalsIn._send", "Process.put"}),
-        (call_by_pid, {"_begin_call", "SignalsIn._call", "Signals.answer_remote", "Signals.answer_in", "_end_call"}),
+        (call_by_pid, {"_begin_call", "SignalsIn._call", "Signals.answer_remote", "Signals.answer_in", "end_call"}),
         (call_by_name, {"find_server", "SignalsIn._call"}),
         (short_process, {"Runtime.spawn"}),
     ],

@@ -203,7 +203,7 @@ fn wake(waiter: &Any<'_>, reply: &Any<'_>) -> Fast<()> {
     Ok(Waiter::set_result(waiter, reply.clone().unbind())?)
 }
 
-/// `_end_call`, if no other node has to be told. Returns whether it has ended the call.
+/// `end_call`, if no other node has to be told. Returns whether it has ended the call.
 #[pyfunction]
 #[pyo3(signature = (runtime, monitor, /))]
 pub fn end_call<'py>(runtime: Any<'py>, monitor: Any<'py>) -> PyResult<bool> {

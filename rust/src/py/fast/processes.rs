@@ -149,7 +149,7 @@ impl<'py> Process<'py> {
 }
 
 impl<'py> Runtime<'py> {
-    /// `Runtime.find`, if the process lives.
+    /// `Signals.find`, if the process lives.
     pub fn find(&self, pid: &Pid<'py>) -> Fast<Process<'py>> {
         let process = Process::of(self.processes().item(&pid.id().get())?)?;
         if !process.pid().is(pid) {

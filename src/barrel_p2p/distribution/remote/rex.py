@@ -119,7 +119,7 @@ class Rex(GenServer):
                 self._blocking = False
                 self._next_blocked()
 
-        runtime.monitor(runtime.pid, ended, process.pid, runtime.reference())
+        runtime.watch(process.pid, ended)
         return True
 
     async def _run(self, module: Any, function: Any, args: Any, to: Any) -> None:
