@@ -14,12 +14,9 @@ from typing import Any, Final
 
 from msgspec import Struct
 
-from barrel_p2p.membership.owned_map import RAISE_LIMIT, Alive, NodeOperation, OwnedMap
-from barrel_p2p.options import MAX_SHARE_BYTES
+from barrel_p2p.membership.owned_map import RAISE_LIMIT, OwnedMap, PythonTable
 from barrel_p2p.replication.crdt import Applied
-from barrel_p2p.replication.hlc import Clock
-from barrel_p2p.replication.map_state import MapFull, MapState
-from barrel_p2p.term.keys import term_key
+from barrel_p2p.replication.map_state import MapFull
 from barrel_p2p.term.types import Atom, Pid
 
 MAX_TIMES: Final = 1000  # How often a process may join one group. The list of members has an entry per join.
@@ -42,34 +39,16 @@ class Leave(Struct, frozen=True):
     dead: bool = False
 
 
-class Counted(Struct, frozen=True):
-    """How often a process is in a group now. 0: it has left."""
+class Memberships(PythonTable):
+    """The memberships as one node knows them. Erlang nodes have no use for them: they get those of ``pg``::
 
-    name: Name
-    times: int
+        applied = memberships.write(Join((Atom("pg"), "workers", pid)), wall_ms)
 
-
-class Memberships:
-    """The memberships as one node knows them. The changes are ``Counted``::
-
-    applied = memberships.write(Join((Atom("pg"), "workers", pid)), wall_ms)
+    The arguments and the changes are those of ``OwnedMap``.
     """
 
-    def __init__(
-        self,
-        node: Atom,
-        wall_ms: int,
-        *,
-        alive: Alive | None = None,
-        clock: Clock | None = None,
-        share: int = MAX_SHARE_BYTES,
-    ) -> None:
-        self.entries: Final = OwnedMap(
-            node, wall_ms, is_name=_is_name, is_valid=_is_count, alive=alive, clock=clock, share=share
-        )
-
-    def __len__(self) -> int:
-        return len(self.entries)
+    def __init__(self, node: Atom, wall_ms: int, **options: Any) -> None:
+        super().__init__(OwnedMap(node, wall_ms, is_name=_is_name, is_valid=_is_count, **options))
 
     def times(self, name: Name) -> int:
         """How often the process is in the group. 0 if its node is dead."""
@@ -82,8 +61,8 @@ class Memberships:
 
     # --- writing ------------------------------------------------------------------------------------------------------
 
-    def write(self, operation: Join | Leave | NodeOperation, wall_ms: int) -> Applied:
-        """Apply an operation.
+    def write(self, operation: Any, wall_ms: int) -> Applied:
+        """Apply a ``Join``, a ``Leave`` or a ``NodeOperation``.
 
         Raises:
             ValueError: The group is no term or too large, or the node or the process has too many memberships.
@@ -93,10 +72,10 @@ class Memberships:
                 times = self.times(name) + 1
                 if times > MAX_TIMES:
                     raise ValueError(f"{name[2]} is in the group {name[1]!r:.200} {MAX_TIMES} times already")
-                return self._counted(self._put(name, times, wall_ms))
+                return self._put(name, times, wall_ms)
             case Leave():
-                return self._counted(self._leave(operation, wall_ms))
-        return self._counted(self.entries.apply(operation, wall_ms))
+                return self._leave(operation, wall_ms)
+        return self.entries.apply(operation, wall_ms)
 
     def _leave(self, leave: Leave, wall_ms: int) -> Applied:
         applied = Applied()
@@ -119,29 +98,6 @@ class Memberships:
             return self.entries.put(name, times, wall_ms)
         except MapFull as error:
             raise ValueError(_why_full(name, error.reason)) from None
-
-    def _counted(self, applied: Applied) -> Applied:
-        names = {term_key(change.name): change.name for change in applied.changes}
-        applied.changes = [Counted(name, self.times(name)) for name in names.values()]
-        return applied
-
-    # --- merging ------------------------------------------------------------------------------------------------------
-
-    def merge(self, delta: Any, wall_ms: int) -> Applied:
-        return self._counted(self.entries.merge(delta, wall_ms))
-
-    def tidy(self, wall_ms: int) -> Applied:
-        return self._counted(self.entries.tidy(wall_ms))
-
-    def snapshot(self, wall_ms: int, *, python: bool) -> Iterator[Any]:
-        """All memberships. Erlang nodes have no use for them: they get those of ``pg``."""
-        return self.entries.snapshot(wall_ms, python=True) if python else iter(())
-
-    def merge_custom(self, term: Any, wall_ms: int) -> Applied:
-        return self.entries.state.merge_custom(term, wall_ms)
-
-    def comparable(self) -> MapState:
-        return self.entries.state
 
 
 def _why_full(name: Name, reason: str) -> str:

@@ -10,10 +10,11 @@ from msgspec import Struct, field
 from barrel_p2p.distribution.context import NodeService, ServiceContext
 from barrel_p2p.groups import pg_events as pg
 from barrel_p2p.groups.members import OVERLAY, PG, Change, Members, group_key
-from barrel_p2p.groups.memberships import Counted, Join, Leave, Memberships, Name
+from barrel_p2p.groups.memberships import Join, Leave, Memberships, Name
 from barrel_p2p.groups.monitors import Monitors
 from barrel_p2p.groups.pg import GroupList
 from barrel_p2p.groups.scope import Scope
+from barrel_p2p.membership.owned_map import EntryChanged
 from barrel_p2p.membership.service import Membership
 from barrel_p2p.process.signals import Monitor
 from barrel_p2p.replication.service import Replication
@@ -46,7 +47,7 @@ class GroupsService(NodeService):
         self.members = Members()
         self.monitors = Monitors(context.runtime)
         self._ours: dict[Pid, _Ours] = {}
-        self._replica = replication.open(GROUPS, self._state, notify=self._counted, slices=delta_slices)
+        self._replica = replication.open(GROUPS, self._state, notify=self._changed, slices=delta_slices)
         membership.watch(self._replica.write)
         membership.watch_creations(self._count_again)
         self._scopes: dict[Atom, Scope] = {}
@@ -117,7 +118,7 @@ class GroupsService(NodeService):
                     pids += [name[2]] * self._state.times(name)
         return groups.values()
 
-    def _counted(self, changes: Sequence[Counted]) -> None:
+    def _changed(self, changes: Sequence[EntryChanged]) -> None:
         self._update(OVERLAY, [(change.name, self._times(change.name)) for change in changes])
 
     def _told_by_pg(self, scope: Atom, members: list[tuple[Any, Pid, int]]) -> None:

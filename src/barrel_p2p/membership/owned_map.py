@@ -92,8 +92,8 @@ class OwnedMap:
         *,
         is_name: Callable[[Any], bool] = lambda _: True,
         is_valid: Callable[[Any, Any, Atom], bool],
-        alive: Alive | None,
-        clock: Clock | None,
+        alive: Alive | None = None,
+        clock: Clock | None = None,
         share: int = MAX_SHARE_BYTES,
         shares: int = SHARES,
         max_entries: int | None = None,
@@ -349,19 +349,19 @@ class PythonTable:
     """An ``OwnedMap`` as a ``Replicated`` that only Python nodes have. ``Put`` and ``Remove`` take a name as key."""
 
     def __init__(self, entries: OwnedMap) -> None:
-        self._entries = entries
+        self.entries = entries
         self.merge, self.merge_custom, self.tidy = entries.merge, entries.state.merge_custom, entries.tidy
 
     def write(self, operation: Put | Remove | NodeOperation, wall_ms: int) -> Applied:
         match operation:
             case Put(name, value):
-                return self._entries.put(name, value, wall_ms)
+                return self.entries.put(name, value, wall_ms)
             case Remove(name):
-                return self._entries.remove([name], wall_ms)
-        return self._entries.apply(operation, wall_ms)
+                return self.entries.remove([name], wall_ms)
+        return self.entries.apply(operation, wall_ms)
 
     def snapshot(self, wall_ms: int, *, python: bool) -> Iterator[Any]:
-        return self._entries.snapshot(wall_ms, python=True) if python else iter(())
+        return self.entries.snapshot(wall_ms, python=True) if python else iter(())
 
     def comparable(self) -> MapState:
-        return self._entries.state
+        return self.entries.state

@@ -16,11 +16,10 @@ from typing import Any, Final
 from msgspec import Struct, field
 
 from barrel_p2p.errors import EncodeError, NameTaken
-from barrel_p2p.membership.owned_map import RAISE_LIMIT, Alive, EntryChanged, NodeOperation, OwnedMap
+from barrel_p2p.membership.owned_map import RAISE_LIMIT, EntryChanged, NodeOperation, OwnedMap
 from barrel_p2p.options import MAX_SHARE_BYTES
 from barrel_p2p.replication.crdt import Applied
 from barrel_p2p.replication.entry import Entry
-from barrel_p2p.replication.hlc import Clock
 from barrel_p2p.replication.map_state import MapFull, MapState
 from barrel_p2p.replication.wire import delta_slices
 from barrel_p2p.term.codec import encode
@@ -112,18 +111,10 @@ class RegistryState:
     The arguments are those of ``OwnedMap``.
     """
 
-    def __init__(
-        self,
-        node: Atom,
-        wall_ms: int,
-        *,
-        alive: Alive | None = None,
-        clock: Clock | None = None,
-        share: int = MAX_SHARE_BYTES,
-    ) -> None:
+    def __init__(self, node: Atom, wall_ms: int, *, share: int = MAX_SHARE_BYTES, **options: Any) -> None:
         self._node = node
         self._share = share
-        self.entries: Final = OwnedMap(node, wall_ms, is_valid=_is_service, alive=alive, clock=clock, share=share)
+        self.entries: Final = OwnedMap(node, wall_ms, is_valid=_is_service, share=share, **options)
 
     def lookup(self, name: Any) -> list[Service]:
         """The services of a name, ours first, the others by the names of their nodes."""
@@ -132,9 +123,6 @@ class RegistryState:
     def lookup_local(self, name: Any) -> Service | None:
         entry = self.entries.of_node(self._node).get(term_key(name))
         return None if entry is None else _service(entry)
-
-    def __len__(self) -> int:
-        return len(self.entries)
 
     def write(self, operation: Operation, wall_ms: int) -> Applied:
         """Apply an operation.

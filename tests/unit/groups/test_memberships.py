@@ -7,8 +7,9 @@ from typing import Any
 import pytest
 from hypothesis import given
 
-from barrel_p2p.groups.memberships import MAX_TIMES, Counted, Join, Leave, Memberships
+from barrel_p2p.groups.memberships import MAX_TIMES, Join, Leave, Memberships
 from barrel_p2p.membership.lease_table import NodeAlive, NodeDead
+from barrel_p2p.membership.owned_map import EntryChanged
 from barrel_p2p.options import MAX_SHARE_BYTES
 from barrel_p2p.replication.hlc import pack, to_term
 from barrel_p2p.term.codec import decode, encode
@@ -38,13 +39,14 @@ def test_a_process_that_dies_leaves_all_its_groups_by_one_broadcast(group: Any) 
         there.merge(decode(encode(delta)), NOW)
     assert there.times(name(A, group)) == 2 and there.times(name(A, "auditors")) == 1
     once = here.write(Leave([name(A, group)]), NOW)
-    assert once.changes == [Counted(name(A, group), 1)]
+    assert once.changes == [EntryChanged(name(A, group), A, "shown")] and here.times(name(A, group)) == 1
     death = here.write(Leave([name(A, group), name(A, "auditors")], dead=True), NOW)
     [delta] = death.broadcast
     assert there.merge(decode(encode(delta)), NOW).changes == [
-        Counted(name(A, group), 0),
-        Counted(name(A, "auditors"), 0),
+        EntryChanged(name(A, group), A, "removed"),
+        EntryChanged(name(A, "auditors"), A, "removed"),
     ]
+    assert there.times(name(A, group)) == there.times(name(A, "auditors")) == 0
     assert here.write(Leave([name(A, group)]), NOW).broadcast == []
 
 
@@ -52,8 +54,8 @@ def test_the_members_of_a_dead_node_are_hidden_until_it_is_back() -> None:
     here = Memberships(A, NOW)
     here.write(NodeAlive(B), NOW)
     here.merge(entry((name(B), B), 1, B), NOW)
-    assert here.write(NodeDead(B), NOW).changes == [Counted(name(B), 0)]
-    assert here.write(NodeAlive(B), NOW).changes == [Counted(name(B), 1)]
+    assert here.write(NodeDead(B), NOW).changes == [EntryChanged(name(B), B, "hidden")] and here.times(name(B)) == 0
+    assert here.write(NodeAlive(B), NOW).changes == [EntryChanged(name(B), B, "shown")] and here.times(name(B)) == 1
 
 
 @pytest.mark.parametrize(
@@ -89,4 +91,4 @@ def test_the_default_share_holds_100_000_members_and_the_error_names_its_option(
     with pytest.raises(ValueError, match="raise max_share_bytes"):
         for number in range(10_000):
             memberships.write(Join((Atom("pg"), f"user:{number}", Pid(node, number, 0, 1))), 1)
-    assert len(memberships) > 1000
+    assert len(memberships.entries) > 1000

@@ -73,7 +73,7 @@ def test_a_service_is_found_here_and_elsewhere_ours_first() -> None:
     assert here.merge(registered(A), NOW).changes == [ServiceRegistered(DB, A)]
     assert [(found.node, found.pid) for found in here.lookup(DB)] == [(B, pid(B)), (A, pid(A)), (C, pid(C))]
     assert here.lookup(DB)[0].meta == {"shard": 1}
-    assert here.lookup_local(DB) == here.lookup(DB)[0] and here.entries.names() == [DB] and len(here) == 3
+    assert here.lookup_local(DB) == here.lookup(DB)[0] and here.entries.names() == [DB] and len(here.entries) == 3
     assert here.lookup(b"db") == [] and here.lookup("db") == []
 
 
@@ -122,7 +122,7 @@ def test_the_services_of_a_dead_process_end_with_one_delta_that_has_the_reason()
         there.merge(told(here.write(Register(name, pid(A)), NOW).broadcast[0]), NOW)
     gone = here.write(ProcessDown([*names, "never registered"], Atom("boom")), NOW)
     ended = [ServiceDown(name, A, Atom("boom")) for name in names]
-    assert gone.changes == ended and len(here) == 0
+    assert gone.changes == ended and len(here.entries) == 0
     [delta] = gone.broadcast
     assert there.merge(told(delta), NOW).changes == ended and there.entries.names() == []
 
@@ -222,7 +222,7 @@ def test_services_of_a_dead_node_are_hidden_and_back_at_once(name: Any, here: Re
     here.merge(registered(B, name), NOW)
     here.write(NodeAlive(B), NOW)
     assert here.write(NodeDead(B), NOW).changes == [ServiceDown(name, B, NODEDOWN)]
-    assert here.lookup(name) == [] and here.entries.names() == [] and len(here) == 1
+    assert here.lookup(name) == [] and here.entries.names() == [] and len(here.entries) == 1
     assert here.merge(registered(B, "more"), NOW).changes == []
     assert here.write(NodeDead(B), NOW).changes == []
     assert here.write(NodeAlive(B), NOW).changes == [ServiceRegistered(name, B), ServiceRegistered("more", B)]
@@ -258,9 +258,9 @@ def test_services_of_a_node_dead_for_long_are_dropped_until_it_is_back(name: Any
     here.merge(registered(B, name), NOW)
     here.write(NodeAlive(B), NOW)
     here.write(NodeDead(B), NOW)
-    assert not here.tidy(NOW + KEEP_DEAD_MS - 1).dropped and len(here) == 1
+    assert not here.tidy(NOW + KEEP_DEAD_MS - 1).dropped and len(here.entries) == 1
     applied = here.tidy(NOW + KEEP_DEAD_MS)
-    assert applied.dropped and len(here) == 0 and here.comparable().root() == bytes(8)
+    assert applied.dropped and len(here.entries) == 0 and here.comparable().root() == bytes(8)
     assert here.merge(registered(B, name), NOW).refused == {"dead_node": 1}
     assert here.write(NodeAlive(B), NOW).ask == [B]
     assert here.merge(registered(B, name), NOW).changes == [ServiceRegistered(name, B)]
@@ -314,14 +314,14 @@ def heavy(node: Atom, number: int) -> Any:
 def test_the_services_of_one_node_take_a_bounded_part_of_all_others() -> None:
     here = RegistryState(A, NOW, share=16 << 20)
     refused = [here.merge(heavy(B, number), NOW).refused for number in range(1000)]
-    assert len(here) * 60_000 < 16 << 20
+    assert len(here.entries) * 60_000 < 16 << 20
     assert refused[0] == {} and refused[-1] == {"share_full": 1}
     assert here.merge(registered(C), NOW).changes == [ServiceRegistered(DB, C)], "other nodes have room"
     here.merge(heavy(B, 0), NOW)
     larger = entry((b"s0", B), (Atom("service_entry"), b"s0", pid(B), B, {1: bytes(65_000)}), B, at=NOW + 1)
     for _ in range(5):
         here.merge(larger, NOW)
-    assert len(here) * 60_000 < 16 << 20
+    assert len(here.entries) * 60_000 < 16 << 20
 
 
 def test_a_node_learns_that_its_services_are_too_large_when_it_registers_them() -> None:
@@ -331,17 +331,17 @@ def test_a_node_learns_that_its_services_are_too_large_when_it_registers_them() 
     ):
         for number in range(1000):
             here.write(Register(f"s{number}", pid(A), {1: bytes(60_000)}), NOW)
-    count = len(here)
+    count = len(here.entries)
     here.write(Unregister(["s0"]), NOW)
     here.write(Register("another", pid(A), {1: bytes(60_000)}), NOW)
-    assert len(here) == count
+    assert len(here.entries) == count
 
 
 def test_invented_nodes_share_the_registry() -> None:
     here = RegistryState(A, NOW, share=1 << 18)
     for number in range(100):
         here.merge(heavy(Atom(f"nobody{number}@h"), 0), NOW)
-    assert len(here) * 60_000 < 1 << 20
+    assert len(here.entries) * 60_000 < 1 << 20
     with pytest.raises(ValueError, match=r"full with the services of all nodes.* max_share_bytes"):
         here.write(Register("mine", pid(A), {1: bytes(60_000)}), NOW)
 
@@ -369,7 +369,7 @@ def test_services_give_the_garbage_collector_next_to_no_work() -> None:
         mine.merge(decode(delta), NOW)
     gc.collect(1)  # a full collection would hide the tables of the map, until their next change
     # Python 3.14 tracks every dict, also the metadata of a service and the buckets of the map.
-    assert len(mine) == 1000 and len(gc.get_objects()) - before < (2100 if gc.is_tracked({}) else 100)
+    assert len(mine.entries) == 1000 and len(gc.get_objects()) - before < (2100 if gc.is_tracked({}) else 100)
 
 
 @every(LABELS)

@@ -557,7 +557,7 @@ def test_a_registry_asks_a_node_that_came_back_from_the_dead() -> None:
     pair.at = KEEP_DEAD_MS / 1000 + 1
     pair.tell(A, TimerFired("tidy"))
     mine = pair.sides[A]._state
-    assert isinstance(mine, RegistryState) and len(mine) == 0
+    assert isinstance(mine, RegistryState) and len(mine.entries) == 0
     pair.tell(A, WriteAsked(NodeAlive(B)))
     pair.drive()
     assert [found.node for found in mine.lookup("db")] == [B]
