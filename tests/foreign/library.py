@@ -227,7 +227,7 @@ class Library:
             await asyncio.sleep(SCAN)
 
     def _publish(self, replica: Atom, payload: Any) -> None:
-        self._tell_broadcast(broadcast.BroadcastRequested(Random().randbytes(32), replica, payload))
+        self._tell_broadcast(broadcast.Gossip(Random().randbytes(32), replica, payload))
 
     def _receive(self, peer: Atom, name: Atom, message: Any) -> None:
         if name == BRIDGE:

@@ -11,7 +11,6 @@ from hypothesis import strategies as st
 
 from barrel_p2p.overlay.hyparview.events import Left, PeerDown, PeerLingers, PeerLost, PeerUp
 from barrel_p2p.overlay.plumtree.events import (
-    BroadcastRequested,
     Deliver,
     Gossip,
     Graft,
@@ -40,7 +39,7 @@ events = st.one_of(
     st.builds(PeerDown, peers, st.just("dropped")),
     st.builds(PeerLingers, peers),
     st.builds(PeerLost, peers),
-    st.builds(BroadcastRequested, ids, st.just("tag"), st.just(0), st.integers(0, 60)),
+    st.builds(Gossip, ids, st.just("tag"), st.just(0), st.integers(0, 60)),
     st.just(Left()),
     st.just("timer"),
 )
@@ -82,7 +81,7 @@ def test_the_invariants_of_one_node_hold(steps: list[tuple[Any, float]]) -> None
                     assert at >= now
                     timers[timer] = at
                 case Send(_, Gossip(id)):
-                    assert machine.knows(id)
+                    assert id in machine._seen
                 case Hint(peer):
                     assert peer not in links or isinstance(event, MessageReceived)
         assert not set(machine.eager) & set(machine.lazy)
@@ -121,7 +120,7 @@ class Graph:
 
     def broadcast(self, origin: int, id: bytes) -> None:
         self.payloads = 0
-        self.tell(self.nodes[origin], BroadcastRequested(id, "tag", None))
+        self.tell(self.nodes[origin], Gossip(id, "tag", None))
         self.settle()
 
     def settle(self) -> None:

@@ -60,7 +60,7 @@ class BroadcastDriver(PeerDriver):
     def publish(self, tag: str, payload: Any, packed: bytes | None = None) -> None:
         """Broadcast a term that nobody changes any more. ``packed`` is its encoding, if the caller has it."""
         packed = packed or self._context.codec.encode(payload)
-        self.tell(events.BroadcastRequested(new_id(self._context.rng), tag, payload, len(packed), packed))
+        self.tell(events.Gossip(new_id(self._context.rng), tag, payload, len(packed), packed))
 
     def handle(self, tag: str, handler: Handler | None, *, repairs: bool = True) -> None:
         """Call ``handler(payload, peer)`` for each broadcast of a tag. None ends it.

@@ -312,5 +312,5 @@ class Cluster(Generic[MemberT]):
         """Let a member broadcast something."""
         quiet = self.clock.ms - self.disturbed_ms >= self.scenario.quiet * 1000
         entry = self.ledger.open(new_id(self.rng), label, self.made, quiet=quiet)
-        member.tell(member.broadcast, tree.BroadcastRequested(entry.id, Atom("sim"), entry.number, 64))
+        member.tell(member.broadcast, tree.Gossip(entry.id, Atom("sim"), entry.number, 64))
         return entry

@@ -282,8 +282,8 @@ class ErlangBroadcast:
             case membership.PeerDown(peer):
                 self.eager.pop(peer, None)
                 self.lazy.pop(peer, None)
-            case broadcast.BroadcastRequested(id, tag, payload, size):
-                self._take(broadcast.Gossip(id, tag, payload, size), None)
+            case broadcast.Gossip():
+                self._take(event, None)
             case broadcast.MessageReceived(peer, message):
                 self._message(peer, message, now)
             case broadcast.TimerFired("graft"):

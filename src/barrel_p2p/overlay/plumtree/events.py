@@ -55,16 +55,6 @@ Message = Gossip | IHave | Graft | Prune
 # --- events -----------------------------------------------------------------------------------------------------------
 
 
-class BroadcastRequested(Struct, frozen=True):
-    """The user wants to reach every node, this one included. ``id`` is a ``new_id``. The rest is as in ``Gossip``."""
-
-    id: bytes
-    tag: str
-    payload: Any
-    size: int = 0
-    packed: bytes | None = None
-
-
 class MessageReceived(Struct, frozen=True):
     """``peer`` sent ``message``, which ``PlumtreeWire`` has checked."""
 
@@ -72,9 +62,8 @@ class MessageReceived(Struct, frozen=True):
     message: Message
 
 
-Event = (
-    PeerUp | PeerDown | PeerLingers | JoinFailed | Left | PeerLost | BroadcastRequested | MessageReceived | TimerFired
-)  # fmt: skip
+Event = PeerUp | PeerDown | PeerLingers | JoinFailed | Left | PeerLost | Gossip | MessageReceived | TimerFired
+"""A ``Gossip`` is a broadcast of this node, with a ``new_id``. It reaches every node, this one included."""
 
 # --- actions ----------------------------------------------------------------------------------------------------------
 

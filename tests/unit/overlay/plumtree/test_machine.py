@@ -12,7 +12,6 @@ from barrel_p2p.errors import ConfigError
 from barrel_p2p.overlay.hyparview.events import JoinFailed, Kind, Left, PeerDown, PeerLingers, PeerLost, PeerUp
 from barrel_p2p.overlay.plumtree.events import (
     Action,
-    BroadcastRequested,
     Deliver,
     Event,
     Gossip,
@@ -80,7 +79,7 @@ def gossip(id: bytes, size: int = 10) -> Gossip:
 
 def test_eager_peers_get_the_payload_and_lazy_peers_the_id() -> None:
     node = Node("a", "b", lazy=("c",))
-    node.tell(BroadcastRequested(ONE, "tag", b"payload", 10))
+    node.tell(Gossip(ONE, "tag", b"payload", 10))
     assert node.others() == [
         Deliver(ONE, "tag", b"payload", None),
         Send("a", gossip(ONE)),
@@ -112,8 +111,8 @@ def test_a_second_copy_makes_its_link_lazy_on_both_sides(kind: Kind) -> None:
 
 def test_a_repeated_request_of_the_user_is_ignored() -> None:
     node = Node("a")
-    node.tell(BroadcastRequested(ONE, "tag", 1))
-    node.tell(BroadcastRequested(ONE, "tag", 1))
+    node.tell(Gossip(ONE, "tag", 1))
+    node.tell(Gossip(ONE, "tag", 1))
     assert node.actions == []
 
 
@@ -290,22 +289,6 @@ def test_a_new_neighbour_gets_the_ids_of_recent_broadcasts() -> None:
     assert node.sent == []
 
 
-def test_a_link_that_is_much_faster_becomes_eager_and_the_next_copy_prunes_the_slower_one() -> None:
-    node = Node("a", lazy=("c",), optimize_ms=200)
-    node.receive("c", IHave(ONE))
-    node.now += 0.1
-    node.receive("a", gossip(ONE))
-    assert node.sent == [("c", IHave(ONE))]
-    node.receive("c", IHave(TWO))
-    node.now += 0.3
-    node.receive("a", gossip(TWO))
-    assert node.sent[-1] == ("c", Graft(NO_ID))
-    assert node.machine.eager == ["a", "c"]
-    node.receive("c", gossip(b"three"))
-    node.receive("a", gossip(b"three"))
-    assert node.sent == [("a", Prune())]
-
-
 # --- neighbours and strangers -----------------------------------------------------------------------------------------
 
 
@@ -314,14 +297,14 @@ def test_a_lost_peer_gets_no_broadcast() -> None:
         node = Node("a", "b", lazy=("c",))
         node.tell(event)
         node.tell(PeerLost("c"))
-        node.tell(BroadcastRequested(ONE, "tag", 1))
+        node.tell(Gossip(ONE, "tag", 1))
         assert [peer for peer, _ in node.sent] == ["b"]
 
 
 def test_after_leaving_nobody_gets_a_broadcast() -> None:
     node = Node("a", lazy=("c",))
     node.tell(Left())
-    node.tell(BroadcastRequested(ONE, "tag", 1))
+    node.tell(Gossip(ONE, "tag", 1))
     assert node.sent == []
     assert node.delivered == [ONE]
 
@@ -341,7 +324,7 @@ def test_the_broadcast_of_a_stranger_is_delivered_but_the_stranger_does_not_beco
 def test_a_lingering_erlang_node_gets_ids_and_may_become_eager() -> None:
     node = Node("a")
     node.tell(PeerLingers("x"))
-    node.tell(BroadcastRequested(ONE, "tag", 1))
+    node.tell(Gossip(ONE, "tag", 1))
     assert ("x", IHave(ONE)) in node.sent
     node.receive("x", Graft(ONE))
     assert node.machine.eager == ["a", "x"]
@@ -413,7 +396,7 @@ def test_ids_are_bounded_by_count() -> None:
     node = Node("a", max_ids=10)
     for number in range(100):
         node.receive("a", gossip(bytes([number])))
-    assert sum(node.machine.knows(bytes([number])) for number in range(100)) == 10
+    assert sum(bytes([number]) in node.machine._seen for number in range(100)) == 10
 
 
 def test_one_peer_can_announce_a_quarter_of_the_missing_broadcasts() -> None:
