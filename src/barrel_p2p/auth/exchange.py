@@ -202,7 +202,7 @@ class Exchange(ByteMachine[Authenticated]):
                 f"{hello.name} presents our own public key. Two nodes must not share a key directory: give "
                 f"{hello.name} its own, or delete node.key and node.pub from the copy.",
             )
-        elif self._check_pin(hello.name, hello.public_key) == PinVerdict.MISMATCH:
+        elif self._check_pin(hello.name, hello.public_key).word == "mismatch":
             self._ask_for_endorsement(now)
         elif self._accept_pin():
             self._identity_taken(now, wall_ms)
@@ -212,14 +212,14 @@ class Exchange(ByteMachine[Authenticated]):
 
     def _is_pinned(self, name: Atom) -> bool:
         verdict = self._check_pin(name, b"")  # the verdict on a key that nobody can have
-        return verdict in (PinVerdict.MISMATCH, PinVerdict.DAMAGED, PinVerdict.STOLEN)
+        return verdict.word in ("mismatch", "damaged", "stolen")
 
     def _accept_pin(self) -> bool:
         assert self.peer is not None
         verdict = self._check_pin(self.peer, self._peer_key)
-        if verdict in (PinVerdict.ACCEPT, PinVerdict.NEW):
+        if verdict.word in ("accept", "new"):
             return True
-        if verdict == PinVerdict.MISMATCH and self._endorsed and self._endorsed[0].old == verdict.pinned:
+        if verdict.word == "mismatch" and self._endorsed and self._endorsed[0].old == verdict.pinned:
             return True
         word, text = pin_fault(verdict, self.peer, self._peer_key)
         self._fail(word, text, presented=self._peer_key, pinned=verdict.pinned)
@@ -323,8 +323,8 @@ class Exchange(ByteMachine[Authenticated]):
         """Finish. The pin is checked once more, because another connection may have changed it meanwhile."""
         assert self.peer is not None
         verdict = self._check_pin(self.peer, self._peer_key)
-        endorsed = self._endorsed if verdict == PinVerdict.MISMATCH else ()
-        first, own = verdict == PinVerdict.NEW, self._config.public_key
+        endorsed = self._endorsed if verdict.word == "mismatch" else ()
+        first, own = verdict.word == "new", self._config.public_key
         self._end(Authenticated(self.peer, self._peer_key, first, self._clock_offset_ms, endorsed, own))
 
     def _send(self, frame: Frame) -> None:
@@ -380,31 +380,31 @@ CLOSES = REFUSALS | {
 def pin_fault(verdict: PinVerdict, peer: Atom, key: bytes) -> tuple[str, str]:
     """Return the reason word and the message for a key that the trust store does not accept."""
     presented = fingerprint(key)
-    if verdict == PinVerdict.MISMATCH:
+    if verdict.word == "mismatch":
         pinned = fingerprint(verdict.pinned) if verdict.pinned is not None else "another key"
         return "key_mismatch", (
             f"{peer} presented the key {presented}, but {pinned} is pinned for it. Either somebody else uses its "
             f"name, or it really has a new key. Only then remove the old pin with node.keys.unpin({str(peer)!r}) and "
             "connect again. The pin was not changed."
         )
-    if verdict == PinVerdict.STOLEN:
+    if verdict.word == "stolen":
         return "key_mismatch", (
             f"{peer} presented the key {presented}, but its name contains the fingerprint of another key. Either "
             "it has another cluster_secret than this node, or somebody else uses the name of a client."
         )
-    if verdict == PinVerdict.DAMAGED:
+    if verdict.word == "damaged":
         return "pin_damaged", (
             f"The pin file of {peer} is damaged, so its key {presented} can't be checked. Restore trusted/{peer}.pub "
             f"from a backup. If you know that the key is right, remove the file with node.keys.unpin({str(peer)!r})."
         )
     allow = f"If {presented} is its key, allow it with node.keys.pin({str(peer)!r}, public_key)."
-    if verdict == PinVerdict.FULL:
+    if verdict.word == "full":
         return "pins_full", (
             f"No key is pinned for {peer}, and there is no room for another pin: {MAX_PINS} keys are pinned, and all "
             f"of their nodes were here in the last {UNUSED_DAYS} days. Forget nodes that are gone for good with "
             f"node.keys.unpin(name). {allow}"
         )
-    if verdict == PinVerdict.TOO_LONG:
+    if verdict.word == "too_long":
         return "name_too_long", (
             f"The key of {peer} can't be pinned, because its name has {len(peer)} characters. Give it a name of at "
             f"most {MAX_NAME_ON_DISK}."

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import base64
 import hashlib
-from dataclasses import dataclass, field
-from typing import ClassVar
+from typing import Literal
+
+from msgspec import Struct
 
 COUNT = 16  # words of 8 bits each: an impostor would need 2**128 attempts to find a key with the same words
 
@@ -35,43 +36,24 @@ def fingerprint_words(public_key: bytes) -> str:
     return " ".join(WORDS[byte] for byte in hashlib.sha256(public_key).digest()[:COUNT])
 
 
-@dataclass(frozen=True, slots=True)
-class PinVerdict:
-    """The trust store's judgement of a key that a node presents. Compare it with the constants.
+class PinVerdict(Struct, frozen=True):
+    """The trust store's judgement of a key that a node presents.
 
-    ============  ===================================================================================
-    ``ACCEPT``    This key is pinned for the name, or the name is that of a client and contains its fingerprint.
-    ``NEW``       Nothing is pinned and the mode is tofu. Accept the key, and pin it once the link is up.
-    ``UNTRUSTED`` Nothing is pinned, and the mode is strict.
-    ``FULL``      Nothing is pinned, and the store has no room for another pin.
-    ``TOO_LONG``  Nothing is pinned, and no file can have this name.
-    ``MISMATCH``  Another key is pinned. ``pinned`` holds it, for messages.
-    ``DAMAGED``   The pin file of the name can't be read. Don't accept the key, and don't replace the file.
-    ``STOLEN``    The name is that of a client with another key.
-    ============  ===================================================================================
+    =============  ===================================================================================
+    ``accept``     This key is pinned for the name, or the name is that of a client and contains its fingerprint.
+    ``new``        Nothing is pinned and the mode is tofu. Accept the key, and pin it once the link is up.
+    ``untrusted``  Nothing is pinned, and the mode is strict.
+    ``full``       Nothing is pinned, and the store has no room for another pin.
+    ``too_long``   Nothing is pinned, and no file can have this name.
+    ``mismatch``   Another key is pinned. ``pinned`` holds it, for messages.
+    ``damaged``    The pin file of the name can't be read. Don't accept the key, and don't replace the file.
+    ``stolen``     The name is that of a client with another key.
+    =============  ===================================================================================
     """
 
-    word: str
-    pinned: bytes | None = field(default=None, compare=False)
+    word: Literal["accept", "new", "untrusted", "full", "too_long", "mismatch", "damaged", "stolen"]
+    pinned: bytes | None = None
 
-    ACCEPT: ClassVar[PinVerdict]
-    NEW: ClassVar[PinVerdict]
-    UNTRUSTED: ClassVar[PinVerdict]
-    FULL: ClassVar[PinVerdict]
-    TOO_LONG: ClassVar[PinVerdict]
-    MISMATCH: ClassVar[PinVerdict]
-    DAMAGED: ClassVar[PinVerdict]
-    STOLEN: ClassVar[PinVerdict]
-
-
-PinVerdict.ACCEPT = PinVerdict("accept")
-PinVerdict.NEW = PinVerdict("new")
-PinVerdict.UNTRUSTED = PinVerdict("untrusted")
-PinVerdict.FULL = PinVerdict("full")
-PinVerdict.TOO_LONG = PinVerdict("too_long")
-PinVerdict.MISMATCH = PinVerdict("mismatch")
-PinVerdict.DAMAGED = PinVerdict("damaged")
-PinVerdict.STOLEN = PinVerdict("stolen")
 
 # No two words share their first three letters, so a listener who heard half of one still picks the right one.
 _TEXT = """

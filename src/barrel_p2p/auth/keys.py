@@ -249,23 +249,23 @@ class TrustStore:
         """Judge the key that a node presents, without any change."""
         pinned = self._pins.get(name)
         if pinned is not None:
-            return PinVerdict.ACCEPT if pinned == key else PinVerdict(PinVerdict.MISMATCH.word, pinned)
+            return PinVerdict("accept") if pinned == key else PinVerdict("mismatch", pinned)
         if name in self._damaged:
-            return PinVerdict.DAMAGED
+            return PinVerdict("damaged")
         if self._derived is not None and self._derived.is_key_of(name, key):
-            return PinVerdict.ACCEPT
+            return PinVerdict("accept")
         digits = fingerprint_in(name)
         if digits is not None and not fingerprint_hex(key).startswith(digits):
-            return PinVerdict.STOLEN
+            return PinVerdict("stolen")
         if self.mode == "strict":
-            return PinVerdict.UNTRUSTED
+            return PinVerdict("untrusted")
         if digits is not None:
-            return PinVerdict.ACCEPT
+            return PinVerdict("accept")
         if len(name) > MAX_NAME_ON_DISK:
-            return PinVerdict.TOO_LONG
+            return PinVerdict("too_long")
         if len(self._pins) >= MAX_PINS and self._unused() is None:
-            return PinVerdict.FULL
-        return PinVerdict.NEW
+            return PinVerdict("full")
+        return PinVerdict("new")
 
     def meet(self, name: Atom, key: bytes) -> None:
         """Pin the key of a node that was here for the first time. A full store forgets an unused pin for it.
@@ -320,9 +320,9 @@ class TrustStore:
         if not isinstance(key, bytes) or len(key) != KEY_SIZE:
             raise ConfigError(f"a pin is the {KEY_SIZE} raw bytes of an Ed25519 public key, not {key!r:.60}")
         verdict = self.verdict(atom, key)
-        if verdict == PinVerdict.ACCEPT:
+        if verdict.word == "accept":
             return
-        if verdict in (PinVerdict.MISMATCH, PinVerdict.DAMAGED):
+        if verdict.word in ("mismatch", "damaged"):
             held = fingerprint(verdict.pinned) if verdict.pinned is not None else "an unreadable key"
             raise AuthError(
                 "key_mismatch",

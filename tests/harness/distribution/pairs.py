@@ -47,15 +47,15 @@ def events_of(machine: Any) -> list[Any]:
 
 
 def anyone(name: Atom, key: bytes) -> PinVerdict:
-    return PinVerdict.NEW
+    return PinVerdict("new")
 
 
 def pinned(pins: dict[Atom, Keys], *, strict: bool = True) -> Callable[[Atom, bytes], PinVerdict]:
     def verdict(name: Atom, key: bytes) -> PinVerdict:
         if name not in pins:
-            return PinVerdict.UNTRUSTED if strict else PinVerdict.NEW
+            return PinVerdict("untrusted") if strict else PinVerdict("new")
         known = pins[name].public
-        return PinVerdict.ACCEPT if known == key else PinVerdict("mismatch", known)
+        return PinVerdict("accept") if known == key else PinVerdict("mismatch", known)
 
     return verdict
 

@@ -123,8 +123,8 @@ def test_strict_mode_refuses_strangers() -> None:
 def test_a_store_without_room_says_so() -> None:
     """Strict mode is not to blame. The peer hears what an Erlang node would say."""
     for verdict, reason, text in (
-        (PinVerdict.FULL, "pins_full", "100000 keys are pinned"),
-        (PinVerdict.TOO_LONG, "name_too_long", "at most 240"),
+        (PinVerdict("full"), "pins_full", "100000 keys are pinned"),
+        (PinVerdict("too_long"), "name_too_long", "at most 240"),
     ):
         bob = acceptor(config(BOB, BOB_KEYS), check_pin=lambda name, key, verdict=verdict: verdict)  # type: ignore[misc]
         pair = AuthPair(bob=bob).run()
@@ -134,7 +134,7 @@ def test_a_store_without_room_says_so() -> None:
 
 
 def test_a_damaged_pin_is_not_replaced_and_not_told() -> None:
-    bob = acceptor(config(BOB, BOB_KEYS), check_pin=lambda name, key: PinVerdict.DAMAGED)
+    bob = acceptor(config(BOB, BOB_KEYS), check_pin=lambda name, key: PinVerdict("damaged"))
     pair = AuthPair(bob=bob).run()
     assert pair.reasons == ("rejected:key_mismatch", "pin_damaged")
     (refused,) = pair.alice_saw

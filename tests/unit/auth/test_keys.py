@@ -140,23 +140,23 @@ def test_a_key_does_not_show_itself() -> None:
 
 
 def test_tofu_and_strict_differ_only_for_strangers(tmp_path: Path) -> None:
-    for trust_mode, stranger in (("tofu", PinVerdict.NEW), ("strict", PinVerdict.UNTRUSTED)):
+    for trust_mode, stranger in (("tofu", PinVerdict("new")), ("strict", PinVerdict("untrusted"))):
         trust = TrustStore(tmp_path / trust_mode, trust_mode)  # type: ignore[arg-type]
         assert trust.verdict(BOB, KEY) == stranger
         trust.pin(BOB, KEY)
-        assert trust.verdict(BOB, KEY) == PinVerdict.ACCEPT
+        assert trust.verdict(BOB, KEY).word == "accept"
         verdict = trust.verdict(BOB, OTHER)
-        assert verdict == PinVerdict.MISMATCH and verdict.pinned == KEY
+        assert verdict.word == "mismatch" and verdict.pinned == KEY
 
 
 def test_the_name_of_a_client_belongs_to_one_key(tmp_path: Path) -> None:
     client = Atom(f"client-{fingerprint_hex(KEY)[:32]}@127.0.0.1")
-    for mode, own in (("tofu", PinVerdict.ACCEPT), ("strict", PinVerdict.UNTRUSTED)):
+    for mode, own in (("tofu", PinVerdict("accept")), ("strict", PinVerdict("untrusted"))):
         trust = TrustStore(tmp_path / mode, mode)
         assert trust.verdict(client, KEY) == own
-        assert trust.verdict(client, OTHER) == PinVerdict.STOLEN
+        assert trust.verdict(client, OTHER).word == "stolen"
         trust.pin(client, KEY)
-        assert trust.verdict(client, KEY) == PinVerdict.ACCEPT
+        assert trust.verdict(client, KEY).word == "accept"
 
 
 def test_pins_survive_and_are_private(tmp_path: Path) -> None:
@@ -197,10 +197,10 @@ def test_a_damaged_pin_blocks_its_name(tmp_path: Path, caplog: pytest.LogCapture
     with caplog.at_level(logging.WARNING):
         trust = TrustStore(tmp_path)
     assert "bob@127.0.0.1" in caplog.text and "damaged" in caplog.text
-    assert trust.verdict(BOB, OTHER) == PinVerdict.DAMAGED
+    assert trust.verdict(BOB, OTHER).word == "damaged"
     with pytest.raises(AuthError):
         trust.pin(BOB, OTHER)
-    assert trust.unpin(BOB) and trust.verdict(BOB, OTHER) == PinVerdict.NEW
+    assert trust.unpin(BOB) and trust.verdict(BOB, OTHER).word == "new"
 
 
 def test_files_that_are_no_pins_are_skipped(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
@@ -229,7 +229,7 @@ def test_keys_are_checked(tmp_path: Path, key: object) -> None:
 
 def test_a_name_too_long_for_a_file_is_not_trusted_at_first_sight(tmp_path: Path) -> None:
     long = Atom("x" * 250 + "@h")
-    assert TrustStore(tmp_path).verdict(long, KEY) == PinVerdict.TOO_LONG
+    assert TrustStore(tmp_path).verdict(long, KEY).word == "too_long"
     with pytest.raises(ConfigError, match="too long"):
         TrustStore(tmp_path).pin(long, KEY)
 
@@ -243,7 +243,7 @@ def test_a_pin_that_cant_be_written_is_not_believed(tmp_path: Path, monkeypatch:
     monkeypatch.setattr(os, "fsync", full)
     with pytest.raises(ConfigError, match="No space left"):
         trust.pin(BOB, KEY)
-    assert trust.pins() == {} and trust.verdict(BOB, OTHER) == PinVerdict.NEW
+    assert trust.pins() == {} and trust.verdict(BOB, OTHER).word == "new"
 
 
 def full_store(directory: Path, ages: dict[str, int], mode: TrustMode = "tofu") -> TrustStore:
@@ -261,22 +261,22 @@ def test_a_full_store_forgets_what_was_unused_for_the_longest_time(
     monkeypatch.setattr(keys, "MAX_PINS", 3)
     trust = full_store(tmp_path, {"a@h": 6, "b@h": 9, "c@h": 30})
     trust.used(Atom("c@h"))
-    assert trust.verdict(BOB, OTHER) == PinVerdict.NEW
+    assert trust.verdict(BOB, OTHER).word == "new"
     trust.meet(BOB, OTHER)
     assert set(trust.pins()) == set(TrustStore(tmp_path).pins()) == {"a@h", "c@h", BOB}
     assert "forgot the key of b@h" in caplog.text
 
     eve = Atom("eve@h")
-    assert trust.verdict(eve, OTHER) == PinVerdict.FULL, "the others were here in the last week"
-    assert trust.verdict(BOB, OTHER) == PinVerdict.ACCEPT
+    assert trust.verdict(eve, OTHER).word == "full", "the others were here in the last week"
+    assert trust.verdict(BOB, OTHER).word == "accept"
     trust.unpin("a@h")
-    assert trust.verdict(eve, OTHER) == PinVerdict.NEW
+    assert trust.verdict(eve, OTHER).word == "new"
 
 
 def test_in_strict_mode_no_pin_makes_room(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(keys, "MAX_PINS", 1)
     trust = full_store(tmp_path, {"a@h": 1000}, "strict")
-    assert trust.verdict(BOB, OTHER) == PinVerdict.UNTRUSTED
+    assert trust.verdict(BOB, OTHER).word == "untrusted"
     trust.pin(BOB, OTHER)
     assert set(trust.pins()) == {"a@h", BOB}
 
