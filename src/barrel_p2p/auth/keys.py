@@ -49,6 +49,7 @@ from barrel_p2p.disk.files import (
     write_atomic,
 )
 from barrel_p2p.errors import AuthError, ConfigError
+from barrel_p2p.support import clock
 from barrel_p2p.term.node_name import fingerprint_in, is_node_name, validate_node_name
 from barrel_p2p.term.types import Atom
 
@@ -157,7 +158,7 @@ class KeyStore:
         Raises:
             ConfigError: The file can't be read, or is damaged.
         """
-        return self._endorsements.read(identity.public_key, wall_ms=_wall_ms() if wall_ms is None else wall_ms)
+        return self._endorsements.read(identity.public_key, wall_ms=clock.wall_ms() if wall_ms is None else wall_ms)
 
     def chain_to(self, new: Identity, name: Atom) -> Chain:
         """Return the endorsements that lead from the key on disk to ``new``, which is not on disk.
@@ -169,7 +170,7 @@ class KeyStore:
         """
         if self._read(self._key) is None:
             return ()
-        old, now = self.load_or_create(), _wall_ms()
+        old, now = self.load_or_create(), clock.wall_ms()
         link = endorse(name, old=old.public_key, new=new.public_key, time=now, sign_old=old.sign, sign_new=new.sign)
         return (*self.chain(old, wall_ms=now), link)[-MAX_LINKS:]
 
@@ -185,7 +186,7 @@ class KeyStore:
             ConfigError: As for ``load_or_create``. The old pair stays in use.
         """
         old, new = self.load_or_create(), Identity.generate()
-        now = _wall_ms() if wall_ms is None else wall_ms
+        now = clock.wall_ms() if wall_ms is None else wall_ms
         chain = self.chain(old, wall_ms=now)
         link = None
         if name is not None:
@@ -470,10 +471,6 @@ class NodeKeys:
 
     def __repr__(self) -> str:
         return f"<keys {self.fingerprint}, {self.trust_mode}, {len(self._trust.pins())} pins>"
-
-
-def _wall_ms() -> int:
-    return time.time_ns() // 1_000_000
 
 
 def _last_use(path: Path) -> float:

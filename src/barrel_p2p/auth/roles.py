@@ -40,11 +40,9 @@ Erlang library, byte for byte. We differ from it in these rules:
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from typing import Any, ClassVar
 
 from barrel_p2p.auth.exchange import WIRE_REASON, AuthConfig, Authenticated, Exchange, Moves, State
-from barrel_p2p.auth.fingerprint import PinVerdict
 from barrel_p2p.auth.wire import Challenge, Endorse, Fail, Hello, Ok, Response
 from barrel_p2p.term.node_name import matches_any
 from barrel_p2p.term.types import Atom
@@ -58,7 +56,6 @@ class AuthDialer(Exchange):
         binding: SHA-256 of the acceptor's DER certificate, whose signature TLS must have checked.
         nonce: 32 fresh random bytes.
         now: Monotonic seconds.
-        wall_ms: Not used, since a HELLO carries no time.
         check_pin: Returns the trust store's verdict on a name and a public key.
     """
 
@@ -70,18 +67,8 @@ class AuthDialer(Exchange):
         State.WAIT_OK: {Ok: "_on_ok", Fail: "_on_fail"},
     }
 
-    def __init__(
-        self,
-        config: AuthConfig,
-        *,
-        peer: Atom,
-        binding: bytes,
-        nonce: bytes,
-        now: float,
-        wall_ms: int,
-        check_pin: Callable[[Atom, bytes], PinVerdict],
-    ) -> None:
-        super().__init__(config, binding=binding, nonce=nonce, now=now, check_pin=check_pin)
+    def __init__(self, config: AuthConfig, *, peer: Atom, **common: Any) -> None:
+        super().__init__(config, **common)
         self.peer: Atom = peer
         self._held: Challenge | None = None  # came while we waited for an endorsement
         self._send(Hello(config.name, config.public_key))

@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import time
 from typing import TYPE_CHECKING, Any, Final, cast
 from weakref import WeakKeyDictionary
 
@@ -23,6 +22,7 @@ from barrel_p2p.distribution.connect.connections import Connections, PeerListene
 from barrel_p2p.distribution.remote.signals_in import SignalsIn
 from barrel_p2p.errors import BarrelError, ConfigError
 from barrel_p2p.process.runtime import Runtime
+from barrel_p2p.support.clock import wall_ms
 from barrel_p2p.term.types import Atom
 
 if TYPE_CHECKING:
@@ -101,7 +101,7 @@ class KeyRotation(PeerListener):
                 return "shows our own key"
             if presented == pinned:
                 return None
-            way = follow(chain, name, pinned=pinned, presented=presented, wall_ms=time.time_ns() // 1_000_000)
+            way = follow(chain, name, pinned=pinned, presented=presented, wall_ms=wall_ms())
             if isinstance(way, Broken):
                 return f"its endorsement does not count: {way.why}"
             self._quic().trust.move(name, way)

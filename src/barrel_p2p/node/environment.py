@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import random
-import time
 from collections.abc import Callable
 from contextlib import AsyncExitStack
 from typing import Protocol
@@ -15,7 +14,7 @@ from barrel_p2p.disk.disk import Disk, LocalDisk
 from barrel_p2p.distribution.connect.carrier import Carrier
 from barrel_p2p.distribution.connect.handshake_counts import HandshakeCounts
 from barrel_p2p.options import Address, Options
-from barrel_p2p.support.clock import Calendar
+from barrel_p2p.support.clock import Calendar, wall_ms
 from barrel_p2p.term.types import Atom, Reference
 
 
@@ -38,11 +37,6 @@ class Environment(Protocol):
     def carrier(
         self, name: Atom, options: Options, data_dir: DataDir, addresses: dict[Atom, Address], counts: HandshakeCounts
     ) -> Carrier: ...
-
-
-def wall_ms() -> int:
-    """Return the wall time of this host in Unix milliseconds."""
-    return time.time_ns() // 1_000_000
 
 
 class LocalEnvironment:

@@ -8,6 +8,11 @@ from collections.abc import Callable, Hashable
 from typing import Any, Protocol
 
 
+def wall_ms() -> int:
+    """Return the wall time of this host in Unix milliseconds. A service asks its context instead."""
+    return time.time_ns() // 1_000_000
+
+
 class Timer(Protocol):
     def cancel(self) -> None: ...
 

@@ -17,9 +17,8 @@ from typing import Any, Final
 
 from barrel_p2p.cluster.reminders.service import RemindersService
 from barrel_p2p.entities.service import EntitiesService
-from barrel_p2p.node.environment import wall_ms
 from barrel_p2p.node.node import Node
-from barrel_p2p.support.clock import Calendar
+from barrel_p2p.support.clock import Calendar, wall_ms
 from barrel_p2p.testing.clock import Alarm
 
 PATIENCE_S: Final = 5.0  # How long the clock waits for running work before it advances anyway.

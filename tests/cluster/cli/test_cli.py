@@ -19,7 +19,7 @@ BARREL_IN_AN_HOUR = [
     sys.executable,
     "-c",
     "from barrel_p2p.distribution.connect import establish_quic as quic\n"
-    "now = quic._wall_ms; quic._wall_ms = lambda: now() + 3_600_000\n"
+    "now = quic.wall_ms; quic.wall_ms = lambda: now() + 3_600_000\n"
     "from barrel_p2p.cli.main import main; raise SystemExit(main())",
 ]
 BOB = "bob@127.0.0.1"

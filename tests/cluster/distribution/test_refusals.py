@@ -111,11 +111,11 @@ async def test_a_clock_an_hour_off_is_named(
 
     alice = await cluster.node("alice", auth_handshake_timeout_ms=3000)
     bob = await cluster.member("bob", auth_handshake_timeout_ms=3000)
-    real = establish._wall_ms
-    monkeypatch.setattr(establish, "_wall_ms", lambda: real() + 3_600_000)
+    real = establish.wall_ms
+    monkeypatch.setattr(establish, "wall_ms", lambda: real() + 3_600_000)
     with pytest.raises(AuthError, match="clock"):
         await alice.connect(bob.name)
-    monkeypatch.setattr(establish, "_wall_ms", real)
+    monkeypatch.setattr(establish, "wall_ms", real)
     await alice.connect(bob.name)
 
 

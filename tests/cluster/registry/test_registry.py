@@ -32,12 +32,12 @@ from barrel_p2p import (
     via,
 )
 from barrel_p2p.membership.service import Membership
-from barrel_p2p.node.environment import wall_ms
 from barrel_p2p.process import system
 from barrel_p2p.process.current import current_process
 from barrel_p2p.registry import search
 from barrel_p2p.replication.hlc import pack, to_term
 from barrel_p2p.replication.service import Replication
+from barrel_p2p.support.clock import wall_ms
 from harness.cluster import Cluster, new_cluster
 from harness.names import LABELS, STATES
 from harness.process.processes import Adder, idle

@@ -72,7 +72,7 @@ def dialer(
     check_pin: Any = anyone,
     now: float = 0.0,
 ) -> AuthDialer:
-    return AuthDialer(setup, peer=peer, binding=binding, nonce=b"\x01" * 32, now=now, wall_ms=WALL, check_pin=check_pin)
+    return AuthDialer(setup, peer=peer, binding=binding, nonce=b"\x01" * 32, now=now, check_pin=check_pin)
 
 
 def acceptor(setup: AuthConfig, *, binding: bytes = BINDING, check_pin: Any = anyone, now: float = 0.0) -> AuthAcceptor:

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import hashlib
 import os
-import time
 from collections.abc import Callable
 from dataclasses import replace
 from typing import Any
@@ -32,6 +31,7 @@ from barrel_p2p.distribution.routine import routine_level
 from barrel_p2p.errors import AuthError, BarrelError, NotConnected
 from barrel_p2p.net.byte_machine import Failed
 from barrel_p2p.net.quic_connection import QuicConnection
+from barrel_p2p.support.clock import wall_ms
 from barrel_p2p.term.node_name import fingerprint_in
 
 DIALER_AUTH_STREAM = 2
@@ -75,7 +75,7 @@ class _KeyExchange(Establishing):
 
     def stream_data(self, stream: int, data: bytes, fin: bool) -> None:
         if stream == self._auth_in:
-            self._step(self._auth.receive_data, data, now=self._loop.time(), wall_ms=_wall_ms())
+            self._step(self._auth.receive_data, data, now=self._loop.time(), wall_ms=wall_ms())
         elif stream == CONTROL_STREAM and self._proven is not None:
             super().stream_data(stream, data, fin)
         elif data:
@@ -132,7 +132,7 @@ class _KeyExchange(Establishing):
 
 class QuicDialing(_KeyExchange, Dialing):
     def _new_exchange(self, **common: Any) -> AuthDialer:
-        return AuthDialer(self._settings.auth, peer=self._attempt.name, wall_ms=_wall_ms(), **common)
+        return AuthDialer(self._settings.auth, peer=self._attempt.name, **common)
 
 
 class QuicAccepting(_KeyExchange, Accepting):
@@ -148,7 +148,3 @@ def _how_known(event: Authenticated) -> str:
     if fingerprint_in(event.peer) is not None:
         return "as its name says"
     return "not seen before" if event.first_contact else "a new one" if event.endorsed else "as pinned"
-
-
-def _wall_ms() -> int:
-    return time.time_ns() // 1_000_000
