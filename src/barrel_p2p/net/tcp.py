@@ -4,7 +4,7 @@
 
 ::
 
-    transport = TcpTransport(codec, on_accept=accepted)
+    transport = TcpTransport(options, accepted, tls=None)
     host, port = transport.listen("127.0.0.1", 0)
     transport.serve()
     connection = await transport.dial("127.0.0.1", 9100, timeout=5.0)
@@ -26,8 +26,8 @@ from barrel_p2p.errors import NotConnected
 from barrel_p2p.net.connection import Connection
 from barrel_p2p.net.tcp_connection import TcpConnection
 from barrel_p2p.net.transport import Transport, cannot_bind, listen_ip
+from barrel_p2p.options import Options
 from barrel_p2p.support.forks import keep_from_children, keep_loop_from_children
-from barrel_p2p.term.codec import Codec
 
 log = logging.getLogger("barrel_p2p.tcp")
 
@@ -44,38 +44,23 @@ NO_DESCRIPTOR_PAUSE = 1.0  # seconds; not measured; chosen to give the process t
 class TcpTransport(Transport):
     """The TCP connections of one node on the running event loop. Several transports can live in one OS process.
 
+    ``max_unauthenticated`` limits the inbound connections whose handshake is not over. A further connection takes the
+    place of one from the most crowded address, or is closed at once. Connections from an address where too many
+    handshakes have failed are closed at once, too.
+
     Args:
-        codec: Encodes and decodes the messages.
-        exact_codec: The same for connections that start with ``exact_empty_str``.
         on_accept: Called with each inbound connection. It must set the handler.
-        tick_time_ms: A peer that is silent for this long is dead (OTP's ``net_ticktime``). We send ticks four times as
-            often.
-        max_unauthenticated: Limit for inbound connections whose handshake is not over. A further connection takes the
-            place of one from the most crowded address, or is closed at once. Connections from an address where too many
-            handshakes have failed are closed at once, too.
-        high_water: A connection with this many queued bytes is congested.
-        busy_wait_us: Time to look for more messages before the loop sleeps, see ``BusyWait``.
         tls: Makes all connections use TLS.
     """
 
     def __init__(
-        self,
-        codec: Codec,
-        *,
-        exact_codec: Codec | None = None,
-        on_accept: Callable[[TcpConnection], None] | None = None,
-        tick_time_ms: int = 60_000,
-        max_unauthenticated: int = 64,
-        high_water: int = 1 << 20,
-        busy_wait_us: int = 0,
-        tls: _native.TlsConfig | None = None,
+        self, options: Options, on_accept: Callable[[TcpConnection], None], *, tls: _native.TlsConfig | None
     ) -> None:
-        super().__init__(codec, exact_codec, busy_wait_us, log)
-        self._tick_time_ms = tick_time_ms
-        self._high_water = high_water
+        super().__init__(options.codec(), options.codec(exact_empty_str=True), options.busy_wait_us, log)
+        self._options = options
         self._on_accept = on_accept
         self._tls = tls
-        self._gate = _native.TcpGate(max_unauthenticated)
+        self._gate = _native.TcpGate(options.max_unauthenticated)
         self._listener: socket.socket | None = None
         keep_from_children(self)
         keep_loop_from_children(self.loop)
@@ -197,9 +182,6 @@ class TcpTransport(Transport):
             self._accepted(sock, peer[0])
 
     def _accepted(self, sock: socket.socket, host: str) -> None:
-        if self._on_accept is None:
-            sock.close()
-            return
         refused, number, instead_of = self._gate.admit(host)
         if refused is not None:
             sock.close()
@@ -229,12 +211,11 @@ class TcpTransport(Transport):
 
     def _adopt(self, sock: socket.socket, dialled: str | None) -> TcpConnection:
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        settings = {"high_water": self._high_water, "tick_time_ms": self._tick_time_ms}
         if self._tls is None:
-            connection = TcpConnection(sock, self, is_dialer=dialled is not None, **settings)
+            connection = TcpConnection(sock, self, self._options, is_dialer=dialled is not None)
         else:
             from barrel_p2p.net.tls_connection import TlsConnection  # certificates take long to import
 
-            connection = TlsConnection(sock, self, self._tls, dialled, **settings)
+            connection = TlsConnection(sock, self, self._options, self._tls, dialled)
         self._connections.add(connection)
         return connection

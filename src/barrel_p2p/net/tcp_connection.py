@@ -19,6 +19,7 @@ from barrel_p2p.errors import NotConnected
 from barrel_p2p.net.connection import Batch, CloseKind, CloseReason, Connection, Handler, Negotiated
 from barrel_p2p.net.inbox import Inbox
 from barrel_p2p.net.transport import Transport
+from barrel_p2p.options import Options
 
 HANDSHAKE_READ = 4096  # bytes; the longest message of the handshake has 274
 
@@ -34,9 +35,7 @@ class TcpConnection(Connection):
     streams = 0
     keeps_order = True
 
-    def __init__(
-        self, sock: socket.socket, transport: Transport, *, is_dialer: bool, high_water: int, tick_time_ms: int
-    ) -> None:
+    def __init__(self, sock: socket.socket, transport: Transport, options: Options, *, is_dialer: bool) -> None:
         self._socket: socket.socket | None = sock
         self._fd = sock.fileno()
         self._transport = transport
@@ -44,8 +43,8 @@ class TcpConnection(Connection):
         self._tls: TlsSession | None = None
         self._last_stats: dict[str, int] = {}
         self._handler: Handler | None = None
-        self._high_water = high_water
-        self._tick_time_ms = tick_time_ms
+        self._high_water = options.send_high_water
+        self._tick_time_ms = options.net_ticktime_ms
         self._unsent = bytearray()
         self._writing = False
         self._paused = False

@@ -7,12 +7,13 @@ waits here until the peer's certificate is checked.
 from __future__ import annotations
 
 import socket
-from typing import Any, Final
+from typing import Final
 
 from barrel_p2p._native import TlsConfig, TlsSession
 from barrel_p2p.net.tcp_connection import TcpConnection
 from barrel_p2p.net.tls_files import is_named, names_in
 from barrel_p2p.net.transport import Transport
+from barrel_p2p.options import Options
 from barrel_p2p.support.shown import shown
 
 FIRST_RECORDS: Final = (21, 22)  # a peer that speaks TLS begins with an alert or a handshake
@@ -42,9 +43,9 @@ class TlsConnection(TcpConnection):
     _tls: TlsSession
 
     def __init__(
-        self, sock: socket.socket, transport: Transport, config: TlsConfig, server_name: str | None, **settings: Any
+        self, sock: socket.socket, transport: Transport, options: Options, config: TlsConfig, server_name: str | None
     ) -> None:
-        super().__init__(sock, transport, is_dialer=server_name is not None, **settings)
+        super().__init__(sock, transport, options, is_dialer=server_name is not None)
         self._tls = config.accept() if server_name is None else config.dial(server_name)
         self._server_name = server_name
         self._held: bytearray | None = bytearray()  # None once the peer is trusted

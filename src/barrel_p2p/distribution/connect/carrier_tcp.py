@@ -73,16 +73,7 @@ class TcpCarrier(Carrier):
                 "set cookie= or cookie_file= (BARREL_COOKIE, --cookie-file)",
                 "cookie",
             )
-        self._transport = TcpTransport(
-            options.codec(),
-            exact_codec=options.codec(exact_empty_str=True),
-            on_accept=self._accept,
-            tick_time_ms=options.net_ticktime_ms,
-            max_unauthenticated=options.max_unauthenticated,
-            high_water=options.send_high_water,
-            busy_wait_us=options.busy_wait_us,
-            tls=self._load_tls() if self._uses_tls else None,
-        )
+        self._transport = TcpTransport(options, self._accept, tls=self._load_tls() if self._uses_tls else None)
         self._address = self._transport.listen(await self._listen_host(), options.listen_port)
         self._registration = Registration(
             self._epmd, self._name, self._address[1], hidden=not options.published, start=options.start_epmd
