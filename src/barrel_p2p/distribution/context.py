@@ -29,39 +29,20 @@ class ServiceContext(Clock, Protocol):
 
     # --- the node ---------------------------------------------------------------------------------------------------
 
-    @property
-    def name(self) -> Atom: ...
-
-    @property
-    def creation(self) -> int:
-        """The number that tells this run of the node from its other runs."""
-
-    @property
-    def options(self) -> Options: ...
-
-    @property
-    def codec(self) -> Codec: ...
-
-    @property
-    def runtime(self) -> Runtime:
-        """The processes of this node."""
-
-    @property
-    def exports(self) -> Exports: ...
-
-    @property
-    def telemetry(self) -> Telemetry: ...
-
-    @property
-    def rng(self) -> Random: ...
-
-    @property
-    def disk(self) -> Disk: ...
+    name: Atom
+    creation: int  # tells this run of the node from its other runs
+    options: Options
+    codec: Codec
+    runtime: Runtime  # the processes of this node
+    exports: Exports
+    telemetry: Telemetry
+    rng: Random
+    disk: Disk
+    slot: Slot | None  # if this node is a worker
 
     # --- time and deferred work -------------------------------------------------------------------------------------
 
-    @property
-    def calendar(self) -> Calendar: ...
+    calendar: Calendar
 
     def wall_ms(self) -> int:
         """Return the wall time in Unix milliseconds. It can jump."""
@@ -124,10 +105,6 @@ class ServiceContext(Clock, Protocol):
 
     def refusal(self, peer: Atom) -> str | None:
         """Say why the last dial failed, if the peer has answered and an operator must fix something."""
-
-    @property
-    def slot(self) -> Slot | None:
-        """The slot of this node, if it is a worker."""
 
     @property
     def channels(self) -> Mapping[Atom, Channel]:

@@ -86,19 +86,19 @@ class Kernel:
         calendar: Calendar,
         references: Callable[[Reference], Callable[[], Reference]],
     ) -> None:
-        self.name: Final = name
-        self.creation: Final = creation
-        self.options: Final = options
-        self.disk: Final = disk
-        self.rng: Final = rng
+        self.name = name
+        self.creation = creation
+        self.options = options
+        self.disk = disk
+        self.rng = rng
         self.wall_ms: Final = wall_ms
-        self.calendar: Final = calendar
-        self.slot: Final = carrier.slot
+        self.calendar = calendar
+        self.slot = carrier.slot
         self.carrier: Final = carrier
-        self.exports: Final = exports
-        self.telemetry: Final = telemetry
-        self.codec: Final = options.codec(exact_empty_str=True)
-        self.runtime: Final = Runtime(name, creation, references=references)
+        self.exports = exports
+        self.telemetry = telemetry
+        self.codec = options.codec(exact_empty_str=True)
+        self.runtime = Runtime(name, creation, references=references)
         self.now: Final[Callable[[], float]] = self.runtime.loop.time
         self.call_at: Final[Callable[..., Timer]] = self.runtime.loop.call_at
         self.call_soon: Final[Callable[..., Any]] = self.runtime.loop.call_soon
