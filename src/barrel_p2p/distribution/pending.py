@@ -13,6 +13,7 @@ from barrel_p2p.errors import ChannelOverflow, EncodeError
 from barrel_p2p.net.quic import NO_MESSAGE
 from barrel_p2p.options import Options
 from barrel_p2p.process.process import Gate, Process
+from barrel_p2p.support.futures import set_exception, set_result
 from barrel_p2p.term.codec import Codec
 from barrel_p2p.term.types import Atom, Pid
 
@@ -110,14 +111,12 @@ class Pending:
                     too_large(channel, control, message, error)
         finally:
             self.gate.open()
-            if not self.future.done():
-                self.future.set_result(channel)
+            set_result(self.future, channel)
 
     def fail(self, error: Exception) -> None:
         self._queue.clear()
         self.gate.open()
-        if not self.future.done():
-            self.future.set_exception(error)
+        set_exception(self.future, error)
 
 
 def _retrieve(future: asyncio.Future[Channel]) -> None:

@@ -42,6 +42,7 @@ from barrel_p2p.process.process import BoundedProcess, Process
 from barrel_p2p.process.reasons import SHUTDOWN
 from barrel_p2p.process.results import NOREPLY
 from barrel_p2p.process.signals import Monitor
+from barrel_p2p.support.futures import set_exception, set_result
 from barrel_p2p.support.machine import Driver
 from barrel_p2p.support.shown import Shown
 from barrel_p2p.support.tasks import start_task
@@ -182,8 +183,7 @@ class GlobalDriver(Driver, PeerListener):
         for task in [*self._resolving.values(), *self._connecting.values()]:
             task.cancel()
         for operation in self._operations:
-            if not operation.done():
-                operation.set_exception(self._stops())
+            set_exception(operation, self._stops())
 
     def _stops(self) -> CallError:
         return CallError(SHUTDOWN, f"{self._kernel.name} stops")
@@ -333,8 +333,7 @@ class GlobalDriver(Driver, PeerListener):
             case events.Disconnect(node):
                 self._kernel.connections.disconnect(node)
             case events.Done(operation, value):
-                if not operation.done():
-                    operation.set_result(value)
+                set_result(operation, value)
             case events.NameChanged():
                 self._changed(action)
             case events.Log(level, text):

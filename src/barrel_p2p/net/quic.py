@@ -29,6 +29,7 @@ from barrel_p2p.net.readers import Readers
 from barrel_p2p.net.transport import NO_DESCRIPTOR, Transport, cannot_bind, listen_ip
 from barrel_p2p.support import fast
 from barrel_p2p.support.forks import keep_from_children, keep_loop_from_children
+from barrel_p2p.support.futures import set_exception
 from barrel_p2p.support.shown import printable
 from barrel_p2p.term.codec import Codec
 
@@ -200,8 +201,7 @@ class QuicTransport(Transport):
         for connection in self._connections.values():
             connection.end(reason)
         for dialed in self._dials.values():
-            if not dialed.done():
-                dialed.set_exception(NotConnected(reason))
+            set_exception(dialed, NotConnected(reason))
         if self._timer is not None:
             self._timer.cancel()
         self._readers.clear()

@@ -13,6 +13,7 @@ from barrel_p2p.net.connection import Batch, CloseReason, Connection, Handler, N
 from barrel_p2p.net.inbox import Inbox
 from barrel_p2p.net.quic_stream import ByteStream
 from barrel_p2p.net.transport import Transport
+from barrel_p2p.support.futures import set_result
 from barrel_p2p.support.waiting import wait_until
 
 
@@ -287,8 +288,7 @@ class QuicConnection(Connection):
         self._available.set()
 
     def _has_moved(self) -> None:
-        if self._moved is not None and not self._moved.done():
-            self._moved.set_result(None)
+        set_result(self._moved, None)
 
     def _tell(self, report: Callable[[Handler], None]) -> None:
         """Report to the handler, or keep the report until there is one: soon, so a stranger can't fill the memory."""

@@ -22,6 +22,7 @@ from barrel_p2p.process.api import monitor, receive, self_pid, send
 from barrel_p2p.process.current import current_process
 from barrel_p2p.process.reasons import DOWN, NOCONNECTION, NOPROC, is_word
 from barrel_p2p.process.signals import Genuine
+from barrel_p2p.support.futures import set_exception
 from barrel_p2p.support.reason_text import reason_text
 from barrel_p2p.support.shown import shown
 from barrel_p2p.term.types import Atom, Pid, Reference
@@ -114,8 +115,7 @@ async def _ask(device: Any, request: Any, answer: asyncio.Future[Any]) -> None:
         else:
             answer.set_result(message[2])
     except Exception as error:  # such as a request that is no Erlang term
-        if not answer.done():
-            answer.set_exception(error)
+        set_exception(answer, error)
 
 
 def _is(term: Any, ref: Reference) -> bool:

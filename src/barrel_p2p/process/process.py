@@ -20,6 +20,7 @@ from barrel_p2p.errors import EncodeError
 from barrel_p2p.process.burst import Burst, OnDrop
 from barrel_p2p.process.isolation import CopyingWaiter, Isolation
 from barrel_p2p.process.subject import Subject, fields_of
+from barrel_p2p.support.futures import set_result
 from barrel_p2p.support.shown import printable
 from barrel_p2p.term.size import weigh
 from barrel_p2p.term.types import Atom, ImproperList, Pid, Reference
@@ -545,8 +546,7 @@ class Gate:
             process.released(self)
         futures, self._futures = self._futures, {}
         for future in futures:
-            if not future.done():
-                future.set_result(None)
+            set_result(future, None)
 
     def future(self) -> asyncio.Future[None]:
         """A future that is done once the gate opens. Each waiter needs its own."""

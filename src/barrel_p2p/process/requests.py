@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Generator
-from functools import partial
 from typing import Any, Final
 
 from barrel_p2p.errors import CallTimeout, EncodeError, Refused
@@ -31,6 +30,7 @@ from barrel_p2p.process.reasons import NOPROC, TIMEOUT
 from barrel_p2p.process.runtime import Runtime
 from barrel_p2p.process.signals import Down
 from barrel_p2p.process.threads import loop_only
+from barrel_p2p.support.futures import set_result
 from barrel_p2p.term.types import Atom
 
 _LOCATION: Final = (Atom("gen_server"), Atom("send_request"))
@@ -61,12 +61,12 @@ class Request:
 
     def abandon(self) -> None:
         """Stop waiting for the reply, which is then dropped. It has no effect if the reply is here already."""
-        _abandon(self._future)
+        set_result(self._future, EXPIRED)
 
     def __del__(self) -> None:
         if not self._future.done() and not self._runtime.loop.is_closed():
             # the garbage collector may run in any thread, at any moment
-            self._runtime.loop.call_soon_threadsafe(_abandon, self._future)
+            self._runtime.loop.call_soon_threadsafe(set_result, self._future, EXPIRED)
 
     def __repr__(self) -> str:
         return f"<Request to {self._to!r}{', done' if self.done() else ''}>"
@@ -102,7 +102,8 @@ def send_request(to: Any, request: Any, *, node: Any = None) -> Request:
         return sent
     pid = runtime.pid if caller is None else caller.pid
     ref = runtime.reference()
-    monitor = runtime.monitor(pid, partial(_set_down, future), target, ref)  # if it raises, there is nothing to release
+    # If this raises, there is nothing to release.
+    monitor = runtime.monitor(pid, lambda reason: set_result(future, Down(reason)), target, ref)
     open_alias(runtime, monitor, future)
     # The callback must not refer to the ``Request``, else the request could never be collected.
     future.add_done_callback(lambda _: end_call(runtime, monitor))
@@ -194,13 +195,3 @@ def answer_of(request: Request) -> tuple[Any] | None:
     """The reply as a tuple of one item, or ``None`` if there is none."""
     answer = request._future.result() if request._future.done() else EXPIRED
     return None if answer is EXPIRED or type(answer) is Down else (answer,)
-
-
-def _set_down(future: asyncio.Future[Any], reason: Any) -> None:
-    if not future.done():
-        future.set_result(Down(reason))
-
-
-def _abandon(future: asyncio.Future[Any]) -> None:
-    if not future.done():
-        future.set_result(EXPIRED)

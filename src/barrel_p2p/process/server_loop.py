@@ -35,6 +35,7 @@ from barrel_p2p.process.subject import fields_of
 from barrel_p2p.process.system import forget_suspender, handle_system
 from barrel_p2p.process.traced import Traced
 from barrel_p2p.support import fast
+from barrel_p2p.support.futures import set_result
 from barrel_p2p.support.reason_text import ReasonText, reason_text
 from barrel_p2p.support.shown import Shown
 from barrel_p2p.support.traces import leave_trace
@@ -170,11 +171,10 @@ class ServerLoop:
         self._finish_start(StartFailure(reason, error))
         raise Exit(NORMAL if is_word(reason, "ignore") else reason)
 
-    def _finish_start(self, outcome: StartFailure | None) -> None:
-        if not self.started.done():
-            self.started.set_result(outcome)
-
     # An entity overrides the hooks below. Coroutines around ``run`` would stay in memory for each of its keys.
+
+    def _finish_start(self, outcome: StartFailure | None) -> None:
+        set_result(self.started, outcome)
 
     def _enter(self) -> None:
         """The process begins."""

@@ -22,6 +22,7 @@ from barrel_p2p.process.deadlines import Entry
 from barrel_p2p.process.process import DEAD, EXITING, RUNNING, Process
 from barrel_p2p.process.reasons import DOWN, EXIT, KILL, KILLED, NOCONNECTION, NOPROC, NORMAL, PROCESS
 from barrel_p2p.process.steps import Steps
+from barrel_p2p.support.futures import set_result
 from barrel_p2p.term.types import Atom, Pid, Reference
 
 if TYPE_CHECKING:
@@ -596,8 +597,7 @@ def _fire(monitor: Monitor, reason: Any, *, missed: bool = False) -> None:
     elif isinstance(sink, Waiter):
         sink.set_result(Down(reason))
     elif isinstance(sink, asyncio.Future):
-        if not sink.done():
-            sink.set_result(reason)
+        set_result(sink, reason)
     elif sink is not None:
         sink(reason)
 

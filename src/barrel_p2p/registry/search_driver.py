@@ -15,6 +15,7 @@ from barrel_p2p.process.api import receive
 from barrel_p2p.registry import search
 from barrel_p2p.registry.search import PROCESS
 from barrel_p2p.registry.state import Service
+from barrel_p2p.support.futures import set_result
 from barrel_p2p.term.types import Reference
 
 MAX_ANSWERS: Final = 1000  # that wait in the mailbox; only nodes that were not asked can send more
@@ -57,8 +58,7 @@ class SearchDriver(PeerDriver):
     def stop(self) -> None:
         super().stop()
         for future in self._waiting:
-            if not future.done():
-                future.set_result(None)
+            set_result(future, None)
 
     def received(self, channel: Channel, term: Any) -> None:
         read = search.decode_request(term, channel.name)
@@ -91,5 +91,4 @@ class SearchDriver(PeerDriver):
                 if self._context.is_connected(pid.node):
                     self._context.runtime.send(None, pid, (ref, search.encode_answer(answer)))
             case search.Found(future, where):
-                if not future.done():
-                    future.set_result(where)
+                set_result(future, where)

@@ -42,6 +42,7 @@ from barrel_p2p.process.process import RUNNING, Process, check_bound
 from barrel_p2p.process.reasons import NOPROC
 from barrel_p2p.process.runtime import Runtime
 from barrel_p2p.process.signals import Monitor, SpawnOptions
+from barrel_p2p.support.futures import set_result
 from barrel_p2p.support.reason_text import ReasonText
 from barrel_p2p.support.shown import Shown, printable
 from barrel_p2p.support.tasks import start_task
@@ -168,8 +169,7 @@ class Spawner:
             self.runtime.add_link(owner, result)
             if result in request.early_exits:
                 self.runtime.exit_in(result, owner, request.early_exits[result], linked=True)
-        if not request.future.done():
-            request.future.set_result(result)
+        set_result(request.future, result)
 
     def early_exit(self, node: Atom, remote: Pid, local: Pid, reason: Any) -> None:
         """Keep an EXIT for an unknown link. It may belong to a spawn whose reply is still on its way."""

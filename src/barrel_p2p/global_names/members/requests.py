@@ -24,6 +24,7 @@ from barrel_p2p.errors import CallError, EncodeError
 from barrel_p2p.membership.lease_table import NodeDead
 from barrel_p2p.membership.service import Membership
 from barrel_p2p.process.reasons import SHUTDOWN
+from barrel_p2p.support.futures import set_result
 from barrel_p2p.support.tasks import cancel_and_wait, start_task
 from barrel_p2p.term.types import Atom
 
@@ -93,8 +94,7 @@ class Requests(PeerListener):
 
     def _end(self, peer: Atom, result: Any = None) -> None:
         for reply in self._waiting.get(peer, {}).values():
-            if not reply.done():
-                reply.set_result(result)
+            set_result(reply, result)
 
     def _forget(self, peer: Atom, number: int) -> None:
         del self._waiting[peer][number]
@@ -112,9 +112,7 @@ class Requests(PeerListener):
                 else:
                     self._reply(peer, number, result)
             case ("reply", int() as number, result):
-                reply = self._waiting.get(peer, {}).get(number)
-                if reply is not None and not reply.done():
-                    reply.set_result(result)
+                set_result(self._waiting.get(peer, {}).get(number), result)
 
     def _reply(self, peer: Atom, number: int, result: Any) -> bool:
         return self._send(peer, (Atom("reply"), number, result)) or self._send(peer, (Atom("reply"), number, None))
