@@ -18,6 +18,7 @@ from barrel_p2p.global_names.coroutines import TIMEOUT, Answers, Scheduler
 from barrel_p2p.global_names.events import Call, Cast, Forget, Log, NameChanged, Send
 from barrel_p2p.global_names.wire import GLOBAL, MAX_KNOWN, MAX_NAMES, WITHDRAW, LockId, is_name, key_of, lock_id
 from barrel_p2p.support.bounded import put_newest
+from barrel_p2p.support.tables import remove_inner
 from barrel_p2p.term.size import fits, weigh
 from barrel_p2p.term.types import Atom, Pid
 
@@ -99,10 +100,7 @@ class Names:
         if entry is not None:
             self._bytes -= entry.size
             self._scheduler.forget(entry.monitor)
-            keys = self._of[entry.pid]
-            del keys[key]
-            if not keys:
-                del self._of[entry.pid]
+            remove_inner(self._of, entry.pid, key)
 
 
 class Lock(Struct):

@@ -11,6 +11,7 @@ from barrel_p2p.groups.members import Change, group_key
 from barrel_p2p.process.process import Process
 from barrel_p2p.process.runtime import Runtime
 from barrel_p2p.process.signals import Monitor
+from barrel_p2p.support.tables import remove_inner
 from barrel_p2p.term.types import Atom, Reference
 
 JOIN: Final = Atom("join")
@@ -51,10 +52,7 @@ class Monitors:
         return True
 
     def _forget(self, ref: Reference) -> None:
-        watched = self._watchers.pop(ref._etf).watched
-        del self._of[watched][ref]
-        if not self._of[watched]:
-            del self._of[watched]
+        remove_inner(self._of, self._watchers.pop(ref._etf).watched, ref)
 
     def tell(self, changes: Iterable[Change]) -> None:
         for scope, group, joined, pids in changes:

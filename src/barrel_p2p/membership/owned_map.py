@@ -36,6 +36,7 @@ from barrel_p2p.replication.map_state import MapState, Put, Remove
 from barrel_p2p.replication.ormap import Change
 from barrel_p2p.replication.wire import Rules, delta_parts
 from barrel_p2p.support.bounded import put_newest
+from barrel_p2p.support.tables import remove_inner
 from barrel_p2p.term.codec import untrack
 from barrel_p2p.term.keys import is_same, term_key
 from barrel_p2p.term.node_name import is_visitor
@@ -266,11 +267,8 @@ class OwnedMap:
             self._hidden[node] = wall_ms
 
     def _unindex(self, index: Hashable, node: Atom) -> None:
-        tables: Any = ((self._nodes_of, index, node), (self._entries_of, node, index))
-        for table, outer, inner in tables:
-            del table[outer][inner]
-            if not table[outer]:
-                del table[outer]
+        remove_inner(self._nodes_of, index, node)
+        remove_inner(self._entries_of, node, index)
 
     # --- nodes that come and go ---------------------------------------------------------------------------------------
 

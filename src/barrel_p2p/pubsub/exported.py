@@ -20,6 +20,7 @@ from barrel_p2p.process.process import Process
 from barrel_p2p.process.signals import Monitor
 from barrel_p2p.pubsub.subscribers import Subscribers
 from barrel_p2p.support.shown import shown
+from barrel_p2p.support.tables import add_count
 from barrel_p2p.support.waiting import wait_until
 from barrel_p2p.term.types import Atom, Pid
 
@@ -126,9 +127,7 @@ class ExportedTopics:
     def _leave(self, pid: Pid, relay: _Relay, key: bytes) -> None:
         relay.topics.remove(key)
         self._subscribers.unsubscribe(key, relay.process)
-        self._subscriptions[pid.node] -= 1
-        if not self._subscriptions[pid.node]:
-            del self._subscriptions[pid.node]
+        add_count(self._subscriptions, pid.node, -1)
 
 
 async def _pass_on(subscriber: Pid) -> None:

@@ -14,6 +14,7 @@ from msgspec import Struct
 
 from barrel_p2p.pubsub.chunks import last_time_of
 from barrel_p2p.pubsub.messages import TIME_BYTES, Chunk, key_of
+from barrel_p2p.support.tables import add_count
 
 TICK_S: Final = 0.5
 RECENT_TICKS: Final = 4  # for which every message is kept: many times what an interest takes to cross a cluster
@@ -102,9 +103,7 @@ class History:
         self.bytes -= held.size
         self.start = held.end
         self.release(held)
-        self._keys[held.key] -= 1
-        if not self._keys[held.key]:
-            del self._keys[held.key]
+        add_count(self._keys, held.key, -1)
         if len(held.chunk.topic) <= MAX_MARKED_TOPIC:
             mark = Chunk(held.end - 1, held.chunk.topic, held.chunk.times[-TIME_BYTES:], b"")
             self._marks[held.key] = Held(mark, held.key, held.end, mark.size + HELD_BYTES, held.tick)

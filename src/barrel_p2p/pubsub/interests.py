@@ -28,6 +28,7 @@ from barrel_p2p.membership.lease_table import MAX_NODES
 from barrel_p2p.pubsub.messages import KEY_BYTES, MANY, MAX_TOPICS, Change, Interest, Run
 from barrel_p2p.pubsub.topic_set import TopicSet, joined, keys_in
 from barrel_p2p.support.machine import StartTimer, TableMachine, TimerFired
+from barrel_p2p.support.tables import add_count, remove_inner
 from barrel_p2p.term.types import Atom
 
 PAUSE_S: Final = 0.02  # between two floods of one node, so that many changes share one; not measured
@@ -151,9 +152,7 @@ class Interests(TableMachine[Event, Action]):
     # --- this node ----------------------------------------------------------------------------------------------------
 
     def _on_topic_changed(self, event: TopicChanged) -> None:
-        count = self._keys[event.key] = self._keys.get(event.key, 0) + (1 if event.subscribed else -1)
-        if not count:
-            del self._keys[event.key]
+        add_count(self._keys, event.key, 1 if event.subscribed else -1)
         if self.topics is not None:
             self._touched[event.key] = None
         if self.own.keys is not None:
@@ -302,9 +301,8 @@ class Interests(TableMachine[Event, Action]):
 
     def _forget(self, run: Run) -> None:
         name, creation = run
-        del self._absent[run], self._known[name][creation]
-        if not self._known[name]:
-            del self._known[name]
+        del self._absent[run]
+        remove_inner(self._known, name, creation)
         self._count -= 1
         self._news.pop(run, None)
         self._out.append(Forgotten(run))

@@ -19,6 +19,7 @@ from barrel_p2p.process.process import BoundedProcess, Gate, Process
 from barrel_p2p.process.runtime import Runtime
 from barrel_p2p.process.signals import Monitor
 from barrel_p2p.process.threads import loop_only
+from barrel_p2p.support.tables import remove_inner
 from barrel_p2p.term.types import Atom
 
 log = logging.getLogger("barrel_p2p.pubsub")
@@ -78,9 +79,8 @@ class Subscribers:
             self._remove(key, process)
 
     def _remove(self, key: bytes, process: Process) -> None:
-        del self.topics[key][process]
-        if not self.topics[key]:
-            del self.topics[key]
+        remove_inner(self.topics, key, process)
+        if key not in self.topics:
             self._topic_changed(key, False)
 
     def has_subscriber(self, key: bytes, at: float) -> bool:

@@ -25,6 +25,7 @@ from barrel_p2p.replication.crdt import FORGOTTEN_AT_ONCE
 from barrel_p2p.replication.entry import BUCKET_SHIFT, BUCKETS, Entry, entry_digest, join, put_over, tombstone
 from barrel_p2p.replication.hlc import successor
 from barrel_p2p.replication.version_vector import VersionVector
+from barrel_p2p.support.tables import remove_inner
 from barrel_p2p.term.keys import key_hash, term_key
 from barrel_p2p.term.size import weigh
 from barrel_p2p.term.types import Atom
@@ -277,10 +278,8 @@ class ORMap:
         return Change(old, new)
 
     def _forget_tombstone(self, entry: Entry) -> None:
-        second = entry.stamp >> SECOND_SHIFT
-        del self._dead[entry.index], self._dead_in[second][entry.index]
-        if not self._dead_in[second]:
-            del self._dead_in[second]
+        del self._dead[entry.index]
+        remove_inner(self._dead_in, entry.stamp >> SECOND_SHIFT, entry.index)
 
     def _count(self, entry: Entry, size: int) -> None:
         self._bytes += size

@@ -37,6 +37,7 @@ from barrel_p2p.process.results import NOREPLY
 from barrel_p2p.process.runtime import Runtime
 from barrel_p2p.process.spawning import spawn
 from barrel_p2p.support.shown import shown
+from barrel_p2p.support.tables import add_count
 from barrel_p2p.support.tasks import start_task
 from barrel_p2p.term.types import Atom, Pid
 
@@ -260,9 +261,7 @@ class MigrationServer(GenServer):
         else:
             reply(from_, OK)
         finally:
-            self._waiting[peer] -= 1
-            if not self._waiting[peer]:
-                del self._waiting[peer]
+            add_count(self._waiting, peer, -1)
 
 
 def quic(channel: Channel) -> QuicConnection:

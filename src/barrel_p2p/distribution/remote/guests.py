@@ -8,6 +8,7 @@ from typing import Any
 from barrel_p2p.errors import BarrelError
 from barrel_p2p.process.process import Process
 from barrel_p2p.process.runtime import Runtime
+from barrel_p2p.support.tables import remove_inner
 from barrel_p2p.term.types import Pid
 
 log = logging.getLogger("barrel_p2p.spawn")
@@ -48,7 +49,6 @@ class Guests:
         return process
 
     def _ended(self, host_of: str, process: Process) -> None:
-        del self._of[host_of][process]
-        if not self._of[host_of]:
-            del self._of[host_of]
+        remove_inner(self._of, host_of, process)
+        if host_of not in self._of:
             self._logged.discard(host_of)

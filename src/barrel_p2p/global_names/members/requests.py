@@ -25,6 +25,7 @@ from barrel_p2p.membership.lease_table import NodeDead
 from barrel_p2p.membership.service import Membership
 from barrel_p2p.process.reasons import SHUTDOWN
 from barrel_p2p.support.futures import set_result
+from barrel_p2p.support.tables import remove_inner
 from barrel_p2p.support.tasks import cancel_and_wait, start_task
 from barrel_p2p.term.types import Atom
 
@@ -56,7 +57,7 @@ class Requests(PeerListener):
         self.check_running()
         number, reply = next(self._numbers), self._context.runtime.loop.create_future()
         self._waiting.setdefault(peer, {})[number] = reply
-        reply.add_done_callback(lambda _: self._forget(peer, number))
+        reply.add_done_callback(lambda _: remove_inner(self._waiting, peer, number))
         if not self._send(peer, (Atom("request"), number, request), dial=True):
             reply.set_result(None)
         elif (channel := self._context.channel(peer)) is not None:
@@ -95,11 +96,6 @@ class Requests(PeerListener):
     def _end(self, peer: Atom, result: Any = None) -> None:
         for reply in self._waiting.get(peer, {}).values():
             set_result(reply, result)
-
-    def _forget(self, peer: Atom, number: int) -> None:
-        del self._waiting[peer][number]
-        if not self._waiting[peer]:
-            del self._waiting[peer]
 
     def _received(self, channel: Channel, term: Any) -> None:
         peer = channel.name

@@ -67,6 +67,7 @@ from barrel_p2p.overlay.plumtree.events import (
 from barrel_p2p.overlay.plumtree.lateness import Lateness
 from barrel_p2p.support.backoff import Backoff
 from barrel_p2p.support.machine import StartTimer, TableMachine, TimerFired
+from barrel_p2p.support.tables import add_count
 
 CLEANUP_PERIOD: Final = 10.0  # seconds; in a minute, a busy cluster makes enough ids to block the event loop
 NO_ID: Final = b"barrel_p2p: graft the link alone"  # nobody has it, so a GRAFT for it only makes a link eager
@@ -355,11 +356,7 @@ class Plumtree(TableMachine[Event, Action]):
     def _drop_missing(self, id: bytes) -> _Missing | None:
         entry = self._missing.pop(id, None)
         if entry is not None:
-            left = self._owned[entry.owner] - 1
-            if left:
-                self._owned[entry.owner] = left
-            else:
-                del self._owned[entry.owner]
+            add_count(self._owned, entry.owner, -1)
         return entry
 
     def _cleanup_tick(self) -> None:
