@@ -75,7 +75,7 @@ class GlobalNameServer(GenServer):
 
     async def handle_cast(self, request: Any) -> None:
         """A cast of this node. Those of others are events."""
-        self._driver.receive(events.CastIn(current_process().pid.node, request))
+        self._driver.tell_or_log(events.CastIn(current_process().pid.node, request))
 
     async def handle_info(self, message: Any) -> None:
         match message:
@@ -88,9 +88,9 @@ class GlobalNameServer(GenServer):
             case events.NodeDown() if not self._driver.mesh:
                 self._driver.node_down(message)
             case _ if isinstance(message, events.Event):
-                self._driver.receive(message)
+                self._driver.tell_or_log(message)
             case _:
-                self._driver.receive(events.Received(current_process().pid.node, message))
+                self._driver.tell_or_log(events.Received(current_process().pid.node, message))
 
     async def terminate(self, reason: Any) -> None:
         self._driver.stop()
@@ -246,19 +246,12 @@ class GlobalDriver(Driver, PeerListener):
 
     # --- what the process receives ------------------------------------------------------------------------------------
 
-    def receive(self, event: events.Event) -> None:
-        """Handle an event that no user waits for. An error in one message must not end the process."""
-        try:
-            self.tell(event)
-        except Exception:
-            self._failed(event)
-
     def called(self, sender: Any, request: Any) -> None:
         match sender, request:
             case (Pid(node=node), _), ("whereis_name", name) if node in self._taking_part:
                 self._perform(events.Reply(sender, self._whereis(name)))  # the peer must not take a member's name
             case _:
-                self.receive(events.Called(sender, request))
+                self.tell_or_log(events.Called(sender, request))
 
     def cast_in(self, event: events.CastIn) -> None:
         node = event.source
@@ -268,7 +261,7 @@ class GlobalDriver(Driver, PeerListener):
                 self._begin_now(node)
             case ("init_connect", _, _, _) if is_idle and not self._is_member(node):
                 self._begin_now(node)
-        self.receive(event)
+        self.tell_or_log(event)
 
     def _begin_now(self, peer: Atom) -> None:
         """Begin before the peer's next message. The peer has ignored any session that this node began earlier."""
@@ -277,21 +270,21 @@ class GlobalDriver(Driver, PeerListener):
             self.node_down(events.NodeDown(peer))
         self._end_with(peer)
         self._taking_part[peer] = None
-        self.receive(events.NodeUp(peer, python=True))
+        self.tell_or_log(events.NodeUp(peer, python=True))
 
     def node_down(self, event: events.NodeDown) -> None:
         """End the monitors first, as a lost connection does. The connection to a new member stays."""
         while refs := [monitor.ref for monitor in self._monitors.values() if monitor.node == event.node]:
             for ref in refs:
                 self.outcome(ref)
-        self.receive(event)
+        self.tell_or_log(event)
 
     def outcome(self, ref: Reference, *answer: Any) -> None:
         """A call was answered, or a monitor fired. An answer to the monitor of a process is forged, and ignored."""
         number = self._numbers.get(ref._etf)
         if number is not None and not (answer and isinstance(self._monitors[number].reported_as, Pid)):
             self._forget(number)
-            self.receive(events.Answered(number, *answer) if answer else events.Down(number))
+            self.tell_or_log(events.Answered(number, *answer) if answer else events.Down(number))
 
     # --- actions ------------------------------------------------------------------------------------------------------
 
@@ -383,4 +376,4 @@ class GlobalDriver(Driver, PeerListener):
             log.info("global: the resolve function of %r did not run: %s", action.name, error)
             event = events.Down(number)
         del self._resolving[number]
-        self.receive(event)
+        self.tell_or_log(event)

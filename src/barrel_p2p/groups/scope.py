@@ -84,7 +84,7 @@ class Scope(Driver, PeerListener):
         return events.Received(source, message) if channel is not None and self._takes_part(channel) else None
 
     def _timer_fired(self, name: Any) -> None:
-        self.take(TimerFired(name))
+        self.tell_or_log(TimerFired(name))
 
     async def _serve(self) -> None:
         while True:
@@ -94,31 +94,24 @@ class Scope(Driver, PeerListener):
                     return
                 case ("DOWN", _, _, Pid() as peer, _):
                     self._monitors.pop(peer, None)
-                    self.take(events.ScopeDown(peer))
+                    self.tell_or_log(events.ScopeDown(peer))
                 case events.Received() as event:
                     self._take_message(event)
                 case events.NodeDown() as event:
                     self._warned.pop(event.node, None)
-                    self.take(event)
+                    self.tell_or_log(event)
                 case events.NodeUp() | events.ScopeDown() as event:
-                    self.take(event)
+                    self.tell_or_log(event)
 
     def _take_message(self, event: events.Received) -> None:
         """Handle a message of a peer. Log each kind of refusal once for a connection."""
         before, node = self.machine.refused.copy(), event.source
-        self.take(event)
+        self.tell_or_log(event)
         for reason, count in self.machine.refused.items():
             if count != before.get(reason) and reason not in self._warned.setdefault(node, set()):
                 self._warned[node].add(reason)
                 text = "the groups of the scope %s may be incomplete or out of date for the processes of %s: %s"
                 log.warning(text, self.name, node, REFUSALS[reason], extra={"peer": node, "reason": reason})
-
-    def take(self, event: events.Event) -> None:
-        """Handle an event that no user waits for. An error in one message must not end the process."""
-        try:
-            self.tell(event)
-        except Exception:
-            self._failed(event)
 
     def _perform(self, action: events.Action) -> None:
         match action:

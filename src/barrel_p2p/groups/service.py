@@ -88,7 +88,7 @@ class GroupsService(NodeService):
             left.setdefault((name[0], name[2]), []).extend([name[1]] * self._state.times(name))
         self._replica.write(Leave(names, dead=True))
         for (scope, pid), groups in left.items():
-            self._scopes[scope].take(pg.Left(pid, groups))
+            self._scopes[scope].tell_or_log(pg.Left(pid, groups))
 
     @property
     def refused(self) -> dict[str, int]:

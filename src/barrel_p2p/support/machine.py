@@ -142,6 +142,13 @@ class Driver:
         finally:
             self._busy = False
 
+    def tell_or_log(self, event: Any) -> None:
+        """Handle an event that no user waits for. An error in one message must not end the process that got it."""
+        try:
+            self.tell(event)
+        except Exception:
+            self._failed(event)
+
     def stop(self) -> None:
         """Ignore all events from now on."""
         self._stopped = True
