@@ -90,14 +90,12 @@ class Pg(TableMachine[Event, Action]):
     Args:
         process: The process that has the name of the scope on this node.
         local: Returns the groups with members on this node, each with these members.
-        max_bytes: What the members on one peer may take in memory. Further ones are refused.
     """
 
-    def __init__(self, process: Pid, local: Callable[[], GroupList], *, max_bytes: int = MAX_BYTES) -> None:
+    def __init__(self, process: Pid, local: Callable[[], GroupList]) -> None:
         super().__init__()
         self._process = process
         self._local = local
-        self._max_bytes = max_bytes
         self._nodes: dict[Atom, None] = {}  # all that are connected
         self._peers: dict[Atom, _Peer] = {}
         self.refused: Counter[str] = Counter()  # messages and members of peers, by reason
@@ -185,7 +183,7 @@ class Pg(TableMachine[Event, Action]):
 
     def _sync(self, peer: _Peer, groups: GroupList) -> None:
         told: dict[Hashable, tuple[Any, Counter[Pid]]] = {}
-        room = self._max_bytes
+        room = MAX_BYTES
         for name, pids in groups:
             room -= GROUP_BYTES
             if room < 0:
@@ -252,7 +250,7 @@ class Pg(TableMachine[Event, Action]):
     def _add(self, peer: _Peer, key: Hashable, name: Any, pid: Pid, times: int) -> bool:
         group = peer.groups.get(key) or _Group(name, GROUP_BYTES + weigh(name))
         size = MEMBER_BYTES if group.times else MEMBER_BYTES + group.size
-        if peer.size + size > self._max_bytes:
+        if peer.size + size > MAX_BYTES:
             self.refused["share_full"] += 1
             return False
         peer.size += size

@@ -60,19 +60,14 @@ class ErlangLeases(LeaseTable):
     """
 
     def __init__(
-        self,
-        node: Atom,
-        *,
-        clock: Clock | None = None,
-        max_members: int = MAX_NODES,
-        speaks_for: Callable[[], Iterable[Atom]] | None = None,
+        self, node: Atom, *, clock: Clock | None = None, speaks_for: Callable[[], Iterable[Atom]] | None = None
     ) -> None:
         self._node = node
+        self._max = MAX_NODES  # the simulator lowers it
         self._speaks_for = speaks_for or (lambda: [node])
         self._clock = clock or Clock()
-        self._max = max_members
         self._emitted: dict[Atom, int] = {}  # the latest heartbeat of each other member
-        self._rules = Rules(check=_check, max_key_bytes=1100, max_value_bytes=100, max_entries=max_members)
+        self._rules = Rules(check=_check, max_key_bytes=1100, max_value_bytes=100, max_entries=MAX_NODES)
 
     def members(self) -> list[Atom]:
         return sorted([self._node, *self._emitted])

@@ -103,7 +103,6 @@ class NodeLeases(LeaseTable):
     Args:
         lease_ms: How long our own heartbeats hold.
         creation: The creation of this node.
-        max_nodes: How many other nodes are remembered, dead ones too.
         since_tick_ms: Returns the time since the last ``Tick``. The next tick must not take that time from a lease that
             arrives now. Otherwise each hop would cost a whole tick, and distant nodes would count as dead.
 
@@ -113,17 +112,11 @@ class NodeLeases(LeaseTable):
     """
 
     def __init__(
-        self,
-        node: Atom,
-        *,
-        lease_ms: int,
-        creation: int = 0,
-        max_nodes: int = MAX_NODES,
-        since_tick_ms: Callable[[], int] = lambda: 0,
+        self, node: Atom, *, lease_ms: int, creation: int = 0, since_tick_ms: Callable[[], int] = lambda: 0
     ) -> None:
         self._since_tick_ms = since_tick_ms
         self._node = node
-        self._max = max_nodes
+        self._max = MAX_NODES  # the simulator lowers it
         self.max_tick_ms: Final = lease_ms // 2
         self.urgent = False
         self._own = _Lease(0, lease_ms, creation)

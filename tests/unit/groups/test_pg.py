@@ -26,8 +26,8 @@ SYNC, JOIN, LEAVE, DISCOVER = Atom("sync"), Atom("join"), Atom("leave"), Atom("d
 class Node:
     """A node with one peer. ``shown`` has how often each process is in each group, by its key."""
 
-    def __init__(self, **options: Any) -> None:
-        self.pg = Pg(Pid(Atom("me@h"), 1, 0, 1), list, **options)
+    def __init__(self) -> None:
+        self.pg = Pg(Pid(Atom("me@h"), 1, 0, 1), list)
         self.shown: dict[tuple[Any, Pid], int] = {}
         self.actions: list[Any] = []
 
@@ -75,8 +75,9 @@ def test_a_new_scope_process_takes_the_place_of_the_old_one(group: Any) -> None:
     assert node.pg.peers == [ERL], "the news of the old one is late"
 
 
-def test_the_members_of_a_peer_take_bounded_memory() -> None:
-    node = Node(max_bytes=100_000)
+def test_the_members_of_a_peer_take_bounded_memory(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("barrel_p2p.groups.pg.MAX_BYTES", 100_000)
+    node = Node()
     node.sync(("x", [pid(number) for number in range(10_000)]))
     assert 100 < len(node.shown) < 400 and node.pg.refused["share_full"]
     node.sync()

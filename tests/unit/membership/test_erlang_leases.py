@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from barrel_p2p.membership import erlang_leases
 from barrel_p2p.membership.erlang_leases import FRESH_MS, SKEW_MS, TTL_MS, ErlangLeases, Heartbeat
 from barrel_p2p.membership.lease_table import NodeAlive, NodeDead
 from barrel_p2p.membership.node_leases import NodeLeases
@@ -70,8 +71,9 @@ def test_nobody_speaks_from_the_future_or_for_others() -> None:
     assert leases.merge({A: NOW + 4000}, NOW).changes == [] and leases.members() == [A]
 
 
-def test_bad_input_is_refused_entry_by_entry() -> None:
-    leases = ErlangLeases(A, max_members=6)
+def test_bad_input_is_refused_entry_by_entry(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(erlang_leases, "MAX_NODES", 6)
+    leases = ErlangLeases(A)
     stamp = (Atom("timestamp"), 1, 1)
     mixed: dict[Any, Any] = {
         B: NOW,

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from barrel_p2p.membership import node_leases
 from barrel_p2p.membership.lease_table import NodeAlive, NodeDead, NodeRestarted
 from barrel_p2p.membership.node_leases import MAX_AHEAD_MS, MAX_LEASE_MS, REMEMBER_MS, Goodbye, Heard, NodeLeases, Tick
 from barrel_p2p.term.types import Atom
@@ -252,8 +253,9 @@ def test_a_bad_heartbeat_is_counted_and_costs_no_other(heartbeat: object, reason
     assert applied.changes == [NodeAlive(BOB)] and applied.refused == {reason: 2, "bad_key": 1}
 
 
-def test_the_table_of_leases_is_bounded() -> None:
-    here, beat = NodeLeases(ALICE, lease_ms=LEASE_MS, max_nodes=2), (WALL_MS, LEASE_MS, 1)
+def test_the_table_of_leases_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(node_leases, "MAX_NODES", 2)
+    here, beat = NodeLeases(ALICE, lease_ms=LEASE_MS), (WALL_MS, LEASE_MS, 1)
     assert here.merge([BOB], WALL_MS).refused == {"no_map": 1}
     assert here.merge_custom(BOB, WALL_MS).refused == {"unknown_broadcast": 1}
     assert here.merge(dict.fromkeys((ALICE, BOB, CAROL), beat), WALL_MS).refused == {"too_many": 3}

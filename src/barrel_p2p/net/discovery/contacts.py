@@ -14,7 +14,7 @@ from __future__ import annotations
 import asyncio
 import ipaddress
 import logging
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Sequence
 from typing import Literal
 
 from msgspec import Struct
@@ -43,27 +43,16 @@ class Contacts:
 
     Args:
         entries: The contacts, in the forms above.
-        services: Looks up the ``srv:`` entries. Default: a new ``ServiceRecords`` if there are such entries.
         slot: Knows the workers of this machine.
 
     Raises:
         ConfigError: An entry has another form, or an ``srv:`` entry needs the ``dns`` extra.
     """
 
-    def __init__(
-        self,
-        entries: Sequence[str],
-        *,
-        services: ServiceRecords | None = None,
-        resolve: Callable[[str], Awaitable[list[str]]] = resolve_host,
-        slot: Slot | None = None,
-    ) -> None:
+    def __init__(self, entries: Sequence[str], *, slot: Slot | None = None) -> None:
         self._entries = [_parsed(entry) for entry in entries if slot is None or not entry.startswith(SLOTS)]
         self._slot = slot
-        self._services = services
-        self._resolve = resolve
-        if services is None and any(kind == "srv" for kind, _, _ in self._entries):
-            self._services = ServiceRecords()
+        self._services = ServiceRecords() if any(kind == "srv" for kind, _, _ in self._entries) else None
 
     def __bool__(self) -> bool:
         return bool(self._entries) or self._slot is not None
@@ -84,7 +73,7 @@ class Contacts:
         named: list[tuple[str, tuple[str, int] | None]]
         try:
             if kind == "dns":
-                hosts = await asyncio.wait_for(self._resolve(host), RESOLVE_TIMEOUT)
+                hosts = await asyncio.wait_for(resolve_host(host), RESOLVE_TIMEOUT)
                 named = [(address, None) for address in hosts if ipaddress.ip_address(address).version == 4]
                 missing = "has no IPv4 address"
             else:

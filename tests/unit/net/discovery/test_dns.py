@@ -140,14 +140,16 @@ async def test_slow_lookups_are_shared_and_bounded_and_take_no_thread_of_the_eve
     assert asked.qsize() == 3
 
 
-async def test_contacts_are_names_addresses_behind_a_name_and_service_records() -> None:
+async def test_contacts_are_names_addresses_behind_a_name_and_service_records(monkeypatch: pytest.MonkeyPatch) -> None:
     async with services({"_barrel-p2p._udp.shop.test": ["0 0 9100 a.shop.test."]}) as srv:
         entries = [
             "seed@10.0.0.1",
             "dns:shop@all.shop.test",
             "srv:shop@_barrel-p2p._udp.shop.test",
         ]
-        contacts = Contacts(entries, services=srv, resolve=resolve)
+        monkeypatch.setattr("barrel_p2p.net.discovery.contacts.ServiceRecords", lambda: srv)
+        monkeypatch.setattr("barrel_p2p.net.discovery.contacts.resolve_host", resolve)
+        contacts = Contacts(entries)
         assert await contacts.find() == [
             Contact(Atom("seed@10.0.0.1")),
             Contact(Atom("shop@192.0.2.1")),
@@ -155,7 +157,9 @@ async def test_contacts_are_names_addresses_behind_a_name_and_service_records() 
         ]
 
 
-async def test_contacts_that_do_not_resolve_are_logged_and_asked_for_again(caplog: pytest.LogCaptureFixture) -> None:
+async def test_contacts_that_do_not_resolve_are_logged_and_asked_for_again(
+    caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
     known: list[str] = []
 
     async def later(host: str) -> list[str]:
@@ -163,16 +167,20 @@ async def test_contacts_that_do_not_resolve_are_logged_and_asked_for_again(caplo
             raise OSError(-2, "Name or service not known")
         return known
 
-    contacts = Contacts(["dns:shop@all.shop.test"], resolve=later)
+    monkeypatch.setattr("barrel_p2p.net.discovery.contacts.resolve_host", later)
+    contacts = Contacts(["dns:shop@all.shop.test"])
     assert await contacts.find() == []
     assert "all.shop.test: it does not resolve" in caplog.text
     known.append("192.0.2.1")
     assert await contacts.find() == [Contact(Atom("shop@192.0.2.1"))]
 
 
-async def test_a_missing_service_record_is_not_called_a_missing_host(caplog: pytest.LogCaptureFixture) -> None:
+async def test_a_missing_service_record_is_not_called_a_missing_host(
+    caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
     async with services({}) as srv:
-        assert await Contacts(["srv:shop@all.shop.test"], services=srv, resolve=resolve).find() == []
+        monkeypatch.setattr("barrel_p2p.net.discovery.contacts.ServiceRecords", lambda: srv)
+        assert await Contacts(["srv:shop@all.shop.test"]).find() == []
     assert "all.shop.test: its service record (SRV) does not exist" in caplog.text
 
 
