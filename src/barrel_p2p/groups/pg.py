@@ -100,11 +100,6 @@ class Pg(TableMachine[Event, Action]):
         self._peers: dict[Atom, _Peer] = {}
         self.refused: Counter[str] = Counter()  # messages and members of peers, by reason
 
-    @property
-    def peers(self) -> list[Atom]:
-        """The nodes that take part."""
-        return list(self._peers)
-
     # --- this node ----------------------------------------------------------------------------------------------------
 
     def _on_node_up(self, event: NodeUp) -> None:

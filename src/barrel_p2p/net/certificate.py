@@ -10,7 +10,6 @@ put their own files there: an EC or RSA key, and exactly one certificate.
 from __future__ import annotations
 
 import datetime
-import hashlib
 import logging
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -51,14 +50,10 @@ PrivateKey = ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey
 
 @dataclass(frozen=True, slots=True)
 class Certificate:
-    """The certificate and key for the QUIC endpoint.
-
-    ``binding`` is the channel binding of every connection that we accept with this certificate.
-    """
+    """The certificate and key for the QUIC endpoint."""
 
     certificate_der: bytes
     private_key_der: bytes = field(repr=False)  # PKCS#8
-    binding: bytes  # SHA-256 of certificate_der
     not_after: datetime.datetime
 
 
@@ -200,6 +195,5 @@ def _loaded(certificate: x509.Certificate, key: PrivateKey) -> Certificate:
     return Certificate(
         certificate_der=der,
         private_key_der=key.private_bytes(Encoding.DER, PrivateFormat.PKCS8, NoEncryption()),
-        binding=hashlib.sha256(der).digest(),
         not_after=certificate.not_valid_after_utc,
     )

@@ -210,11 +210,6 @@ class QuicTransport(Transport):
         self._connections.clear()
         self._inbound.clear()
 
-    @property
-    def stood_in(self) -> int:
-        """Count how often the watcher thread did the work of a blocked event loop."""
-        return 0 if self._endpoint is None else self._endpoint.stood_in
-
     def turned_away(self) -> dict[str, int]:
         """Count the dialers that got no handshake, by reason; see ``docs/reference/metrics.md``."""
         return {} if self._endpoint is None else self._endpoint.turned_away()

@@ -89,10 +89,6 @@ class QuicConnection(Connection):
         """End one of our streams after its queued data."""
         self._native.write(stream, b"", True)
 
-    def reset(self, stream: int, code: int) -> None:
-        """End one of our streams at once and drop its queued data."""
-        self._native.reset(stream, code)
-
     # --- the distribution -----------------------------------------------------------------------------------
 
     def start_dist(self, agreed: Negotiated, received: bytes = b"") -> None:

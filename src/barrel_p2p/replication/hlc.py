@@ -72,22 +72,14 @@ class Clock:
     clock.update(remote, wall_ms)
     """
 
-    __slots__ = ("_last", "not_followed")
-
     def __init__(self) -> None:
-        self._last = 0
-        self.not_followed = 0  # stamps that were too far ahead
-
-    @property
-    def last(self) -> int:
-        """The greatest stamp that was made or followed."""
-        return self._last
+        self.last = 0  # the greatest stamp that was made or followed
 
     def now(self, wall: int) -> int:
         """Make a stamp above all earlier ones. ``wall`` (Unix milliseconds) may stand still or go back."""
         floor = min(max(wall, 0), MAX_WALL_MS) << 32
-        self._last = floor if floor > self._last else successor(self._last)
-        return self._last
+        self.last = floor if floor > self.last else successor(self.last)
+        return self.last
 
     def over(self, stamp: int, wall: int) -> int:
         """Make a stamp for a write that replaces an entry of ``stamp``. It is greater, wherever the clock stands."""
@@ -95,17 +87,12 @@ class Clock:
         fresh = self.now(wall)
         return fresh if fresh > stamp else successor(stamp)
 
-    def update(self, remote: int, wall: int) -> bool:
-        """Follow a stamp of another node. False if it is too far ahead."""
-        if remote <= self._last:
-            return True
-        if remote >> 32 > wall + MAX_AHEAD_MS:
-            self.not_followed += 1
-            return False
-        self._last = remote
-        return True
+    def update(self, remote: int, wall: int) -> None:
+        """Follow a stamp of another node, unless it is too far ahead."""
+        if remote > self.last and remote >> 32 <= wall + MAX_AHEAD_MS:
+            self.last = remote
 
     def restore(self, stamp: int) -> None:
         """Stamp above ``stamp``, which is one of our own from an earlier run."""
-        if stamp > self._last and stamp >> 32 <= MAX_WALL_MS:
-            self._last = stamp
+        if stamp > self.last and stamp >> 32 <= MAX_WALL_MS:
+            self.last = stamp

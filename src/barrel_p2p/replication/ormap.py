@@ -97,7 +97,7 @@ class ORMap:
         self._dead_in: defaultdict[int, dict[Hashable, Entry]] = defaultdict(dict)  # by the second of their stamps
         self._buckets: defaultdict[int, dict[Hashable, Entry]] = defaultdict(dict)  # with tombstones
         self._sums = [0] * BUCKETS
-        self._root = 0
+        self.root = 0  # the digest of all live entries: 64 bits
         self._max = max_entries
 
     # --- reading ------------------------------------------------------------------------------------------------------
@@ -300,12 +300,7 @@ class ORMap:
     def _toggle(self, entry: Entry) -> None:
         digest = entry_digest(entry)
         self._sums[entry.hash >> BUCKET_SHIFT] ^= digest
-        self._root ^= digest
-
-    @property
-    def root(self) -> int:
-        """The digest of all live entries: 64 bits."""
-        return self._root
+        self.root ^= digest
 
     def sums(self, count: int) -> list[int]:
         """The digests of ``count`` buckets (a power of two up to ``BUCKETS``)."""

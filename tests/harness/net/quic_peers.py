@@ -252,7 +252,7 @@ async def run_child(options: dict[str, Any]) -> None:
             case "block":  # the loop, with everything that arrives meanwhile left to the watcher
                 say("blocking")
                 time.sleep(arguments["seconds"])  # noqa: ASYNC251 - that is the point
-                say({"stood_in": site.transport.stood_in})
+                say({"stood_in": site.transport._endpoint.stood_in})
             case "wait":
                 recorder = site.recorders[0]
                 await recorder.until_received(arguments["count"])

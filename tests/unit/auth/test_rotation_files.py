@@ -89,7 +89,7 @@ def test_a_certificate_survives_a_crash_at_any_step(tmp_path: Path, monkeypatch:
     assert finished or step < 18, f"all steps were tried: {did}"
     now = certificate.load_or_create(tmp_path)
     assert certificate.load_or_create(tmp_path) == now
-    assert not finished or now.binding != old.binding
+    assert not finished or now.certificate_der != old.certificate_der
     assert not (tmp_path / "rotating").exists()
 
 

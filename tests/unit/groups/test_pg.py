@@ -72,7 +72,7 @@ def test_a_new_scope_process_takes_the_place_of_the_old_one(group: Any) -> None:
     node.hear(DISCOVER, pid(50))
     assert Unwatch(SCOPE) in node.actions and node.shown == {}
     node.tell(ScopeDown(SCOPE))
-    assert node.pg.peers == [ERL], "the news of the old one is late"
+    assert list(node.pg._peers) == [ERL], "the news of the old one is late"
 
 
 def test_the_members_of_a_peer_take_bounded_memory(monkeypatch: pytest.MonkeyPatch) -> None:

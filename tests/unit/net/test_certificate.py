@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import datetime
-import hashlib
 import logging
 import stat
 from pathlib import Path
@@ -49,7 +48,6 @@ def write_pair(directory: Path, organization: str, *, days: int) -> None:
 def test_a_certificate_is_made_once(tmp_path: Path) -> None:
     first = certificate.load_or_create(tmp_path / "quic")
     assert certificate.load_or_create(tmp_path / "quic") == first
-    assert first.binding == hashlib.sha256(first.certificate_der).digest()
     assert stat.S_IMODE((tmp_path / "quic/node.key").stat().st_mode) == 0o600
     assert stat.S_IMODE((tmp_path / "quic/node.crt").stat().st_mode) == 0o644
     assert b"BEGIN EC PRIVATE KEY" in (tmp_path / "quic/node.key").read_bytes()
@@ -141,4 +139,4 @@ def test_an_expired_certificate_of_others_is_used_as_it_is(tmp_path: Path, caplo
 def test_rotation_makes_another_binding(tmp_path: Path) -> None:
     old = certificate.load_or_create(tmp_path)
     new = certificate.rotate(tmp_path)
-    assert new.binding != old.binding and certificate.load_or_create(tmp_path) == new
+    assert new.certificate_der != old.certificate_der and certificate.load_or_create(tmp_path) == new

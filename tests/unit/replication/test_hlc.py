@@ -71,14 +71,14 @@ def test_the_counter_counts_while_the_wall_stands_still_or_goes_back() -> None:
 
 def test_a_remote_stamp_is_followed() -> None:
     clock = Clock()
-    assert clock.update(pack(WALL + 500, 3), WALL)
+    clock.update(pack(WALL + 500, 3), WALL)
     assert clock.now(WALL) == pack(WALL + 500, 4)
 
 
 def test_a_stamp_from_far_ahead_does_not_move_the_clock() -> None:
     clock = Clock()
-    assert not clock.update(pack(WALL + MAX_AHEAD_MS + 1), WALL)
-    assert clock.not_followed == 1
+    clock.update(pack(WALL + MAX_AHEAD_MS + 1), WALL)
+    assert clock.last == 0
     assert clock.now(WALL) == pack(WALL)
 
 
@@ -92,7 +92,7 @@ def test_a_write_over_an_entry_from_far_ahead_still_wins() -> None:
 def test_a_full_counter_carries_over() -> None:
     assert successor(pack(WALL, CARRY_LOGICAL)) == pack(WALL + 1)
     clock = Clock()
-    assert clock.update(pack(WALL, MAX_LOGICAL), WALL)
+    clock.update(pack(WALL, MAX_LOGICAL), WALL)
     assert clock.now(WALL) == pack(WALL + 1)
 
 

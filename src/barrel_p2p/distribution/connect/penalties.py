@@ -47,6 +47,3 @@ class Penalties:
         if now - record.last > CLEAN_AFTER:
             del self._records[name]
         return max(0.0, record.until - now)
-
-    def __len__(self) -> int:
-        return len(self._records)

@@ -141,11 +141,6 @@ class Registration:
         self._writer: asyncio.StreamWriter | None = None
         self._keeper: asyncio.Task[None] | None = None
 
-    @property
-    def registered(self) -> bool:
-        """True while epmd knows this node."""
-        return self._writer is not None
-
     async def open(self) -> int:
         """Register, and return the creation that epmd assigned.
 

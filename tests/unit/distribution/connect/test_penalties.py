@@ -19,11 +19,11 @@ def test_good_conduct_is_rewarded() -> None:
     for n in range(5):
         conduct.offended("bob@host", now=float(n))
     assert conduct.offended("bob@host", now=4.0 + CLEAN_AFTER + 1) == DELAY.first
-    assert conduct.wait("bob@host", now=10_000.0) == 0 and len(conduct) == 0
+    assert conduct.wait("bob@host", now=10_000.0) == 0 and len(conduct._records) == 0
 
 
 def test_many_names_do_not_fill_the_memory_and_the_latest_are_kept() -> None:
     conduct = Penalties()
     for n in range(3 * MAX_PEERS):
         conduct.offended(f"n{n}@host", now=0.0)
-    assert len(conduct) == MAX_PEERS and conduct.wait(f"n{3 * MAX_PEERS - 1}@host", now=0.5) > 0
+    assert len(conduct._records) == MAX_PEERS and conduct.wait(f"n{3 * MAX_PEERS - 1}@host", now=0.5) > 0
