@@ -12,6 +12,7 @@ import logging
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
+from dataclasses import dataclass
 from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Final, cast
 
@@ -57,43 +58,45 @@ _ALIAS: Final = (Atom("alias"),)
 NO_MAILBOX: Final = cast("deque[Any]", ())
 
 
+@dataclass(slots=True, eq=False, repr=False)
 class Process(StepRunner):
-    __slots__ = (
-        "aliases",
-        "attention",
-        "bounded",
-        "coro",
-        "ended_by",
-        "exit_reason",
-        "gates",
-        "group_leader",
-        "handler",
-        "has_begun",
-        "isolation",
-        "label",
-        "links",
-        "mailbox",
-        "monitored_by",
-        "monitors",
-        "name",
-        "pid",
-        "reductions",
-        "runtime",
-        "status",
-        "steps",
-        "taken",
-        "task",
-        "trap_exit",
-        "waiter",
-        "wakes",
-    )
+    """The state of one process. It is no ``Struct``, because it needs its base class and real slots."""
+
+    runtime: Runtime
+    pid: Pid
+    mailbox: deque[Any] = NO_MAILBOX
+    waiter: Waiter | None = None  # set while receive() waits for a message
+    reductions: int = REDUCTIONS
+    wakes: int = 0  # how often receive() had to wait: the observer's measure of activity
+    taken: int = 0  # counts removed messages, so that a waiting selective receive can correct its position
+    bounded: bool = False  # whether it is a ``BoundedProcess``; each ``send`` asks
+    attention: bool = False  # suspended or exiting, so the next step takes the slow path in ``Steps``
+    status: int = RUNNING
+    exit_reason: Any = None
+    #: Why an exit signal or a supervisor ended it: a linked process, the sender of the signal, or a text.
+    ended_by: Process | Pid | str | None = None
+    trap_exit: bool = False
+    task: asyncio.Task[Any] | None = None
+    coro: Any = None  # None in a ``Block``, which runs in the user's own task
+    has_begun: bool = False
+    isolation: Isolation | None = None  # only an entity has it
+    steps: Steps | Block | None = None  # interrupts the process; see ``Signals.steps_of``
+    handler: Callable[..., Any] | None = None  # the latest callback of a server, or the main of a program
+    links: dict[Pid, None] | None = None
+    monitors: dict[bytes, Monitor] | None = None  # those that this process has set
+    monitored_by: dict[Monitor, None] | None = None
+    aliases: dict[bytes, bool] | None = None  # true: the first message deactivates the alias
+    gates: dict[Gate, None] | None = None
+    name: Atom | None = None
+    group_leader: Pid | None = None
+    label: Any = None
 
     #: Whether senders have to wait. Only a bounded mailbox can be full.
-    full: bool = False
+    full = False
     #: Callbacks for the moment when a full mailbox has room again. Only a bounded process takes any.
-    on_room: Sequence[Callable[[], None]] = ()
+    on_room = cast("Sequence[Callable[[], None]]", ())
     #: The value of ``reductions`` after each wait.
-    budget: int = REDUCTIONS
+    budget = REDUCTIONS
 
     # The task takes the process for its coroutine. Debuggers and the task's repr read these attributes.
     __name__ = property(attrgetter("coro.__name__"))
@@ -104,36 +107,6 @@ class Process(StepRunner):
     cr_running = property(attrgetter("coro.cr_running"))
     cr_state = property(attrgetter("coro.cr_state"))  # since Python 3.15
     cr_suspended = property(attrgetter("coro.cr_suspended"))
-
-    def __init__(self, runtime: Runtime, pid: Pid) -> None:
-        self.runtime: Final = runtime
-        self.pid: Final = pid
-        self.mailbox = NO_MAILBOX
-        self.waiter: Waiter | None = None  # set while receive() waits for a message
-        self.reductions = REDUCTIONS
-        self.wakes = 0  # how often receive() had to wait: the observer's measure of activity
-        self.taken = 0  # counts removed messages, so that a waiting selective receive can correct its position
-        self.bounded = False  # whether it is a ``BoundedProcess``; each ``send`` asks
-        self.attention = False  # suspended or exiting, so the next step takes the slow path in ``Steps``
-        self.status = RUNNING
-        self.exit_reason: Any = None
-        #: Why an exit signal or a supervisor ended it: a linked process, the sender of the signal, or a text.
-        self.ended_by: Process | Pid | str | None = None
-        self.trap_exit = False
-        self.task: asyncio.Task[Any] | None = None
-        self.coro: Any = None  # None in a ``Block``, which runs in the user's own task
-        self.has_begun = False
-        self.isolation: Isolation | None = None  # only an entity has it
-        self.steps: Steps | Block | None = None  # interrupts the process; see ``Signals.steps_of``
-        self.handler: Callable[..., Any] | None = None  # the latest callback of a server, or the main of a program
-        self.links: dict[Pid, None] | None = None
-        self.monitors: dict[bytes, Monitor] | None = None  # those that this process has set
-        self.monitored_by: dict[Monitor, None] | None = None
-        self.aliases: dict[bytes, bool] | None = None  # true: the first message deactivates the alias
-        self.gates: dict[Gate, None] | None = None
-        self.name: Atom | None = None
-        self.group_leader: Pid | None = None
-        self.label: Any = None
 
     def put(self, message: Any, source: Atom | None = None) -> Gate | None:
         """Append a message and wake the process. The result is the gate to suspend the sender on, if any.

@@ -6,6 +6,7 @@ import asyncio
 import logging
 from collections import deque
 from collections.abc import Awaitable
+from dataclasses import dataclass, field
 from inspect import iscoroutinefunction
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
@@ -61,40 +62,27 @@ class StartFailure(NamedTuple):
     error: BaseException | None = None
 
 
+@dataclass(slots=True, eq=False, repr=False)
 class ServerLoop:
     """Runs a ``GenServer`` object as a process."""
 
-    __slots__ = (
-        "continues",
-        "last_reply",
-        "last_timeout",
-        "methods",
-        "name",
-        "parent",
-        "process",
-        "screens",
-        "server",
-        "started",
-        "suspended",
-        "suspender",
-        "timeout",
-    )
+    server: GenServer
+    name: ServerName | None
+    parent: Process | None
+    methods: MethodCalls | None = None
+    process: Process = field(init=False)
+    started: asyncio.Future[StartFailure | None] = field(init=False)
+    continues: deque[Any] | None = None  # even an empty deque takes 700 bytes
+    screens: bool = False  # whether each message has to pass ``_admits``
+    timeout: float | None = None
+    last_timeout: float | None = None  # of the wait for the current message
+    last_reply: tuple[Any, Any, Any, Reply] | None = None  # of a ``Stop``: the arguments of ``_answer``
+    suspended: bool = False
+    suspender: Monitor | None = None  # watches the node that suspended the server
 
-    def __init__(self, server: GenServer, name: ServerName | None, parent: Process | None) -> None:
-        self.server = server
-        methods = methods_of(type(server))
-        self.methods = MethodCalls(methods) if methods else None
-        self.name = name
-        self.parent = parent
-        self.process: Process
-        self.started: asyncio.Future[StartFailure | None]
-        self.continues: deque[Any] | None = None  # even an empty deque takes 700 bytes
-        self.screens = False  # whether each message has to pass ``_admits``
-        self.timeout: float | None = None
-        self.last_timeout: float | None = None  # of the wait for the current message
-        self.last_reply: tuple[Any, Any, Any, Reply] | None = None  # of a ``Stop``: the arguments of ``_answer``
-        self.suspended = False
-        self.suspender: Monitor | None = None  # watches the node that suspended the server
+    def __post_init__(self) -> None:
+        if methods := methods_of(type(self.server)):
+            self.methods = MethodCalls(methods)
 
     async def run(self, args: tuple[Any, ...], options: dict[str, Any]) -> None:
         self.process = current_process()
