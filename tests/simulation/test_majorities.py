@@ -4,6 +4,7 @@ import asyncio
 
 import pytest
 
+from barrel_p2p import StateUnavailable
 from barrel_p2p.storage.embedded.roster.plan import GONE_S
 from harness.storage.histories import KIND, LEASE, is_settled, roster_of
 from harness.stories import story
@@ -189,3 +190,19 @@ async def test_by_default_the_replicas_spread_over_the_host_parts_of_the_names(w
     hosts += [await world.start(name, lines(), contact_nodes=names[:1]) for name in names[1:]]
     await settled(world, hosts)
     assert sorted(roster_of(hosts[0]).present.zones) == [name.partition("@")[2] for name in names]
+
+
+@pytest.mark.long
+@story
+async def test_a_minority_blames_its_store_whenever_a_call_times_out(world):
+    """A start retries, and is then missing from one report of the keys that wait."""
+    alone, *others = await hosts_of(world, 3)
+    await ask(alone, "before")
+    world.partition([alone], others)
+    await asyncio.sleep(LEASE + 3)
+    calls = []
+    for key in range(5):
+        timeouts = [LEASE + 5 + step / 10 for step in range(40)]
+        calls += [asyncio.ensure_future(ask(alone, None, [f"new-{key}"], timeout)) for timeout in timeouts]
+        await asyncio.sleep(0.6)
+    assert {type(answer) for (answer,) in await asyncio.gather(*calls)} == {StateUnavailable}

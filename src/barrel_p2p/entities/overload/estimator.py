@@ -27,28 +27,28 @@ class Estimator:
         pace_s: Seconds per request, or 0 if unknown. It is the median of three samples, which ignores a pause.
     """
 
-    __slots__ = ("_busy_s", "_count", "_moved_at", "_overloaded_until", "_samples", "_timeout", "pace_s")
+    __slots__ = ("_busy_s", "_count", "_overloaded_until", "_samples", "_served_at", "_since", "_timeout", "pace_s")
 
     def __init__(self, now: float = 0.0) -> None:
         self.pace_s = self._busy_s = self._timeout = 0.0
         self._samples = 0.0, 0.0, 0.0
         self._count = 0
-        self._moved_at = now
-        self._overloaded_until = -inf
+        self._since = now  # The work for the next result began then.
+        self._served_at = self._overloaded_until = -inf
 
     def resume(self, now: float) -> None:
-        self._moved_at = now
+        self._since = now
 
     def served(self, now: float) -> None:
-        self._busy_s += now - self._moved_at
-        self._moved_at = now
+        self._busy_s += now - self._since
+        self._since = self._served_at = now
         self._count += 1
         if self._busy_s >= SAMPLE_S:
             self._samples = *self._samples[1:], self._busy_s / self._count
             self.pace_s, self._busy_s, self._count = sorted(self._samples)[1], 0.0, 0
 
     def has_moved(self, seconds: float, now: float) -> bool:
-        return now - self._moved_at < seconds
+        return now - self._served_at < seconds
 
     def margin_s(self, now: float) -> float:
         """The time that a call must have to spare. It is 0 unless the queue is overloaded."""

@@ -44,7 +44,9 @@ BACKOFF_S: Final = (1.0, 2.0, 4.0, 8.0)  # The pauses between the repeats of a q
 TICK_S: Final = 1.0
 SLICE: Final = 256  # The number of questions that are repeated in one turn of the event loop.
 MAX_REASON: Final = 2000  # characters
-REASON_TTL_S: Final = 1.5  # How long a report of a stalled store holds. Hosts repeat it twice a second.
+#: How long a report of a stalled store holds. It outlasts the pause of a key before its retry, and the two reports
+#: after that, of which the first may not list the key yet.
+REASON_TTL_S: Final = 2.0
 
 Id = tuple[str, Hashable]  # the kind and ``Key.id``
 
