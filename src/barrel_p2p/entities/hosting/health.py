@@ -226,7 +226,7 @@ class Health:
         self._telemetry.count(instruments.CALLS, self.kind, method, outcome)
         if outcome == "shed":
             waiting = len(entity.process.mailbox)
-            self._problems.note("overloaded", key, method, f"refuses calls; mailbox: {waiting}")
+            self._problems.note("overloaded", key, method, f"rejects calls; mailbox: {waiting}")
 
     def message_lost(self, key: Key, message: Any) -> None:
         """A full mailbox has turned away a message that is no call."""
@@ -265,7 +265,7 @@ class Health:
         """The host has more starts than it can do in time."""
         if terms:
             self._telemetry.count(instruments.STARTS, self.kind, "shed", by=len(terms))
-            self._problems.note("overloaded", Key(terms[0]), INIT, "its host refuses to start more keys")
+            self._problems.note("overloaded", Key(terms[0]), INIT, "its host rejects the starts of further keys")
 
     def crashed(self, entity: ServerLoop, activity: Activity, callback: str, about: Any, why: Any) -> None:
         """A callback has raised the exception ``why``, or has returned a ``Stop`` with an abnormal reason."""
