@@ -58,7 +58,7 @@ async def test_a_day_runs_in_order(caplog):
         assert events[-9:] == [24, 24.25, 24.5, 25, 25.25, 25.5, 26, 26.25, 26.5]
 
 
-async def test_time_goes_on_beside_a_handler_that_hangs_or_fails(monkeypatch):
+async def test_time_goes_on_beside_a_handler_that_hangs_or_fails(monkeypatch, caplog):
     monkeypatch.setattr(calendar, "PATIENCE_S", 1.0)
     runs = []
 
@@ -88,6 +88,7 @@ async def test_time_goes_on_beside_a_handler_that_hangs_or_fails(monkeypatch):
         assert runs == ["hangs", *["fails"] * 8, "works"]
         with pytest.raises(ValueError, match="only goes forward"):
             await cluster.advance(-1)
+    assert "advance goes on while a handler still runs" in caplog.text
 
 
 @pytest.mark.long

@@ -8,6 +8,7 @@ The calendar stands still between two skips, so the real time of that work has n
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections.abc import Callable, Hashable, Iterator, Sequence
 from contextvars import copy_context
 from heapq import heapify, heappop, heappush
@@ -20,6 +21,8 @@ from barrel_p2p.entities.service import EntitiesService
 from barrel_p2p.node.node import Node
 from barrel_p2p.support.clock import Calendar, wall_ms
 from barrel_p2p.testing.clock import Alarm
+
+log = logging.getLogger("barrel_p2p.testing")
 
 PATIENCE_S: Final = 5.0  # How long the clock waits for running work before it advances anyway.
 QUIET_TURNS: Final = 4  # The turns of the event loop that carry a message from one process to the next.
@@ -114,6 +117,7 @@ class _Work:
         self._nodes = nodes
         self._since: dict[Hashable, float] = {}
         self._failover_since: float | None = None
+        self._has_warned = False
 
     async def until_done(self) -> None:
         loop, quiet, messages = asyncio.get_running_loop(), 0, -1
@@ -128,7 +132,10 @@ class _Work:
             is_busy = any(now - since < PATIENCE_S for since in self._since.values())
             quiet = 0 if is_busy or (turn and messages != before) else quiet + 1
             if quiet == QUIET_TURNS or now - began > 2 * PATIENCE_S:  # The test may keep the nodes busy itself.
-                return
+                break
+        if self._since and not self._has_warned:
+            self._has_warned = True
+            log.warning("advance goes on while a handler still runs after %g s, so its timers may be late", PATIENCE_S)
 
     def _awaits_failover(self, now: float) -> bool:
         """Hosts that disagree about who lives run no reminders. That can take a lease, which keeps the real time."""
