@@ -263,15 +263,16 @@ async def test_registry_and_maps_show_their_sizes_and_what_they_refuse(cluster: 
     bob = await cluster.node("bob")
     alice = await cluster.node("alice")
     await alice.join(bob.name)
-    before = sum(series(bob, "replica.entries").values())
     alice.registry.register("counter", self_pid())
     prices = alice.maps.open("prices")
     for number in range(5):
         prices[f"apple {number}"] = number
     bob.maps.open("prices")
-    await until(lambda: sum(series(bob, "replica.entries").values()) >= before + 6)
-    sizes = series(bob, "replica.entries")
-    assert [size for (name,), size in sizes.items() if "prices" in name] == [5]
+
+    def sizes(part: str) -> list[int]:
+        return [size for (name,), size in series(bob, "replica.entries").items() if part in name]
+
+    await until(lambda: sizes("prices") == [5] and sizes("registry") == [1])
     send(("barrel_p2p_router", bob.name), "nonsense")
     await until(lambda: series(bob, "replica.refused"))
     assert ("barrel_p2p_router", "malformed") in series(bob, "replica.refused")
