@@ -47,5 +47,5 @@ class ReminderFile(MapFile):
         except OSError as error:
             raise StoreError(
                 f"could not flush {self._store.path}: {error}. The change is in effect, but a power failure may undo "
-                "it: mend the disk, and repeat the change"
+                "it: fix the disk, and repeat the change"
             ) from None

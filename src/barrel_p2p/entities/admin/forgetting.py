@@ -92,7 +92,7 @@ class RosterAdmin:
             raise Refused(f"no host of {kind!r} is missing, so there is nothing to forget. {self._lease_hint()}")
         if roster is not None and plan.can_change(roster, self._peers.living(roster)):
             if not self._machine.is_voter():
-                raise Refused(f"no voter of {kind!r} can write to its disk: mend the disks first")
+                raise Refused(f"no voter of {kind!r} can write to its disk: fix the disks first")
             text = (
                 f"Nothing is lost by forgetting {_list(missing)}: the other hosts have every saved state of {kind!r}."
             )
@@ -112,14 +112,15 @@ class RosterAdmin:
         kind, peers = self._driver.kind, self._peers
         for name in named:
             if name not in missing and (name in peers.statuses or name in peers.unheard()):
-                raise Refused(f"{name} is alive, and leaves by itself when it stops gracefully. {self._lease_hint()}")
+                text = f"{name} is alive, and leaves by itself when it stops gracefully. If it has lost its disk, "
+                raise Refused(f"{text}leave its name out. {self._lease_hint()}")
             if name not in missing:
                 raise Refused(f"{name} is not a missing host of {kind!r}. Missing: {_list(missing) or 'none'}")
         if named and (others := [name for name in missing if name not in named]):
             raise Refused(f"{_list(others)} would be forgotten too. Start these hosts, or name them as well")
         if unheard := peers.unheard():
             raise Refused(
-                f"{self._driver.context.name} can't reach {_list(unheard)}, whose states would be left out: mend the "
+                f"{self._driver.context.name} can't reach {_list(unheard)}, whose states would be left out: fix the "
                 f"network. {self._lease_hint()}"
             )
 

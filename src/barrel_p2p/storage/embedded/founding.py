@@ -143,7 +143,7 @@ class Founding:
             return self._reason_for_doubt()
         return (
             f"{self._context.name} has auto_init=False, and knows of no initialized cluster. If the cluster is new, "
-            f"run this once: barrel entities init {self._context.name}. Otherwise start its other nodes, or mend the "
+            f"run this once: barrel entities init {self._context.name}. Otherwise start its other nodes, or fix the "
             "network"
         )
 
@@ -170,7 +170,7 @@ class Founding:
             return None
         return (
             f"{self._context.name} has lost {', '.join(missing)}, which may be saving states behind a partition. "
-            f"Start these nodes, or mend the network{advice(self._driver, missing)}"
+            f"Start these nodes, or fix the network{advice(self._driver, missing)}"
         )
 
     def give_up(self) -> None:
@@ -189,7 +189,7 @@ class Founding:
             if refusals := [text for contact in contacts if (text := self._context.refusal(Atom(contact)))]:
                 return f"{name} was refused by a contact that may have saved states: {refusals[0]}"
             return (
-                f"{name} can't tell whether {', '.join(contacts)} may have saved states. Start these nodes, mend the "
+                f"{name} can't tell whether {', '.join(contacts)} may have saved states. Start these nodes, fix the "
                 f"network, or take them out of contact_nodes{advice(driver, contacts)}"
             )
         if waits_for_join and self._is_searching():
@@ -209,7 +209,7 @@ class Founding:
         if absent and not record.generation:  # Otherwise 0.2.0 has given up that roster for a host of 0.1.0.
             return (
                 f"the states were last on {', '.join(absent)}. Start these hosts with their data directories, or "
-                f"mend the network{advice(driver, absent, lost_disks=statuses)}"
+                f"fix the network{advice(driver, absent, lost_disks=statuses)}"
             )
         if holders is None or self._unanswered():
             return (

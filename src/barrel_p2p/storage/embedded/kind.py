@@ -227,7 +227,7 @@ class KindStore:
         lost_disks = [voter.name for voter in replicas if peers.has_other_disk(voter)]
         return (
             f"the state is on {', '.join(voter.name for voter in replicas)}, and a majority of them has to answer. "
-            f"Missing: {', '.join(missing)}. Start these hosts with their data directories, or mend the network or "
+            f"Missing: {', '.join(missing)}. Start these hosts with their data directories, or fix the network or "
             f"the disk{advice(driver, absent, lost_disks)}"
         )
 
