@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from barrel_p2p import AuthError, Node, NotConnected, receive, spawn
+from barrel_p2p import AuthError, CallError, Node, NotConnected, call, entity, receive, spawn
 from barrel_p2p.distribution.connect import establish
 from barrel_p2p.net.quic import QuicTransport
 from barrel_p2p.net.quic_connection import QuicConnection
@@ -213,3 +213,14 @@ async def test_a_node_withdraws_many_services_and_members_in_steps(cluster: Clus
     await stopping
     assert len(services) > 4 and len(members) > 4
     await until(lambda: not alice.registry.list() and not alice.groups.members("workers"))
+
+
+@pytest.mark.parametrize("count", [1, 300])  # Most of 300 calls wait for the limit of their node.
+async def test_calls_of_plain_tasks_that_wait_for_an_entity_end_with_their_node(cluster: Cluster, count: int) -> None:
+    alice = Node("alice@127.0.0.1", **cluster.options("alice"))
+    await alice.start()
+    calls = [asyncio.create_task(call(entity("unhosted", "key"), "hello", None, node=alice)) for _ in range(count)]
+    await asyncio.sleep(0)
+    await alice.stop()
+    for error in await asyncio.gather(*calls, return_exceptions=True):
+        assert type(error) is CallError and "not sent: alice@127.0.0.1 has stopped" in str(error)

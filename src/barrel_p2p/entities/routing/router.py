@@ -59,6 +59,7 @@ POLL_INTERVAL_S: Final = 0.02  # How often a stopping node checks whether these 
 ALIVE_S: Final = 1.0  # A host doesn't hang if it was heard within this time.
 OWN_FAULT_SHARE: Final = 0.25  # A timeout is this node's fault if it reads answers late by this share of it.
 MAX_LOGGED: Final = 10  # The number of lost messages that are logged one by one.
+NOT_RUNNING: Final = Atom("not_running")  # The reason of the calls that wait when their node stops.
 
 Send = Callable[[str, Atom, Any], None]
 PROBE_S: Final = 2.0  # The timeout of a probe, and the pause between two. It allows a few lost packets.
@@ -109,7 +110,7 @@ class Router(Driver, Resolver):
         self._silent = SilentHosts(context)
         self._limiter = Limiter(context, self)
         self._probes = Probes(context, send)
-        self._lookups = 0  # The number of calls that wait for a pid.
+        self._lookups: dict[asyncio.Future[Pid], None] = {}  # These calls wait for a pid.
         self.atomic = AtomicCalls(context)
         self._snapshots = Isolation(context.codec, None)  # the sender may change a key or a message while it waits
 
@@ -120,8 +121,8 @@ class Router(Driver, Resolver):
 
     def is_limiting(self) -> bool:
         """Each call that was sent has an alias."""
-        limiter = self._limiter
-        return len(self._runtime.aliases) + self._lookups >= FREE_CALLS or bool(limiter.congested or limiter.unsent)
+        open_calls = len(self._runtime.aliases) + len(self._lookups)
+        return open_calls >= FREE_CALLS or bool(self._limiter.congested or self._limiter.unsent)
 
     def limit(self, to: ServerName, request: Any, timeout: float | None, names: tuple[str, ...]) -> Awaitable[Any]:
         return self._limiter.call(_id_of(to.name), to, request, timeout, names)
@@ -131,8 +132,10 @@ class Router(Driver, Resolver):
 
         Raises:
             CallTimeout: It doesn't run in time.
-            CallError: It didn't start.
+            CallError: It didn't start, or this node has stopped.
         """
+        if self._stopped:
+            raise self._stopped_error()
         pid = self.known_pid(name)
         if pid is not None and pid not in missed:
             return pid
@@ -146,7 +149,7 @@ class Router(Driver, Resolver):
         now = self._context.now()
         found: asyncio.Future[Pid] = self._runtime.loop.create_future()
         self.tell(routes.Wanted(kind, known, found, inf if timeout is None else now + timeout))
-        self._lookups += 1
+        self._lookups[found] = None
         try:
             async with self._context.timeout(timeout):
                 return await found
@@ -156,7 +159,7 @@ class Router(Driver, Resolver):
             assert timeout is not None
             raise self._not_found(kind, known, timeout) from None
         finally:
-            self._lookups -= 1
+            del self._lookups[found]
             if not found.done() or found.cancelled():
                 self.tell(routes.Dropped(kind, known, found))
             del found  # Its error refers to this frame. In a rush, such cycles would keep the garbage collector busy.
@@ -365,6 +368,9 @@ class Router(Driver, Resolver):
         self._silent.stop()
         self._limiter.stop()
         self._gate.open()
+        for found in self._lookups:  # A task that is no process outlives its node.
+            if not found.done():
+                found.set_exception(self._stopped_error())
         for waiting in islice(self._waiting, MAX_LOGGED):
             text = "a message to %s %r is lost, because this node stops and the entity doesn't run: %s"
             log.error(
@@ -373,6 +379,9 @@ class Router(Driver, Resolver):
         if len(self._waiting) > MAX_LOGGED:
             log.error("%d more messages to entities are lost in the same way", len(self._waiting) - MAX_LOGGED)
         self._waiting.clear()
+
+    def _stopped_error(self) -> CallError:
+        return CallError._unsent(NOT_RUNNING, "the entity can't be reached", f"{self._context.name} has stopped")
 
 
 class SilentHosts:
