@@ -36,6 +36,14 @@ class Worker(Entity):
         return self.count
 
     @method(concurrent=True)
+    async def wait(self, seconds: float) -> None:
+        await asyncio.sleep(seconds)
+
+    @method(concurrent=True)
+    async def wait_too(self, seconds: float) -> None:
+        await asyncio.sleep(seconds)
+
+    @method(concurrent=True)
     async def recurse(self, depth: int) -> None:
         if depth:
             await Worker.ref(self.key, timeout=None).recurse(depth - 1)
@@ -112,3 +120,20 @@ async def test_calls_that_time_out_while_their_host_pauses_do_not_begin(world, f
     await asyncio.sleep(10)
     assert all(isinstance(result, CallTimeout) for result in results)
     assert not began
+
+
+@story
+async def test_calls_that_a_draining_entity_leaves_to_its_successor_do_not_fill_the_limit(world):
+    caller, host, (key, *_), _ = await workshop(world)
+    worker = Worker.ref(key, timeout=None)
+    running = [caller.run(worker.wait, 2)]
+    await asyncio.sleep(0.1)
+    running.append(asyncio.ensure_future(host.stop()))
+    for name, seconds in ("wait", 3), ("wait_too", 30):  # Each begins a step of the drain.
+        await asyncio.sleep(1.5)
+        running.append(caller.run(getattr(worker, name), seconds))
+    await asyncio.sleep(2)
+    running.append(caller.run(offer, lambda _: worker.wait(1), 100))
+    await asyncio.sleep(1)
+    assert await caller.run(Worker.ref(key).total) == 0
+    await asyncio.gather(*running)

@@ -6,7 +6,8 @@ must not keep it from ending, so it leaves more and more calls to its successor:
 
 1. While the first calls are open, it takes every call.
 2. While those of step 1 are open, it takes no stream, and no call that has the name of an open one.
-3. Then it takes only calls that can't stay open: reminders, and methods that are neither concurrent nor streams.
+3. Then it takes only calls that can't stay open: reminders, probes, and methods that are neither concurrent nor
+   streams.
 """
 
 from __future__ import annotations
@@ -20,6 +21,7 @@ from barrel_p2p.entities.atomic.running import EntityProcess
 from barrel_p2p.entities.hosting import events
 from barrel_p2p.entities.reminders.migrate import REMIND
 from barrel_p2p.entities.request import call_in
+from barrel_p2p.entities.routing.probes import PROBE
 from barrel_p2p.process.api import receive
 from barrel_p2p.process.methods import methods_of
 from barrel_p2p.process.process import RUNNING
@@ -91,7 +93,7 @@ class Drain:
             return TIMEOUT
 
     def _takes(self, message: Any, slow_names: set[str]) -> bool:
-        if self._step == 1 or (call := call_in(message)) is None or call.name == REMIND:
+        if self._step == 1 or (call := call_in(message)) is None or call.name in (REMIND, PROBE):
             return True
         if call.is_stream:
             return False
