@@ -22,7 +22,7 @@ from barrel_p2p.node.node import Node
 from barrel_p2p.support.clock import Calendar, wall_ms
 from barrel_p2p.testing.clock import Alarm
 
-log = logging.getLogger("barrel_p2p.testing")
+log = logging.getLogger("barrel_p2p.entities")
 
 PATIENCE_S: Final = 5.0  # How long the clock waits for running work before it advances anyway.
 QUIET_TURNS: Final = 4  # The turns of the event loop that carry a message from one process to the next.
