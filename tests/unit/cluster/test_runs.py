@@ -16,14 +16,13 @@ from barrel_p2p.cluster.reminders.runs import (
     RETRY_S,
     STALE,
     TURN_S,
-    Dropped,
+    Changed,
     Ended,
     Job,
     Joined,
     Owned,
     Run,
     Runs,
-    Set,
 )
 from barrel_p2p.replication.entry import live_entry, tombstone
 from barrel_p2p.replication.hlc import pack, to_term
@@ -48,7 +47,7 @@ class World:
         self.tell(Owned("mail", ALL), -HANDOVER_S)
 
     def remind(self, key: Any, after_ms: int, now: float = 0.0) -> None:
-        self.tell(Set(Job("mail", term_key(key), partition(key), NOW + after_ms, key)), now)
+        self.tell(Changed(term_key(key), Job("mail", term_key(key), partition(key), NOW + after_ms, key)), now)
 
     def tell(self, event: Any, now: float) -> list[Any]:
         actions = self.runs.handle(event, now=now, wall_ms=NOW + round(now * 1000))
@@ -126,7 +125,7 @@ def test_a_reminder_does_not_fire_at_a_time_that_was_taken_back(how: str, due: b
     world.remind("invoice 18", 2000)
     assert world.fired(0.0) == []
     if how == "cancelled":
-        world.tell(Dropped(term_key("invoice 17")), 0.0)
+        world.tell(Changed(term_key("invoice 17"), None), 0.0)
     else:
         world.remind("invoice 17", 5000)
     world.is_ready = True
@@ -156,7 +155,7 @@ def test_a_job_runs_again_until_it_is_dropped(world: World) -> None:
     world.retry_s = 5.0
     world.remind("invoice 17", 1000)
     assert [now for now, _ in world.fired(12.0)] == [1.0, 6.0, 11.0]
-    world.tell(Dropped(term_key("invoice 17")), 12.0)
+    world.tell(Changed(term_key("invoice 17"), None), 12.0)
     assert world.fired(60.0) == []
 
 

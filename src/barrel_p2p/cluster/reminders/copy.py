@@ -166,9 +166,6 @@ class Copy(NodeService):
         """The names of the reminders that an entity has here."""
         return sorted(self._names.get(term_key((tag, key)), ()))
 
-    def by_index(self) -> dict[Hashable, Entry]:
-        return dict(self._state.map.view)
-
     def is_outdated(self, key: Any, number: int) -> bool:
         """Whether the reminder with this token was removed or replaced. It may also be unknown here as yet."""
         entry = self._state.map.entry(key)

@@ -18,6 +18,7 @@ from barrel_p2p.cluster.reminders.kinds import PARKED_MS, SCHEDULE, kind_of
 from barrel_p2p.replication.entry import Entry
 from barrel_p2p.replication.hlc import MAX_WALL_MS
 from barrel_p2p.replication.ormap import Change
+from barrel_p2p.support.tables import remove_inner
 
 
 class Span(NamedTuple):
@@ -52,11 +53,8 @@ class Progress:
         for old, new in changes:
             entry = new or old
             if entry is not None and (kind := kind_of(entry.key)) is not None and kind.startswith(SCHEDULE):
-                spans = self._spans.setdefault(kind, {})
                 times = (*entry.key[1:], new.value[1]) if new is not None and new.live else ()
                 if len(times) == 2 and all(type(ms) is int and 0 <= ms < MAX_WALL_MS for ms in times):
-                    spans[entry.index] = Span(times[0], times[1], entry)
-                else:
-                    spans.pop(entry.index, None)
-                if not spans:
-                    del self._spans[kind]
+                    self._spans.setdefault(kind, {})[entry.index] = Span(times[0], times[1], entry)
+                elif entry.index in self._spans.get(kind, ()):
+                    remove_inner(self._spans, kind, entry.index)

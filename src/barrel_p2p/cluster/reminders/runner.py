@@ -98,7 +98,7 @@ class Runner(Driver):
         self._joining = joining
         self._placement = placement.api
         self._alone_from = context.now() + ALONE_S
-        self._old = copy.by_index()  # from before the start of this node; they wait for ``release_old``
+        self._old = {entry.index: entry for entry in copy.entries()}  # from before the start; see ``release_old``
         self._changed: deque[Entry] = deque()  # that the machine has yet to hear of
         self.progress = Progress(self._old.values())
         self.delivery = Delivery(copy, registry, self.is_for_function)
@@ -253,8 +253,7 @@ class Runner(Driver):
         return self._joining.ready or self._context.now() >= self._alone_from
 
     def _update(self, work: Work, index: Hashable) -> None:
-        job = work.job(index)
-        self.tell(runs.Dropped(index) if job is None else runs.Set(job))
+        self.tell(runs.Changed(index, work.job(index)))
 
     def _review(self, work: Work) -> None:
         """Do what depends on the wall clock, and not on a change of the map."""

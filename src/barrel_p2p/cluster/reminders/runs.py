@@ -24,6 +24,7 @@ from msgspec import Struct, field
 
 from barrel_p2p.support.backoff import Backoff
 from barrel_p2p.support.machine import StartTimer, TableMachine, TimerFired
+from barrel_p2p.support.tables import remove_inner
 
 HANDOVER_S: Final = 5.0  # news of a node travels up to a second per hop; not measured
 RETRY_S: Final = 1.0  # between two looks at due reminders that wait for something
@@ -49,14 +50,11 @@ class Job(Struct, frozen=True):
 # --- events -----------------------------------------------------------------------------------------------------------
 
 
-class Set(Struct, frozen=True):
-    """A job replaces the earlier one of its key."""
+class Changed(Struct, frozen=True):
+    """A job replaces the earlier one of its key. None: the key has no job any more."""
 
-    job: Job
-
-
-class Dropped(Struct, frozen=True):
     index: Hashable
+    job: Job | None
 
 
 class Owned(Struct, frozen=True):
@@ -77,7 +75,7 @@ class Ended(Struct, frozen=True):
     retry_s: float | None = None
 
 
-Event = Set | Dropped | Owned | Joined | Ended | TimerFired
+Event = Changed | Owned | Joined | Ended | TimerFired
 
 # --- actions ----------------------------------------------------------------------------------------------------------
 
@@ -105,7 +103,7 @@ _Alarm = tuple[int, int, Job]  # its time, a number that orders alarms of the sa
 
 class _Kind(Struct):
     ours: dict[int, float] = field(default_factory=dict)  # partitions, each with the end of its handover
-    due: dict[int, OrderedDict[Hashable, _Alarm]] = field(default_factory=dict)  # by partition; none is empty
+    due: dict[int, dict[Hashable, _Alarm]] = field(default_factory=dict)  # by partition; none is empty
     running: int = 0
 
 
@@ -135,27 +133,18 @@ class Runs(TableMachine[Event, Action]):
         self._wall_ms = wall_ms
         return super().handle(event, now=now)
 
-    def _on_set(self, event: Set) -> None:
-        job = event.job
-        if self._jobs.get(job.index) != job:
-            self._forget(job.index)
-            self._jobs[job.index] = job
-            self._arm(job, job.at_ms)
-
-    def _on_dropped(self, event: Dropped) -> None:
-        self._forget(event.index)
+    def _on_changed(self, event: Changed) -> None:
+        if self._jobs.get(event.index) != event.job:
+            self._forget(event.index)
+            if event.job is not None:
+                self._jobs[event.index] = event.job
+                self._arm(event.job, event.job.at_ms)
 
     def _forget(self, index: Hashable) -> None:
         self._backoff.pop(index, None)
-        if (job := self._jobs.pop(index, None)) is not None:
-            self._remove_due(job)
-
-    def _remove_due(self, job: Job) -> None:
-        due = self._kinds[job.kind].due
-        if job.index in due.get(job.part, ()):
-            del due[job.part][job.index]
-            if not due[job.part]:
-                del due[job.part]
+        job = self._jobs.pop(index, None)
+        if job is not None and index in self._kinds[job.kind].due.get(job.part, ()):
+            remove_inner(self._kinds[job.kind].due, job.part, index)
 
     def _arm(self, job: Job, at_ms: int) -> None:
         if len(self._alarms) > 2 * len(self._jobs) + STALE:
@@ -206,7 +195,7 @@ class Runs(TableMachine[Event, Action]):
         ours = [due.values() for part, due in kind.due.items() if self._now >= kind.ours.get(part, inf)]
         alarms = list(islice(merge(*ours), min(PER_TURN, MAX_RUNNING - kind.running)))
         for _, _, job in alarms:
-            self._remove_due(job)
+            remove_inner(kind.due, job.part, job.index)
             if job.index in self._running or self._is_claimed(job.index):
                 self._arm(job, self._wall_ms + round(RETRY_S * 1000))
             else:

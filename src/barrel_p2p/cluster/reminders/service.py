@@ -113,7 +113,7 @@ class RemindersService(NodeService):
         codec = self._context.codec
         key, value = codec.decode(codec.encode((key, value)))
         self._check_running()
-        if self._is_client and not self._is_in_cluster() and not self._delivery.any():
+        if self._is_client and not self._is_in_cluster() and not self._delivery.subscribers.any():
             raise NotConnected(
                 "this client is in no cluster, so no other node would hear of its reminders: "
                 "give it contact_nodes, or await node.join(...). If it has lost its cluster, try again later"

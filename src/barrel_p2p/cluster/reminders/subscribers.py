@@ -52,7 +52,7 @@ class Delivery(Work):
         super().__init__(copy, KIND)
         self._registry = registry
         self._is_for_function = is_for_function
-        self._subscribers = Subscribers()
+        self.subscribers = Subscribers()
         self._draining = self._stopped = False
         self._watched: dict[Process, _Mailbox] = {}  # also after ``unsubscribe``, which leaves the messages there
         self._sent: dict[Hashable, tuple[Any, Entry]] = {}  # the latest message of each key
@@ -61,7 +61,7 @@ class Delivery(Work):
 
     def subscribe(self, process: Process) -> None:
         runtime = self._context.runtime
-        self._subscribers.add(process)
+        self.subscribers.add(process)
         if process not in self._watched and process.status != DEAD:
             process.mailbox = self._watched[process] = _Mailbox(process.mailbox)
             runtime.monitor(runtime.pid, partial(self._ended, process), process.pid, runtime.reference())
@@ -69,12 +69,9 @@ class Delivery(Work):
             self._registry.register(LISTENERS, runtime.names["net_kernel"].pid, {})  # it lives as long as the node
 
     def unsubscribe(self, process: Process) -> None:
-        self._subscribers.remove(process)
+        self.subscribers.remove(process)
         if not self._listens():
             self._registry.unregister(LISTENERS)
-
-    def any(self) -> bool:
-        return self._subscribers.any()
 
     def listeners(self) -> list[Atom]:
         """The nodes where a process listens."""
@@ -82,7 +79,7 @@ class Delivery(Work):
         return [node for node in nodes if node != self._context.name or self._listens()]
 
     def _listens(self) -> bool:
-        return self.any() and not self._draining
+        return self.subscribers.any() and not self._draining
 
     def drain(self) -> None:
         self._draining = True
@@ -133,7 +130,7 @@ class Delivery(Work):
         if len(self._sent) > 2 * sum(map(len, self._watched.values())) + SPARE:
             self._sent = self._sent_among(message for mailbox in self._watched.values() for message in mailbox)
         self._sent[entry.index] = (message, entry)
-        self._subscribers.tell(message)
+        self.subscribers.tell(message)
         self._copy.remove_fired(entry)
 
     # --- reminders that nobody has read -------------------------------------------------------------------------------
