@@ -427,18 +427,11 @@ class Votes(TableMachine[Event, Action]):
             ballot.until = self._now
 
 
-_SHAPES: Final[dict[Any, tuple[type, ...]]] = {
-    ASK: (Atom, object, Pid, int, int, int),
-    VOTE: (Atom, object, Pid, int, int, int),
-    BUSY: (Atom, object, Pid, int, int),
-    FREE: (Atom, object, Pid, int),
-}
+_NUMBERS: Final = {ASK: 3, VOTE: 3, BUSY: 2, FREE: 1}  # How many numbers follow the pid in each message.
 
 
 def _is_well_formed(message: Any) -> bool:
-    if message.__class__ is not tuple or not message or message[0].__class__ is not Atom:
-        return False
-    shape = _SHAPES.get(message[0])
-    if shape is None or len(message) != len(shape) or not all(map(isinstance, message, shape)):
-        return False
-    return min(message[3:]) >= 0 and is_name(message[1])
+    match message:
+        case tuple((Atom() as kind, name, Pid(), *numbers)) if len(numbers) == _NUMBERS.get(kind):
+            return all(isinstance(number, int) and number >= 0 for number in numbers) and is_name(name)
+    return False
