@@ -126,7 +126,7 @@ class RosterDriver(Driver):
         able = {voter_id for voter_id, status in statuses.items() if voter_id != own and not status.is_failing}
         self.file.is_spare = roster is not None and plan.can_serve(roster, able)
         self.rounds.set_voters(roster, own, statuses)
-        self._advance_rounds()
+        self._flush_soon()
         self._change.set()
         self._change.clear()
         self.changed()
@@ -166,7 +166,7 @@ class RosterDriver(Driver):
                 self.tell(events.FirstSaveSeen())
             if self.machine.peers.names.get(message.voter_id) == peer:
                 self.rounds.replied(message.voter_id, message.items)
-                self._advance_rounds()
+                self._flush_soon()
         else:
             self.tell(events.Heard(peer, creation, message))
 
@@ -204,20 +204,15 @@ class RosterDriver(Driver):
         """Return the round of a request when it has ended."""
         round = Round(request, self.context.runtime.loop.create_future(), part, only, copies)
         self.rounds.begin(round)
-        self._advance_rounds()
+        self._flush_soon()
         try:
-            await round.ticket
+            await round.ended
         except BaseException:
             self.rounds.cancel(round)
             raise
         return round
 
-    def _advance_rounds(self) -> None:
-        if self.rounds.ended:
-            ended, self.rounds.ended = self.rounds.ended, []
-            for round in ended:
-                if not round.ticket.done():
-                    round.ticket.set_result(None)
+    def _flush_soon(self) -> None:
         if not self._flushes and self.rounds:
             self._flushes = True  # the requests of one turn of the event loop share their messages
             self.context.call_soon(self._flush)
@@ -238,6 +233,6 @@ class RosterDriver(Driver):
         for name in [peers.names[voter_id] for voter_id in self.rounds.tick(now, silent)]:
             if name != self.context.name:
                 self.tell(events.Suspected(name))
-        self._advance_rounds()
+        self._flush_soon()
         if silent:  # Otherwise an idle host would go on taking these replicas for silent after their return.
             self._timers.start("rounds", TICK_S, self._tick)

@@ -5,9 +5,10 @@ All requests of a round are made under one step of the roster. When the step cha
 
 from __future__ import annotations
 
+import asyncio
 from collections import OrderedDict
 from collections.abc import Collection, Iterator
-from typing import Any, Final, Literal
+from typing import Final, Literal
 
 from msgspec import Struct, field
 
@@ -22,6 +23,7 @@ from barrel_p2p.storage.embedded.wire import (
     Requests,
     Write,
 )
+from barrel_p2p.support.futures import set_result
 
 WINDOW: Final = 4 << 20  # The most bytes in flight to one replica. A slow replica misses further writes.
 SMALL: Final = 4 << 10  # The bytes that a write or a check counts against the window, besides its own length.
@@ -35,6 +37,7 @@ class Round(Struct, eq=False):
     """One request.
 
     Attributes:
+        ended: It is done as soon as there is a ``result``.
         part: The partition whose replicas are asked. None: a majority for every partition has to answer.
         only: Ask this voter alone, and end as soon as it can't answer.
         copies: The number of grants to wait for, while replicas remain that may give one.
@@ -43,7 +46,7 @@ class Round(Struct, eq=False):
     """
 
     request: Request
-    ticket: Any
+    ended: asyncio.Future[None]
     part: int | None = None
     only: int | None = None
     copies: int = 1
@@ -64,7 +67,7 @@ class _Link(Struct):
 
 
 class Rounds:
-    """The rounds of one host. The caller sends ``batches`` and takes the ``ended`` rounds after each call.
+    """The rounds of one host. The caller sends ``batches`` after each call.
 
     Args:
         timeout_s: How long a round waits while no majority is reachable.
@@ -83,7 +86,6 @@ class Rounds:
         self._no_quorum_since: OrderedDict[int, float] = OrderedDict()  # the oldest first
         self._number = creation << 29  # a creation has 32 bits, and a number 62
         self._own = 0
-        self.ended: list[Round] = []
 
     def __len__(self) -> int:
         return len(self._rounds)
@@ -256,4 +258,4 @@ class Rounds:
     def _end(self, round: Round, result: Result) -> None:
         round.result = result
         self.cancel(round)
-        self.ended.append(round)
+        set_result(round.ended, None)
