@@ -203,31 +203,22 @@ async def crawl(source: Source, max_nodes: int) -> Cluster:
     paths: dict[Atom, list[Atom]] = {source.target: []}
     edge = [source.target]
     while edge:
-        found = _neighbours(cluster, edge, paths, max_nodes)
-        answers = await asyncio.gather(*(_ask(source, path, limit) for path in found.values()))
+        found = []
+        for name in edge:
+            for peer in linked(cluster.seen[name]):
+                is_new = peer not in paths and peer != source.visitor
+                if is_new and len(paths[name]) < MAX_PATH and len(paths) < max_nodes:
+                    paths[peer] = [*paths[name], peer]
+                    found.append(peer)
+        answers = await asyncio.gather(*(_ask(source, paths[name], limit) for name in found))
         edge = []
-        for (name, path), answer in zip(found.items(), answers, strict=True):
-            paths[name] = path
+        for name, answer in zip(found, answers, strict=True):
             if isinstance(answer, str):
                 cluster.unseen[name] = answer
             else:
                 cluster.seen[name] = answer
                 edge.append(name)
     return cluster
-
-
-def _neighbours(
-    cluster: Cluster, edge: list[Atom], paths: dict[Atom, list[Atom]], max_nodes: int
-) -> dict[Atom, list[Atom]]:
-    """Nodes that are connected to one at the edge and were not asked yet, each with the path to it."""
-    found: dict[Atom, list[Atom]] = {}
-    for name in edge:
-        for peer in linked(cluster.seen[name]):
-            path = [*paths[name], peer]
-            known = peer in paths or peer in found or peer == cluster.visitor
-            if not known and len(path) <= MAX_PATH and len(paths) + len(found) < max_nodes:
-                found[peer] = path
-    return found
 
 
 def linked(snapshot: Snapshot) -> dict[Atom, None]:
