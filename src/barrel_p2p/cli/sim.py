@@ -7,11 +7,13 @@ import dataclasses
 import json
 import sys
 import time
+from collections.abc import Iterator
+from contextlib import contextmanager
 
 from barrel_p2p import testing
 from barrel_p2p.cli.arguments import Parser
 from barrel_p2p.cli.exits import FAILED, OK, Usage
-from barrel_p2p.testing import Report, Scenario, SimulationFailed, load, standard
+from barrel_p2p.testing import Progress, Report, Scenario, SimulationFailed, load, standard
 
 TEXT = """\
 Simulate a cluster of thousands of nodes, and report whether they stay connected, how many of them a broadcast reaches,
@@ -85,57 +87,47 @@ def _check_size(plan: Scenario, nodes: int) -> None:
 
 def _run(name: str, seed: int, arguments: argparse.Namespace, several: bool) -> bool:
     """Run one scenario with one seed and print the report. Returns False if a check failed."""
-    progress = _Progress(name)
     try:
-        report = testing.run(name, seed=seed, nodes=arguments.nodes, progress=progress.show)
+        with _progress_bar(name) as progress:
+            report = testing.run(name, seed=seed, nodes=arguments.nodes, progress=progress)
     except SimulationFailed as failure:
-        progress.clear()
         print(f"FAILED {failure}", flush=True)
         for problem in failure.problems[1:10]:
             print(f"  also: {problem}")
         return False
-    progress.clear()
     if arguments.json:
         print(json.dumps(dataclasses.asdict(report), default=str))
     elif several:
-        print(TABLE.format(*_row(report)), flush=True)
+        print(_row(report), flush=True)
     else:
         print("\n".join(report.lines()))
     return True
 
 
-def _row(report: Report) -> tuple[str, ...]:
-    shape = report.phases["end"]
-    last = [
-        (f"{one.reliability:.2%}", f"{one.redundancy:.3f}", f"{one.last_hop:.1f}") for one in report.broadcasts[-1:]
-    ]
-    return (
-        report.scenario,
-        str(report.nodes),
-        str(report.seed),
-        f"{report.wall:.1f}",
-        f"{report.events_per_second:,.0f}",
-        f"{shape.component:.2%}",
-        *(last[0] if last else ("", "", "")),
-    )
+def _row(report: Report) -> str:
+    speed = f"{report.wall:.1f}", f"{report.events_per_second:,.0f}"
+    connected = f"{report.phases['end'].component:.2%}"
+    broadcasts = "", "", ""
+    if report.broadcasts:
+        last = report.broadcasts[-1]
+        broadcasts = f"{last.reliability:.2%}", f"{last.redundancy:.3f}", f"{last.last_hop:.1f}"
+    return TABLE.format(report.scenario, report.nodes, report.seed, *speed, connected, *broadcasts)
 
 
-class _Progress:
-    """A progress bar, if standard error is a terminal."""
+@contextmanager
+def _progress_bar(name: str) -> Iterator[Progress]:
+    """Show a progress bar for the length of the block, if standard error is a terminal."""
+    is_on, shown_at = sys.stderr.isatty(), time.monotonic()
 
-    def __init__(self, name: str) -> None:
-        self._name = name
-        self._shown = time.monotonic()
-        self._on = sys.stderr.isatty()
-
-    def show(self, passed: float, whole: float, live: int) -> None:
-        now = time.monotonic()
-        if self._on and now - self._shown >= PROGRESS_SECONDS:
-            self._shown = now
-            bar = "#" * int(30 * passed / whole)
-            line = f"\r{self._name} [{bar:<30}] {passed:6.0f} of {whole:.0f} s, {live} nodes"
+    def show(passed: float, whole: float, live: int) -> None:
+        nonlocal shown_at
+        if is_on and time.monotonic() - shown_at >= PROGRESS_SECONDS:
+            shown_at, bar = time.monotonic(), "#" * int(30 * passed / whole)
+            line = f"\r{name} [{bar:<30}] {passed:6.0f} of {whole:.0f} s, {live} nodes"
             print(line, end="", file=sys.stderr, flush=True)
 
-    def clear(self) -> None:
-        if self._on:
+    try:
+        yield show
+    finally:
+        if is_on:
             print("\r" + " " * 100 + "\r", end="", file=sys.stderr, flush=True)

@@ -81,16 +81,15 @@ def _find_app(paths: str, source: str) -> App:
         path = f"{module_name}:{part}" if module_name and ":" not in part else part
         found[path] = _find(path, source)
         module_name = path.partition(":")[0]
-    for path, function in found.items():
-        if isinstance(function, type) and issubclass(function, Entity):
-            continue
-        if len(found) > 1:
-            raise Usage(f"{source}: {path} is no subclass of Entity, and only such classes can be listed together")
-        if not inspect.iscoroutinefunction(function):
-            raise Usage(f"{source}: {path} must be an `async def {path.partition(':')[2]}(node)`, not {function!r:.60}")
-        app: App = function
-        return app
-    return _hosting(list(found.values()))
+    others = [path for path, each in found.items() if not (isinstance(each, type) and issubclass(each, Entity))]
+    if not others:
+        return _hosting(list(found.values()))
+    if len(found) > 1:
+        raise Usage(f"{source}: {others[0]} is no subclass of Entity, and only such classes can be listed together")
+    app: App = found[path]
+    if not inspect.iscoroutinefunction(app):
+        raise Usage(f"{source}: {path} must be an `async def {path.partition(':')[2]}(node)`, not {app!r:.60}")
+    return app
 
 
 def _find(path: str, source: str) -> Any:
