@@ -18,7 +18,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from functools import partial
 from typing import Any
 
@@ -60,16 +60,12 @@ def propagate(node: Node, on: bool = True) -> None:
 
     @contextmanager
     def within(found: Headers) -> Iterator[None]:
-        try:
-            token = context.attach(propagators.extract(found))
-        except Exception:
-            log.exception("OpenTelemetry could not read the headers of a trace")
+        with ExitStack() as stack:
+            try:
+                stack.callback(context.detach, context.attach(propagators.extract(found)))
+            except Exception:
+                log.exception("OpenTelemetry could not read the headers of a trace")
             yield
-            return
-        try:
-            yield
-        finally:
-            context.detach(token)
 
     def capture() -> Within | None:
         """The headers serve on one node too, so that a server sees the same context wherever it runs."""

@@ -15,6 +15,7 @@ import threading
 import time
 import weakref
 from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
@@ -154,16 +155,10 @@ class _Readings:
 
     def _read_there(self, loop: Any) -> None:
         done = threading.Event()
-
-        def read() -> None:
-            self._read()
-            done.set()
-
-        try:
-            loop.call_soon_threadsafe(read)
-        except RuntimeError:  # the loop has just been closed
-            return
-        done.wait(PATIENCE)
+        with suppress(RuntimeError):  # the loop has just been closed
+            loop.call_soon_threadsafe(self._read)
+            loop.call_soon_threadsafe(done.set)
+            done.wait(PATIENCE)
 
     def _read(self) -> None:
         self._last = self._telemetry.metrics()
