@@ -7,7 +7,7 @@ import os
 import secrets
 
 from barrel_p2p.cli.arguments import Parser
-from barrel_p2p.cli.exits import OK, Usage
+from barrel_p2p.cli.exits import Usage
 from barrel_p2p.disk.files import PRIVATE_FILE
 
 TEXT = """\
@@ -26,15 +26,14 @@ def parser(name: str) -> Parser:
     return made
 
 
-def run(arguments: argparse.Namespace) -> int:
+def run(arguments: argparse.Namespace) -> None:
     cookie = secrets.token_hex(BYTES)  # letters and digits also suit erl -setcookie
     if arguments.file is None:
         print(cookie)
-        return OK
+        return
     try:
         handle = os.open(arguments.file, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, PRIVATE_FILE)
     except OSError as error:
         raise Usage(f"can't create {arguments.file}: {error.strerror}") from None
     with open(handle, "w") as file:
         file.write(f"{cookie}\n")
-    return OK

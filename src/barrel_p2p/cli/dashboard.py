@@ -13,7 +13,7 @@ from typing import Any, Final
 from barrel_p2p import Atom, NodeDown
 from barrel_p2p.cli.arguments import Parser
 from barrel_p2p.cli.client import Client, client, client_parser
-from barrel_p2p.cli.exits import OK, Usage
+from barrel_p2p.cli.exits import Usage
 from barrel_p2p.observe.crawl import Source, crawl
 from barrel_p2p.web.extra import App, make_app, needs_extra
 
@@ -47,7 +47,7 @@ def parser(name: str) -> Parser:
     return made
 
 
-async def run(arguments: argparse.Namespace) -> int:
+async def run(arguments: argparse.Namespace) -> None:
     async with client(arguments, connects=False) as visitor:
         source = _persistent(visitor)
         app = make_app(source, arguments.allow_host)
@@ -61,7 +61,6 @@ async def run(arguments: argparse.Namespace) -> int:
             if not arguments.no_browser and _has_screen():
                 await asyncio.to_thread(webbrowser.open, url)
             await _serve(app, listener)
-    return OK
 
 
 def _persistent(visitor: Client) -> Source:

@@ -10,7 +10,7 @@ from importlib import import_module
 
 from barrel_p2p import AuthError, BarrelError, ConfigError, HandshakeError, NodeDown, NotConnected
 from barrel_p2p.cli.arguments import Parser
-from barrel_p2p.cli.exits import FAILED, NOT_CONNECTED, USAGE, Usage
+from barrel_p2p.cli.exits import FAILED, NOT_CONNECTED, OK, USAGE, Usage
 from barrel_p2p.node.config import nearest
 from barrel_p2p.support.shown import printable
 
@@ -28,8 +28,8 @@ def run(words: list[str], modules: Mapping[str, str], *, imported: Callable[[], 
         imported()
         parser: Parser = module.parser(name)
         result = module.run(parser.read(rest))
-        status: int = asyncio.run(result) if asyncio.iscoroutine(result) else result
-        return status
+        status: int | None = asyncio.run(result) if asyncio.iscoroutine(result) else result
+        return OK if status is None else status
     except (Usage, ConfigError) as error:
         return _complain(error, USAGE)
     except (NotConnected, AuthError, HandshakeError, NodeDown) as error:

@@ -13,7 +13,7 @@ from typing import Any
 from barrel_p2p import BarrelError, DecodeError
 from barrel_p2p.cli.arguments import Parser
 from barrel_p2p.cli.client import client, client_parser
-from barrel_p2p.cli.exits import FAILED, OK, Usage
+from barrel_p2p.cli.exits import Usage
 from barrel_p2p.cli.python_values import as_python
 from barrel_p2p.cli.terms import as_json, parse, show
 from barrel_p2p.entities.admin import backup, wire
@@ -90,7 +90,7 @@ def parser(name: str) -> Parser:
     return made
 
 
-async def run(arguments: argparse.Namespace) -> int:
+async def run(arguments: argparse.Namespace) -> None:
     if "kind" in arguments and not 0 < len(arguments.kind) <= 100:
         raise Usage("barrel entities: KIND has 1 to 100 characters")
     if "key" in arguments:
@@ -101,7 +101,7 @@ async def run(arguments: argparse.Namespace) -> int:
             raise Usage(f"barrel entities {arguments.command}: - stands for a pipe or a redirection, not a terminal")
     sys.set_int_max_str_digits(0)  # a state is printed whole
     async with client(arguments) as visitor:
-        return await _COMMANDS[arguments.command](visitor.node.entities, arguments)
+        await _COMMANDS[arguments.command](visitor.node.entities, arguments)
 
 
 def _key(text: str) -> Any:
@@ -112,27 +112,24 @@ def _key(text: str) -> Any:
         raise Usage(f"barrel entities: KEY: {error}{hint}") from None
 
 
-async def _init(entities: Entities, arguments: argparse.Namespace) -> int:
+async def _init(entities: Entities, arguments: argparse.Namespace) -> None:
     is_new = await entities.init(through=arguments.node)
     print("the cluster is initialized" if is_new else "the cluster was initialized already")
-    return OK
 
 
-async def _list(entities: Entities, arguments: argparse.Namespace) -> int:
+async def _list(entities: Entities, arguments: argparse.Namespace) -> None:
     async for key in entities.keys(arguments.kind, through=arguments.node):
         print(as_json(key) if arguments.json else show(key, ONE_LINE))
-    return OK
 
 
-async def _show(entities: Entities, arguments: argparse.Namespace) -> int:
+async def _show(entities: Entities, arguments: argparse.Namespace) -> None:
     state = await entities.state(arguments.kind, arguments.key, raw=True, through=arguments.node)
     is_for_people = sys.stdout.isatty() and not arguments.json
     if not arguments.json:
         details = await asyncio.gather(_placement(entities, arguments), _reminders(entities, arguments))
         print(*map(printable, details[0] + details[1]), sep="\n", file=sys.stdout if is_for_people else sys.stderr)
     if state is None:
-        print(f"barrel: {_entity(arguments)} has no saved state", file=sys.stderr)
-        return FAILED
+        raise BarrelError(f"{_entity(arguments)} has no saved state")
     try:
         state = Codec().decode(state)  # unlike ``decode_stored``, it needs no classes
     except DecodeError as error:
@@ -141,7 +138,6 @@ async def _show(entities: Entities, arguments: argparse.Namespace) -> int:
         print(f"state     {as_python(state)}")
     else:
         print(as_json(state) if arguments.json else show(state))
-    return OK
 
 
 async def _placement(entities: Entities, arguments: argparse.Namespace) -> list[str]:
@@ -172,23 +168,21 @@ def _when(seconds: float) -> str:
     return f"is due in {time_text(seconds)}" if seconds > 0 else f"has been due for {time_text(-seconds)}"
 
 
-async def _restart(entities: Entities, arguments: argparse.Namespace) -> int:
+async def _restart(entities: Entities, arguments: argparse.Namespace) -> None:
     had_process = await entities.restart(arguments.kind, arguments.key, through=arguments.node)
     print(f"restarted {_entity(arguments)}" if had_process else f"{_entity(arguments)} has no process to restart")
-    return OK
 
 
-async def _delete(entities: Entities, arguments: argparse.Namespace) -> int:
+async def _delete(entities: Entities, arguments: argparse.Namespace) -> None:
     had_state = await entities.delete(
         arguments.kind, arguments.key, reminders=arguments.reminders, through=arguments.node
     )
     print(f"deleted the state of {_entity(arguments)}" if had_state else f"{_entity(arguments)} had no saved state")
     if arguments.reminders:
         print("it has no reminders now")
-    return OK
 
 
-async def _backup(entities: Entities, arguments: argparse.Namespace) -> int:
+async def _backup(entities: Entities, arguments: argparse.Namespace) -> None:
     is_piped = arguments.file == "-"
     target = open(sys.stdout.fileno(), "wb", closefd=False) if is_piped else Path(arguments.file)  # noqa: ASYNC230, SIM115
     writer = Writer(target, arguments.kind, overwrite=arguments.overwrite)
@@ -197,37 +191,32 @@ async def _backup(entities: Entities, arguments: argparse.Namespace) -> int:
         print(f"barrel: warning: {printable(writer.warning)}", file=sys.stderr)
     name = "the pipe" if is_piped else arguments.file
     print(f"{name}: {_states(count)} of {arguments.kind}", file=sys.stderr if is_piped else sys.stdout)
-    return OK
 
 
-async def _restore(entities: Entities, arguments: argparse.Namespace) -> int:
+async def _restore(entities: Entities, arguments: argparse.Namespace) -> None:
     source = sys.stdin.buffer if arguments.file == "-" else Path(arguments.file)
     done = await backup.restore(entities._admin, arguments.kind, source, arguments.node, overwrite=arguments.overwrite)
     print(f"restored {_states(done.written)} of {arguments.kind}")
     if done.skipped:
         print(f"skipped {_states(done.skipped)} of the backup: only --overwrite replaces existing states")
-    return OK
 
 
-async def _hosts(entities: Entities, arguments: argparse.Namespace) -> int:
+async def _hosts(entities: Entities, arguments: argparse.Namespace) -> None:
     hosts = await entities.hosts(arguments.kind, through=arguments.node)
     width = max((len(host.name) for host in hosts), default=0)
     for host in hosts:
         print(printable(f"{host.name:<{width}}  {host.status:<11}  {'voter' if host.votes else ''}".rstrip()))
-    return OK
 
 
-async def _forget_host(entities: Entities, arguments: argparse.Namespace) -> int:
+async def _forget_host(entities: Entities, arguments: argparse.Namespace) -> None:
     kind, node = arguments.kind, arguments.node
     plan = await entities.forget_host(kind, *arguments.hosts, dry_run=True, through=node)
     print("\n".join(map(printable, plan.text.split("\n"))), flush=True)
     if not arguments.yes and not await _is_confirmed():
-        print("barrel: nothing was done. Answer yes on a terminal, or pass --yes", file=sys.stderr)
-        return FAILED
+        raise BarrelError("nothing was done. Answer yes on a terminal, or pass --yes")
     # The host refuses if more hosts have gone, or a loss has become possible, while the operator was reading.
     await entities.forget_host(kind, *plan.hosts, accept_loss=plan.may_lose, through=node)
     print(printable(f"{kind} goes on without {', '.join(plan.hosts) or 'the lost states'}"))
-    return OK
 
 
 async def _is_confirmed() -> bool:
@@ -252,7 +241,7 @@ def _states(count: int) -> str:
     return "1 state" if count == 1 else f"{count} states"
 
 
-_COMMANDS: dict[str, Callable[[Entities, argparse.Namespace], Awaitable[int]]] = {
+_COMMANDS: dict[str, Callable[[Entities, argparse.Namespace], Awaitable[None]]] = {
     "init": _init,
     "list": _list,
     "show": _show,

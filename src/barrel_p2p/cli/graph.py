@@ -8,7 +8,7 @@ from pathlib import Path
 from barrel_p2p.cli.arguments import Parser
 from barrel_p2p.cli.client import client, client_parser
 from barrel_p2p.cli.drawing import check_target, draw, save
-from barrel_p2p.cli.exits import OK, Usage
+from barrel_p2p.cli.exits import Usage
 from barrel_p2p.observe.crawl import Source, crawl
 from barrel_p2p.observe.overlay import links_of
 
@@ -36,7 +36,7 @@ def parser(name: str) -> Parser:
     return made
 
 
-async def run(arguments: argparse.Namespace) -> int:
+async def run(arguments: argparse.Namespace) -> None:
     if arguments.max_nodes < 1:
         raise Usage("barrel graph: --max-nodes must be at least 1")
     check_target("graph", arguments.output)
@@ -46,8 +46,7 @@ async def run(arguments: argparse.Namespace) -> int:
     picture = draw(cluster, f"Overlay of {nodes} nodes, seen from {visitor.target}")
     if arguments.output is None:
         print(picture, end="")
-        return OK
+        return
     save("graph", arguments.output, picture)
     by_name = f" ({len(cluster.unseen)} by name only)" if cluster.unseen else ""
     print(f"{arguments.output}: {nodes} nodes{by_name}, {len(links_of(cluster))} links")
-    return OK

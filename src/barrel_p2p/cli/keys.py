@@ -87,46 +87,54 @@ def run(arguments: argparse.Namespace) -> int:
     except ValueError as error:
         raise Usage(f"--data-dir: {error}") from None
     match arguments.action:
-        case "keys unpin" if arguments.on:
-            if directory is not None:
-                raise Usage("barrel keys unpin: use --on for a running node, or --data-dir for a stopped one")
-            return asyncio.run(unpin_on(arguments.on, arguments))
         case "keys init":
-            return _init(directory, validate_node_name(arguments.node))
+            _init(directory, validate_node_name(arguments.node))
         case "keys show":
-            return _show(directory)
+            _show(directory)
         case "keys list":
             for name, key in TrustStore(_keys(directory)).pins().items():
                 print(f"{name}  {fingerprint(key)}  {key.hex()}")
-            return OK
         case "keys export":
-            return _export(directory, arguments.node)
-    with _at_rest(directory):
-        if directory is not None and arguments.action == "keys rotate":
-            return _rotate(directory, arguments.node)
-        if directory is not None and arguments.action == "cert rotate":
-            made = certificate.rotate(directory / "quic")
-            print(f"{directory / 'quic' / 'node.crt'} is new and expires on {made.not_after:%Y-%m-%d}")
-            return OK
-        trust = TrustStore(_keys(directory))
-        if arguments.action == "keys unpin":
-            was_pinned = trust.unpin(arguments.node)
-            print(f"{arguments.node} {'is unpinned' if was_pinned else 'was not pinned'} {_whose(directory)}")
-            return OK if was_pinned else FAILED
-        if arguments.action == "keys pin":
-            return _pin(trust, directory, {arguments.node: _public_key(arguments.key, "barrel keys pin")})
-        own = KeyStore(_keys(directory)).load_or_create().public_key
-        return _pin(trust, directory, {node: key for node, key in _read(arguments.file, trust).items() if key != own})
-
-
-def _init(directory: Path | None, node: str) -> int:
-    with DataDir(directory or Path("data") / node).lock() as data:
-        print(f"barrel keys pin {node} {KeyStore(data.keys).load_or_create().public_key.hex()}")
-    print(f"the key of {node} is in {data.path}", file=sys.stderr)
+            _export(directory, arguments.node)
+        case "keys unpin":
+            return _unpin(directory, arguments)
+        case _:
+            with _at_rest(directory):
+                _change(directory, arguments)
     return OK
 
 
-def _show(directory: Path | None) -> int:
+def _unpin(directory: Path | None, arguments: argparse.Namespace) -> int:
+    if arguments.on:
+        if directory is not None:
+            raise Usage("barrel keys unpin: use --on for a running node, or --data-dir for a stopped one")
+        return asyncio.run(unpin_on(arguments.on, arguments))
+    with _at_rest(directory):
+        was_pinned = TrustStore(_keys(directory)).unpin(arguments.node)
+    print(f"{arguments.node} {'is unpinned' if was_pinned else 'was not pinned'} {_whose(directory)}")
+    return OK if was_pinned else FAILED
+
+
+def _change(directory: Path | None, arguments: argparse.Namespace) -> None:
+    if directory is not None and arguments.action == "keys rotate":
+        _rotate(directory, arguments.node)
+    elif directory is not None and arguments.action == "cert rotate":
+        made = certificate.rotate(directory / "quic")
+        print(f"{directory / 'quic' / 'node.crt'} is new and expires on {made.not_after:%Y-%m-%d}")
+    elif arguments.action == "keys pin":
+        _pin(TrustStore(_keys(directory)), directory, {arguments.node: _public_key(arguments.key, "barrel keys pin")})
+    else:
+        trust, own = TrustStore(_keys(directory)), KeyStore(_keys(directory)).load_or_create().public_key
+        _pin(trust, directory, {node: key for node, key in _read(arguments.file, trust).items() if key != own})
+
+
+def _init(directory: Path | None, node: str) -> None:
+    with DataDir(directory or Path("data") / node).lock() as data:
+        print(f"barrel keys pin {node} {KeyStore(data.keys).load_or_create().public_key.hex()}")
+    print(f"the key of {node} is in {data.path}", file=sys.stderr)
+
+
+def _show(directory: Path | None) -> None:
     identity = KeyStore(_keys(directory)).load_or_create()
     if directory is None:
         print(f"name         {alive_name(identity.public_key)}@<address of this machine>")
@@ -134,19 +142,17 @@ def _show(directory: Path | None) -> int:
     print(f"hex          SHA256:{fingerprint_hex(identity.public_key)}  (the fingerprint as Erlang nodes log it)")
     print(f"words        {fingerprint_words(identity.public_key)}")
     print(f"public       {identity.public_key.hex()}")
-    return OK
 
 
-def _export(directory: Path | None, node: str | None) -> int:
+def _export(directory: Path | None, node: str | None) -> None:
     keys = _keys(directory)
     if node is not None:
         print(f"barrel keys pin {validate_node_name(node)} {KeyStore(keys).load_or_create().public_key.hex()}")
     for name, key in TrustStore(keys).pins().items():
         print(f"barrel keys pin {name} {key.hex()}")
-    return OK
 
 
-def _rotate(directory: Path, node: str) -> int:
+def _rotate(directory: Path, node: str) -> None:
     name = validate_node_name(node)
     store = KeyStore(_keys(directory))
     old = store.load_or_create()
@@ -156,17 +162,15 @@ def _rotate(directory: Path, node: str) -> int:
     print(f"new    {new.fingerprint}")
     print(f"words  {fingerprint_words(new.public_key)}")
     print("Python nodes accept the new key by themselves. On Erlang nodes, remove the pin of the old key.")
-    return OK
 
 
-def _pin(trust: TrustStore, directory: Path | None, keys: dict[str, bytes]) -> int:
+def _pin(trust: TrustStore, directory: Path | None, keys: dict[str, bytes]) -> None:
     for node, key in keys.items():
         try:
             trust.pin(node, key)
         except AuthError as error:
             raise Usage(f"barrel keys pin: {error} (barrel keys unpin {node})") from None
         print(f"{node} is pinned to {fingerprint(key)} {_whose(directory)}")
-    return OK
 
 
 def _whose(directory: Path | None) -> str:

@@ -11,7 +11,7 @@ from barrel_p2p.cli.exits import FAILED, OK, USAGE
 from barrel_p2p.support.version import __version__
 
 #: Each command with its summary and the module that has its ``parser(name)`` and ``run(arguments)``, which may be
-#: ``async``.
+#: ``async``. ``run`` fails by raising an error. It may also return an exit status, if it has reported the failure.
 COMMANDS = {
     "start": ("run a node", "start"),
     "ping": ("check that a node answers", "ping"),

@@ -8,7 +8,6 @@ import time
 from barrel_p2p import NotConnected
 from barrel_p2p.cli.arguments import Parser
 from barrel_p2p.cli.client import client, client_parser
-from barrel_p2p.cli.exits import OK
 
 TEXT = "Connect to a node and check that it answers (net_adm:ping). Exit status 0 if it does, 3 if not."
 EXAMPLES = (
@@ -22,11 +21,10 @@ def parser(name: str) -> Parser:
     return client_parser(name, TEXT, EXAMPLES)
 
 
-async def run(arguments: argparse.Namespace) -> int:
+async def run(arguments: argparse.Namespace) -> None:
     async with client(arguments) as visitor:
         started = time.perf_counter()
         if not await visitor.node.ping(visitor.target):
             raise NotConnected(f"{visitor.target} accepted the connection, but its net_kernel does not answer")
         milliseconds = (time.perf_counter() - started) * 1000
     print(f"pong from {visitor.target}: {milliseconds:.1f} ms")
-    return OK

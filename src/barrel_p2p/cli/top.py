@@ -15,7 +15,7 @@ from barrel_p2p import Atom, BarrelError, NodeDown
 from barrel_p2p.cli.arguments import Parser
 from barrel_p2p.cli.client import client, client_parser
 from barrel_p2p.cli.drawing import check_target, save
-from barrel_p2p.cli.exits import OK, Usage
+from barrel_p2p.cli.exits import Usage
 from barrel_p2p.cli.top_screen import Screen
 from barrel_p2p.cli.top_view import ORDERS, View, picture
 from barrel_p2p.observe.crawl import Cluster, Source, crawl
@@ -52,7 +52,7 @@ def parser(name: str) -> Parser:
     return made
 
 
-async def run(arguments: argparse.Namespace) -> int:
+async def run(arguments: argparse.Namespace) -> None:
     if arguments.interval < 0.1 or (arguments.rows or 1) < 1 or arguments.max_nodes < 1:
         raise Usage("barrel top: --interval must be at least 0.1, --rows and --max-nodes at least 1")
     if arguments.svg is not None and not arguments.once:
@@ -69,7 +69,7 @@ async def run(arguments: argparse.Namespace) -> int:
                 if watch.done():
                     watch.result()
                 watch.cancel()
-            return OK
+            return
 
         def show(now: Cluster, before: Cluster, trends: Trends) -> None:
             width = shutil.get_terminal_size((110, 40)).columns
@@ -81,7 +81,6 @@ async def run(arguments: argparse.Namespace) -> int:
                 print(text, end="\n" if arguments.once else "\n\n", flush=True)
 
         await _watch(arguments, source, first, show, views=1 if arguments.once else arguments.count)
-        return OK
 
 
 async def _watch(
