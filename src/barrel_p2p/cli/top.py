@@ -39,6 +39,8 @@ EXAMPLES = (
 )
 ROWS = 10  # of each table, where nobody can scroll
 
+Show = Callable[[Cluster, Cluster, Trends], None]  # It gets the cluster now, the cluster before, and the trends.
+
 
 def parser(name: str) -> Parser:
     made = client_parser(name, TEXT, EXAMPLES)
@@ -64,7 +66,7 @@ async def run(arguments: argparse.Namespace) -> None:
         if sys.stdout.isatty() and not arguments.once:
             with Screen(visitor.target, arguments.rows, arguments.sort) as screen:
                 screen.show(first, first, {})
-                watch = asyncio.ensure_future(_watch(arguments, source, first, screen.show, views=arguments.count))
+                watch = asyncio.ensure_future(_watch(arguments, source, first, screen.show))
                 await asyncio.wait((watch, screen.quit), return_when=asyncio.FIRST_COMPLETED)
                 if watch.done():
                     watch.result()
@@ -80,18 +82,12 @@ async def run(arguments: argparse.Namespace) -> None:
             else:
                 print(text, end="\n" if arguments.once else "\n\n", flush=True)
 
-        await _watch(arguments, source, first, show, views=1 if arguments.once else arguments.count)
+        await _watch(arguments, source, first, show)
 
 
-async def _watch(
-    arguments: argparse.Namespace,
-    source: Source,
-    before: Cluster,
-    show: Callable[[Cluster, Cluster, Trends], None],
-    *,
-    views: int | None,
-) -> None:
-    """Show the cluster after each interval. ``views`` is their number, or None for no end."""
+async def _watch(arguments: argparse.Namespace, source: Source, before: Cluster, show: Show) -> None:
+    """Show the cluster after each interval, as often as the arguments say."""
+    views = 1 if arguments.once else arguments.count
     trends: Trends = {}
     for _ in count() if views is None else range(views):
         await asyncio.sleep(arguments.interval)
