@@ -310,14 +310,14 @@ def test_a_death_is_noticed_after_the_detection_time() -> None:
 
 def test_a_short_partition_delays_and_a_long_one_breaks() -> None:
     box = Box(detection=(2.0, 3.0))
-    box.cluster.cut({"b": 1}, one_way=False)
+    box.cluster.cut({"b"}, one_way=False)
     box.send(box.a, 1)
     box.run(1.0)
     assert box.heard("b") == []
     box.cluster.heal()
     box.run(1.0)
     assert box.heard("b") == [1]
-    box.cluster.cut({"b": 1}, one_way=False)
+    box.cluster.cut({"b"}, one_way=False)
     box.run(10.0)
     assert len(box.lost("a")) == len(box.lost("b")) == 1
     box.cluster.network.connect(box.a, "b")
@@ -327,7 +327,7 @@ def test_a_short_partition_delays_and_a_long_one_breaks() -> None:
 
 def test_what_is_cut_one_way_still_hears_the_other_until_it_notices() -> None:
     box = Box(detection=(2.0, 3.0))
-    box.cluster.cut({"b": 1}, one_way=True)
+    box.cluster.cut({"b"}, one_way=True)
     box.send(box.a, 1)
     box.send(box.b, 2)
     box.run(1.0)

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import dataclasses
+import operator
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from random import Random
 from typing import Any, ClassVar, Generic, TypeVar
 
@@ -216,7 +217,6 @@ class Cluster(Generic[MemberT]):
         members: The latest member of each name.
         sent: The number of messages of each type.
         made: The number of members so far.
-        sides: The side of each name in a partition.
         disturbed_ms: When the last fault happened, or the last member came or went.
         config: The membership options of every node.
     """
@@ -232,7 +232,6 @@ class Cluster(Generic[MemberT]):
         self.ledger = Ledger(self.clock)
         self.sent: Counter[type] = Counter()
         self.made = 0
-        self.sides: dict[str, int] = {}
         self.disturbed_ms = 0
         self.config = scenario.membership
         if scenario.join.configured:
@@ -248,7 +247,6 @@ class Cluster(Generic[MemberT]):
         member: MemberT = self._make(name, self.made, self.rng)
         self.members[name] = member
         self.made += 1
-        member.side = self.sides.get(name, 0)
         member.start(self, contact)
         self.disturbed_ms = self.clock.ms
         return member
@@ -278,17 +276,14 @@ class Cluster(Generic[MemberT]):
         if member.alive:
             self.crash(member)
 
-    def cut(self, sides: dict[str, int], *, one_way: bool) -> None:
-        """Split the cluster. Nothing gets from one side to the other, or with ``one_way`` only nothing from 0 to 1."""
-        self.sides = sides
-        for member in self.members.values():
-            member.side = sides.get(member.name, 0)
-        self.network.cut((lambda a, b: a.side < b.side) if one_way else (lambda a, b: a.side != b.side))
+    def cut(self, names: Collection[str], *, one_way: bool) -> None:
+        """Cut some names off from all others. With ``one_way``, they still reach the others."""
+        is_cut = operator.lt if one_way else operator.ne
+        self.network.cut(lambda a, b: is_cut(a.name in names, b.name in names))
         self.disturbed_ms = self.clock.ms
 
     def heal(self) -> None:
         """End the partition."""
-        self.sides = {}
         self.network.heal()
         self.disturbed_ms = self.clock.ms
 

@@ -53,7 +53,7 @@ class Faults:
     def _partition(self, fault: Fault) -> None:
         if not self._parted:
             self._parted = True
-            self._cluster.cut({member.name: 1 for member in self._some(fault.share)}, one_way=fault.one_way)
+            self._cluster.cut({member.name for member in self._some(fault.share)}, one_way=fault.one_way)
             self._clock.after(fault.lasts * 1000, self._heal)
 
     def _heal(self) -> None:

@@ -45,7 +45,6 @@ class Host:
     Attributes:
         number: Counts the hosts of a simulation.
         ends: The ends of its open channels, by peer.
-        side: Its side of a partition.
         slow_ms: By how much later it gets its messages.
         up_ms: When it had its first neighbour, or -1.
     """
@@ -56,7 +55,6 @@ class Host:
         self.kind: Kind = kind
         self.alive = True
         self.ends: dict[str, End] = {}
-        self.side = 0
         self.slow_ms = 0.0
         self.up_ms = -1
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
 from random import Random
@@ -51,7 +51,8 @@ class NodeMember(Member, PeerListener):
         self.cluster = cluster
         self.host = cluster.world.host(self.name)
         self.host.kill()  # its last node may still be stopping
-        cluster.place(self)
+        self.host.port.slow_ms = 0.0
+        cluster.cut_links()
         cluster.loop.create_task(self.host.start(partial(self._program, contact), **cluster.options))
         cluster.clock.run(cluster.clock.ms)  # starting takes no time, so others never meet a member without a node
 
@@ -166,6 +167,7 @@ class Nodes(Cluster[NodeMember]):
             "net_ticktime_ms": int(network.detection[1] * 1000),
             "setup_timeout_ms": int(network.connect_timeout * 1000),
         }
+        self._cut_off: Collection[str] = ()
         self._one_way = False
 
     @contextmanager
@@ -179,24 +181,18 @@ class Nodes(Cluster[NodeMember]):
             member.died_ms = self.disturbed_ms = self.clock.ms
             self.loop.create_task(member.host.stop())
 
-    def cut(self, sides: dict[str, int], *, one_way: bool) -> None:
-        self.sides, self._one_way = sides, one_way
-        for member in self.members.values():
-            self.place(member)
-        self.disturbed_ms = self.clock.ms
+    def cut(self, names: Collection[str], *, one_way: bool) -> None:
+        self._cut_off, self._one_way, self.disturbed_ms = names, one_way, self.clock.ms
+        self.cut_links()
 
-    def place(self, member: NodeMember) -> None:
-        """Put a member on its side of the partition, if there is one."""
-        member.host.port.slow_ms = member.slow_ms
-        if self.sides:
-            side = self.sides.get(member.name, 0)
-            for name, host in self.world.hosts.items():
-                if self.sides.get(name, 0) != side:
-                    low, high = (member.host, host) if side < self.sides.get(name, 0) else (host, member.host)
-                    self.world.cut(low, high, one_way=self._one_way)
+    def cut_links(self) -> None:
+        """Apply the partition, if there is one, to the hosts that exist now."""
+        if cut_off := [host for name, host in self.world.hosts.items() if name in self._cut_off]:
+            others = [host for host in self.world.hosts.values() if host not in cut_off]
+            self.world.partition(others, cut_off, one_way=self._one_way)
 
     def heal(self) -> None:
-        self.sides, self.disturbed_ms = {}, self.clock.ms
+        self._cut_off, self.disturbed_ms = (), self.clock.ms
         self.world.heal()
 
     def delay(self, members: list[Any], delay_ms: float) -> None:
