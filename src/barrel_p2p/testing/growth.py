@@ -30,34 +30,32 @@ class Growth:
 
     def __init__(self) -> None:
         self.samples: list[dict[str, int]] = []
+        self.latest: dict[str, int] = {}
 
     def sample(self, nodes: Sequence[Mapping[str, Any]]) -> None:
         """Record the largest size of each table on any of ``nodes``. A node is a mapping of named objects."""
-        largest: dict[str, int] = {}
+        self.latest = {}
         for roots in nodes:
             for path, size in tables(roots):
-                largest[path] = max(size, largest.get(path, 0))
-        self.samples.append(largest)
+                self.latest[path] = max(size, self.latest.get(path, 0))
+        self.samples.append(self.latest)
 
     def largest(self, count: int = 8) -> dict[str, int]:
         """The largest tables of the latest sample."""
-        latest = self.samples[-1] if self.samples else {}
-        return dict(sorted(latest.items(), key=lambda item: -item[1])[:count])
+        return dict(sorted(self.latest.items(), key=lambda item: -item[1])[:count])
 
     def beyond(self, bounds: Mapping[str, int]) -> list[str]:
         """The tables that exceed their bound in the latest sample."""
-        latest = self.samples[-1] if self.samples else {}
         return [
             f"{path} has {size} entries, and its bound is {bound}"
-            for path, size in latest.items()
+            for path, size in self.latest.items()
             if (bound := _bound_of(path, bounds)) is not None and size > bound
         ]
 
     def grown(self, bounds: Mapping[str, int], *, first: int) -> list[str]:
         """The tables without a bound that are larger in the latest sample than in the ``first`` ones."""
-        latest = self.samples[-1] if self.samples else {}
         found = []
-        for path, size in latest.items():
+        for path, size in self.latest.items():
             before = max(sample.get(path, 0) for sample in self.samples[:first])
             if _bound_of(path, bounds) is None and size > before * 1.25 + MARGIN:
                 found.append(f"{path} grew from {before} to {size} entries")

@@ -215,7 +215,7 @@ class Nodes(Cluster[NodeMember]):
     def measure(self) -> None:
         """Record the size of each table of the honest members."""
         self.growth.sample([member.tables for member in self.honest])
-        self.growth.samples[-1][bounds.SHARE] = max(bounds.heaviest(member.node) for member in self.honest)
+        self.growth.latest[bounds.SHARE] = max(bounds.heaviest(member.node) for member in self.honest)
 
     def bounds(self) -> dict[str, int]:
         """The largest size of each table that has a bound. Other tables must not grow."""

@@ -41,7 +41,7 @@ class Outages(LocalEnvironment):
     def __init__(self) -> None:
         self._carriers: dict[Atom, _Breakable] = {}  # of the latest run of each node
         self._cuts: set[frozenset[Atom]] = set()
-        self._healed = asyncio.Event()
+        self.healed = asyncio.Event()
         self._calendar: SkippingCalendar | None = None
         self.has_broken = False  # a node or a link
 
@@ -84,21 +84,17 @@ class Outages(LocalEnvironment):
             raise NotSupported("a partition needs the socket filters of Linux")
         self._cuts.update(frozenset((one, other)) for one in some for other in others)
         self.has_broken = True
-        self._healed.clear()
+        self.healed.clear()
         self.set_filters()
 
     def heal(self) -> None:
         if self._cuts:
             self._cuts.clear()
-            self._healed.set()
+            self.healed.set()
             self.set_filters()
 
     def is_cut(self, one: Atom, other: Atom) -> bool:
         return frozenset((one, other)) in self._cuts
-
-    async def wait_for_path(self, one: Atom, other: Atom) -> None:
-        while self.is_cut(one, other):
-            await self._healed.wait()
 
     def set_filters(self) -> None:
         ports = {name: [one.getsockname()[1] for one in each.sockets()] for name, each in self._carriers.items()}
@@ -135,7 +131,8 @@ class _Breakable(Carrier):
         seconds = self._options.setup_timeout_ms / 1000
         try:
             async with asyncio.timeout(seconds):
-                await self.outages.wait_for_path(self._name, peer)
+                while self.outages.is_cut(self._name, peer):
+                    await self.outages.healed.wait()
         except TimeoutError:
             raise NotConnected(f"no answer from {peer} within {seconds:g} s: a partition", "no_answer") from None
         if self._vanished:

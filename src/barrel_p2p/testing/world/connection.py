@@ -45,6 +45,8 @@ class SimulatedConnection(Connection):
 
     other: SimulatedConnection
 
+    is_dialer = False
+    queued = 0
     streams = 0
     keeps_order = True
 
@@ -58,7 +60,7 @@ class SimulatedConnection(Connection):
         self._loop = cast(VirtualLoop, scheduler.loop)
         self._reader = asyncio.Handle(self._read, (), self._loop, Context())
         self._options = options
-        self._is_dialer = is_dialer
+        self.is_dialer = is_dialer
         self._handler: Handler | None = None
         self._codec: Codec | None = None  # from the end of the handshake on
         self._max_frame = 0
@@ -71,7 +73,7 @@ class SimulatedConnection(Connection):
         self._ahead_ms = 0  # when the last of them arrives
         self._urgent_arrived: deque[bytes] = deque()
         self._inbox = Inbox(self, scheduler)
-        self._queued = self._sent = self._received = 0  # bytes
+        self._sent = self._received = 0  # bytes
         self._through = self._before_long = self._end = 0  # see ``progress``
         self._flushing = self._congested = self._paused = False
         self._stalled = False  # a packet was lost, and all others wait for it
@@ -90,20 +92,12 @@ class SimulatedConnection(Connection):
         self._loop.call_soon(self._read)
 
     @property
-    def is_dialer(self) -> bool:
-        return self._is_dialer
-
-    @property
     def peer_address(self) -> tuple[str, int]:
         return host_of(self._link.target.name), PORT
 
     @property
     def local_address(self) -> tuple[str, int]:
         return host_of(self._link.source.name), PORT
-
-    @property
-    def queued(self) -> int:
-        return self._queued
 
     def stats(self) -> dict[str, int]:
         return {"bytes_sent": self._sent, "bytes_received": self._received, "rtt_us": int(self._round_trip_ms * 1000)}
@@ -164,11 +158,11 @@ class SimulatedConnection(Connection):
             self._before_long = self._end
         self._end += len(data)
         self._queue.append(data)
-        self._queued += len(data)
-        if self._queued >= self._options.send_high_water:
+        self.queued += len(data)
+        if self.queued >= self._options.send_high_water:
             self._congested = True
         self._flush_soon()
-        return self._queued + (WAS_LONG if len(data) >= LONG else 0)
+        return self.queued + (WAS_LONG if len(data) >= LONG else 0)
 
     def _flush_soon(self) -> None:
         if not self._flushing:
@@ -185,10 +179,10 @@ class SimulatedConnection(Connection):
             size += len(packet[-1])
         if not packet:
             return
-        self._queued -= size
+        self.queued -= size
         self._sent += size
         self._transmit(packet, size)
-        if self._congested and self._queued <= self._options.send_high_water // 4:
+        if self._congested and self.queued <= self._options.send_high_water // 4:
             self._congested = False
             self._loop.call_soon(self._writable)
 
@@ -313,7 +307,7 @@ class SimulatedConnection(Connection):
         self.closed = True
         self._queue.clear()
         self._ahead.clear()
-        self._queued = 0
+        self.queued = 0
         self._link.source.watchers.pop(self, None)
         self.other._watch()
 
@@ -397,7 +391,7 @@ class SimulatedConnection(Connection):
     def _notice_reset(self) -> None:
         """A node that listens on the same port resets the connection. A dialer had a port of its own."""
         peer = self._link.target
-        if self._is_dialer and self._is_refused and peer.listener is not None and not peer.frozen:
+        if self.is_dialer and self._is_refused and peer.listener is not None and not peer.frozen:
             self._fail("reset", "the peer has forgotten the connection")
 
     def _fail(self, kind: CloseKind, text: str) -> None:

@@ -13,6 +13,7 @@ from barrel_p2p.errors import BarrelError, ConfigError
 from barrel_p2p.node.client import Visitor
 from barrel_p2p.node.node import Node
 from barrel_p2p.process.current import runtime_of
+from barrel_p2p.support.futures import set_exception, set_result
 from barrel_p2p.term.node_name import fingerprint_in, validate_node_name
 from barrel_p2p.testing.scenario import Clocks
 from barrel_p2p.testing.world.disk import Drive
@@ -101,8 +102,7 @@ class Host:
             async with self.node:
                 if self._app is not None and inspect.isawaitable(result := self._app(self.node)):
                     await result
-                if not started.done():
-                    started.set_result(None)
+                set_result(started, None)
                 await self._stopping
         except Exception as error:
             if started.done():
@@ -115,8 +115,7 @@ class Host:
     async def stop(self) -> None:
         """Stop the node gracefully, and wait until its process has ended."""
         if self.running:
-            if not self._stopping.done():
-                self._stopping.set_result(None)
+            set_result(self._stopping, None)
             await asyncio.wait([self._result()])
 
     async def restart(self, **options: Any) -> Host:
@@ -145,12 +144,10 @@ class Host:
 
         def finished(_: object) -> None:
             error = Killed(f"the task on {self.name} was cancelled") if task.cancelled() else task.exception()
-            if result.done():
-                return
             if error is None:
-                result.set_result(task.result())
+                set_result(result, task.result())
             else:
-                result.set_exception(error)
+                set_exception(result, error)
 
         task.add_done_callback(finished)
         result.add_done_callback(lambda _: result.cancelled() and task.cancel())  # this also keeps the task alive

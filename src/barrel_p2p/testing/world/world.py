@@ -50,6 +50,7 @@ class World:
     Attributes:
         hosts: All hosts, by the names of their nodes.
         rng: Randomness for the story.
+        log: The last lines that the nodes have logged.
     """
 
     def __init__(self, seed: int = 1, *, network: Network = LAN, clocks: Clocks = GOOD_CLOCKS) -> None:
@@ -61,17 +62,13 @@ class World:
         self._clocks = clocks
         self._loops: list[VirtualLoop] = []
         self._log = Log(self.clock, self._fail)
+        self.log: Sequence[Line] = self._log.lines
         self._failure: WorldFailed | None = None
 
     @property
     def now(self) -> float:
         """Seconds since the world began."""
         return self.clock.seconds
-
-    @property
-    def log(self) -> Sequence[Line]:
-        """The last lines that the nodes have logged."""
-        return self._log.lines
 
     # --- stories ------------------------------------------------------------------------------------------------------
 
