@@ -19,13 +19,16 @@ def test_the_ring_keeps_up_with_the_members_and_moves_no_more_than_it_must() -> 
         before = ring.owners.copy()
         if node in members:
             members.remove(node)
-            moved = ring.remove(node)
-            assert moved == [part for part in range(64) if before[part] == node]
+            ring.remove(node)
+            moved = [part for part in range(64) if before[part] == node]
         else:
             members.append(node)
-            moved = ring.add(node)
-            assert all(ring.owners[part] == node for part in moved)
+            ring.add(node)
+            moved = [part for part in range(64) if ring.owners[part] == node]
         assert [part for part in range(64) if ring.owners[part] != before[part]] == moved
         assert ring.owners == [owners(members, part, 1)[0] for part in range(64)]
     ring.add(node)
-    assert ring.add(node) == [] == ring.remove(Atom("stranger@h"))
+    before = ring.owners.copy()
+    ring.add(node)
+    ring.remove(Atom("stranger@h"))
+    assert ring.owners == before

@@ -63,22 +63,18 @@ class Ring:
         self.owners = [node] * RING_SIZE
         self._best = list(_scores(node))  # of the owners
 
-    def add(self, node: Atom) -> list[int]:
-        """A member has come. Return the partitions that it takes from others."""
-        taken = []
+    def add(self, node: Atom) -> None:
+        """A member has come, and may take partitions from others."""
         for part, (mine, best) in enumerate(zip(_scores(node), self._best, strict=True)):
             if mine >= best and (mine, node) > (best, self.owners[part]):
                 self._best[part], self.owners[part] = mine, node
-                taken.append(part)
-        return taken
 
-    def remove(self, node: Atom) -> list[int]:
-        """A member has gone. Return its partitions, which have other owners now."""
+    def remove(self, node: Atom) -> None:
+        """A member has gone, so its partitions get other owners."""
         lost = [part for part, owner in enumerate(self.owners) if owner == node]
         rows = [(_scores(member), member) for member in self.members()] if lost else []
         for part in lost:
             self._best[part], self.owners[part] = max((row[part], member) for row, member in rows)
-        return lost
 
 
 @lru_cache(maxsize=4096)
