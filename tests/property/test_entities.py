@@ -10,6 +10,7 @@ from barrel_p2p.entities.hosting.machine import Host
 from barrel_p2p.entities.keys import Key
 from barrel_p2p.entities.routing.routes import Routes, Told
 from barrel_p2p.entities.wire import FAILED, FOUND, GONE, OVERLOADED, STALLED, PeerLost, read
+from barrel_p2p.support.machine import TimerFired
 from barrel_p2p.term.types import Atom, Pid
 from harness.term.terms import many_terms
 
@@ -75,7 +76,7 @@ def test_a_host_survives_whatever_a_member_says() -> None:
                 if not actions:
                     break
                 actions += answer(host, actions.pop(), rng, now)
-            host.handle(events.TimerFired("tick"), now=now)
+            host.handle(TimerFired("tick"), now=now)
         assert malformed > 10
         host.handle(PeerLost(MALLORY), now=now)
         host.handle(events.Hosts({ALICE: 1}), now=now)

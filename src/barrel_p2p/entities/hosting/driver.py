@@ -185,7 +185,7 @@ class HostDriver(Driver):
     # --- processes ----------------------------------------------------------------------------------------------------
 
     async def _fetch(self, key: Key) -> None:
-        outcome: events.Event = events.Fetched(key)
+        outcome: Any = events.Fetched(key)
         try:
             if key.id in self._edits:
                 await self._edits[key.id].wait()

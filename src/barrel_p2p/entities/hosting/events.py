@@ -1,4 +1,7 @@
-"""What the machine of a host is told, and what it orders."""
+"""What the machine of a host is told, and what it orders.
+
+It also takes ``PeerLost`` and ``TimerFired``, and orders ``SendTo`` and ``StartTimer``.
+"""
 
 from __future__ import annotations
 
@@ -9,8 +12,6 @@ from msgspec import Struct
 
 from barrel_p2p.entities.hosts.cordon import NO_CORDON, Cordon
 from barrel_p2p.entities.keys import Key
-from barrel_p2p.entities.wire import PeerLost, SendTo
-from barrel_p2p.support.machine import StartTimer, TimerFired
 from barrel_p2p.term.types import Atom, Pid
 
 # --- events -----------------------------------------------------------------------------------------------------------
@@ -198,42 +199,3 @@ class BarrierPassed(Struct, frozen=True):
 
 class Left(Struct, frozen=True):
     """All processes have ended, and the other hosts own their keys."""
-
-
-Event = (
-    Hosts
-    | Heard
-    | PeerLost
-    | Find
-    | Fetched
-    | NotFetched
-    | Running
-    | NotRunning
-    | Outdated
-    | Behind
-    | Stalled
-    | StoreFailed
-    | Idle
-    | Restart
-    | Lingers
-    | Ended
-    | Leave
-    | Goodbye
-    | TimerFired
-)
-Action = (
-    SendTo
-    | Pass
-    | Fetch
-    | Abandon
-    | Start
-    | Check
-    | End
-    | Kill
-    | KeepTimer
-    | Forward
-    | Forget
-    | BarrierPassed
-    | Left
-    | StartTimer
-)

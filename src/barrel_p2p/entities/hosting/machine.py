@@ -46,7 +46,7 @@ from barrel_p2p.entities.wire import (
     read,
     to_ms,
 )
-from barrel_p2p.support.machine import StartTimer, TimerFired
+from barrel_p2p.support.machine import StartTimer, TableMachine, TimerFired
 from barrel_p2p.term.types import Atom, Pid
 
 MAX_WANTED: Final = 100_000  # The most keys that wait for a process. The callers of further keys retry.
@@ -84,7 +84,7 @@ class _Wanted(Struct):
         return now <= min(self.deadline, self.asked + HOLD_S)
 
 
-class Host:
+class Host(TableMachine[Any, Any]):
     """One host of a kind::
 
         actions = host.handle(Find(Key("user-42"), asker), now=context.now())
@@ -105,8 +105,9 @@ class Host:
         lease_s: float,
         always: Sequence[Any] = (),
     ) -> None:
+        super().__init__()
         self._node = node
-        self._out = Outbox(tick_period(quorum, lease_s))
+        self._out: Outbox = Outbox(tick_period(quorum, lease_s))
         self.views = Views(self._out, node, creation, quorum=quorum, lease_s=lease_s)
         self._processes: dict[Hashable, _Process] = {}
         self._fetching: dict[Hashable, Key] = {}  # ``Start`` was not ordered for these processes yet.
@@ -122,57 +123,17 @@ class Host:
         self._always = {key.id: key for key in map(Key, always)}
         self._has_left = False
 
-    def handle(self, event: events.Event, *, now: float) -> list[events.Action]:
-        self._out.now, self._out.actions = now, []
+    def handle(self, event: Any, *, now: float) -> list[Any]:
+        self._out.clear()  # The views share this list, so it is never replaced.
+        self._out.now = now
         if self.views.expire_quorum():  # before the host does anything else
             self._lost_quorum()
-        match event:
-            case events.Heard(peer, message):
-                self._heard(peer, message)
-            case events.Fetched(key):
-                self._fetched(key)
-            case events.NotFetched(key):
-                self._not_fetched(key)
-            case events.Outdated(key):
-                self._outdated(key)
-            case events.Behind():
-                self._end_slice = END_SLICE  # Each key that leaves helps.
-            case events.Stalled():
-                self._stalled(event)
-            case events.StoreFailed(key, text):
-                self._tell_reason(key, text)
-            case events.Find(key, asker):
-                self._find(key, asker)
-            case events.Running():
-                self._running(event)
-            case events.NotRunning(key, reason):
-                self._not_running(key, reason)
-            case events.Idle():
-                self._idle(event)
-            case events.Restart(key):
-                self._restart(key)
-            case events.Lingers(key):
-                self._lingers(key)
-            case events.Ended():
-                self._ended(event)
-            case events.Hosts(hosts, is_complete, cordon):
-                self._enter(self.views.set_hosts(hosts, is_complete=is_complete, cordon=cordon))
-                self._check_barrier()
-            case PeerLost(peer):
-                self._peer_lost(peer)
-            case events.Leave():
-                self._enter(self.views.leave())
-                self._check_left()
-            case TimerFired(timer):
-                self._timer_fired(timer)
-            case events.Goodbye():
-                for peer in self.views.peers:
-                    self._out.send(peer, BYE)
+        self._handlers[type(event)](self, event)
         if self._chores and not self._is_resting:
             self._do_chores()
         if self._starts and not self._is_resting:
             self._begin_starts()
-        return self._out.actions
+        return self._out.copy()
 
     def running(self) -> list[Any]:
         """The keys whose processes run here."""
@@ -218,6 +179,9 @@ class Host:
         self._out.append(StartTimer(GO_ON, self._out.now))
 
     # --- looking for a process ----------------------------------------------------------------------------------------
+
+    def _on_find(self, event: events.Find) -> None:
+        self._find(event.key, event.asker)
 
     def _find_all(self, asker: Atom, keys: list[Key], timeouts: list[float]) -> None:
         self._callers[asker], now = True, self._out.now
@@ -300,7 +264,8 @@ class Host:
                 self._give_up(wanted)
         self._rest()
 
-    def _fetched(self, key: Key) -> None:
+    def _on_fetched(self, event: events.Fetched) -> None:
+        key = event.key
         process, wanted = self._processes.get(key.id), self._wanted.get(key.id)
         if process is None or process.is_starting:
             return
@@ -316,8 +281,9 @@ class Host:
             self._starts.init_begun(key, self._out.now)
             self._out.append(events.Start(key))
 
-    def _not_fetched(self, key: Key) -> None:
+    def _on_not_fetched(self, event: events.NotFetched) -> None:
         """Try again for as long as somebody waits."""
+        key = event.key
         process, wanted = self._processes.get(key.id), self._wanted.get(key.id)
         if process is None or process.is_starting:
             return
@@ -331,7 +297,7 @@ class Host:
         self._starts.ended(key, self._out.now)
         self._out.append(events.Abandon(key))
 
-    def _stalled(self, event: events.Stalled) -> None:
+    def _on_stalled(self, event: events.Stalled) -> None:
         """Send one report to each node."""
         partitions: dict[str, bytearray] = {}
         for part, text in event.reasons.items():
@@ -345,15 +311,15 @@ class Host:
                 self._out.send(node, OVERLOADED, [], [])
         for key in event.keys if self.views.cordon.lacks_store else ():
             if self.views.is_moving(key):  # its successor must not wait for it
-                self._outdated(key)
+                self._on_outdated(events.Outdated(key))
 
-    def _tell_reason(self, key: Key, text: str) -> None:
-        process, wanted = self._processes.get(key.id), self._wanted.get(key.id)
+    def _on_store_failed(self, event: events.StoreFailed) -> None:
+        process, wanted = self._processes.get(event.key.id), self._wanted.get(event.key.id)
         for node in (process.readers if process is not None else {}) | (wanted.askers if wanted is not None else {}):
             if node in self._callers:
-                self._out.send(node, WAITS, key.term, text)
+                self._out.send(node, WAITS, event.key.term, event.text)
 
-    def _running(self, event: events.Running) -> None:
+    def _on_running(self, event: events.Running) -> None:
         process = self._processes[event.key.id]
         process.pid = event.pid
         self._starts.ended(event.key, self._out.now, is_running=True)
@@ -378,17 +344,16 @@ class Host:
             for asker in wanted.askers:
                 self._answer(process, asker)
 
-    def _not_running(self, key: Key, reason: Any) -> None:
+    def _on_not_running(self, event: events.NotRunning) -> None:
+        key = event.key
         if key.id not in self._processes:
             return
         process = self._remove(key)
         if not process.is_ending and not process.lives_on:
             wanted = self._wanted.pop(key.id, None)
             for asker in wanted.askers if wanted is not None else ():
-                self._out.send(asker, FAILED, key.term, reason)
+                self._out.send(asker, FAILED, key.term, event.reason)
         self._release(key)
-        self._advance(key)
-        self._restart_later(key)
 
     def _remove(self, key: Key) -> _Process:
         process = self._processes.pop(key.id)
@@ -398,10 +363,6 @@ class Host:
         self._starts.ended(key, self._out.now)
         return process
 
-    def _restart_later(self, key: Key) -> None:
-        if key.id in self._always:
-            self._out.append(StartTimer(RESTART, self._out.now + RESTART_S))
-
     def _start_always(self) -> None:
         for key in self._always.values():
             if self.views.owner(key.part) == self._node and key.id not in self._processes:
@@ -409,16 +370,16 @@ class Host:
 
     # --- ending -------------------------------------------------------------------------------------------------------
 
-    def _idle(self, event: events.Idle) -> None:
+    def _on_idle(self, event: events.Idle) -> None:
         process = self._processes.get(event.key.id)
         if process is None or process.pid is None or process.is_ending or event.key.id in self._always:
             return
         self._end(process, is_idle=True)
 
-    def _restart(self, key: Key) -> None:
-        process = self._processes.get(key.id)
+    def _on_restart(self, event: events.Restart) -> None:
+        process = self._processes.get(event.key.id)
         if process is not None and process.pid is None:
-            self._outdated(key)
+            self._on_outdated(events.Outdated(event.key))
         elif process is not None and not process.is_ending:
             process.lives_on = True
             self._end(process)
@@ -441,21 +402,21 @@ class Host:
         if self._to_end:
             self._out.append(StartTimer(END, self._out.now + self.end_pause_s()))
 
-    def _lingers(self, key: Key) -> None:
-        process = self._processes.get(key.id)
+    def _on_lingers(self, event: events.Lingers) -> None:
+        process = self._processes.get(event.key.id)
         if process is not None and process.pid is not None:
             process.lingers = True
             self._answer_all(process)
 
-    def _outdated(self, key: Key) -> None:
+    def _on_outdated(self, event: events.Outdated) -> None:
         """Another process had the key at the same time. Continue with its state."""
-        process = self._processes.get(key.id)
+        process = self._processes.get(event.key.id)
         if process is not None and process.is_starting:
             process.lives_on = True
             self._note_ending(process)
-            self._out.append(events.Kill(key))
+            self._out.append(events.Kill(event.key))
 
-    def _ended(self, event: events.Ended) -> None:
+    def _on_ended(self, event: events.Ended) -> None:
         key = event.key
         process = self._processes.get(key.id)
         if process is None or process.pid != event.pid:
@@ -471,16 +432,17 @@ class Host:
         if process.lives_on and self.views.owner(key.part) == self._node:
             self._want_process(key)
         self._release(key)
-        self._advance(key)
-        self._restart_later(key)
 
     def _release(self, key: Key) -> None:
-        """Let the owner of a key that ran here go on."""
+        """A key has lost its process here. Let its owner go on, which may be this host."""
         owner = self.views.owner(key.part)
         if owner is not None and owner != self._node:
             self._out.send(owner, RELEASED, key.term)
         self._pass_on(key)
         self._check_left()
+        self._advance(key)
+        if key.id in self._always:
+            self._out.append(StartTimer(RESTART, self._out.now + RESTART_S))
 
     def _forgotten(self, peer: Atom, pid: Pid) -> None:
         """A node sends no more to a process that has ended."""
@@ -492,7 +454,8 @@ class Host:
                 self._out.append(events.Forget(pid))
                 self._check_left()
 
-    def _peer_lost(self, peer: Atom) -> None:
+    def _on_peer_lost(self, event: PeerLost) -> None:
+        peer = event.peer
         self._enter(self.views.peer_lost(peer))
         if self._callers.pop(peer, None) is None:
             return
@@ -502,6 +465,18 @@ class Host:
             self._forgotten(peer, pid)
 
     # --- changes of the view ------------------------------------------------------------------------------------------
+
+    def _on_hosts(self, event: events.Hosts) -> None:
+        self._enter(self.views.set_hosts(event.hosts, is_complete=event.is_complete, cordon=event.cordon))
+        self._check_barrier()
+
+    def _on_leave(self, event: events.Leave) -> None:
+        self._enter(self.views.leave())
+        self._check_left()
+
+    def _on_goodbye(self, event: events.Goodbye) -> None:
+        for peer in self.views.peers:
+            self._out.send(peer, BYE)
 
     def _enter(self, view: NewView | None) -> None:
         if view is None:
@@ -522,6 +497,9 @@ class Host:
         elif not self._to_end:
             self._end_slice = 1
 
+    def _on_behind(self, event: events.Behind) -> None:
+        self._end_slice = END_SLICE  # Each key that leaves helps.
+
     def _hand_over(self) -> None:
         """Give up the keys that others own now."""
         for key in [key for key in self._fetching.values() if self.views.owner(key.part) != self._node]:
@@ -537,7 +515,7 @@ class Host:
         if owner is None or owner == self._node or self.views.is_moving(key) or key.id not in self._wanted:
             return
         wanted = self._wanted.pop(key.id)
-        self._out.actions += [events.Pass(key, asker, wanted.deadline) for asker in wanted.askers]
+        self._out += [events.Pass(key, asker, wanted.deadline) for asker in wanted.askers]
         if wanted.lives_on or not wanted.askers:
             self._out.send(owner, RELEASED, key.term)
 
@@ -586,8 +564,9 @@ class Host:
 
     # --- messages and timers ------------------------------------------------------------------------------------------
 
-    def _heard(self, peer: Atom, term: Any) -> None:
-        what, *parts = read(term) or (None,)
+    def _on_heard(self, event: events.Heard) -> None:
+        peer = event.peer
+        what, *parts = read(event.message) or (None,)
         if what == FIND:
             self._find(*parts)
         elif what == FIND_ALL:
@@ -607,14 +586,14 @@ class Host:
         elif what == FORGOTTEN:
             self._forgotten(peer, parts[1])
 
-    def _timer_fired(self, timer: str) -> None:
-        if timer == TICK:
+    def _on_timer_fired(self, event: TimerFired) -> None:
+        if event.timer == TICK:
             self._out.is_ticking = False
             self._enter(self.views.refresh())
             self.views.retry()
-        elif timer == GO_ON:
+        elif event.timer == GO_ON:
             self._is_resting = False
-        elif timer == END:
+        elif event.timer == END:
             self._end_moving()
-        elif timer == RESTART:
+        elif event.timer == RESTART:
             self._start_always()

@@ -58,20 +58,16 @@ SUPPORT_ENDS: Final = "support ends"
 TICK: Final = "tick"
 
 
-class Outbox:
-    """The time of the present event of a ``Host``, and its actions. All parts share one timer for their retries."""
+class Outbox(list[Any]):
+    """The actions and the time of the present event of a ``Host``. All parts share one timer for their retries."""
 
     def __init__(self, tick_s: float) -> None:
         self._tick_s = tick_s
         self.now = 0.0
-        self.actions: list[Any] = []
         self.is_ticking = False
 
-    def append(self, action: Any) -> None:
-        self.actions.append(action)
-
     def send(self, peer: Atom, *message: Any) -> None:
-        self.actions.append(SendTo(peer, message))
+        self.append(SendTo(peer, message))
 
     def keep_ticking(self) -> None:
         if not self.is_ticking:
