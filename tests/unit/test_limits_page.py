@@ -15,9 +15,9 @@ from barrel_p2p.cluster.reminders import runs
 from barrel_p2p.distribution import logger_proxy
 from barrel_p2p.distribution.remote import guests, signals_in, trace_token
 from barrel_p2p.entities import keys as entity_keys
+from barrel_p2p.entities import wire as entity_wire
 from barrel_p2p.entities.atomic import replies
 from barrel_p2p.entities.hosting import timers as entity_timers
-from barrel_p2p.entities.hosts import views
 from barrel_p2p.entities.routing import router
 from barrel_p2p.global_names import core as global_core
 from barrel_p2p.groups import memberships
@@ -74,7 +74,7 @@ LIMITS = {
     "entity-reminders": [in_bytes(store_wire.MAX_RECORD), replies.MAX_EXTERNAL, replies.MAX_PINNED, replies.MAX_HELD],
     "reminder-functions": [runs.MAX_RUNNING],
     "entity": [in_bytes(entity_keys.MAX_KEY), in_bytes(MAX_STATE)],
-    "kind": [views.MAX_HOSTS, in_bytes(state_file.MAX_BYTES)],
+    "kind": [entity_wire.MAX_HOSTS, in_bytes(state_file.MAX_BYTES)],
     "leases": [lease_table.MAX_NODES],
     "probes": [of_rust("py/term/crowding.rs", "MAX_STEPS")],
     "remote-spawns": [guests.MAX_GUESTS],

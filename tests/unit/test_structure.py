@@ -91,12 +91,13 @@ def test_imports_point_down() -> None:
 ENTITY_FLOORS = [
     {"__init__", "api"},
     {"admin"},
-    {"service", "entity", "options"},
+    {"service", "entity"},
     {"hosting"},
     {"reminders"},
     {"routing", "hosts"},
     {"atomic"},
     {"record"},
+    {"options"},
     {"wire", "overload"},
     {"keys", "request"},
 ]

@@ -14,11 +14,11 @@ from barrel_p2p.entities.admin.backup_file import Writer
 from barrel_p2p.entities.admin.reports import EntityHost, Forgetting, Restored
 from barrel_p2p.entities.admin.service import StateAdmin
 from barrel_p2p.entities.entity import Entity, kind_of
-from barrel_p2p.entities.hosts.views import MAX_HOSTS
 from barrel_p2p.entities.keys import Key, describe, term_of
 from barrel_p2p.entities.options import OF_CLASS, options_of
 from barrel_p2p.entities.routing.exported import ExportedKinds
 from barrel_p2p.entities.service import EntitiesService
+from barrel_p2p.entities.wire import MAX_HOSTS
 from barrel_p2p.errors import ConfigError, DecodeError
 from barrel_p2p.process.gen_server import GenServer
 from barrel_p2p.process.threads import loop_only
@@ -123,7 +123,7 @@ class Entities:
             on_partition=on_partition,
             drain_timeout=drain_timeout,
         )
-        self._service.host(kind, server, serves_alone=options.pop("on_partition") == "serve", **options)
+        self._service.host(kind, server, options)
 
     def export(self, kind: Kind) -> None:
         """Let Erlang and Elixir call the entities of a kind through this node, which need not host them.

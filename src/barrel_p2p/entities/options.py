@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Sequence
 from inspect import getattr_static, unwrap
 from math import inf
 from types import CodeType
 from typing import Any, Final
 
-from barrel_p2p.entities.hosts.views import MAX_HOSTS
+from msgspec import Struct, structs
+
+from barrel_p2p.entities.wire import MAX_HOSTS
 from barrel_p2p.errors import ConfigError
 from barrel_p2p.process.results import Marker
 from barrel_p2p.storage.contract import Store
@@ -17,18 +19,24 @@ from barrel_p2p.storage.contract import Store
 log = logging.getLogger("barrel_p2p.entities")
 
 OF_CLASS: Final[Any] = Marker("OF_CLASS")
-DEFAULTS: Final[dict[str, Any]] = {
-    "idle_timeout": 300.0,  # not measured; long beside a pause in a conversation
-    "always": (),
-    "copies": None,
-    "quorum": None,
-    "store": None,
-    "on_partition": "wait",
-    "drain_timeout": 60.0,  # not measured; a long answer of a language model
-}
 
 
-def options_of(entity_class: type | None, **given: Any) -> dict[str, Any]:
+class KindOptions(Struct, frozen=True):
+    """How this node runs a kind. ``Entities.register`` describes the fields."""
+
+    idle_timeout: float | None = 300.0  # not measured; long beside a pause in a conversation
+    always: Sequence[Any] = ()
+    copies: int | None = None
+    quorum: int | None = None
+    store: str | Store | None = None
+    on_partition: str = "wait"
+    drain_timeout: float = 60.0  # not measured; a long answer of a language model
+
+
+DEFAULTS: Final = structs.asdict(KindOptions())
+
+
+def options_of(entity_class: type | None, **given: Any) -> KindOptions:
     """Each option as it is given, or as the class has it, or by default. Raises ``ConfigError``."""
     options = {}
     for name, value in given.items():
@@ -38,7 +46,7 @@ def options_of(entity_class: type | None, **given: Any) -> dict[str, Any]:
             raise ConfigError(fault)
         else:
             options[name] = value
-    return options
+    return KindOptions(**options)
 
 
 def _attribute(server: type, name: str) -> Any:

@@ -20,6 +20,7 @@ from barrel_p2p.entities.hosting.machine import Host
 from barrel_p2p.entities.hosts.probes import StoreProbe
 from barrel_p2p.entities.hosts.table import HostTable, Opinion, host_service
 from barrel_p2p.entities.keys import next_owner, owners_of
+from barrel_p2p.entities.options import KindOptions
 from barrel_p2p.entities.record.schema import has_atomic_methods, may_need_state
 from barrel_p2p.entities.record.store import StateStore
 from barrel_p2p.entities.reminders.own import may_remind
@@ -35,7 +36,6 @@ from barrel_p2p.process.current import current
 from barrel_p2p.process.gen_server import GenServer
 from barrel_p2p.registry.service import RegistryService
 from barrel_p2p.registry.state import ServiceChange
-from barrel_p2p.storage.contract import Store
 from barrel_p2p.storage.service import Stores
 from barrel_p2p.support.clock import Timers
 from barrel_p2p.support.machine import EARLY
@@ -70,7 +70,6 @@ class EntitiesService(PeerListener, NodeService):
     ) -> None:
         self._context = context
         self.name = context.name
-        self._runtime = context.runtime
         self._registry = registry
         self._overlay = overlay
         self._start = self._context.now()
@@ -100,55 +99,27 @@ class EntitiesService(PeerListener, NodeService):
         context.telemetry.observe(CALLS, lambda: [series for host in hosts for series in host.health.ok_calls()])
         context.telemetry.observe(STUCK, lambda: [((host.kind,), host.health.count_stuck()) for host in hosts])
 
-    def host(
-        self,
-        kind: str,
-        server: Callable[[], GenServer],
-        *,
-        idle_timeout: float | None,
-        drain_timeout: float,
-        always: Sequence[Any],
-        copies: int | None,
-        quorum: int | None,
-        store: str | Store | None,
-        serves_alone: bool,
-    ) -> None:
+    def host(self, kind: str, server: Callable[[], GenServer], options: KindOptions) -> None:
         """Begin to run the entities of a kind. ``Entities.register`` has checked the arguments."""
-        context = self._context
-        lease_s = context.options.lease_ms / 1000
-        machine = Host(self.name, context.creation, quorum=quorum, lease_s=lease_s, always=always)
         states = StateStore(
-            context,
+            self._context,
             kind,
             self._stores,
-            store,
-            copies=copies or quorum or 1,
-            serves_alone=serves_alone,
+            options,
             has_saved=partial(self._joins.start, (kind, STATES), 0, self._announce_states, kind),
             settings_changed=partial(self._joins.start, (kind, "settings"), 0, self._update_settings, kind),
         )
         send = partial(self.send, kind)
-        probe = StoreProbe(context, self._registry, states, send)
-        self.hosts[kind] = HostDriver(
-            context,
-            server,
-            machine,
-            states,
-            self._reminders,
-            self._router,
-            probe,
-            send,
-            self._variables,
-            idle_timeout,
-            drain_timeout,
-        )
+        probe = StoreProbe(self._registry, states, send)
+        host = HostDriver(server, options, states, self._reminders, self._router, probe, send, self._variables)
+        self.hosts[kind] = host
         if may_remind(server):
-            self.hosts[kind].table_reminders.start()
+            host.table_reminders.start()
         needs_state = may_need_state(server) or has_atomic_methods(server)
-        self.hosts[kind].states.has_only_reminders = may_remind(server) and not needs_state
+        states.has_only_reminders = may_remind(server) and not needs_state
         self._unready[kind] = needs_state or may_remind(server)
         # With a quorum, this node may have promised support before it restarted.
-        self._joining[kind] = self._start if quorum is None else self._start + lease_s
+        self._joining[kind] = self._start + (0 if options.quorum is None else self._context.options.lease_ms / 1000)
         if "join" in self._joins:
             self._apply(kind, self.table.opinion(kind))
             self._joins.start("join", EARLY, self._join_next)
@@ -182,7 +153,7 @@ class EntitiesService(PeerListener, NodeService):
         self._registry.update(host_service(kind), self._settings(kind))
 
     def _offer(self, service: Atom, settings: dict[str, Any]) -> None:
-        process = self._runtime.names["net_kernel"]  # it lives as long as the node
+        process = self._context.runtime.names["net_kernel"]  # it lives as long as the node
         self._registry.register(service, process.pid, settings)
 
     def _announce_states(self, kind: str) -> None:
@@ -295,8 +266,8 @@ class EntitiesService(PeerListener, NodeService):
                 log.warning(text, node, kind, theirs, ours, extra={"peer": node})
 
     def _services_changed(self, changes: Sequence[ServiceChange]) -> None:
-        for name in {change.name: None for change in changes if isinstance(change.name, Atom)}:
-            if isinstance(name, Atom) and name.startswith(STATES):
+        for name in dict.fromkeys(change.name for change in changes if isinstance(change.name, Atom)):
+            if name.startswith(STATES):
                 holders = [service.node for service in self._registry.lookup(name)]
                 self._stores.note_holders(name.removeprefix(STATES), holders)
 

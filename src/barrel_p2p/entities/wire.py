@@ -47,6 +47,7 @@ TRY_STORE, STORE_WORKS = Atom("try_store"), Atom("store_works")
 FIND_ALL, STALLED, OVERLOADED = Atom("find_all"), Atom("stalled"), Atom("overloaded")
 PING, PONG = Atom("ping"), Atom("pong")
 
+MAX_HOSTS: Final = 256  # The most hosts per kind. At this size, a change takes 130,000 messages.
 MAX_KEYS: Final = 64  # The most keys in one ``find_all``.
 TERMS_AT_ONCE: Final = 1024  # The number of keys of a view that are read in one step.
 MAX_BYTES: Final = 32 << 10  # A message with a list is full at this size, which is half of the least ``max_message``.

@@ -13,7 +13,6 @@ from collections.abc import Awaitable, Callable, Collection
 from contextlib import suppress
 from typing import Final
 
-from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.entities.admin.wire import Evict, Result
 from barrel_p2p.entities.keys import describe
 from barrel_p2p.entities.record.record import EMPTY, Change, Record, decode
@@ -26,7 +25,6 @@ ATTEMPTS: Final = 10  # An attempt fails only if a process starts between the ta
 
 
 async def replace(
-    context: ServiceContext,
     states: StateStore,
     row: bytes,
     change: Change,
@@ -36,7 +34,7 @@ async def replace(
     overwrites: bool,
 ) -> bool:
     """Return whether the key had a state. Without ``overwrites``, a process is spared if nothing would change."""
-    kind, store = states.kind, states.checked_store()
+    context, kind, store = states.context, states.kind, states.checked_store()
     trust_s = context.options.lease_ms / 2000
 
     async def evict_on(host: Atom) -> Result | None:

@@ -215,7 +215,7 @@ class StateAdmin(NodeService):
 
     async def _change(self, host: HostDriver, row: bytes, change: Change, *, overwrites: bool) -> bool:
         hosts, ask = partial(self._entities.table.living, host.kind), partial(self._ask, host.kind)
-        return await replace(self.context, host.states, row, change, hosts, ask, overwrites=overwrites)
+        return await replace(host.states, row, change, hosts, ask, overwrites=overwrites)
 
     def hosts(self, kind: str) -> list[EntityHost]:
         """The hosts of a kind that this node hosts, as it sees them."""

@@ -22,6 +22,7 @@ from barrel_p2p.entities.hosting.process import FAILED, IDLE_CHECKS, EntityLoop,
 from barrel_p2p.entities.hosting.timers import LeftTimers, OwnTimers
 from barrel_p2p.entities.hosts.probes import StoreProbe
 from barrel_p2p.entities.keys import Key
+from barrel_p2p.entities.options import KindOptions
 from barrel_p2p.entities.overload.estimator import SAMPLE_S
 from barrel_p2p.entities.record.lease import StateLease
 from barrel_p2p.entities.record.record import Change
@@ -68,29 +69,26 @@ class HostDriver(Driver):
 
     Args:
         make: Makes the server of a key.
-        idle_timeout: Seconds without a message after which a process ends, or None.
-        drain_timeout: Seconds in which a process that has to end may finish its calls.
         send: Sends a message of ``wire`` to a node.
         variables: The context variables of the processes.
     """
 
     def __init__(
         self,
-        context: ServiceContext,
         make: Callable[[], GenServer],
-        machine: Host,
+        options: KindOptions,
         states: StateStore,
         reminders: RemindersService,
         router: Router,
         store_probe: StoreProbe,
         send: Callable[[Atom, Any], None],
         variables: Context,
-        idle_timeout: float | None,
-        drain_timeout: float,
     ) -> None:
-        super().__init__(machine, context)
+        self.context = context = states.context
+        lease_s = context.options.lease_ms / 1000
+        machine = Host(context.name, context.creation, quorum=options.quorum, lease_s=lease_s, always=options.always)
         self.machine = machine
-        self.context = context
+        super().__init__(machine, context)
         self.kind = kind = states.kind
         self.health = Health(context, kind)
         self._make = make
@@ -100,24 +98,23 @@ class HostDriver(Driver):
         self._runtime = context.runtime
         self._isolation = Isolation(context.codec, kind)
         self._variables = variables
-        self._idle_timeout = idle_timeout
-        self.drain_timeout = drain_timeout
+        self._idle_timeout = options.idle_timeout
+        self.drain_timeout = options.drain_timeout
         self._entities: dict[Hashable, EntityLoop] = {}
         self._entity_ended = asyncio.Event()
         self.states = states
-        self.table_reminders = TableReminders(context, reminders, states, machine.views.owner, self.edit)
-        self.reminders = OwnReminders(context, states.layout, self.table_reminders, self.health, router.atomic)
+        self.table_reminders = TableReminders(reminders, states, machine.views, self.edit)
+        self.reminders = OwnReminders(states, self.table_reminders, self.health, router.atomic)
         self.atomic = AtomicMethods(context, states.layout, router.atomic)
-        self.alarms = Alarms(context, states, machine.views, self.edit)
+        self.alarms = Alarms(states, machine.views, self.edit, self.health.reminder_done)
         states.due_changed = self.alarms.written
-        self.alarms.removed = self.health.reminder_done
         states.layout.on_records.append(self.alarms.search)
         if may_remind(make) or has_atomic_methods(make):
             self.alarms.start()
         self._edits: dict[Hashable, asyncio.Event] = {}
         self._starting: dict[Hashable, _Starting] = {}
         self._fetches: dict[Hashable, asyncio.Task[None]] = {}
-        self._waits = StoreWaits(context, states, self._stalled, self._store_failed)
+        self._waits = StoreWaits(states, self._stalled, self._store_failed)
         self.store_load = self._waits.pool
         self._pongs = Timers(context)
         self.timers = LeftTimers(context, kind, machine.views, self._timers_of, self._want, self._pass_on)
@@ -190,7 +187,7 @@ class HostDriver(Driver):
             if key.id in self._edits:
                 await self._edits[key.id].wait()
             server = self._make()
-            lease = StateLease(self.context, self.states, self._waits, key, server)
+            lease = StateLease(self.states, self._waits, key, server)
             self._starting[key.id] = _Starting(server, lease, await lease.open())
         except StateUnavailable:
             outcome = events.NotFetched(key)
@@ -272,7 +269,7 @@ class HostDriver(Driver):
             raise unavailable(f"{key!r} is starting or moving")
         self._edits[key.id] = asyncio.Event()
         try:
-            await StateLease(self.context, self.states, self._waits, key, None).write(change)
+            await StateLease(self.states, self._waits, key, None).write(change)
         finally:
             self._edits.pop(key.id).set()
 

@@ -21,7 +21,7 @@ from barrel_p2p.distribution.channel import Channel
 from barrel_p2p.distribution.connect.arbiter_events import DownReason
 from barrel_p2p.distribution.connect.connections import PeerListener
 from barrel_p2p.distribution.context import ServiceContext
-from barrel_p2p.entities.hosts.views import MAX_HOSTS
+from barrel_p2p.entities.wire import MAX_HOSTS
 from barrel_p2p.membership.lease_table import NodeAlive, NodeDead
 from barrel_p2p.membership.service import Membership
 from barrel_p2p.overlay.hyparview.events import Notification, PeerUp

@@ -134,10 +134,8 @@ class StoreProbe(_Probe):
         witnesses: The other hosts. The caller keeps this list.
     """
 
-    def __init__(
-        self, context: ServiceContext, registry: RegistryService, states: StateStore, send: Callable[[Atom, Any], None]
-    ) -> None:
-        super().__init__(context, registry)
+    def __init__(self, registry: RegistryService, states: StateStore, send: Callable[[Atom, Any], None]) -> None:
+        super().__init__(states.context, registry)
         self._states = states
         self._send = send
         self._works_elsewhere = False

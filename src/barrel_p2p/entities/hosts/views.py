@@ -45,13 +45,12 @@ from msgspec import Struct, field
 from barrel_p2p.cluster.majority_lease import RENEWALS, MajorityLease
 from barrel_p2p.entities.hosts.cordon import NO_CORDON, Cordon
 from barrel_p2p.entities.keys import Key, next_owner, owners_of
-from barrel_p2p.entities.wire import VIEW, SendTo
+from barrel_p2p.entities.wire import MAX_HOSTS, VIEW, SendTo
 from barrel_p2p.storage.contract import PARTS
 from barrel_p2p.support.machine import StartTimer
 from barrel_p2p.term.keys import key_hash, term_key
 from barrel_p2p.term.types import Atom
 
-MAX_HOSTS: Final = 256  # The most hosts per kind. At this size, a change takes 130,000 messages.
 REPEAT_S: Final = 1.0  # The retry interval of questions. A lost channel may have taken the first one.
 ANSWER_S: Final = 2 * REPEAT_S  # How long an answer keeps a host without a lease in the view.
 SUPPORT_ENDS: Final = "support ends"

@@ -16,7 +16,6 @@ import logging
 from math import inf
 from typing import Any
 
-from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.entities.keys import Key
 from barrel_p2p.entities.record import record as records
 from barrel_p2p.entities.record.record import Change, Record
@@ -61,14 +60,12 @@ class StateLease:
         "needs_state",
     )
 
-    def __init__(
-        self, context: ServiceContext, states: StateStore, waits: StoreWaits, key: Key, server: GenServer | None
-    ) -> None:
+    def __init__(self, states: StateStore, waits: StoreWaits, key: Key, server: GenServer | None) -> None:
         self._takes_state = server is not None and state_parameter(server) is not None
         # The inherited ``init`` takes any arguments, and ignores them.
         self._drops_state = server is None or not self._takes_state or type(server).init is GenServer.init
         self.needs_state = self._takes_state or has_atomic_methods(type(server))
-        self._context = context
+        self._context = context = states.context
         self._states = states
         self._waits = waits
         self._key = key

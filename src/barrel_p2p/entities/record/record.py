@@ -9,13 +9,14 @@ each release skips the fields that it doesn't know, so hosts of two releases can
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from typing import Any, Final
 
 import msgspec
 from msgspec import Struct, msgpack
 from msgspec.structs import replace
 
+from barrel_p2p.entities.keys import Key
 from barrel_p2p.errors import DecodeError
 from barrel_p2p.storage import due
 
@@ -133,6 +134,7 @@ class Record(Struct, frozen=True, array_like=True, gc=False):
 
 
 Change = Callable[[Record], Record]
+Edit = Callable[[Key, Change], Awaitable[None]]  # changes the record of a key without starting its process
 
 EMPTY: Final = Record(b"", b"", _NONE, _NONE)
 _encode: Final = msgpack.Encoder().encode

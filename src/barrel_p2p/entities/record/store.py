@@ -12,6 +12,7 @@ from typing import Any, Final
 
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.entities.keys import describe, ledger_kind, probe_row
+from barrel_p2p.entities.options import KindOptions
 from barrel_p2p.entities.record.layout import SETTING, Layout
 from barrel_p2p.entities.record.store_check import RETRY_S as RETRY_S
 from barrel_p2p.entities.record.store_check import StoreCheck
@@ -53,16 +54,14 @@ class StateStore:
         context: ServiceContext,
         kind: str,
         stores: Stores,
-        named: str | Store | None,
+        options: KindOptions,
         *,
-        copies: int,
-        serves_alone: bool,
         has_saved: Callable[[], None],
         settings_changed: Callable[[], None],
     ) -> None:
-        self._context = context
+        self.context = context
         self.kind = kind
-        store = stores.named(named)
+        store, serves_alone = stores.named(options.store), options.on_partition == "serve"
         self.embedded: KindStore | None = None
         self._has_saved: Callable[[], None] | None = has_saved
         self._disagreement: str | None = None
@@ -86,7 +85,7 @@ class StateStore:
             refuse_marked(context.disk, kind)
             self.embedded = stores.embedded.open(
                 kind,
-                copies=copies,
+                copies=options.copies or options.quorum or 1,
                 serves_alone=serves_alone,
                 describe=partial(describe, kind),
                 changed=self._roster_changed,
@@ -106,30 +105,27 @@ class StateStore:
         The mark comes last, so that such an update can be rolled back.
         """
         await check.run()
-        await self.reach(0)
+        while not await self.answers(0, None):
+            await self.context.sleep(RETRY_S)
         await self._agreed.wait()
         if not check.is_remembered:
-            await mark(self._context.disk, self.kind, check.identity)
+            await mark(self.context.disk, self.kind, check.identity)
         self._reaching = None
 
     async def _collect(self, store: PostgresStore) -> None:
         """Remove the rows of deleted keys. The row of the probe stays, as the evidence that the kind is in use here."""
-        await self._context.sleep(FIRST_COLLECTION_S)
+        await self.context.sleep(FIRST_COLLECTION_S)
         while True:
             if self._collects and self.is_ready():
                 with suppress(StateUnavailable):  # the store logs its outages
                     for kind in self.kind, ledger_kind(self.kind):
                         await store.collect(kind, keep=probe_row(0))
-            await self._context.sleep(COLLECTION_S)
-
-    async def reach(self, part: int) -> None:
-        while not await self.answers(part, None):
-            await self._context.sleep(RETRY_S)
+            await self.context.sleep(COLLECTION_S)
 
     async def answers(self, part: int, timeout: float | None) -> bool:
         """Whether the store serves a partition. If it doesn't, ``unavailable_reason`` has the reason."""
         try:
-            async with self._context.timeout(timeout):
+            async with self.context.timeout(timeout):
                 if self.embedded is not None:  # a write would make this a kind that has saved
                     await self.store.read(self.kind, probe_row(part))
                 else:  # a user who may only read is of no use
@@ -196,7 +192,7 @@ class StateStore:
         if self.embedded is not None:
             self.embedded.set_hosts(hosts, is_complete=is_complete)
         if self._check is not None:
-            self._collects = all(host >= self._context.name for host in hosts)
+            self._collects = all(host >= self.context.name for host in hosts)
             self._check.set_hosts(hosts, settings, agree=self._agreed.is_set())
 
     def _compare_settings(self, settings: Mapping[Atom, Mapping[Any, Any]]) -> None:

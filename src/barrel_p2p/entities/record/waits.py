@@ -8,7 +8,6 @@ from typing import Final
 
 from msgspec import Struct
 
-from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.entities.keys import Key
 from barrel_p2p.entities.overload.estimator import Pool
 from barrel_p2p.entities.record.store import RETRY_S, StateStore
@@ -43,20 +42,16 @@ class StoreWaits:
     """
 
     def __init__(
-        self,
-        context: ServiceContext,
-        states: StateStore,
-        stalled: Callable[[dict[int, str]], None],
-        failed: Callable[[Key, str], None],
+        self, states: StateStore, stalled: Callable[[dict[int, str]], None], failed: Callable[[Key, str], None]
     ) -> None:
-        self._context = context
+        self._context = states.context
         self._states = states
         self._stalled = stalled
         self._failed = failed
         # The waits are grouped by partition, because its keys have the same replicas.
         self._waiting: dict[int, OrderedDict[Wait, None]] = defaultdict(OrderedDict)
         self.pool = Pool()
-        self._timers = Timers(context)
+        self._timers = Timers(states.context)
 
     def watch(self, key: Key) -> Wait:
         if "report" not in self._timers:

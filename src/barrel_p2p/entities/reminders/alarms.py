@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Container
+from collections.abc import Callable, Container
 from contextlib import suppress
 from contextvars import Context
 from functools import partial
@@ -20,11 +20,10 @@ from typing import Final
 
 from msgspec import Struct
 
-from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.entities.hosts.views import Views
 from barrel_p2p.entities.keys import Key, describe, term_of
 from barrel_p2p.entities.record import record as records
-from barrel_p2p.entities.record.record import Change, Record, Reminder
+from barrel_p2p.entities.record.record import Edit, Record, Reminder
 from barrel_p2p.entities.record.store import StateStore
 from barrel_p2p.entities.reminders.migrate import REMIND
 from barrel_p2p.errors import CallError, StaleEpoch, StateUnavailable
@@ -59,19 +58,15 @@ class Alarms:
     """The due records of one kind on one host.
 
     Args:
-        edit: Changes the record of a key without starting its process.
-
-    Attributes:
         removed: Called with the key and the name of a failing reminder that its record no longer has.
     """
 
-    def __init__(
-        self, context: ServiceContext, states: StateStore, views: Views, edit: Callable[[Key, Change], Awaitable[None]]
-    ) -> None:
-        self._context = context
+    def __init__(self, states: StateStore, views: Views, edit: Edit, removed: Callable[[Key, str], None]) -> None:
+        self._context = states.context
         self._states = states
         self._views = views
         self._edit = edit
+        self._removed = removed
         self._times: dict[bytes, int] = {}  # by row
         self._heap: list[tuple[int, bytes]] = []  # It also has outdated times.
         self._ahead_ms = round(2000 * SEARCH_S)
@@ -80,10 +75,9 @@ class Alarms:
         self._deferred: dict[bytes, int] = {}  # These ringing rows have become due again.
         self._new: set[bytes] = set()
         self._failures: dict[bytes, dict[str, _Failure]] = {}
-        self._timers = Timers(context.calendar)
+        self._timers = Timers(states.context.calendar)
         self._searching: asyncio.Task[None] | None = None
         self._is_on = self._is_first_search = False
-        self.removed: Callable[[Key, str], None] = lambda key, name: None
 
     def start(self) -> None:
         self._is_on = True
@@ -241,7 +235,7 @@ class Alarms:
         failures = self._failures.pop(row, {})
         for name in failures:
             if name not in remaining:
-                self.removed(Key(term_of(row)), name)
+                self._removed(Key(term_of(row)), name)
         return failures
 
     async def _run_reminders(self, row: bytes, record: Record) -> None:

@@ -25,13 +25,14 @@ from barrel_p2p.cluster.reminders.runs import Job
 from barrel_p2p.cluster.reminders.service import RemindersService
 from barrel_p2p.cluster.reminders.work import Handler
 from barrel_p2p.distribution.context import ServiceContext
+from barrel_p2p.entities.hosts.views import Views
 from barrel_p2p.entities.keys import Key, ledger_kind
-from barrel_p2p.entities.record.record import Change, Record, Reminder
+from barrel_p2p.entities.record.record import Change, Edit, Record, Reminder
 from barrel_p2p.entities.record.store import StateStore
 from barrel_p2p.errors import DecodeError, StaleEpoch, StateUnavailable
 from barrel_p2p.process.call import GEN_CALL, gen_call
 from barrel_p2p.process.names import entity
-from barrel_p2p.storage.contract import PARTS, Store, unavailable
+from barrel_p2p.storage.contract import PARTS, unavailable
 from barrel_p2p.support.slices import batched
 from barrel_p2p.support.tasks import cancel_and_wait, start_task
 from barrel_p2p.term.keys import term_key
@@ -56,10 +57,10 @@ def stored_key(context: ServiceContext, key: Key) -> bytes:
 class Ledger:
     """The reminders of one kind in its store: a row ``{Key, #{Name => AtMs}}`` for each entity that has some."""
 
-    def __init__(self, context: ServiceContext, store: Store, kind: str) -> None:
-        self._codec = context.codec
-        self._store = store
-        self._kind = ledger_kind(kind)
+    def __init__(self, states: StateStore) -> None:
+        self._codec = states.context.codec
+        self._store = states.store
+        self._kind = ledger_kind(states.kind)
 
     async def times(self, key: Key) -> dict[str, int]:
         return self._times(await self._store.read(self._kind, key.row()))
@@ -105,30 +106,18 @@ class _Alarms(Handler):
 
 
 class TableReminders:
-    """The reminders of one kind that are still in the cluster's table.
+    """The reminders of one kind that are still in the cluster's table."""
 
-    Args:
-        owner: Returns the host of a partition.
-        edit: Changes the record of a key that this host owns.
-    """
-
-    def __init__(
-        self,
-        context: ServiceContext,
-        service: RemindersService,
-        states: StateStore,
-        owner: Callable[[int], Atom | None],
-        edit: Callable[[Key, Change], Awaitable[None]],
-    ) -> None:
-        self._context = context
+    def __init__(self, service: RemindersService, states: StateStore, views: Views, edit: Edit) -> None:
+        self._context = states.context
         self._service = service
         self._copy = service.copy
         self._layout = states.layout
         self._kind = states.kind
         self._tag = ENTITY + states.kind
-        self._owner = owner
+        self._owner = views.owner
         self._edit = edit
-        self._ledger = Ledger(context, states.store, states.kind) if states.embedded is None else None
+        self._ledger = Ledger(states) if states.embedded is None else None
         self._restored: frozenset[int] = frozenset()  # The ledger has no reminder of these partitions without an alarm.
         self._alarms: dict[Hashable, tuple[Key, str]] = {}
         self._turns: WeakValueDictionary[Hashable, asyncio.Lock] = WeakValueDictionary()

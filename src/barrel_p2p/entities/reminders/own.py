@@ -13,12 +13,11 @@ from typing import Any, Final, Protocol
 
 from barrel_p2p.cluster.reminders.copy import MAX_PAYLOAD
 from barrel_p2p.cluster.reminders.timetable import advice_for
-from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.entities.atomic.caller import AtomicCalls
 from barrel_p2p.entities.atomic.running import EntityProcess, Run
 from barrel_p2p.entities.keys import Key
-from barrel_p2p.entities.record.layout import Layout
 from barrel_p2p.entities.record.record import Record, Reminder
+from barrel_p2p.entities.record.store import StateStore
 from barrel_p2p.entities.reminders.migrate import DONE, REMIND, TableReminders, stored_key
 from barrel_p2p.errors import BarrelError, Refused
 from barrel_p2p.process.gen_server import GenServer
@@ -53,11 +52,9 @@ class Health(Protocol):
 class OwnReminders:
     """The reminders of the entities of one kind, on one host."""
 
-    def __init__(
-        self, context: ServiceContext, layout: Layout, table: TableReminders, health: Health, calls: AtomicCalls
-    ) -> None:
-        self._context = context
-        self._layout = layout
+    def __init__(self, states: StateStore, table: TableReminders, health: Health, calls: AtomicCalls) -> None:
+        self._context = states.context
+        self._layout = states.layout
         self._table = table
         self._health = health
         self._calls = calls
