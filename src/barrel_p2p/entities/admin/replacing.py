@@ -35,11 +35,10 @@ async def replace(
 ) -> bool:
     """Return whether the key had a state. Without ``overwrites``, a process is spared if nothing would change."""
     context, kind, store = states.context, states.kind, states.checked_store()
-    trust_s = context.options.lease_ms / 2000
 
     async def evict_on(host: Atom) -> Result | None:
         try:
-            async with context.timeout(trust_s):
+            async with context.timeout(states.trust_s):
                 return await ask(host, Evict(row))
         except (BarrelError, TimeoutError):
             return None
@@ -59,7 +58,7 @@ async def replace(
     had_state = await _write(store, kind, row, change, overwrites=overwrites)
     written = context.now()
     if None in await evict():
-        await context.sleep(max(0.0, written + trust_s - context.now()))
+        await context.sleep(max(0.0, written + states.trust_s - context.now()))
     return had_state
 
 

@@ -10,13 +10,11 @@ from contextvars import Context
 from functools import partial
 from typing import Any, Final
 
-from msgspec import Struct
-
 from barrel_p2p.cluster.reminders.service import RemindersService
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.entities.atomic.host import AtomicMethods
 from barrel_p2p.entities.hosting import events
-from barrel_p2p.entities.hosting.health import Health
+from barrel_p2p.entities.hosting.health import Activity, Health
 from barrel_p2p.entities.hosting.machine import END_SLICE, Host
 from barrel_p2p.entities.hosting.process import FAILED, IDLE_CHECKS, EntityLoop, is_for_successor
 from barrel_p2p.entities.hosting.timers import LeftTimers, OwnTimers
@@ -26,7 +24,7 @@ from barrel_p2p.entities.options import KindOptions
 from barrel_p2p.entities.overload.estimator import SAMPLE_S
 from barrel_p2p.entities.record.lease import StateLease
 from barrel_p2p.entities.record.record import Change
-from barrel_p2p.entities.record.schema import declared_key, has_atomic_methods, state_parameter
+from barrel_p2p.entities.record.schema import declared_key, has_atomic_methods, state_type
 from barrel_p2p.entities.record.store import StateStore
 from barrel_p2p.entities.record.waits import StoreWaits
 from barrel_p2p.entities.reminders.alarms import Alarms
@@ -54,14 +52,6 @@ RESTART_DRAIN_S: Final = 2.0  # How long a process may finish its calls when an 
 IDLE_SLICE: Final = 1024  # The number of entities checked for idleness per turn of the event loop.
 LEAVE_S: Final = 5.0  # The timeout of a handover that makes no progress. The store or other hosts may be down.
 PROGRESS_POLL_S: Final = 0.5  # The poll interval while a stopping node hands its entities over.
-
-
-class _Starting(Struct):
-    """A server that waits for its state."""
-
-    server: GenServer
-    lease: StateLease
-    state: Any = None
 
 
 class HostDriver(Driver):
@@ -112,7 +102,7 @@ class HostDriver(Driver):
         if may_remind(make) or has_atomic_methods(make):
             self.alarms.start()
         self._edits: dict[Hashable, asyncio.Event] = {}
-        self._starting: dict[Hashable, _Starting] = {}
+        self._starting: dict[Hashable, tuple[GenServer, StateLease, Any]] = {}  # Each has its fetched state.
         self._fetches: dict[Hashable, asyncio.Task[None]] = {}
         self._waits = StoreWaits(states, self._stalled, self._store_failed)
         self.store_load = self._waits.pool
@@ -187,8 +177,8 @@ class HostDriver(Driver):
             if key.id in self._edits:
                 await self._edits[key.id].wait()
             server = self._make()
-            lease = StateLease(self.states, self._waits, key, server)
-            self._starting[key.id] = _Starting(server, lease, await lease.open())
+            lease = StateLease.of(self.states, self._waits, key, server)
+            self._starting[key.id] = server, lease, await lease.open()
         except StateUnavailable:
             outcome = events.NotFetched(key)
         except DecodeError as error:
@@ -201,13 +191,14 @@ class HostDriver(Driver):
         self.tell(outcome)
 
     def _start(self, key: Key) -> None:
-        starting = self._starting.pop(key.id)
-        server, how = starting.server, state_parameter(starting.server)
-        term = declared_key(server, key.term)
-        arguments = (term, starting.state) if how == "position" else (term,)
-        options = {"state": starting.state} if how == "keyword" else {}
+        server, lease, state = self._starting.pop(key.id)
+        term, how = declared_key(server, key.term), state_type(server).parameter
+        arguments = (term, state) if how == "position" else (term,)
+        options = {"state": state} if how == "keyword" else {}
         try:
-            entity = EntityLoop(server, key, starting.lease, self)
+            entity = EntityLoop(
+                server, None, None, host=self, key=key, lease=lease, activity=Activity(self.health, key)
+            )
             server._loop = entity
             spawn = partial(self._runtime.spawn, max_mailbox=server.max_mailbox, when_full=server.when_full)
             process = entity.process = self._variables.copy().run(spawn, entity.run, (arguments, options))
@@ -269,7 +260,7 @@ class HostDriver(Driver):
             raise unavailable(f"{key!r} is starting or moving")
         self._edits[key.id] = asyncio.Event()
         try:
-            await StateLease(self.states, self._waits, key, None).write(change)
+            await StateLease.of(self.states, self._waits, key, None).write(change)
         finally:
             self._edits.pop(key.id).set()
 

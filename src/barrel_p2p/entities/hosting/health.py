@@ -47,15 +47,12 @@ INIT, CALL, CAST, REMINDER = "init", "handle_call", "handle_cast", "handle_remin
 _ORDERS: Final = (Refused, Stop)
 
 
-class _Method:
+class _Method(Struct, gc=False):
     """The calls of one method that have run. Those without another outcome were ``ok``."""
 
-    __slots__ = ("durations", "name", "not_ok")
-
-    def __init__(self, name: str, durations: Buckets) -> None:
-        self.name = name
-        self.durations = durations
-        self.not_ok = 0
+    name: str
+    durations: Buckets
+    not_ok: int = 0
 
 
 class Activity(Subject):

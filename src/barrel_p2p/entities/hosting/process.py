@@ -15,6 +15,7 @@ import asyncio
 from collections import deque
 from collections.abc import Awaitable, Sequence
 from contextlib import suppress
+from dataclasses import dataclass, field
 from enum import Enum, auto
 from math import inf
 from typing import Any, Final, Protocol
@@ -36,7 +37,6 @@ from barrel_p2p.entities.request import Call, call_in, read_call, reference_of
 from barrel_p2p.entities.routing.probes import PROBE
 from barrel_p2p.errors import BarrelError, Refused, StaleEpoch
 from barrel_p2p.process.call import GEN_CALL, SYSTEM, reply_address
-from barrel_p2p.process.gen_server import GenServer
 from barrel_p2p.process.methods import methods_of
 from barrel_p2p.process.process import NO_MAILBOX, BoundedProcess
 from barrel_p2p.process.reasons import DOWN, EXIT, SHUTDOWN, is_orderly, is_word
@@ -78,8 +78,9 @@ class ProcessHost(DrainingHost, Protocol):
     def started(self, entity: EntityLoop, failure: Any) -> None: ...
 
 
+@dataclass(slots=True, eq=False, repr=False, kw_only=True)
 class EntityLoop(ServerLoop):
-    """Runs the server of one key.
+    """Runs the server of one key. It names its base class, because ``super()`` fails in a slotted dataclass.
 
     Attributes:
         watch: The monitor of the host.
@@ -89,41 +90,21 @@ class EntityLoop(ServerLoop):
         left: The messages and the timers that the ended process has left to its successor.
     """
 
-    __slots__ = (
-        "_backlog",
-        "_host",
-        "_quiet",
-        "_taken",
-        "activity",
-        "atomic",
-        "drain",
-        "is_over",
-        "key",
-        "lease",
-        "left",
-        "phase",
-        "timers",
-        "watch",
-    )
-
-    watch: Monitor
-    timers: OwnTimers
-
-    def __init__(self, server: GenServer, key: Key, lease: StateLease, host: ProcessHost) -> None:
-        super().__init__(server, None, None)
-        self._host = host
-        self._backlog: Backlog | None = None
-        self._taken: dict[bytes, str] = {}  # The names of the calls that may be open, by their references.
-        self._quiet = -1  # The number of idle checks in a row that have found nothing to do.
-        self.screens = True
-        self.key = key
-        self.activity = Activity(host.health, key)
-        self.lease = lease
-        self.phase = STARTING
-        self.is_over = False
-        self.drain: Drain | None = None
-        self.atomic: AtomicState | None = None
-        self.left: tuple[Sequence[Any], Sequence[Left]] = (), ()
+    host: ProcessHost
+    key: Key
+    lease: StateLease
+    activity: Activity
+    watch: Monitor = field(init=False)
+    timers: OwnTimers = field(init=False)
+    screens: bool = True
+    phase: Phase = STARTING
+    is_over: bool = False
+    drain: Drain | None = None
+    atomic: AtomicState | None = None
+    left: tuple[Sequence[Any], Sequence[Left]] = (), ()
+    _backlog: Backlog | None = None
+    _taken: dict[bytes, str] = field(default_factory=dict)  # The names of the calls that may be open, by reference.
+    _quiet: int = -1  # The number of idle checks in a row that have found nothing to do.
 
     @property
     def is_starting(self) -> bool:
@@ -135,10 +116,10 @@ class EntityLoop(ServerLoop):
 
     def __call__(self, reason: Any) -> None:
         """The process has ended. Its monitor takes this object, which spares each key two objects for a callback."""
-        self._host.ended(self, reason)
+        self.host.ended(self, reason)
 
     def _enter(self) -> None:
-        self._host.health.begin_start(self, self.activity)
+        self.host.health.begin_start(self, self.activity)
         self.timers = OwnTimers(self.process)
         if isinstance(self.process, BoundedProcess):
             self.process.shed = self._shed
@@ -152,9 +133,9 @@ class EntityLoop(ServerLoop):
         if process.when_full == "drop" and (call is None or (call.atomic is None and call.name != REMIND)):
             return  # The class asks for this loss. But a caller that would try again needs an answer.
         if call is None:
-            self._host.health.message_lost(self.key, message)
+            self.host.health.message_lost(self.key, message)
             return
-        self._host.health.turned_away(self, self.key, call.name, "shed")
+        self.host.health.turned_away(self, self.key, call.name, "shed")
         why = f"the mailbox of {self.activity} is full, and the entity doesn't keep up"
         text = f"the request was not handled, because {why}: try again later"
         refusal = Refused(text if call.atomic is None else (RETRY, why))
@@ -166,7 +147,7 @@ class EntityLoop(ServerLoop):
             self.phase = BUSY if outcome is None else FAILED
             if isinstance(self.process, BoundedProcess):
                 self.process._is_runnable = True  # The waiting messages of this node arrive before its first receive.
-            self._host.started(self, outcome)
+            self.host.started(self, outcome)
 
     def check_idle(self) -> bool:
         """Return whether this is the last of ``IDLE_CHECKS`` in a row without a message or an open call."""
@@ -194,16 +175,16 @@ class EntityLoop(ServerLoop):
 
     @property
     def kind(self) -> str:
-        return self._host.kind
+        return self.host.kind
 
     async def save(self, state: Any) -> None:
         await self.change(self.lease.saving(state))
 
     async def remind_after(self, name: str, seconds: float, payload: Any) -> None:
-        await self._host.reminders.set(self, name, seconds, payload)
+        await self.host.reminders.set(self, name, seconds, payload)
 
     async def cancel_reminder(self, name: str) -> None:
-        await self._host.reminders.cancel(self, name)
+        await self.host.reminders.cancel(self, name)
 
     def change(self, change: Change) -> Awaitable[None]:
         """Store a change, or stage it while an atomic method runs."""
@@ -211,7 +192,7 @@ class EntityLoop(ServerLoop):
         return stage(run, change) if run else self.write(change)
 
     async def write(self, change: Change) -> None:
-        host = self._host
+        host = self.host
         if not host.may_serve():
             raise unavailable(f"{host.context.name} has lost the quorum of {host.kind!r}, so it saves nothing")
         try:
@@ -227,7 +208,7 @@ class EntityLoop(ServerLoop):
             raise self._replaced() from None
 
     def _replaced(self) -> StaleEpoch:
-        host = self._host
+        host = self.host
         if self.atomic and self.atomic.has_failed:  # It ends by itself. After a kill, the caller would repeat the call.
             why = "an atomic call has failed"
         else:
@@ -244,8 +225,8 @@ class EntityLoop(ServerLoop):
         if not process.mailbox:
             process.mailbox = NO_MAILBOX  # most entities wait most of the time
         elif self._backlog is None:
-            self._backlog = Backlog(self._host.context.now())
-        if self._backlog is not None and not self._backlog.update(process, self._host.context.now()):
+            self._backlog = Backlog(self.host.context.now())
+        if self._backlog is not None and not self._backlog.update(process, self.host.context.now()):
             self._backlog = None
         self.phase = WAITING
         if drain is None or self.suspended:
@@ -254,7 +235,7 @@ class EntityLoop(ServerLoop):
         return drain.next_message(self.last_timeout)
 
     def _admits(self, message: Any) -> bool:
-        if not (self.phase is WAITING and self.lease.is_valid() and self._host.may_serve()):
+        if not (self.phase is WAITING and self.lease.is_valid() and self.host.may_serve()):
             return False
         self.phase, self._quiet = BUSY, -1
         if self.timers.background or self.timers.is_in_background:
@@ -268,8 +249,8 @@ class EntityLoop(ServerLoop):
         self.phase, self._quiet = BUSY, -1
         try:
             if not (is_newest := await self.lease.renew()):
-                self._host.replace(self)
-            if not (is_newest and self._host.may_serve()):
+                self.host.replace(self)
+            if not (is_newest and self.host.may_serve()):
                 await asyncio.get_running_loop().create_future()  # until the host kills the process
         except BaseException:
             self.process.mailbox = deque((message, *self.process.mailbox))  # for the successor
@@ -291,10 +272,10 @@ class EntityLoop(ServerLoop):
             mailbox.appendleft(message)
 
     def _passes_suspension(self, message: Any) -> bool:
-        return message is WAKE or super()._passes_suspension(message)
+        return message is WAKE or ServerLoop._passes_suspension(self, message)
 
     async def _callback(self, callback: str, *arguments: Any) -> Any:
-        host, call = self._host, read_call(*arguments) if callback == "handle_call" else None
+        host, call = self.host, read_call(*arguments) if callback == "handle_call" else None
         if call is not None and call.ref is not None:
             if (verdict := self._verdict_on(call, call.ref)) is not None:
                 return verdict
@@ -321,7 +302,7 @@ class EntityLoop(ServerLoop):
 
     def _verdict_on(self, call: Call, ref: bytes) -> Any:
         """None if a call may begin, and otherwise its result."""
-        host, verdict = self._host, None
+        host, verdict = self.host, None
         if call.timeout is not None:
             awaited = is_awaited(self.process, call.from_, ref)
             verdict = verdict_on(ref, call.timeout, self._backlog, host.store_load, host.context.now(), awaited=awaited)
@@ -353,29 +334,29 @@ class EntityLoop(ServerLoop):
         return False
 
     def _runs_beside(self, task: asyncio.Task[Any]) -> None:
-        self._host.health.runs_beside(self.activity, task)
+        self.host.health.runs_beside(self.activity, task)
 
     def _log(self, callback: str, about: Any, error: BaseException) -> None:
-        self._host.health.crashed(self, self.activity, callback, about, error)
+        self.host.health.crashed(self, self.activity, callback, about, error)
 
     def _log_stop(self, callback: str, about: Any, stop: Stop) -> None:
         if not is_orderly(stop.reason):
-            self._host.health.crashed(self, self.activity, callback, about, stop)
+            self.host.health.crashed(self, self.activity, callback, about, stop)
 
     # --- the end ------------------------------------------------------------------------------------------------------
 
     def ask_to_end(self, *, is_idle: bool) -> None:
         """Let the process end as soon as it has answered its calls, or else after ``drain_timeout``."""
         if self.drain is None:
-            self.drain = Drain(self, self._host, is_idle=is_idle)
+            self.drain = Drain(self, self.host, is_idle=is_idle)
             self.wake()
 
     def _stop_reason(self, end: BaseException) -> Any:
         self.phase = STOPPING
-        return SHUTDOWN if self.drain is not None and self.drain.has_caused(end) else super()._stop_reason(end)
+        return SHUTDOWN if self.drain is not None and self.drain.has_caused(end) else ServerLoop._stop_reason(self, end)
 
     async def _before_terminate(self) -> None:
-        await super()._before_terminate()
+        await ServerLoop._before_terminate(self)
         if self.drain is not None:
             await self.drain.hand_over()
 

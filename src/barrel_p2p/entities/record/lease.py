@@ -13,13 +13,18 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections.abc import Mapping
 from math import inf
+from types import MappingProxyType
 from typing import Any
 
+from msgspec import Struct
+
+from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.entities.keys import Key
 from barrel_p2p.entities.record import record as records
-from barrel_p2p.entities.record.record import Change, Record
-from barrel_p2p.entities.record.schema import StateCodec, has_atomic_methods, state_parameter, state_type
+from barrel_p2p.entities.record.record import Change, Record, Reminder
+from barrel_p2p.entities.record.schema import StateCodec, has_atomic_methods, state_type
 from barrel_p2p.entities.record.store import StateStore
 from barrel_p2p.entities.record.waits import StoreWaits
 from barrel_p2p.errors import StaleEpoch, StateUnavailable
@@ -30,7 +35,7 @@ from barrel_p2p.storage.due import due_of
 log = logging.getLogger("barrel_p2p.entities")
 
 
-class StateLease:
+class StateLease(Struct, eq=False):
     """The claim of one process on its key.
 
     Attributes:
@@ -39,47 +44,28 @@ class StateLease:
         is_stored: The last write has succeeded.
     """
 
-    __slots__ = (
-        "_claim",
-        "_codec",
-        "_context",
-        "_drops_state",
-        "_is_closed",
-        "_key",
-        "_record",
-        "_row",
-        "_states",
-        "_takers",
-        "_takes_state",
-        "_trust_s",
-        "_turn",
-        "_valid_until",
-        "_waits",
-        "inherited",
-        "is_stored",
-        "needs_state",
-    )
+    _context: ServiceContext
+    _states: StateStore
+    _waits: StoreWaits
+    _key: Key
+    _row: bytes
+    _codec: StateCodec
+    needs_state: bool
+    _claim: Claim | None = None
+    _record: Record = records.EMPTY  # as the claim has found it, with all changes that have begun
+    inherited: Mapping[str, Reminder] = MappingProxyType({})
+    is_stored: bool = True
+    _valid_until: float = -inf
+    _turn: asyncio.Lock | None = None  # It exists only while it has takers.
+    _takers: int = 0  # The number of tasks that hold the lock or wait for it.
+    _is_closed: bool = False
 
-    def __init__(self, states: StateStore, waits: StoreWaits, key: Key, server: GenServer | None) -> None:
-        self._takes_state = server is not None and state_parameter(server) is not None
-        # The inherited ``init`` takes any arguments, and ignores them.
-        self._drops_state = server is None or not self._takes_state or type(server).init is GenServer.init
-        self.needs_state = self._takes_state or has_atomic_methods(type(server))
-        self._context = context = states.context
-        self._states = states
-        self._waits = waits
-        self._key = key
-        self._row = key.row()
-        self._codec = StateCodec(context.codec, state_type(server or GenServer()))
-        self._trust_s = context.options.lease_ms / 2000
-        self._claim: Claim | None = None
-        self._record = records.EMPTY  # as the claim has found it, with all changes that have begun
-        self.inherited = self._record.reminders
-        self.is_stored = True
-        self._valid_until = -inf
-        self._turn: asyncio.Lock | None = None  # It exists only while it has takers.
-        self._takers = 0  # The number of tasks that hold the lock or wait for it.
-        self._is_closed = False
+    @classmethod
+    def of(cls, states: StateStore, waits: StoreWaits, key: Key, server: GenServer | None) -> StateLease:
+        """A lease without a server only edits the record."""
+        codec = StateCodec(states.context.codec, state_type(server or GenServer()))
+        needs_state = server is not None and (codec.declared.parameter is not None or has_atomic_methods(type(server)))
+        return cls(states.context, states, waits, key, key.row(), codec, needs_state)
 
     async def open(self) -> Any:
         """Return the state to start with. Raises ``DecodeError``, or ``StateUnavailable`` after a pause."""
@@ -92,7 +78,7 @@ class StateLease:
             except StateUnavailable as error:
                 await self._waits.back_off(wait, error)
                 raise
-        return self._codec.decode(self._record.state) if self._takes_state else None
+        return self._codec.decode(self._record.state) if self._codec.declared.parameter else None
 
     def close(self) -> None:
         """The process has ended. Tasks that it has started may live on."""
@@ -111,7 +97,8 @@ class StateLease:
             return False
         if self._claim is None or not self.needs_state:
             return not (self.needs_state and self._states.has_saved())
-        return self._context.now() < self._valid_until and self._states.stepped_at + self._trust_s <= self._valid_until
+        states = self._states
+        return self._context.now() < self._valid_until and states.stepped_at + states.trust_s <= self._valid_until
 
     async def renew(self) -> bool:
         """Wait until the store says whether the process still has the newest state."""
@@ -128,7 +115,7 @@ class StateLease:
                     await self._waits.back_off(wait, error)
                 else:
                     self._states.completed += 1
-                    self._valid_until = max(self._valid_until, asked + self._trust_s)
+                    self._valid_until = max(self._valid_until, asked + self._states.trust_s)
                     break
         return not self._is_closed
 
@@ -141,11 +128,11 @@ class StateLease:
                     if not await self._states.store.holds(claim):
                         self._is_closed = True
                         raise StaleEpoch
-                    self._valid_until = max(self._valid_until, asked + self._trust_s)
+                    self._valid_until = max(self._valid_until, asked + self._states.trust_s)
         return self._record
 
     def _is_older(self, max_age_s: float) -> bool:
-        return max_age_s < inf and self._context.now() - (self._valid_until - self._trust_s) >= max_age_s
+        return max_age_s < inf and self._context.now() - (self._valid_until - self._states.trust_s) >= max_age_s
 
     def saving(self, state: Any) -> Change:
         """The change that stores a state as it is now, or deletes it if it is None."""
@@ -154,7 +141,7 @@ class StateLease:
             kind = self._states.kind
             raise ValueError(f"the state of {kind} {self._key!r} takes {len(data)} bytes, and may take {MAX_STATE}")
         self._context.check_size(len(data) + len(self._row))
-        if self._drops_state:
+        if not self._codec.declared.uses_state:
             self._states.warn_of_unused_state()
         return lambda record: record.with_state(data)
 
@@ -185,7 +172,7 @@ class StateLease:
         if before.reminders or (data is not record.state and due_of(data) is not None):
             states.due_changed(self._row, due_of(data) if self._record is record else self._record.due_ms())
         states.completed += 1
-        self._valid_until = max(self._valid_until, asked + self._trust_s)
+        self._valid_until = max(self._valid_until, asked + self._states.trust_s)
 
     def _check_size(self, data: bytes) -> None:
         if len(data) > MAX_RECORD:
@@ -231,4 +218,4 @@ class StateLease:
             self._states.layout.note_records()
             self._states.due_changed(self._row, self._record.due_ms())  # A write that has failed may have changed it.
         self._states.completed += 1
-        self._valid_until = asked + self._trust_s
+        self._valid_until = asked + self._states.trust_s

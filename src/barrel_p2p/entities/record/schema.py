@@ -24,8 +24,15 @@ _MAPPINGS = (dict, Mapping, MutableMapping)
 
 
 class StateType(Struct, frozen=True):
-    """What the annotation of the state says."""
+    """What ``init`` says about the state.
 
+    Attributes:
+        parameter: None if it takes only the key.
+        uses_state: False also for the inherited ``init``, which takes any arguments and ignores them.
+    """
+
+    parameter: StateParameter
+    uses_state: bool
     convert: Callable[[Any], Any] | None
     renamed: Renamed
 
@@ -38,7 +45,7 @@ class StateCodec(Struct, gc=False):
     """
 
     _codec: Codec
-    _declared: StateType
+    declared: StateType
     _class: type | None = None
     _unknown: dict[Any, Any] = field(default_factory=dict)
 
@@ -46,7 +53,7 @@ class StateCodec(Struct, gc=False):
         """Raises ``DecodeError``."""
         if not data:
             return None
-        state = stored.read(self._codec, data, self._declared.renamed, self._declared.convert)
+        state = stored.read(self._codec, data, self.declared.renamed, self.declared.convert)
         self._follow(state)
         return state
 
@@ -77,13 +84,8 @@ def state_type(server: GenServer) -> StateType:
 
 def declared_key(server: GenServer, key: Any) -> Any:
     """A key with the type that ``init`` declares."""
-    convert = _key_converter(type(server).init)
+    convert = parameter_converter(type(server).init, 1)
     return key if convert is None else convert(key)
-
-
-def state_parameter(server: GenServer) -> StateParameter:
-    """None: it takes only the key."""
-    return _of_init(type(server).init)
 
 
 def may_need_state(make: Callable[[], GenServer]) -> bool:
@@ -93,21 +95,22 @@ def may_need_state(make: Callable[[], GenServer]) -> bool:
 
 @lru_cache(maxsize=256)
 def _of_init(init: Callable[..., Any]) -> StateParameter:
-    signature = inspect.signature(init)
-    named = signature.parameters.get("state")
-    if named is not None and (named.kind is named.KEYWORD_ONLY or list(signature.parameters).index("state") > 2):
+    parameters = inspect.signature(init).parameters
+    named = parameters.get("state")
+    if named is not None and (named.kind is named.KEYWORD_ONLY or list(parameters).index("state") > 2):
         return "keyword"
-    if _takes(signature, None, None, None):
+    if takes(init, 2):
         return "position"
-    return "keyword" if _takes(signature, None, None, state=None) else None
+    return "keyword" if takes(init, 1, "state") else None
 
 
 @lru_cache(maxsize=256)
 def _declared(init: Callable[..., Any]) -> StateType:
-    names = list(inspect.signature(init).parameters)
-    name = names[2] if _of_init(init) == "position" and len(names) > 2 else "state"
+    names, how = list(inspect.signature(init).parameters), _of_init(init)
+    name = names[2] if how == "position" and len(names) > 2 else "state"
     annotation = hints_of(init).get(name, Any)
-    return StateType(_by_own_class if annotation is Any else converter_for(annotation), _renamed(annotation))
+    convert = _by_own_class if annotation is Any else converter_for(annotation)
+    return StateType(how, how is not None and init is not GenServer.init, convert, _renamed(annotation))
 
 
 def _by_own_class(state: Any) -> Any:
@@ -116,10 +119,11 @@ def _by_own_class(state: Any) -> Any:
     return state if convert is None else convert(state)
 
 
-@lru_cache(maxsize=256)
-def _key_converter(init: Callable[..., Any]) -> Converter | None:
-    names = list(inspect.signature(init).parameters)
-    return converter_for(hints_of(init).get(names[1], Any)) if len(names) > 1 else None
+@lru_cache(maxsize=512)
+def parameter_converter(method: Callable[..., Any], place: int) -> Converter | None:
+    """What gives an argument the type that a method declares. The place of ``self`` is 0."""
+    names = list(inspect.signature(method).parameters)
+    return converter_for(hints_of(method).get(names[place], Any)) if len(names) > place else None
 
 
 def _renamed(annotation: Any) -> Renamed:
@@ -142,9 +146,11 @@ def _has_fields(kind: Any) -> bool:
     return isinstance(kind, type) and (plain_classes.is_data(kind) or models.is_model(kind) or hasattr(kind, "_fields"))
 
 
-def _takes(signature: inspect.Signature, /, *arguments: Any, **options: Any) -> bool:
+@lru_cache(maxsize=1024)
+def takes(method: Callable[..., Any], count: int, *keywords: str) -> bool:
+    """Whether a method takes ``count`` arguments after ``self``, and these keywords."""
     try:
-        signature.bind(*arguments, **options)
+        inspect.signature(method).bind(*[None] * (1 + count), **dict.fromkeys(keywords))
     except TypeError:
         return False
     return True

@@ -42,6 +42,7 @@ class StateStore:
     Attributes:
         embedded: None if the program has named a store.
         index: None if the store is one of the program's own.
+        trust_s: How long a process relies on a claim that the store has confirmed.
         stepped_at: When the roster last changed. That may have merged another history into the store.
         due_changed: Called with a row that this host has written, and the time when its record is due.
 
@@ -61,6 +62,7 @@ class StateStore:
     ) -> None:
         self.context = context
         self.kind = kind
+        self.trust_s = context.options.lease_ms / 2000
         store, serves_alone = stores.named(options.store), options.on_partition == "serve"
         self.embedded: KindStore | None = None
         self._has_saved: Callable[[], None] | None = has_saved

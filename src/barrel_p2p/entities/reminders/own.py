@@ -6,9 +6,7 @@ that is repeated or outdated does nothing.
 
 from __future__ import annotations
 
-import inspect
 from collections.abc import Callable
-from functools import lru_cache
 from typing import Any, Final, Protocol
 
 from barrel_p2p.cluster.reminders.copy import MAX_PAYLOAD
@@ -17,13 +15,13 @@ from barrel_p2p.entities.atomic.caller import AtomicCalls
 from barrel_p2p.entities.atomic.running import EntityProcess, Run
 from barrel_p2p.entities.keys import Key
 from barrel_p2p.entities.record.record import Record, Reminder
+from barrel_p2p.entities.record.schema import parameter_converter, takes
 from barrel_p2p.entities.record.store import StateStore
 from barrel_p2p.entities.reminders.migrate import DONE, REMIND, TableReminders, stored_key
 from barrel_p2p.errors import BarrelError, Refused
 from barrel_p2p.process.gen_server import GenServer
 from barrel_p2p.process.results import Stop
 from barrel_p2p.term import stored
-from barrel_p2p.term.annotations import Converter, converter_for, hints_of
 from barrel_p2p.term.types import Atom
 
 MAX_NAME: Final = 200  # The longest name of a reminder, in characters.
@@ -73,7 +71,7 @@ class OwnReminders:
             raise ValueError(f"seconds must be a finite number, not {seconds!r:.100}{advice_for(seconds)}")
         data = b""
         if payload is not None:
-            if not _takes(type(server).handle_reminder, 2):
+            if not takes(type(server).handle_reminder, 2):
                 raise TypeError(f"a reminder has a payload, so {server._title} needs handle_reminder(name, payload)")
             if len(data := self._context.codec.encode_stored(payload)) > MAX_PAYLOAD:
                 raise ValueError(f"the payload of a reminder takes {len(data)} bytes, and may take {MAX_PAYLOAD}")
@@ -147,11 +145,13 @@ class OwnReminders:
         self._health.reminder_late(entity.key, name, (self._context.calendar.wall_ms() - reminder.at_ms) / 1000)
         function, arguments = type(entity.server).handle_reminder, list[Any]((name,))
         if reminder.payload:
-            if not _takes(function, 2):
+            if not takes(function, 2):
                 return Refused(f"the reminder has a payload, but {entity.server._title}.handle_reminder takes none")
             codec = self._context.codec
-            arguments.append(stored.read(codec, reminder.payload, stored.Renamed.OBJECT, _converter(function)))
-        elif not _takes(function, 1):
+            arguments.append(
+                stored.read(codec, reminder.payload, stored.Renamed.OBJECT, parameter_converter(function, 2))
+            )
+        elif not takes(function, 1):
             arguments.append(None)
         result = await entity._callback("handle_reminder", *arguments)  # It reports an exception.
         if name in self._postponed.get(entity, {}) and not isinstance(result, Refused):
@@ -163,20 +163,3 @@ def _checked(name: Any) -> str:
     if not isinstance(name, str) or not 0 < len(name) <= MAX_NAME:
         raise ValueError(f"the name of a reminder is a text of 1 to {MAX_NAME} characters, not {name!r:.300}")
     return name.encode().decode()  # An atom becomes a text, and a lone surrogate is an error.
-
-
-@lru_cache(maxsize=512)
-def _takes(function: Callable[..., Any], count: int) -> bool:
-    """Whether ``handle_reminder`` takes ``count`` arguments."""
-    try:
-        inspect.signature(function).bind(*[None] * (1 + count))
-    except TypeError:
-        return False
-    return True
-
-
-@lru_cache(maxsize=256)
-def _converter(function: Callable[..., Any]) -> Converter | None:
-    """What gives a payload the type that ``handle_reminder`` declares."""
-    names = list(inspect.signature(function).parameters)
-    return converter_for(hints_of(function).get(names[2], Any)) if len(names) > 2 else None
