@@ -311,6 +311,8 @@ class EntitiesService(PeerListener, NodeService):
             pass
         elif what in (wire.TRY_STORE, wire.STORE_WORKS):
             host.store_probe.heard(peer, message)
+        elif what == wire.TIMER and (timer := wire.read(message)) is not None:
+            host.timers.heard(*timer[1:])
         else:
             host.tell(events.Heard(peer, message))
 

@@ -156,8 +156,6 @@ class HostDriver(Driver):
                 entity = self._entities.get(key.id)
                 if entity is not None:  # else it has just ended by itself
                     entity.ask_to_end(is_idle=action.is_idle) if isinstance(action, events.End) else self.kill(entity)
-            case events.KeepTimer(key, ms, message):
-                self.timers.heard(key, ms, message)
             case events.Forward(key, pid):
                 self._runtime.successors[pid] = partial(self._pass_on, key)
             case events.Forget(pid):

@@ -174,14 +174,6 @@ class Kill(Struct, frozen=True):
     key: Key
 
 
-class KeepTimer(Struct, frozen=True):
-    """Another host has sent a timer of a key."""
-
-    key: Key
-    ms: int
-    message: Any
-
-
 class Forward(Struct, frozen=True):
     """Messages to a process that has ended may be under way. Pass them on until ``Forget``."""
 

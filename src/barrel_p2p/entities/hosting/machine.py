@@ -39,7 +39,6 @@ from barrel_p2p.entities.wire import (
     OVERLOADED,
     RELEASED,
     STALLED,
-    TIMER,
     VIEW,
     WAITS,
     PeerLost,
@@ -581,8 +580,6 @@ class Host(TableMachine[Any, Any]):
         elif what == RELEASED:
             self.views.released(peer, parts[0])
             self._freed(parts[0], peer)
-        elif what == TIMER:
-            self._out.append(events.KeepTimer(*parts))
         elif what == FORGOTTEN:
             self._forgotten(peer, parts[1])
 
