@@ -68,10 +68,14 @@ class SendTo(Struct, frozen=True):
     message: Any
 
 
-def _keys(part: Any) -> list[Key]:
+def _list(part: Any) -> list[Any]:
     if part.__class__ is not list:
         raise ValueError
-    return [Key(term) for term in part]
+    return part
+
+
+def _keys(part: Any) -> list[Key]:
+    return [Key(term) for term in _list(part)]
 
 
 class _Terms(dict[Hashable, Any]):
@@ -99,9 +103,7 @@ def _terms(part: Any) -> dict[Hashable, Any]:
     """Keys by their ids. A view may list all keys of a host, and a ``Key`` for each would take too long."""
     if isinstance(part, _Terms):
         return part
-    if part.__class__ is not list:
-        raise ValueError
-    return dict(zip(map(term_key, part), part, strict=True))
+    return dict(zip(map(term_key, _list(part)), part, strict=True))
 
 
 def to_ms(timeout: float) -> int:
@@ -116,9 +118,7 @@ def _timeout(ms: Any) -> float:
 
 
 def _timeouts(part: Any) -> list[float]:
-    if part.__class__ is not list:
-        raise ValueError
-    return list(map(_timeout, part))
+    return list(map(_timeout, _list(part)))
 
 
 def _reasons(part: Any) -> dict[int, str]:

@@ -20,6 +20,7 @@ from barrel_p2p.entities.admin import wire
 from barrel_p2p.errors import BarrelError, NodeDown, Refused, StateUnavailable, StoreError
 from barrel_p2p.storage.contract import unavailable
 from barrel_p2p.support.clock import Timers
+from barrel_p2p.support.futures import set_result
 from barrel_p2p.support.tasks import cancel_and_wait, start_task
 from barrel_p2p.term.types import Atom
 
@@ -103,9 +104,7 @@ class Exchange(PeerListener):
                 self._end(id, _ERRORS[error](text))
 
     def _end(self, id: tuple[Atom, int], outcome: wire.Result | BarrelError) -> None:
-        answer = self._asked.get(id)
-        if answer is not None and not answer.done():
-            answer.set_result(outcome)
+        set_result(self._asked.get(id), outcome)
 
     def _lose(self, id: tuple[Atom, int], why: str) -> None:
         text = f"{why}. The operation may or may not have taken effect, and is safe to repeat"
@@ -161,9 +160,8 @@ class Exchange(PeerListener):
         except (StateUnavailable, NodeDown) as error:
             self._reply(peer, question, wire.Failure("unavailable", str(error)))
         except BarrelError as error:
-            self._reply(
-                peer, question, wire.Failure("disk" if isinstance(error, StoreError) else "refused", str(error))
-            )
+            failure = wire.Failure("disk" if isinstance(error, StoreError) else "refused", str(error))
+            self._reply(peer, question, failure)
         except Exception as error:  # of a store that the program has made
             log.exception("a request of %s for the states of %r has failed", peer, question.kind)
             text = f"{type(error).__name__} on {self._context.name}, whose log has the details"

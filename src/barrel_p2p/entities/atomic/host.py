@@ -30,6 +30,7 @@ from barrel_p2p.process.methods import Method
 from barrel_p2p.process.reasons import SHUTDOWN
 from barrel_p2p.process.results import NOREPLY, Reply, Stop
 from barrel_p2p.storage.contract import unavailable
+from barrel_p2p.support.bounded import put_newest
 from barrel_p2p.term.codec import is_term
 from barrel_p2p.term.refusals import with_class
 
@@ -146,9 +147,7 @@ class AtomicMethods:
             if run.has_called:  # Other tasks still can't save meanwhile, as they would save what the method has left.
                 await store(with_class(value, is_term), [])
             elif header is not None and header.pinned_s >= wire.HOLD_S and not header.is_first:
-                self._fenced[header.ticket] = True
-                if len(self._fenced) > MAX_FENCED:
-                    del self._fenced[next(iter(self._fenced))]
+                put_newest(self._fenced, header.ticket, True, MAX_FENCED)
             if result is value and run.ended is None:
                 if entity.has_wrong_arguments(call):
                     return result

@@ -40,6 +40,7 @@ from barrel_p2p.process.reasons import KILL
 from barrel_p2p.process.server_loop import StartFailure
 from barrel_p2p.storage.contract import unavailable
 from barrel_p2p.support.clock import Timers
+from barrel_p2p.support.futures import set_result
 from barrel_p2p.support.machine import EARLY, Driver
 from barrel_p2p.support.shown import Shown
 from barrel_p2p.support.tasks import cancel_and_wait, start_task
@@ -164,8 +165,7 @@ class HostDriver(Driver):
                 self.timers.follow_owners(in_slices=True)
                 self.alarms.search()
             case events.Left():
-                if not self.left.done():
-                    self.left.set_result(None)
+                set_result(self.left, None)
 
     # --- processes ----------------------------------------------------------------------------------------------------
 

@@ -13,6 +13,7 @@ from typing import Any, Final, Literal
 from msgspec import Struct
 
 from barrel_p2p.entities.keys import Key, log_fields, text_of
+from barrel_p2p.support.bounded import put_newest
 from barrel_p2p.support.clock import Clock, Timers
 
 log = logging.getLogger("barrel_p2p.entities")
@@ -68,13 +69,11 @@ class Problems:
     def note(self, what: What, key: Key, method: str, detail: str, *, name: str | None = None) -> None:
         """List a problem. ``name`` tells the reminders of a key apart."""
         now, listed, id = self._clock.now(), self._listed.setdefault(what, {}), (key.id, method, name)
-        problem = listed.pop(id, None)
+        problem = listed.get(id)
         if problem is None or now - problem.last > LISTED_S:
             problem = Problem(what, key, method, detail, now, now, 0)
         problem.detail, problem.last, problem.count = detail, now, problem.count + 1
-        listed[id] = problem
-        if len(listed) > MAX_LISTED:
-            del listed[next(iter(listed))]
+        put_newest(listed, id, problem, MAX_LISTED)
         self._keep_ticking()
 
     def solved(self, what: What, key: Key, method: str, *, name: str | None = None) -> None:

@@ -21,7 +21,7 @@ from barrel_p2p.distribution.channel import Channel
 from barrel_p2p.distribution.connect.arbiter_events import DownReason
 from barrel_p2p.distribution.connect.connections import PeerListener
 from barrel_p2p.distribution.context import ServiceContext
-from barrel_p2p.entities.wire import MAX_HOSTS
+from barrel_p2p.entities.wire import ENTITIES, MAX_HOSTS
 from barrel_p2p.membership.lease_table import NodeAlive, NodeDead
 from barrel_p2p.membership.service import Membership
 from barrel_p2p.overlay.hyparview.events import Notification, PeerUp
@@ -30,7 +30,6 @@ from barrel_p2p.support.clock import Timers
 from barrel_p2p.term.types import Atom
 
 HOSTS: Final = Atom("hosts")
-NAME: Final = Atom("barrel_p2p_entities")
 ANSWER_S: Final = 1.0  # After this timeout, the registry knows the hosts as well.
 JOIN_S: Final = 3.0  # How long a node with contacts waits for its first neighbour.
 SETTLE_S: Final = 1.0  # How long a node then waits to hear of the other members. That allows a few broadcasts.
@@ -101,7 +100,7 @@ class HostDiscovery(PeerListener):
         if not self.is_complete:
             self._timers.start("answers", ANSWER_S, self._complete)
         for node in list(self._waits_for):
-            self._context.send(node, NAME, (HOSTS, self._number), dial=True)
+            self._context.send(node, ENTITIES, (HOSTS, self._number), dial=True)
         self._changed()
 
     def _complete(self) -> None:
@@ -120,7 +119,7 @@ class HostDiscovery(PeerListener):
         """A node asks, or answers."""
         match term:
             case (_, int() as number):
-                self._context.send(peer, NAME, (HOSTS, number, dict(self._known())), dial=True)
+                self._context.send(peer, ENTITIES, (HOSTS, number, dict(self._known())), dial=True)
             case (_, int() as number, dict() as known) if number == self._number and peer in self._waits_for:
                 for kind, hosts in itertools.islice(known.items(), MAX_KINDS):
                     self._reported.setdefault(kind, {}).update(_hosts_in(hosts))

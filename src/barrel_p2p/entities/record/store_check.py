@@ -22,6 +22,7 @@ from barrel_p2p.storage.contract import ONE_PLACE, Claim, IdentifiedStore, Ident
 from barrel_p2p.storage.embedded.driver import file_name
 from barrel_p2p.storage.service import is_marked, keys_on_disk, mark_name, marked_identity
 from barrel_p2p.support.clock import Timers
+from barrel_p2p.support.waiting import wait_until
 from barrel_p2p.term.types import Atom
 
 log = logging.getLogger("barrel_p2p.entities")
@@ -177,6 +178,7 @@ class StoreCheck:
                 deadline = self._context.now() + PEERS_S
             elif not self.reason() and (self._is_confirmed() or self._has_heard() or self._context.now() >= deadline):
                 return
+            self._change.clear()
             with suppress(TimeoutError):
                 async with self._context.timeout(RETRY_S):
                     await self._change.wait()
@@ -231,7 +233,6 @@ class StoreCheck:
 
     def _wake(self) -> None:
         self._change.set()
-        self._change = asyncio.Event()
         if (reason := self.reason()) != self._noticed:
             self._noticed = reason
             self._timers.cancel("log")
@@ -253,14 +254,8 @@ class StoreCheck:
         await self._until(lambda: self._is_identified and self._conflict is None)
 
     async def _until(self, is_admitted: Callable[[], bool]) -> None:
-        if is_admitted():
-            return
-        try:
-            async with self._context.timeout(PATIENCE_S):
-                while not is_admitted():
-                    await self._change.wait()
-        except TimeoutError:
-            raise unavailable(f"{self.reason() or self._store.obstacle(self._kind, probe_row(0))}.") from None
+        if not (is_admitted() or await wait_until(is_admitted, self._change, PATIENCE_S)):
+            raise unavailable(f"{self.reason() or self._store.obstacle(self._kind, probe_row(0))}.")
 
 
 class _Gated(Store):

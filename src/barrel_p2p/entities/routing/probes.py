@@ -21,6 +21,7 @@ from barrel_p2p.entities.wire import PING
 from barrel_p2p.errors import BarrelError, Refused
 from barrel_p2p.process.call import GEN_CALL, gen_call
 from barrel_p2p.process.reasons import is_word
+from barrel_p2p.support.waiting import wait_until
 from barrel_p2p.term.types import Atom, Pid
 
 PROBE: Final = Atom("$probe")
@@ -51,10 +52,7 @@ class Probes:
         pong = self._pongs[host, number] = asyncio.Event()
         try:
             self._send(kind, host, (PING, number))
-            async with self._context.timeout(TIMEOUT_S):
-                return await pong.wait()
-        except TimeoutError:
-            return False
+            return await wait_until(pong.is_set, pong, TIMEOUT_S)
         finally:
             del self._pongs[host, number]
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Collection, Coroutine, Sequence
-from dataclasses import dataclass
 from itertools import islice
 from math import inf
 from typing import Any, Final
@@ -42,6 +41,7 @@ from barrel_p2p.process.reasons import NOCONNECTION, TIMEOUT, is_signal
 from barrel_p2p.process.signals import Monitor
 from barrel_p2p.process.traced import Within
 from barrel_p2p.storage.contract import PARTS
+from barrel_p2p.support.futures import set_exception, set_result
 from barrel_p2p.support.machine import Driver
 from barrel_p2p.support.reason_text import reason_text
 from barrel_p2p.support.shown import Shown
@@ -65,8 +65,7 @@ Send = Callable[[str, Atom, Any], None]
 PROBE_S: Final = 2.0  # The timeout of a probe, and the pause between two. It allows a few lost packets.
 
 
-@dataclass(eq=False, slots=True)
-class _Message:
+class _Message(Struct, eq=False):
     """A message that waits for a pid."""
 
     kind: str
@@ -74,6 +73,10 @@ class _Message:
     message: Any
     size: int
     within: Within | None  # the trace context of its sender
+
+    def log_loss(self, why: str) -> None:
+        text = "a message to %s %r is lost, because %s: %s"
+        log.error(text, self.kind, self.key, why, Shown(self.message), extra=log_fields(self.kind, self.key))
 
 
 class _Question(Struct, frozen=True):
@@ -257,11 +260,9 @@ class Router(Driver, Resolver):
         self.tell(routes.Wanted(kind, key, waiting))
 
     def _give_up(self, waiting: _Message) -> None:
-        kind, key = waiting.kind, waiting.key
-        self.tell(routes.Dropped(kind, key, waiting))
+        self.tell(routes.Dropped(waiting.kind, waiting.key, waiting))
         self._take_out(waiting)
-        text = "a message to %s %r is lost, because the entity didn't run within %g s: %s"
-        log.error(text, kind, key, MAX_WAIT_S, Shown(waiting.message), extra=log_fields(kind, key))
+        waiting.log_loss(f"the entity didn't run within {MAX_WAIT_S:g} s")
 
     def _take_out(self, waiting: _Message) -> None:
         self._timers.cancel(waiting)
@@ -341,8 +342,7 @@ class Router(Driver, Resolver):
 
     def _deliver(self, kind: str, key: Key, pid: Pid, item: Any) -> None:
         if isinstance(item, asyncio.Future):
-            if not item.done():
-                item.set_result(pid)
+            set_result(item, pid)
         elif isinstance(item, _Question):
             self._send(kind, pid.node, (FIND, key.term, item.asker))
         else:
@@ -360,8 +360,7 @@ class Router(Driver, Resolver):
                 item.set_exception(CallError._unsent(self._snapshots.copy(reason), text, reason_text(reason)))
         elif isinstance(item, _Message):
             self._take_out(item)
-            text = "a message to %s %r is lost, because the entity did not start on %s: %s"
-            log.error(text, kind, key, node, Shown(item.message), extra=log_fields(kind, key))
+            item.log_loss(f"the entity did not start on {node}")
 
     def stop(self) -> None:
         super().stop()
@@ -369,13 +368,9 @@ class Router(Driver, Resolver):
         self._limiter.stop()
         self._gate.open()
         for found in self._lookups:  # A task that is no process outlives its node.
-            if not found.done():
-                found.set_exception(self._stopped_error())
+            set_exception(found, self._stopped_error())
         for waiting in islice(self._waiting, MAX_LOGGED):
-            text = "a message to %s %r is lost, because this node stops and the entity doesn't run: %s"
-            log.error(
-                text, waiting.kind, waiting.key, Shown(waiting.message), extra=log_fields(waiting.kind, waiting.key)
-            )
+            waiting.log_loss("this node stops and the entity doesn't run")
         if len(self._waiting) > MAX_LOGGED:
             log.error("%d more messages to entities are lost in the same way", len(self._waiting) - MAX_LOGGED)
         self._waiting.clear()

@@ -191,7 +191,6 @@ class Routes(TableMachine[Event, Action]):
         self._reasons: OrderedDict[Id, tuple[str, float]] = OrderedDict()  # the oldest first
         self._stalls: dict[tuple[str, Atom], _Stall] = {}
         self._hosts: set[Atom] = set()  # Only these nodes may be in the other tables.
-        self._ticks = False
         self.pids: OrderedDict[Id, Pid] = OrderedDict()  # the oldest first
 
     def unavailable_reason(self, kind: str, key: Key, now: float) -> str | None:
@@ -352,13 +351,11 @@ class Routes(TableMachine[Event, Action]):
         self._repeat()
 
     def _keep_ticking(self) -> None:
-        if not self._ticks:
-            self._ticks = True
-            self._out.append(StartTimer("tick", self._now + TICK_S))
+        self._wake_at("tick", self._now + TICK_S)
 
     def _on_timer_fired(self, event: TimerFired) -> None:
         if event.timer == "tick":
-            self._ticks = False
+            self._wakes.pop("tick", None)
             self._left_before, self._left = self._left, {}
             while self._reasons and next(iter(self._reasons.values()))[1] <= self._now:
                 self._reasons.popitem(last=False)
