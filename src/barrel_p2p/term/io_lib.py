@@ -20,6 +20,7 @@ from typing import Any, Final
 
 from barrel_p2p.errors import EncodeError
 from barrel_p2p.support.shown import shown
+from barrel_p2p.term.texts import text_if_valid
 from barrel_p2p.term.types import Atom, BitString, Export, Fun, ImproperList, NativeRecord, Pid, Port, Reference
 from barrel_p2p.term.values import outgoing
 
@@ -33,7 +34,7 @@ _RESERVED = re.compile(
     "after|and|andalso|band|begin|bnot|bor|bsl|bsr|bxor|case|catch|cond|div|end|fun|if|let|not|of|or|orelse|receive|"
     "rem|try|when|xor"
 )
-_ESCAPES = {8: "\\b", 9: "\\t", 10: "\\n", 11: "\\v", 12: "\\f", 13: "\\r", 27: "\\e", 92: "\\\\"}
+_ESCAPES = {8: "\\b", 9: "\\t", 10: "\\n", 11: "\\v", 12: "\\f", 13: "\\r", 27: "\\e", 92: "\\\\", 127: "\\d"}
 _NAMES: dict[Any, str] = {None: "undefined", True: "true", False: "false"}
 _DIRECTIVE = re.compile(r"~(-?\d+|\*)?(?:\.(-?\d+|\*)?(?:\.(\*|.))?)?([tlkK]*)(.)", re.DOTALL)
 
@@ -247,7 +248,7 @@ def _write(text: _Text, term: Any, strings: bool, unicode: bool, depth: int) -> 
 
 def _write_binary(text: _Text, data: bytes, strings: bool, unicode: bool) -> None:
     if strings and data:
-        if unicode and (decoded := _printable_utf8(data)) is not None:
+        if unicode and isinstance(decoded := text_if_valid(data), str) and _is_text(map(ord, decoded), True):
             suffix = "" if decoded.isascii() else "/utf8"
             text.add("<<" + _quote(map(ord, decoded), '"', True) + suffix + ">>")
             return
@@ -255,14 +256,6 @@ def _write_binary(text: _Text, data: bytes, strings: bool, unicode: bool) -> Non
             text.add("<<" + _quote(data, '"', unicode) + ">>")
             return
     text.add("<<" + ",".join(map(str, data[: text.left // 2 + 1])) + ">>")
-
-
-def _printable_utf8(data: bytes) -> str | None:
-    try:
-        text = data.decode()
-    except UnicodeDecodeError:
-        return None
-    return text if all(_is_printable(ord(char), True) for char in text) else None
 
 
 def _atom(name: str, unicode: bool) -> str:
@@ -281,10 +274,8 @@ def _quote(codes: Any, mark: str, unicode: bool) -> str:
             out.append(_ESCAPES[code])
         elif code == ord(mark):
             out.append("\\" + mark)
-        elif code < 32 or code == 127:
-            out.append(f"\\{code:03o}" if code != 127 else "\\d")
-        elif 128 <= code < 160:
-            out.append(f"\\{code:o}")
+        elif code < 32 or 128 <= code < 160:
+            out.append(f"\\{code:03o}")
         elif code > 255 and not unicode:
             out.append(f"\\x{{{code:X}}}")
         else:
@@ -364,25 +355,26 @@ def _directive(match: re.Match[str], args: list[Any], room: int, work: Work) -> 
         if not _is_char(code):
             raise ValueError(f"{code} is no character")
         text = chr(code) * (precision if precision is not None else field or 1)
-        return _pad(text, field, pad, left_aligned, None)
+        return _pad(text, field, pad, left_aligned)
     if what == "s":
-        source = str(term) if isinstance(term, Atom) else _NAMES.get(term) if _is_name(term) else None
-        text = chars(term, latin1=not unicode, limit=room + 1, work=work) if source is None else source
+        if term is None or isinstance(term, bool):
+            text = _NAMES[term]
+        else:
+            text = str(term) if isinstance(term, Atom) else chars(term, latin1=not unicode, limit=room + 1, work=work)
         if not unicode and any(code > "\xff" for code in text):
             raise ValueError("~s takes Latin-1 only, ~ts any text")
-        if precision is None:
-            return _pad(text[:field], field, pad, left_aligned, None)
-        text = _pad(text[:precision], precision, pad, left_aligned, None)
-        return _pad(text[:field], field, pad, left_aligned, None)
+        if precision is not None:
+            text = _pad(text[:precision], precision, pad, left_aligned)
+        return _pad(text[:field], field, pad, left_aligned)
     if what in "wpWP":
         depth = args.pop() if what in "WP" else -1
         text = write(term, strings=what in "pP", unicode=unicode, limit=room + 1, depth=depth, work=work)
         if what in "pP":
             return text
-        return _pad(text, field, pad, left_aligned, precision)
+        return _pad(_pad(text, precision, pad, False), field, pad, left_aligned)
     text = _numeric(what, term, precision, args)
     work.spend(4 * len(text))  # a digit in an unusual base takes longer than a character
-    return _pad(text, field, pad, left_aligned, None)
+    return _pad(text, field, pad, left_aligned)
 
 
 def _numeric(what: str, term: Any, precision: int | None, args: list[Any]) -> str:
@@ -435,14 +427,8 @@ def _number(text: str | None, args: list[Any]) -> int | None:
     return number
 
 
-def _is_name(term: Any) -> bool:
-    return term is None or isinstance(term, bool)
-
-
-def _pad(text: str, field: int | None, pad: str, left_aligned: bool, precision: int | None) -> str:
+def _pad(text: str, field: int | None, pad: str, left_aligned: bool) -> str:
     """Pad a text to the width of its field. A text that is too long becomes stars, as in OTP."""
-    if precision is not None:
-        text = text.rjust(precision, pad) if len(text) <= precision else "*" * precision
     if field is None:
         return text
     if len(text) > field:
