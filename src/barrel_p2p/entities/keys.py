@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Hashable
-from contextlib import suppress
 from functools import lru_cache
 from hashlib import sha256
 from typing import Any, Final
@@ -15,6 +14,7 @@ from barrel_p2p.support.shown import printable, shown
 from barrel_p2p.term.codec import Codec
 from barrel_p2p.term.keys import key_bytes, term_key
 from barrel_p2p.term.size import fits, size_within
+from barrel_p2p.term.texts import text_if_valid
 from barrel_p2p.term.types import Atom
 
 AROUND_KEY: Final = 3  # The levels of nesting that a ``view`` message adds around a key.
@@ -117,7 +117,4 @@ def term_of(row: bytes) -> Any:
 
 
 def _with_texts(term: Any) -> Any:
-    if term.__class__ is bytes:
-        with suppress(UnicodeDecodeError):
-            return term.decode()
-    return term.__class__(map(_with_texts, term)) if term.__class__ in (tuple, list) else term
+    return term.__class__(map(_with_texts, term)) if term.__class__ in (tuple, list) else text_if_valid(term)

@@ -2,6 +2,7 @@
 
 types      values that Python lacks, such as atoms and pids
 maps       Erlang maps that no dict can hold
+texts      binaries as ``str``
 codec      terms to bytes and back
 values     Python's own values as terms, and back: sets, Decimal, UUID
 times      the same for dates and times

@@ -12,10 +12,11 @@ import sys
 from typing import Any, Final
 
 from barrel_p2p.errors import EncodeError
-from barrel_p2p.term.types import Atom
+from barrel_p2p.term.texts import as_text
+from barrel_p2p.term.types import STRUCT, Atom
 
 ARRAY: Final = Atom("Elixir.BarrelP2p.Array")
-STRUCT, DTYPE, SHAPE, DATA = Atom("__struct__"), Atom("dtype"), Atom("shape"), Atom("data")
+DTYPE, SHAPE, DATA = Atom("dtype"), Atom("shape"), Atom("data")
 
 MAX_DIMENSIONS: Final = 64  # as in numpy 2
 #: Numbers, booleans, dates and durations, and texts of a fixed length. Other types hold objects or have fields.
@@ -56,8 +57,7 @@ def _scalar(value: Any) -> Any:
 
 def array_in(struct: dict[Any, Any]) -> Any:
     numpy: Any = sys.modules.get("numpy")
-    kind, shape, data = struct[DTYPE], struct[SHAPE], struct[DATA]
-    name = kind.decode() if isinstance(kind, bytes) else kind
+    name, shape, data = as_text(struct[DTYPE]), struct[SHAPE], struct[DATA]
     if numpy is None or len(struct) != 4 or _PLAIN_TYPE.fullmatch(name) is None:
         return struct
     dtype = numpy.dtype(name)

@@ -19,11 +19,11 @@ import msgspec
 
 from barrel_p2p.errors import ConfigError
 from barrel_p2p.term import models, plain_classes, versions
-from barrel_p2p.term.types import Atom
+from barrel_p2p.term.texts import as_text
+from barrel_p2p.term.types import STRUCT, Atom
 
 log = logging.getLogger("barrel_p2p.term")
 
-STRUCT: Final = Atom("__struct__")
 MAX_COMBINATIONS: Final = 4096  # of the flags of a class that are made for peers; not measured
 NAME, VALUE = Atom("name"), Atom("value")
 
@@ -166,7 +166,7 @@ def conversion(kind: type) -> tuple[Dump, Load]:
     if issubclass(kind, enum.Flag):
         return lambda value: {VALUE: value.value}, lambda attributes: _flag(kind, *_only(attributes, VALUE))
     if issubclass(kind, enum.Enum):
-        return lambda value: {NAME: Atom(value.name)}, lambda attributes: kind[_text(*_only(attributes, NAME))]
+        return lambda value: {NAME: Atom(value.name)}, lambda attributes: kind[as_text(*_only(attributes, NAME))]
     if dataclasses.is_dataclass(kind):
         return _dataclass(kind)
     if issubclass(kind, msgspec.Struct):
@@ -210,7 +210,7 @@ def _dataclass(kind: Any) -> tuple[Dump, Load]:
 
     def load(attributes: dict[str, Any]) -> Any:
         for name in texts & attributes.keys():
-            attributes[name] = _text(attributes[name])  # a str from Erlang, or an empty one, is bytes
+            attributes[name] = as_text(attributes[name])  # a str from Erlang, or an empty one, is bytes
         value = models.new_dataclass(kind, {name: part for name, part in attributes.items() if fields[name].init})
         for name, part in attributes.items():
             if not fields[name].init:
@@ -218,10 +218,6 @@ def _dataclass(kind: Any) -> tuple[Dump, Load]:
         return value
 
     return dump, load
-
-
-def _text(text: Any) -> Any:
-    return text.decode() if isinstance(text, bytes) else text
 
 
 # --- structs of msgspec -----------------------------------------------------------------------------------------------
@@ -240,7 +236,7 @@ def _msgspec_struct(kind: Any) -> tuple[Dump, Load]:
         }
 
     def load(attributes: dict[str, Any]) -> Any:
-        return kind(**{name: _text(part) if name in texts else part for name, part in attributes.items()})
+        return kind(**{name: as_text(part) if name in texts else part for name, part in attributes.items()})
 
     return dump, load
 

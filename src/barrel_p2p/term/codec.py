@@ -6,6 +6,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Any, Final
 
 from barrel_p2p._native import Codec as Codec
@@ -19,12 +20,7 @@ MAX_DEPTH: Final = 512  # levels of a message that every release accepts
 _codec: Final = Codec()  # for the functions of this module; each node has a codec of its own
 _keys: Final = Codec(exact_empty_str=True, max_depth=1024, max_bytes=(1 << 32) - 1)  # encodes any key of a peer
 
-
-def _exact_key(term: Any) -> bytes:
-    return _keys.canonical(term, texts=True)
-
-
-maps.exact_key = _exact_key
+maps.exact_key = partial(_keys.canonical, texts=True)
 
 # These two methods are about Python's classes, so they are written in Python.
 Codec.encode_stored = stored.encode  # type: ignore[method-assign, assignment]

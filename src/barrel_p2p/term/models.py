@@ -13,6 +13,7 @@ from collections.abc import Callable, Iterator
 from typing import Any, Final
 
 from barrel_p2p.errors import ConfigError, EncodeError
+from barrel_p2p.term.texts import as_text
 
 # What a model has besides its fields. The releases wrote these names too, so their saved states open.
 FIELDS_SET, EXTRA, PRIVATE = "__pydantic_fields_set__", "__pydantic_extra__", "__pydantic_private__"
@@ -74,8 +75,8 @@ def load(kind: Any, attributes: dict[str, Any]) -> Any:
     declared = kind.model_fields
     given, extra, private = (attributes.pop(name, None) for name in (FIELDS_SET, EXTRA, PRIVATE))
     if extra and kind.model_config.get("extra") == "allow":
-        attributes = {_text(name): part for name, part in extra.items()} | attributes
-    given = set(attributes) if given is None else set(map(_text, given)) & attributes.keys()
+        attributes = {as_text(name): part for name, part in extra.items()} | attributes
+    given = set(attributes) if given is None else set(map(as_text, given)) & attributes.keys()
     for name in (attributes.keys() & declared.keys()) - given:
         if _same(attributes[name], declared[name].default):  # pydantic doesn't validate defaults
             del attributes[name]
@@ -85,8 +86,8 @@ def load(kind: Any, attributes: dict[str, Any]) -> Any:
         model = kind.model_validate(attributes["root"], strict=False) if attributes else kind()
     object.__setattr__(model, FIELDS_SET, given)
     for name, part in (private or {}).items():
-        if _text(name) in kind.__private_attributes__:
-            model.__pydantic_private__[_text(name)] = part
+        if as_text(name) in kind.__private_attributes__:
+            model.__pydantic_private__[as_text(name)] = part
     return model
 
 
@@ -150,10 +151,6 @@ def _plain(value: Any) -> Any:
     if kind is complex or any(base.__module__.partition(".")[0] in _AS_TEXT for base in kind.__mro__):
         return str(value)
     return value
-
-
-def _text(text: Any) -> Any:
-    return text.decode() if isinstance(text, bytes) else text
 
 
 # --- the schema -------------------------------------------------------------------------------------------------------

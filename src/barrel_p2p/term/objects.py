@@ -15,6 +15,9 @@ import msgspec
 
 from barrel_p2p.term import classes, models, plain_classes, unknown_fields
 from barrel_p2p.term.hints import hints_of
+from barrel_p2p.term.texts import text_if_valid
+from barrel_p2p.term.types import STRUCT
+from barrel_p2p.term.versions import is_first
 
 log = logging.getLogger("barrel_p2p.term")
 
@@ -24,7 +27,7 @@ def member(kind: Any, value: Any) -> Any:
         return value
     with suppress(ValueError, KeyError, TypeError):  # a flag without members raises TypeError
         if not issubclass(kind, enum.Flag):
-            return kind._value2member_map_[_text(value) if issubclass(kind, str) else value]
+            return kind._value2member_map_[text_if_valid(value) if issubclass(kind, str) else value]
         if type(value) is int and may_create(kind):
             return classes.conversion(kind)[1]({classes.VALUE: value})  # bounds the combinations
     return value
@@ -37,16 +40,11 @@ def create(kind: Any, arguments: tuple[Any, ...], fields: dict[str, Any]) -> Any
     else:
         renamed = {field_names(kind)[name]: part for name, part in fields.items()}
         made = msgspec.convert(renamed, kind[arguments] if arguments else kind, dec_hook=lambda _, part: part)
-    if _drops(fields, made):
-        _warn_of_drop(kind)
+    # A refusal would break the released programs whose callers send such values.
+    if _drops(fields, made) and is_first(kind, "drops"):
+        text = "a dict for %s loses nested keys that no class declares, duplicates or digits"
+        log.warning(text + ". Correct the class's fields", kind)
     return made
-
-
-@lru_cache(1024)
-def _warn_of_drop(kind: Any) -> None:
-    """A refusal would break the released programs whose callers send such values."""
-    text = "a dict for %s loses nested keys that no class declares, duplicates or digits. Correct the class's fields"
-    log.warning(text, kind)
 
 
 def _drops(term: Any, made: Any) -> bool:
@@ -65,7 +63,7 @@ def _drops(term: Any, made: Any) -> bool:
     if isinstance(made, dict):
         return len(made) < len(term) or any(_drops(term[key], made[key]) for key in term.keys() & made.keys())
     names = {wire: name for name, wire in field_names(kind).items()} if isinstance(made, msgspec.Struct) else {}
-    parts = ((names.get(key, str(key)), part) for key, part in term.items() if key != classes.STRUCT)
+    parts = ((names.get(key, str(key)), part) for key, part in term.items() if key != STRUCT)
     return has_fields(kind) and any(
         not hasattr(made, name) or _drops(part, getattr(made, name)) for name, part in parts
     )
@@ -89,7 +87,7 @@ def class_of_struct(kind: type, value: Any) -> type | None:
     That happens if a field may be renamed, if the program has to make a default, or if the class's own code has failed
     on a field that wasn't rebuilt yet.
     """
-    if type(value) is not dict or not isinstance(name := value.get(classes.STRUCT), str):
+    if type(value) is not dict or not isinstance(name := value.get(STRUCT), str):
         return None
     named = classes.holders.get(name) or plain_classes.find(name)
     if named is None or not issubclass(named, kind) or not may_create(named):
@@ -109,14 +107,14 @@ def field_names(kind: Any) -> dict[str, str]:
 
 def plain_fields(kind: Any, value: Any) -> dict[str, Any] | None:
     """The items of a dict that may become an object."""
-    if type(value) is not dict or classes.STRUCT in value or not may_create(models.origin(kind)):
+    if type(value) is not dict or STRUCT in value or not may_create(models.origin(kind)):
         return None
     hints = {} if models.is_model(kind) else _hints_of_class(kind)
-    names = [str(_text(name)) for name in value]
+    names = [str(text_if_valid(name)) for name in value]
     if len(field_names(kind).keys() & names) < len(value):
         return None
     return {
-        name: _text(part) if hints.get(name) in (str, str | None) else part
+        name: text_if_valid(part) if hints.get(name) in (str, str | None) else part
         for name, part in zip(names, value.values(), strict=True)
     }
 
@@ -126,11 +124,3 @@ _hints_of_class: Final[Callable[[type], dict[str, Any]]] = lru_cache(1024)(hints
 
 def may_create(kind: Any) -> bool:
     return kind not in classes.own_loads and (kind in classes.written or plain_classes.objection(kind) is None)
-
-
-def _text(value: Any) -> Any:
-    """Erlang has one type for text and bytes."""
-    if type(value) is bytes:
-        with suppress(UnicodeDecodeError):
-            return value.decode()
-    return value

@@ -64,10 +64,14 @@ def objection(kind: type) -> str | None:
         return "is a class of this library"
     if not is_data(kind):
         return "is no dataclass, enum or struct of msgspec"
-    if issubclass(kind, msgspec.Struct):
-        code = _code_of_struct(kind)
+    if issubclass(kind, enum.Enum):
+        code = _code_of_enum(kind)
+    elif hooks := [name for name in ("__post_init__", "__del__") if hasattr(kind, name)]:
+        code = f"a {hooks[0]}"
+    elif issubclass(kind, msgspec.Struct):
+        code = None if type(kind).__call__ is type(msgspec.Struct).__call__ else "a metaclass"
     else:
-        code = _code_of_enum(kind) if issubclass(kind, enum.Enum) else _code_of_dataclass(kind)
+        code = _code_of_dataclass(kind)
     return code and f"has {code}, which would run with data of other nodes"
 
 
@@ -105,18 +109,8 @@ def _code_of_enum(kind: type) -> str | None:
     return "a _missing_" if is_own and issubclass(kind, enum.Flag) else None
 
 
-def _code_of_struct(kind: type) -> str | None:
-    for name in ("__post_init__", "__del__"):
-        if hasattr(kind, name):
-            return f"a {name}"
-    return None if type(kind).__call__ is type(msgspec.Struct).__call__ else "a metaclass"
-
-
 def _code_of_dataclass(kind: Any) -> str | None:
-    """The first part of a dataclass that its creation or its end would run, other than what ``dataclass`` generated."""
-    for name in ("__post_init__", "__del__"):
-        if hasattr(kind, name):
-            return f"a {name}"
+    """The first part of a dataclass that its creation would run, other than what ``dataclass`` generated."""
     if models.imports(kind):
         return "an ImportString"
     if not isinstance(kind.__new__, types.BuiltinFunctionType):

@@ -10,9 +10,8 @@ from collections.abc import Callable, Iterator
 from typing import Any, Final
 
 from barrel_p2p.errors import Refused
-from barrel_p2p.term.classes import STRUCT
 from barrel_p2p.term.plain_classes import name_of
-from barrel_p2p.term.types import Atom
+from barrel_p2p.term.types import STRUCT, Atom
 
 REFUSED: Final = Atom("Elixir.BarrelP2p.Refused")
 ERROR, REASON, CLASSES, ATTRIBUTES = Atom("error"), Atom("reason"), Atom("classes"), Atom("attributes")

@@ -22,8 +22,8 @@ from msgspec import Struct, field
 from barrel_p2p.errors import DecodeError
 from barrel_p2p.term import arrays, classes, models, plain_classes, unknown_fields
 from barrel_p2p.term.maps import TermMap
-from barrel_p2p.term.types import Atom
-from barrel_p2p.term.versions import STRUCT, Match, Misfit, attributes_of, is_first, log
+from barrel_p2p.term.types import STRUCT, Atom
+from barrel_p2p.term.versions import Match, Misfit, attributes_of, is_first, log
 
 if TYPE_CHECKING:
     from barrel_p2p._native import Codec
@@ -219,8 +219,9 @@ def _object(name: Atom, struct: dict[Any, Any], state: Reading) -> Any:
             "this program has no class of that name. Import its module before the node starts. "
             f"If the class has moved or has a new name, put @barrel_p2p.sendable({str(name)!r}) before it"
         )
-    if kind not in classes.written:
-        _check_plain(name, kind)
+    # Stored data may come from a peer, so it runs no code that a message couldn't, except for default factories.
+    if kind not in classes.written and (objection := plain_classes.objection(kind)) is not None:
+        raise Misfit(f"the class {objection}. Put @barrel_p2p.sendable({str(name)!r}) before it")
     if (load := classes.own_loads.get(kind)) is not None:
         return struct if any(state.left[each][1] for each in state.left_in(struct)) else load(attributes_of(struct))
     match = Match(kind, struct)
@@ -254,13 +255,6 @@ def _maps_in(term: Any) -> Iterator[Any]:
         elif type(each) in (dict, TermMap):
             yield each
             waiting += (*each, *each.values())
-
-
-def _check_plain(name: Atom, kind: type) -> None:
-    """Stored data may come from a peer, so it runs no code that a message couldn't, except for default factories."""
-    objection = plain_classes.objection(kind)
-    if objection is not None:
-        raise Misfit(f"the class {objection}. Put @barrel_p2p.sendable({str(name)!r}) before it")
 
 
 @functools.lru_cache(1024)

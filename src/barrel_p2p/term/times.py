@@ -13,11 +13,11 @@ from datetime import UTC, date, datetime, time, timedelta, timezone, tzinfo
 from typing import Any, Final
 
 from barrel_p2p.errors import EncodeError
-from barrel_p2p.term.types import Atom
+from barrel_p2p.term.texts import as_text
+from barrel_p2p.term.types import STRUCT, Atom
 
 Struct = dict[Any, Any]
 
-STRUCT: Final = Atom("__struct__")
 DATE: Final = Atom("Elixir.Date")
 TIME: Final = Atom("Elixir.Time")
 DATETIME: Final = Atom("Elixir.DateTime")
@@ -126,7 +126,7 @@ def naive_in(struct: Struct) -> datetime:
 def datetime_in(struct: Struct) -> datetime:
     _check(struct, _DATETIME_FIELDS)
     seconds = struct[UTC_OFFSET] + struct[STD_OFFSET]
-    name = _text(struct[TIME_ZONE])
+    name = as_text(struct[TIME_ZONE])
     if name == ETC_UTC and seconds == 0:
         return datetime(struct[YEAR], struct[MONTH], struct[DAY], *_clock(struct), tzinfo=UTC)
     moment = datetime(struct[YEAR], struct[MONTH], struct[DAY], *_clock(struct))
@@ -137,7 +137,7 @@ def datetime_in(struct: Struct) -> datetime:
             local = moment.replace(tzinfo=zone, fold=fold)
             if local.utcoffset() == offset:
                 return local
-    return moment.replace(tzinfo=_fixed(offset, _text(struct[ZONE_ABBR])))
+    return moment.replace(tzinfo=_fixed(offset, as_text(struct[ZONE_ABBR])))
 
 
 def timedelta_in(struct: Struct) -> timedelta:
@@ -167,10 +167,6 @@ def _whole(number: Any) -> int:
     if type(number) is not int:
         raise TypeError("a float would be rounded")
     return number
-
-
-def _text(text: str | bytes) -> str:
-    return text.decode() if isinstance(text, bytes) else text
 
 
 # --- time zones -------------------------------------------------------------------------------------------------------

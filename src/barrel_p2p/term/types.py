@@ -40,6 +40,9 @@ class Atom(str):
         return f"Atom({str.__repr__(self)})"
 
 
+STRUCT: Final = Atom("__struct__")  # the key under which an Elixir struct has its name
+
+
 @final
 @uncollected
 class Pid:
@@ -271,7 +274,7 @@ class Fun(_Value):
         return (Fun, (self.data,))
 
 
-class NativeRecord:
+class NativeRecord(_Value):
     """A native record of OTP 29. Only nodes that know such records can get one.
 
     >>> point = NativeRecord("shop", "point", {"x": 1, "y": 2})      # #shop:point{x = 1, y = 2} in Erlang
@@ -300,22 +303,12 @@ class NativeRecord:
         """The values by their names, in a new ``dict``."""
         return dict(zip(self.names, self.values, strict=True))
 
-    def _parts(self) -> tuple[Any, ...]:
-        return (self.module, self.name, self.exported, self.names, self.values)
-
-    def __eq__(self, other: object) -> bool:
-        if not isinstance(other, NativeRecord):
-            return NotImplemented
-        return self._parts() == other._parts()
-
-    def __hash__(self) -> int:
-        return hash(self._parts())
-
     def __repr__(self) -> str:
-        return f"NativeRecord{self.__reduce__()[1]!r}"
+        fields = list(zip(self.names, self.values, strict=True))
+        return f"NativeRecord{(self.module, self.name, fields, self.exported)!r}"
 
     def __reduce__(self) -> tuple[Any, ...]:
-        return (NativeRecord, (self.module, self.name, list(zip(self.names, self.values, strict=True)), self.exported))
+        return (NativeRecord, (self.module, self.name, tuple(zip(self.names, self.values, strict=True)), self.exported))
 
 
 @functools.lru_cache(maxsize=1024)

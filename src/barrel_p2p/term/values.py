@@ -31,12 +31,11 @@ from barrel_p2p.term import (
     verbatim,
     versions,
 )
-from barrel_p2p.term.types import Atom
+from barrel_p2p.term.types import STRUCT, Atom
 from barrel_p2p.term.verbatim import Verbatim, VersionedFrozenset, VersionedSet
 
 log = logging.getLogger("barrel_p2p.term")
 
-STRUCT: Final = Atom("__struct__")
 MAP_SET, MAP, VERSION, FROZEN = Atom("Elixir.MapSet"), Atom("map"), Atom("version"), Atom("frozen")
 DECIMAL, SIGN, COEF, EXP = Atom("Elixir.Decimal"), Atom("sign"), Atom("coef"), Atom("exp")
 NAN, INF = Atom("NaN"), Atom("inf")

@@ -13,16 +13,14 @@ import functools
 import inspect
 import logging
 from collections.abc import Callable
-from typing import Any, Final
+from typing import Any
 
 from msgspec import UNSET, Struct
 
 from barrel_p2p.term import models, plain_classes, unknown_fields
-from barrel_p2p.term.types import Atom
+from barrel_p2p.term.types import STRUCT
 
 log = logging.getLogger("barrel_p2p.term")
-
-STRUCT: Final = Atom("__struct__")
 
 
 class Misfit(ValueError):

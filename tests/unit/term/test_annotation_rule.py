@@ -13,7 +13,7 @@ from typing_extensions import TypeAliasType, TypedDict
 
 from barrel_p2p import Atom, sendable
 from barrel_p2p.process.parameters import Parameters
-from barrel_p2p.term import annotations, objects, stored
+from barrel_p2p.term import annotations, stored, versions
 from barrel_p2p.term.annotations import converter_for
 from barrel_p2p.term.codec import Codec
 
@@ -126,7 +126,7 @@ class Reading:
     [({"tags": [1, 1]}, True), ({"tags": [1, 2]}, False), ({"level": 2**60 + 1}, True), ({"level": 2**60}, False)],
 )
 def test_a_conversion_that_loses_duplicates_or_digits_warns(term, is_lossy, caplog):
-    objects._warn_of_drop.cache_clear()
+    versions._told.cache_clear()
     assert type(converter_for(Reading)(term)) is Reading
     assert ("duplicates or digits" in caplog.text) is is_lossy
 

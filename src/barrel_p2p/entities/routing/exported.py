@@ -5,7 +5,6 @@ They can't find an entity themselves, so the process of their remote call makes 
 
 from __future__ import annotations
 
-from contextlib import suppress
 from typing import Any, Final
 
 from barrel_p2p.distribution.context import ServiceContext
@@ -13,6 +12,7 @@ from barrel_p2p.errors import Refused
 from barrel_p2p.process.call import call
 from barrel_p2p.process.names import entity
 from barrel_p2p.support.shown import shown
+from barrel_p2p.term.texts import text_if_valid
 from barrel_p2p.term.types import Atom
 
 MODULE: Final = "barrel_p2p_entity"
@@ -29,7 +29,7 @@ class ExportedKinds:
         self._kinds.add(kind)
 
     async def _call(self, kind: Any, key: Any, request: Any, timeout_ms: Any = TIMEOUT_MS) -> Any:
-        kind = _as_text(kind)
+        kind = text_if_valid(kind)
         if not isinstance(kind, str):
             raise Refused(f"the kind of an entity is an atom or a binary, not {shown(kind, 100)}")
         if kind not in self._kinds:
@@ -41,12 +41,5 @@ class ExportedKinds:
             timeout = timeout_ms / 1000
         else:
             raise Refused(f"the timeout is a number of milliseconds or infinity, not {shown(timeout_ms, 100)}")
-        return await call(entity(str(kind), _as_text(key)), request, timeout)
-
-
-def _as_text(term: Any) -> Any:
-    """An entity must get the same key, whichever language starts it."""
-    if isinstance(term, bytes):
-        with suppress(UnicodeDecodeError):
-            return term.decode()
-    return term
+        # An entity must get the same key, whichever language starts it.
+        return await call(entity(str(kind), text_if_valid(key)), request, timeout)
