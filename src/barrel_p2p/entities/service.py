@@ -16,7 +16,6 @@ from barrel_p2p.distribution.context import NodeService, ServiceContext
 from barrel_p2p.entities import wire
 from barrel_p2p.entities.hosting import events
 from barrel_p2p.entities.hosting.driver import HostDriver, leave
-from barrel_p2p.entities.hosting.machine import Host
 from barrel_p2p.entities.hosts.probes import StoreProbe
 from barrel_p2p.entities.hosts.table import HostTable, Opinion, host_service
 from barrel_p2p.entities.keys import next_owner, owners_of
@@ -93,11 +92,11 @@ class EntitiesService(PeerListener, NodeService):
         context.serve(ENTITIES, self._received)
         context.listen(self)
         context.runtime.name_resolvers["entities"] = self._router
-        context.telemetry.observe(ENTITIES_RUNNING, lambda: self._counts(lambda host: host.count()[0]))
-        context.telemetry.observe(ENTITIES_WANTED, lambda: self._counts(lambda host: host.count()[1]))
-        hosts = self.hosts.values()
-        context.telemetry.observe(CALLS, lambda: [series for host in hosts for series in host.health.ok_calls()])
-        context.telemetry.observe(STUCK, lambda: [((host.kind,), host.health.count_stuck()) for host in hosts])
+        observe, hosts = context.telemetry.observe, self.hosts.values()
+        observe(ENTITIES_RUNNING, lambda: [((host.kind,), len(host.machine.running())) for host in hosts])
+        observe(ENTITIES_WANTED, lambda: [((host.kind,), host.machine.count_wanted()) for host in hosts])
+        observe(CALLS, lambda: [series for host in hosts for series in host.health.ok_calls()])
+        observe(STUCK, lambda: [((host.kind,), host.health.count_stuck()) for host in hosts])
 
     def host(self, kind: str, server: Callable[[], GenServer], options: KindOptions) -> None:
         """Begin to run the entities of a kind. ``Entities.register`` has checked the arguments."""
@@ -178,9 +177,6 @@ class EntitiesService(PeerListener, NodeService):
             else f"it has not heard yet which other nodes host {kind!r}. Check the network"
             for kind in kinds
         ]
-
-    def _counts(self, of: Callable[[Host], int]) -> list[tuple[tuple[str], int]]:
-        return [((kind,), of(host.machine)) for kind, host in self.hosts.items()]
 
     # --- stopping -----------------------------------------------------------------------------------------------------
 

@@ -138,9 +138,9 @@ class Host(TableMachine[Any, Any]):
         """The keys whose processes run here."""
         return [process.key.term for process in self._processes.values() if process.pid is not None]
 
-    def count(self) -> tuple[int, int]:
-        """How many processes run, and how many keys wait for one."""
-        return sum(process.pid is not None for process in self._processes.values()), len(self._wanted)
+    def count_wanted(self) -> int:
+        """How many keys wait for a process."""
+        return len(self._wanted)
 
     def start_delay_s(self, now: float) -> float:
         return self._starts.delay_s(now)
