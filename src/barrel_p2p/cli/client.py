@@ -18,7 +18,6 @@ from barrel_p2p.cli.arguments import Parser, given
 from barrel_p2p.cli.identity import alive_name, own_host, seat
 from barrel_p2p.distribution.connect.establish import LAST_WORDS_SECONDS
 from barrel_p2p.membership.service import Membership
-from barrel_p2p.net.discovery.dns import ServiceRecords
 from barrel_p2p.net.discovery.lookup import Answer, Discovery
 from barrel_p2p.node.config import Given, check_options
 from barrel_p2p.options import Options
@@ -86,13 +85,7 @@ class Client(Struct):
         if directory is not None and not directory.is_dir():
             self.answers.append(Answer(f"the discovery directory {directory}", "does not exist"))
             directory = None
-        discovery = Discovery(
-            static=options.peers,
-            directory=directory,
-            services=ServiceRecords() if options.dns_srv else None,
-            own_port=options.listen_port,
-        )
-        async for answer in discovery.ask(self.target):
+        async for answer in Discovery(options, directory).ask(self.target):
             self.answers.append(answer)
             if answer.addresses:
                 return list(answer.addresses)

@@ -19,8 +19,8 @@ from barrel_p2p.disk.directory import DataDir
 from barrel_p2p.disk.files import write_atomic
 from barrel_p2p.errors import ConfigError
 from barrel_p2p.net import certificate, reset_key
-from barrel_p2p.net.discovery.lookup import Discovery
 from barrel_p2p.options import Options
+from harness.net.discovery import new_discovery
 from harness.volumes import give_to_fs_group
 
 ALICE, MALLORY = 12_345, 23_456  # numbers of users without a name
@@ -66,7 +66,7 @@ def as_user(user: int, act: Callable[[], None], groups: tuple[int, ...] = ()) ->
 
 
 def test_a_named_pipe_blocks_nobody(tmp_path: Path) -> None:
-    discovery = Discovery(directory=tmp_path)
+    discovery = new_discovery(directory=tmp_path)
     path = tmp_path / f"{NAME}.endpoint"
     os.mkfifo(path)
     assert discovery._files is not None and "Not a regular file" in discovery._files.read(path)
@@ -84,7 +84,7 @@ def test_a_reader_that_locks_the_file_of_a_killed_node_keeps_no_successor_out(tm
     path = tmp_path / f"{NAME}.endpoint"
     path.write_text('{"127.0.0.1",9}.\n')
     with locked(path):
-        Discovery(directory=tmp_path).publish(NAME, ADDRESS)
+        new_discovery(directory=tmp_path).publish(NAME, ADDRESS)
 
 
 @needs_root
@@ -93,7 +93,7 @@ def test_a_name_that_another_user_locked_can_be_used(shared: Path, caplog: pytes
     lock.touch(0o666)
     os.chown(lock, MALLORY, MALLORY)
     with locked(lock):
-        Discovery(directory=shared).publish(NAME, ADDRESS)
+        new_discovery(directory=shared).publish(NAME, ADDRESS)
     assert f"belongs to user {MALLORY}" in caplog.text
 
 

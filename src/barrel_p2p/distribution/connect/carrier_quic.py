@@ -20,7 +20,6 @@ from barrel_p2p.distribution.flags import Flags
 from barrel_p2p.distribution.routine import routine_level
 from barrel_p2p.errors import ConfigError, NotConnected
 from barrel_p2p.net import certificate, reset_key
-from barrel_p2p.net.discovery.dns import ServiceRecords
 from barrel_p2p.net.discovery.lookup import Discovery, Found, addresses_of
 from barrel_p2p.net.quic import QuicTransport
 from barrel_p2p.net.quic_connection import QuicConnection
@@ -80,15 +79,8 @@ class QuicCarrier(Carrier):
             owner=owner,
             counts=self._counts,
         )
-        self._discovery = Discovery(
-            static=options.peers,
-            backend=options.discover,
-            directory=options.discovery_dir,
-            services=ServiceRecords() if options.dns_srv else None,
-            own_port=options.listen_port,
-            port_of=None if self.slot is None else self.slot.port_of,
-            resolve=self._resolve,
-        )
+        port_of = None if self.slot is None else self.slot.port_of
+        self._discovery = Discovery(options, options.discovery_dir, port_of=port_of, resolve=self._resolve)
         self._transport = QuicTransport(
             options.codec(),
             exact_codec=options.codec(exact_empty_str=True),

@@ -21,7 +21,7 @@ import functools
 import inspect
 import ipaddress
 import logging
-from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
@@ -30,7 +30,7 @@ from msgspec import Struct
 from barrel_p2p.errors import ConfigError, NotConnected
 from barrel_p2p.net.discovery.dns import RESOLVE_TIMEOUT, SERVICE, ServiceRecords, resolve_host
 from barrel_p2p.net.discovery.endpoint_files import EndpointFiles
-from barrel_p2p.options import Address, Backend
+from barrel_p2p.options import Address, Backend, Options
 from barrel_p2p.term.node_name import host_of, validate_node_name
 from barrel_p2p.term.types import Atom
 
@@ -68,17 +68,13 @@ class Discovery:
 
     Example::
 
-        discovery = Discovery(static={"bob@10.0.0.2": ("10.0.0.2", 9100)}, directory="data/discovery")
+        discovery = Discovery(Options(peers={"bob@10.0.0.2": ("10.0.0.2", 9100)}), "data/discovery")
         addresses, _ = await discovery.lookup("bob@10.0.0.2")
 
     Args:
-        static: The static table. Its hosts are IP addresses or host names.
-        backend: A plain or async function from a node's name to its addresses. Returns None or an empty list for an
-            unknown node.
+        options: Has the static table (``peers``), the user's function (``discover``) and ``dns_srv``.
         directory: The directory of endpoint files. None switches them off.
-        services: Looks up DNS service records. None switches them off.
-        own_port: The port on which this node listens, used for nodes of which only the host is known. 0: a random port.
-        port_of: Returns the port of such a node instead, or 0.
+        port_of: Returns the port of a node of which only the host is known, or 0. Default: ``listen_port``.
         resolve: Resolves host names. Default: the system's resolver.
 
     Raises:
@@ -87,24 +83,18 @@ class Discovery:
 
     def __init__(
         self,
+        options: Options,
+        directory: Path | str | None,
         *,
-        static: Mapping[str, Address] | None = None,
-        backend: Backend | None = None,
-        directory: Path | str | None = None,
-        services: ServiceRecords | None = None,
-        own_port: int = 0,
         port_of: Callable[[str], int] | None = None,
         resolve: Resolver = resolve_host,
     ) -> None:
-        self.own_port = own_port
-        self._port_of = port_of or (lambda _: self.own_port)
-        self._backend = backend
+        self._port_of = port_of or (lambda _: options.listen_port)
+        self._backend = options.discover
         self._files = EndpointFiles(Path(directory)) if directory is not None else None
-        self._services = services
+        self._services = ServiceRecords() if options.dns_srv else None
         self._resolve = resolve
-        self._static = {
-            validate_node_name(name): checked_address(name, entry) for name, entry in (static or {}).items()
-        }
+        self._static = {Atom(name): checked_address(name, entry) for name, entry in options.peers.items()}
 
     async def lookup(self, name: str) -> Found:
         """Find the addresses of a node.

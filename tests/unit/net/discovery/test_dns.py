@@ -17,8 +17,8 @@ import pytest
 from barrel_p2p.errors import ConfigError, NotConnected
 from barrel_p2p.net.discovery.contacts import Contact, Contacts
 from barrel_p2p.net.discovery.dns import MAX_LOOKUPS, MAX_RECORDS, HostResolver, ServiceRecords, in_order
-from barrel_p2p.net.discovery.lookup import Discovery
 from barrel_p2p.term.types import Atom
+from harness.net.discovery import new_discovery
 
 
 class NameServer(asyncio.DatagramProtocol):
@@ -66,7 +66,7 @@ async def resolve(host: str) -> list[str]:
 
 async def test_a_service_record_gives_host_and_port_of_a_node() -> None:
     async with services({"_barrel-p2p._udp.a.shop.test": ["1 0 9101 b.shop.test.", "0 0 9100 a.shop.test."]}) as srv:
-        discovery = Discovery(services=srv, own_port=7, resolve=resolve)
+        discovery = new_discovery(services=srv, listen_port=7, resolve=resolve)
         assert (await discovery.lookup("x@a.shop.test")).addresses == [("192.0.2.1", 9100), ("192.0.2.2", 9101)]
         assert (await discovery.lookup("x@b.shop.test")).addresses == [("192.0.2.2", 7)], (
             "no record: by its host, as before"
@@ -100,14 +100,14 @@ async def test_a_name_without_service_or_server_says_so() -> None:
         assert await srv.lookup("_barrel-p2p._udp.empty.test") == "does not exist"
         assert await srv.lookup("_barrel-p2p._udp.missing.test") == "does not exist"
         with pytest.raises(NotConnected, match=r"_barrel-p2p\._udp\.missing\.test does not exist"):
-            await Discovery(services=srv, resolve=resolve).lookup("x@missing.test")
+            await new_discovery(services=srv, resolve=resolve).lookup("x@missing.test")
 
 
 async def test_a_name_server_that_is_silent_is_given_up(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("barrel_p2p.net.discovery.dns.LOOKUP_SECONDS", 0.2)
 
     async with services({"_barrel-p2p._udp.a.shop.test": None}) as srv:
-        discovery = Discovery(services=srv, own_port=7, resolve=resolve)
+        discovery = new_discovery(services=srv, listen_port=7, resolve=resolve)
         answers = [answer async for answer in discovery.ask("x@a.shop.test")]
         assert "can't be looked up" in answers[1].text
         assert answers[2].addresses == (("192.0.2.1", 7),)
@@ -194,11 +194,11 @@ async def test_the_users_own_function_is_asked_after_the_table() -> None:
     async def ask(name: str) -> list[tuple[str, int]] | None:
         return [("192.0.2.5", 5)] if name == "x@a.shop.test" else None
 
-    discovery = Discovery(static={"y@a.shop.test": ("192.0.2.6", 6)}, backend=ask, own_port=7, resolve=resolve)
+    discovery = new_discovery(peers={"y@a.shop.test": ("192.0.2.6", 6)}, discover=ask, listen_port=7, resolve=resolve)
     assert (await discovery.lookup("x@a.shop.test")).addresses == [("192.0.2.5", 5)]
     assert (await discovery.lookup("y@a.shop.test")).addresses == [("192.0.2.6", 6)]
     assert (await discovery.lookup("z@a.shop.test")).addresses == [("192.0.2.1", 7)]
-    plain = Discovery(backend=lambda name: [("b.shop.test", 5)], resolve=resolve)
+    plain = new_discovery(discover=lambda name: [("b.shop.test", 5)], resolve=resolve)
     assert (await plain.lookup("x@a.shop.test")).addresses == [("192.0.2.2", 5)]
 
 
@@ -216,4 +216,4 @@ def test_a_function_that_fails_hangs_or_answers_nonsense_is_named(monkeypatch: p
         (lambda name: ["10.0.0.1"], "must be a pair"),
     ):
         with pytest.raises(NotConnected, match=f"the discover function.*{text}"):
-            asyncio.run(Discovery(backend=backend, resolve=resolve).lookup("x@nowhere.test"))  # type: ignore[arg-type]
+            asyncio.run(new_discovery(discover=backend, resolve=resolve).lookup("x@nowhere.test"))
