@@ -144,9 +144,11 @@ class Carrier(ABC):
     def _accept(self, connection: Connection) -> None:
         self._accepting(connection, self._settings)
 
-    def _handshake_config(self, creation: int, framing: Framing, more: Flags) -> HandshakeConfig:
+    def _make_settings(
+        self, creation: int, owner: HandshakeOwner, make_channel: MakeChannel, framing: Framing, more: Flags
+    ) -> Settings:
         options, flags = self._options, DEFAULT | more
-        return HandshakeConfig(
+        handshake = HandshakeConfig(
             name=self._name,
             cookie=options.cookie,
             creation=creation,
@@ -156,6 +158,7 @@ class Carrier(ABC):
             announcement=OURS,
             max_message=options.max_message,
         )
+        return Settings(handshake, options.max_message, make_channel, owner, self._counts)
 
     async def _listen_host(self) -> str:
         """Return the IP address to listen on. Warn if strangers could connect."""

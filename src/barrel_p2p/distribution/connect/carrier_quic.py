@@ -6,7 +6,7 @@ import secrets
 from contextlib import AsyncExitStack
 from typing import Final
 
-from msgspec.structs import replace
+from msgspec.structs import asdict, replace
 
 from barrel_p2p.auth.cluster_secret import ClusterSecret
 from barrel_p2p.auth.endorsement import Chain
@@ -62,23 +62,17 @@ class QuicCarrier(Carrier):
 
     async def start(self, creation: int, owner: HandshakeOwner, make_channel: MakeChannel) -> Address:
         options, own = self._options, self._own_identity
-        self._settings = QuicSettings(
-            auth=AuthConfig(
-                name=self._name,
-                sign=own.sign,
-                public_key=own.public_key,
-                window_ms=options.auth_timestamp_window_ms,
-                timeout=options.auth_handshake_timeout_ms / 1000,
-                cookie_only=options.cookie_only_nodes,
-                chain=self._chain,
-            ),
-            trust=self.trust,
-            handshake=self._handshake_config(creation, Framing.RAW, Flags(0)),
-            max_message=options.max_message,
-            make_channel=make_channel,
-            owner=owner,
-            counts=self._counts,
+        auth = AuthConfig(
+            name=self._name,
+            sign=own.sign,
+            public_key=own.public_key,
+            window_ms=options.auth_timestamp_window_ms,
+            timeout=options.auth_handshake_timeout_ms / 1000,
+            cookie_only=options.cookie_only_nodes,
+            chain=self._chain,
         )
+        common = self._make_settings(creation, owner, make_channel, Framing.RAW, Flags(0))
+        self._settings = QuicSettings(**asdict(common), auth=auth, trust=self.trust)
         port_of = None if self.slot is None else self.slot.port_of
         self._discovery = Discovery(options, options.discovery_dir, port_of=port_of, resolve=self._resolve)
         self._transport = QuicTransport(

@@ -17,7 +17,6 @@ from barrel_p2p.distribution.connect.establish import (
     Establishing,
     HandshakeOwner,
     MakeChannel,
-    Settings,
 )
 from barrel_p2p.distribution.connect.handshake import Framing
 from barrel_p2p.distribution.flags import Flags
@@ -90,13 +89,7 @@ class TcpCarrier(Carrier):
     async def start(self, creation: int, owner: HandshakeOwner, make_channel: MakeChannel) -> Address:
         assert self._transport is not None
         framing = Framing.LENGTH32 if self._uses_tls else Framing.LENGTH16
-        self._settings = Settings(
-            handshake=self._handshake_config(creation, framing, Flags.DIST_HDR_ATOM_CACHE),
-            max_message=self._options.max_message,
-            make_channel=make_channel,
-            owner=owner,
-            counts=self._counts,
-        )
+        self._settings = self._make_settings(creation, owner, make_channel, framing, Flags.DIST_HDR_ATOM_CACHE)
         self._transport.serve()
         if not self._uses_tls:
             log.info("%s uses inet_tcp: nothing is encrypted, and anybody who knows the cookie is let in", self._name)

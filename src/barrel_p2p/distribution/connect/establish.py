@@ -81,7 +81,7 @@ class HandshakeOwner(Protocol):
     def log_incompatible(self, peer: Atom, why: str) -> None: ...
 
 
-class Settings(Struct, frozen=True, kw_only=True):
+class Settings(Struct, frozen=True):
     """The part of a node that every handshake needs."""
 
     handshake: HandshakeConfig

@@ -38,7 +38,7 @@ DIALER_AUTH_STREAM = 2
 ACCEPTOR_AUTH_STREAM = 3
 
 
-class QuicSettings(Settings, frozen=True, kw_only=True):
+class QuicSettings(Settings, frozen=True):
     auth: AuthConfig
     trust: TrustStore
 

@@ -8,7 +8,7 @@ from random import Random
 from typing import Any, Final
 
 from barrel_p2p.distribution.connect.carrier import Carrier
-from barrel_p2p.distribution.connect.establish import Accepting, Dialing, HandshakeOwner, MakeChannel, Settings, Yielded
+from barrel_p2p.distribution.connect.establish import Accepting, Dialing, HandshakeOwner, MakeChannel, Yielded
 from barrel_p2p.distribution.connect.handshake import Framing
 from barrel_p2p.distribution.flags import Flags
 from barrel_p2p.errors import AuthError, NotConnected
@@ -50,13 +50,7 @@ class SimulatedCarrier(Carrier):
         return self._rng.randrange(4, 1 << 32)
 
     async def start(self, creation: int, owner: HandshakeOwner, make_channel: MakeChannel) -> Address:
-        self._settings = Settings(
-            handshake=self._handshake_config(creation, Framing.RAW, Flags(0)),
-            max_message=self._options.max_message,
-            make_channel=make_channel,
-            owner=owner,
-            counts=self._counts,
-        )
+        self._settings = self._make_settings(creation, owner, make_channel, Framing.RAW, Flags(0))
         self._port.listener = self
         return host_of(self._name), PORT
 
