@@ -73,7 +73,7 @@ class QuicTransport(Transport):
         certificate: bytes,
         private_key: bytes,
         reset_key: bytes,
-        on_accept: Callable[[QuicConnection], None] | None = None,
+        on_accept: Callable[[QuicConnection], None],
         alpn: bytes = ALPN,
         high_water: int = 1 << 20,
         busy_wait_us: int = 0,
@@ -127,22 +127,13 @@ class QuicTransport(Transport):
         self.watch(endpoint.listen_fd)
         return endpoint.listen_address
 
-    async def dial(
-        self,
-        host: str,
-        port: int,
-        *,
-        timeout: float,
-        server_name: str | None = None,
-        fd: int | None = None,
-    ) -> QuicConnection:
+    async def dial(self, host: str, port: int, *, timeout: float, fd: int | None = None) -> QuicConnection:
         """Connect to a peer. The caller must set the connection's handler before ``start_dist``.
 
         Args:
             host: An IP address.
             port: Its UDP port.
             timeout: Seconds for the QUIC and TLS handshake.
-            server_name: The server name for TLS (SNI). Default: the address, for which TLS sends no name.
             fd: A bound UDP socket to use instead of a new one. The caller has to close it.
 
         Raises:
@@ -153,7 +144,7 @@ class QuicTransport(Transport):
         endpoint = self._endpoint or self._open(None)
         where = f"{host}:{port}"
         try:
-            native = endpoint.connect(host, port, server_name or host, fd)
+            native = endpoint.connect(host, port, host, fd)  # TLS sends no server name for an address
         except (OSError, ValueError) as error:
             if isinstance(error, OSError) and error.errno in NO_DESCRIPTOR:
                 raise
@@ -313,10 +304,7 @@ class QuicTransport(Transport):
         if dialed is not None and not dialed.done():
             dialed.set_result(None)
         elif self._inbound.pop(id, None) is not None:
-            if self._on_accept is None:
-                connection.close(0, "not accepting")
-            else:
-                self.guard(connection, self._on_accept, connection)
+            self.guard(connection, self._on_accept, connection)
 
     def _closed(self, id: int, kind: CloseKind, code: int, text: str) -> None:
         self._connections[id].inbox.then(partial(self._forget, id, kind, code, text))

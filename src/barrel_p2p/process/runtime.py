@@ -44,6 +44,9 @@ MAX_SERIAL: Final = (1 << 13) - 1
 ENDED_AT_ONCE: Final = 25  # processes that end in one turn when the node stops; takes about a millisecond
 
 
+References = Callable[[Reference], Callable[[], Reference]]
+
+
 class Runtime(Signals):
     """The processes of one node.
 
@@ -55,7 +58,6 @@ class Runtime(Signals):
     Args:
         name: the name of the node, which is part of every pid.
         creation: distinguishes this start of the node from earlier ones, 1 to 2**32 - 1.
-        exit_grace: seconds that a process may take to unwind after an exit signal (5.0, OTP's default ``shutdown``).
         references: returns the function that makes references like a given one.
     """
 
@@ -73,16 +75,10 @@ class Runtime(Signals):
         "thread",
     )
 
-    def __init__(
-        self,
-        name: Atom,
-        creation: int,
-        *,
-        exit_grace: float = 5.0,
-        references: Callable[[Reference], Callable[[], Reference]] = ReferenceMaker,
-    ) -> None:
+    def __init__(self, name: Atom, creation: int, *, references: References = ReferenceMaker) -> None:
         super().__init__(name, creation)
-        self.exit_grace = exit_grace
+        #: Seconds that a process may take to unwind after an exit signal. OTP's default ``shutdown``.
+        self.exit_grace = 5.0
         #: The local supervisor of each supervised process.
         self.supervisors: dict[Pid, Process] = {}
         #: The active aliases. An alias leads to the mailbox of a process, or to the future of a call for one reply.

@@ -15,14 +15,15 @@ from barrel_p2p.process.runtime import Runtime
 from barrel_p2p.process.signals import Monitor
 
 
-def new_runtime(name: str = "a@127.0.0.1", **options: Any) -> Runtime:
-    return Runtime(Atom(name), creation=7, **options)
+def new_runtime(name: str = "a@127.0.0.1") -> Runtime:
+    return Runtime(Atom(name), creation=7)
 
 
 @asynccontextmanager
-async def process_block(**options: Any) -> AsyncIterator[None]:
+async def process_block(exit_grace: float = 5.0) -> AsyncIterator[None]:
     """Run a block as a process, then stop the runtime and check that it left nothing behind."""
-    runtime = new_runtime(**options)
+    runtime = new_runtime()
+    runtime.exit_grace = exit_grace
     async with asyncio.timeout(10):
         with runtime.block():
             yield
