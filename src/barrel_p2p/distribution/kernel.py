@@ -7,7 +7,6 @@ import logging
 from collections.abc import Callable, Collection, Hashable, Mapping
 from contextlib import AbstractAsyncContextManager
 from functools import partial
-from random import Random
 from typing import Any, Final
 
 from barrel_p2p.auth.exchange import Authenticated
@@ -20,6 +19,7 @@ from barrel_p2p.distribution.connect.handshake import Connected
 from barrel_p2p.distribution.connect.kept_peers import KeptPeers
 from barrel_p2p.distribution.connect.migration import NAME as MIGRATION
 from barrel_p2p.distribution.connect.migration import Migration, MigrationServer
+from barrel_p2p.distribution.environment import Environment
 from barrel_p2p.distribution.key_rotation import KeyRotation
 from barrel_p2p.distribution.limited_channel import ALL_SIGNALS, LimitedChannel
 from barrel_p2p.distribution.limits import ENVELOPE, own_limits
@@ -45,8 +45,8 @@ from barrel_p2p.process.gen_server import GenServer
 from barrel_p2p.process.process import BoundedProcess
 from barrel_p2p.process.runtime import Runtime
 from barrel_p2p.support import log_limit
-from barrel_p2p.support.clock import Calendar, Timer
-from barrel_p2p.term.types import Atom, Reference
+from barrel_p2p.support.clock import Timer
+from barrel_p2p.term.types import Atom
 
 log = logging.getLogger("barrel_p2p.node")
 
@@ -56,7 +56,7 @@ DELIVER_S: Final = 5.0  # for messages that are still queued when the node stops
 class Kernel:
     """One run of a node, without its services. It is their ``ServiceContext``.
 
-    The carrier, the disk, the randomness and the wall clock are arguments, so that the simulator can give its own.
+    The carrier and the disk come from the ``environment``, so that the simulator can give its own.
 
     Attributes:
         codec: Writes and reads terms as nodes of this library do among themselves.
@@ -79,33 +79,29 @@ class Kernel:
         exports: Exports,
         telemetry: Telemetry,
         propagation: Propagation,
-        *,
+        environment: Environment,
         disk: Disk,
-        rng: Random,
-        wall_ms: Callable[[], int],
-        calendar: Calendar,
-        references: Callable[[Reference], Callable[[], Reference]],
     ) -> None:
         self.name = name
         self.creation = creation
         self.options = options
         self.disk = disk
-        self.rng = rng
-        self.wall_ms: Final = wall_ms
-        self.calendar = calendar
+        self.rng = environment.rng
+        self.wall_ms: Final = environment.wall_ms
+        self.calendar = environment.calendar()
         self.slot = carrier.slot
         self.carrier: Final = carrier
         self.exports = exports
         self.telemetry = telemetry
         self.codec = options.codec(exact_empty_str=True)
-        self.runtime = Runtime(name, creation, references=references)
+        self.runtime = Runtime(name, creation, references=environment.references)
         self.now: Final[Callable[[], float]] = self.runtime.loop.time
         self.call_at: Final[Callable[..., Timer]] = self.runtime.loop.call_at
         self.call_soon: Final[Callable[..., Any]] = self.runtime.loop.call_soon
         self.runtime.worker_count = options.offload_workers
         self.runtime.tracing = propagation
-        self.runtime.calendar = calendar
-        self.connections: Final = Connections(name, options, self.codec, carrier, rng)
+        self.runtime.calendar = self.calendar
+        self.connections: Final = Connections(name, options, self.codec, carrier, self.rng)
         self.kept_peers: Final = KeptPeers(self.connections)
         self.spawner: Final = Spawner(self.runtime, options.codec(), exports, self.connections, propagation)
         self.signals_in: Final = SignalsIn(self.spawner, propagation)

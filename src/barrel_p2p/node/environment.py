@@ -1,4 +1,4 @@
-"""What a node takes from the machine that it runs on. The simulator gives a node another environment."""
+"""The environment of a node on a real machine."""
 
 from __future__ import annotations
 
@@ -6,7 +6,6 @@ import asyncio
 import random
 from collections.abc import Callable
 from contextlib import AsyncExitStack
-from typing import Protocol
 
 from barrel_p2p._native import ReferenceMaker
 from barrel_p2p.disk.directory import DataDir
@@ -18,29 +17,8 @@ from barrel_p2p.support.clock import Calendar, wall_ms
 from barrel_p2p.term.types import Atom, Reference
 
 
-class Environment(Protocol):
-    """The randomness, the wall clock, the disk and the network of a node. Its event loop has the monotonic clock."""
-
-    @property
-    def rng(self) -> random.Random: ...
-
-    def wall_ms(self) -> int: ...
-
-    def calendar(self) -> Calendar: ...
-
-    def references(self, model: Reference) -> Callable[[], Reference]:
-        """Return a function that makes random references like ``model``."""
-
-    def disk(self, data_dir: DataDir, stack: AsyncExitStack) -> Disk:
-        """Take hold of the data directory until ``stack`` is closed."""
-
-    def carrier(
-        self, name: Atom, options: Options, data_dir: DataDir, addresses: dict[Atom, Address], counts: HandshakeCounts
-    ) -> Carrier: ...
-
-
 class LocalEnvironment:
-    """The environment of a real node."""
+    """Follows the protocol ``Environment``."""
 
     rng = random.SystemRandom()
     wall_ms = staticmethod(wall_ms)

@@ -17,6 +17,7 @@ from barrel_p2p.cluster.reminders.api import Reminders
 from barrel_p2p.disk.directory import DataDir
 from barrel_p2p.distribution.connect.handshake_counts import HandshakeCounts
 from barrel_p2p.distribution.connect.migration import PathStats
+from barrel_p2p.distribution.environment import Environment
 from barrel_p2p.distribution.kernel import Kernel
 from barrel_p2p.distribution.node_monitors import How, NodeType
 from barrel_p2p.distribution.remote.exports import Exports
@@ -33,7 +34,7 @@ from barrel_p2p.metrics.instruments import MIGRATE
 from barrel_p2p.metrics.telemetry import Telemetry
 from barrel_p2p.net.discovery.lookup import checked_address
 from barrel_p2p.net.discovery.slots import Slot, name_before_start
-from barrel_p2p.node.environment import Environment, LocalEnvironment
+from barrel_p2p.node.environment import LocalEnvironment
 from barrel_p2p.node.node_options import NodeOptions
 from barrel_p2p.node.old_overlay import OldOverlay
 from barrel_p2p.node.ready_file import ReadyFile
@@ -152,19 +153,9 @@ class Node:
         carrier = environment.carrier(self.name, options, self._data_dir, self._addresses, HandshakeCounts(telemetry))
         stack.push_async_callback(carrier.close)
         carrier.slot = self._slot
+        creation = await carrier.prepare()
         kernel = self._started = Kernel(
-            self.name,
-            options,
-            carrier,
-            await carrier.prepare(),
-            self.exports,
-            telemetry,
-            self.propagation,
-            disk=disk,
-            rng=environment.rng,
-            wall_ms=environment.wall_ms,
-            calendar=environment.calendar(),
-            references=environment.references,
+            self.name, options, carrier, creation, self.exports, telemetry, self.propagation, environment, disk
         )
         self._set_running(kernel.runtime)
         stack.callback(self._set_running, None)
