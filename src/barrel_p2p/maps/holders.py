@@ -17,11 +17,9 @@ from typing import Final
 
 from barrel_p2p.distribution.announcement import Feature
 from barrel_p2p.distribution.context import ServiceContext
-from barrel_p2p.membership.owned_map import EntryChanged, OwnedMap, PythonTable
+from barrel_p2p.membership.owned_map import EntryChanged
 from barrel_p2p.membership.service import Membership
 from barrel_p2p.replication.map_state import MapFull, Put, Remove
-from barrel_p2p.replication.service import Replication
-from barrel_p2p.replication.wire import delta_slices
 from barrel_p2p.term.keys import key_hash
 from barrel_p2p.term.node_name import is_visitor
 from barrel_p2p.term.types import Atom
@@ -34,28 +32,20 @@ class Holders:
     """The table as one node knows it. ``notify`` hears of each entry that comes or goes."""
 
     def __init__(
-        self,
-        context: ServiceContext,
-        replication: Replication,
-        membership: Membership,
-        notify: Callable[[Sequence[EntryChanged]], None],
+        self, context: ServiceContext, membership: Membership, notify: Callable[[Sequence[EntryChanged]], None]
     ) -> None:
         self._context = context
         self._table = membership.table
-        self._entries = OwnedMap(
-            context.name,
-            context.wall_ms(),
+        self._entries, self._replica = membership.open_table(
+            HOLDERS,
+            self._changed,
             is_name=lambda name: type(name) in (Atom, int),
             is_valid=lambda value, *_: all(type(n) is int for n in (value if type(value) is tuple else [value])),
-            alive=self._table.alive,
-            clock=replication.clock,
             share=context.options.max_share_bytes,
         )
-        self._replica = replication.open(HOLDERS, PythonTable(self._entries), notify=self._changed, slices=delta_slices)
         self._notify = notify
         self._count = 0
         self._is_in_use = False
-        membership.watch(self._replica.write)
 
     def add(self, name: Atom) -> None:
         self._count += 1

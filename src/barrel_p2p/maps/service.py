@@ -93,7 +93,7 @@ class MapsService(PeerListener, NodeService):
         self._catching_up: dict[Atom, asyncio.Task[None]] = {}
         self._awaited: dict[Atom, None] = {}  # the maps that keep the node from being ready
         self._timers = Timers(context)  # by map
-        self._holders = Holders(context, replication, membership, self._holders_changed)
+        self._holders = Holders(context, membership, self._holders_changed)
         self._syncing = Syncing(context, overlay, replication, membership.table, joining, self._holders)
         membership.watch(self._lease_changed)
         overlay.listen(self._view_changed)

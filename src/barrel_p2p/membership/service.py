@@ -22,10 +22,12 @@ from barrel_p2p.membership.clock_watch import ClockWatch
 from barrel_p2p.membership.erlang_leases import HEARTBEAT_MS, ErlangLeases, Heartbeat
 from barrel_p2p.membership.lease_table import NodeAlive, NodeDead, NodeRestarted
 from barrel_p2p.membership.node_leases import Goodbye, Heard, NodeLeases, Tick, Vouched
+from barrel_p2p.membership.owned_map import EntryChanged, OwnedMap, PythonTable
 from barrel_p2p.membership.table import MembershipTable
 from barrel_p2p.overlay.hyparview.events import ClientEnded, Notification, PeerUp
 from barrel_p2p.overlay.service import Overlay
-from barrel_p2p.replication.service import Replication
+from barrel_p2p.replication.service import ReplicaDriver, Replication
+from barrel_p2p.replication.wire import delta_slices
 from barrel_p2p.support.clock import Timers
 from barrel_p2p.support.deprecated import DeprecatedLogger
 from barrel_p2p.support.machine import next_beat
@@ -92,6 +94,16 @@ class Membership(PeerListener, NodeService):
         """Keep this node from becoming a member, whatever its name is. Call it before the node joins."""
         if not is_visitor(self._context.name):
             self._node_leases.mark_as_command()
+
+    def open_table(
+        self, name: Atom, notify: Callable[[Sequence[EntryChanged]], None], **options: Any
+    ) -> tuple[OwnedMap, ReplicaDriver]:
+        """Replicate an ``OwnedMap`` with these options among the Python nodes. Its entries follow the leases."""
+        context, replication = self._context, self._replication
+        entries = OwnedMap(context.name, context.wall_ms(), alive=self.table.alive, clock=replication.clock, **options)
+        replica = replication.open(name, PythonTable(entries), notify=notify, slices=delta_slices)
+        self.watch(replica.write)
+        return entries, replica
 
     def watch(self, watcher: Watcher) -> None:
         """Call ``watcher`` for each node whose lease begins or ends from now on."""

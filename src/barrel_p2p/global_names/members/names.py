@@ -92,7 +92,7 @@ class MemberNames(PeerListener):
         self._syncing: asyncio.Task[None] | None = None  # for all lookups that have missed
         self._arrivals = 0  # of members, each of which may have brought names
         self._synced_at = -1  # that count before the last ``sync``
-        self._table = NameTable(context, replication, membership, self._table_changed)
+        self._table = NameTable(context.name, membership, self._table_changed)
         self._requests = Requests(context, membership, self._serve)
         self._waves = Waves(context, self._nodes, self._requests, lambda: replication.python_neighbours, self._answer)
         if not driver.mesh:

@@ -13,14 +13,12 @@ from hashlib import blake2b
 from typing import Any, Final, NamedTuple
 
 from barrel_p2p.distribution.announcement import Feature
-from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.global_names.core import MAX_BYTES, MAX_TOTAL
 from barrel_p2p.global_names.wire import is_name
-from barrel_p2p.membership.owned_map import EntryChanged, OwnedMap, PythonTable
+from barrel_p2p.membership.owned_map import EntryChanged
 from barrel_p2p.membership.service import Membership
 from barrel_p2p.replication.replica_events import BroadcastReceived
-from barrel_p2p.replication.service import Replication
-from barrel_p2p.replication.wire import delta_slices, delta_term
+from barrel_p2p.replication.wire import delta_term
 from barrel_p2p.term.keys import key_bytes, term_key
 from barrel_p2p.term.types import Atom, Pid
 
@@ -43,27 +41,13 @@ def digest(name: Any) -> bytes:
 class NameTable:
     """``changed`` gets the entries that have come or gone."""
 
-    def __init__(
-        self,
-        context: ServiceContext,
-        replication: Replication,
-        membership: Membership,
-        changed: Callable[[Sequence[EntryChanged]], None],
-    ) -> None:
-        self._node = context.name
+    def __init__(self, node: Atom, membership: Membership, changed: Callable[[Sequence[EntryChanged]], None]) -> None:
+        self._node = node
         self._nodes = membership.table
-        self._entries = OwnedMap(
-            context.name,
-            context.wall_ms(),
-            is_valid=_is_holder,
-            alive=membership.table.alive,
-            clock=replication.clock,
-            share=2 * MAX_TOTAL,  # an entry is larger here than in the table that admits it
-            shares=2,
-            max_value_bytes=2 * MAX_BYTES,
+        # An entry is larger here than in the table that admits it.
+        self._entries, self.replica = membership.open_table(
+            REPLICA, changed, is_valid=_is_holder, share=2 * MAX_TOTAL, shares=2, max_value_bytes=2 * MAX_BYTES
         )
-        self.replica: Final = replication.open(REPLICA, PythonTable(self._entries), notify=changed, slices=delta_slices)
-        membership.watch(self.replica.write)
 
     def holders(self, key: bytes) -> list[Holder]:
         """The processes of other nodes with a name, the latest first. There are two while a name changes hands."""
