@@ -39,7 +39,7 @@ class _Pull(Struct):
 
 
 class Pulls:
-    """The pulls of one replica. ``emit`` takes its actions.
+    """The pulls of one replica. ``emit`` takes its actions. A replica that is no map has no ``state``, and never pulls.
 
     Attributes:
         is_complete: A peer with a complete copy has answered a pull, or the replica has caught up.
@@ -47,7 +47,7 @@ class Pulls:
         is_filling: The replica was nearly empty when the present series of pulls began.
     """
 
-    def __init__(self, state: MapState, rng: Random, emit: Callable[[Action], None]) -> None:
+    def __init__(self, state: MapState | None, rng: Random, emit: Callable[[Action], None]) -> None:
         self._state = state
         self._rng = rng
         self._emit = emit
@@ -59,7 +59,8 @@ class Pulls:
     @property
     def wants_copy(self) -> bool:
         """Whether a new neighbour should be pulled from."""
-        return self.is_filling or (not self.is_complete and len(self._state.map) < NEARLY_EMPTY)
+        is_nearly_empty = self._state is not None and len(self._state.map) < NEARLY_EMPTY
+        return self.is_filling or (not self.is_complete and is_nearly_empty)
 
     def add(self, peer: Atom, ticket: Any, now: float) -> None:
         """Pull from ``peer`` after the others. With a ticket, ``Pulled`` reports the end."""
@@ -92,6 +93,7 @@ class Pulls:
             self._end("failed", now)
 
     def _begin(self, now: float) -> None:
+        assert self._state is not None
         pull = self._queue[0]
         pull.number, pull.heard_at = self._rng.getrandbits(30), now
         self._emit(Pull(pull.peer, pull.number, write_sparse(self._state.map.used_sums())))

@@ -175,7 +175,7 @@ class Replica(TableMachine[Event, Action]):
         ours = state.comparable()
         self._map = ours if isinstance(ours, MapState) else None
         self._values = None if self._map is None else ValuesOnly(self._map)
-        self._pulls = None if self._map is None else Pulls(self._map, rng, lambda action: self._out.append(action))
+        self._pulls = Pulls(self._map, rng, lambda action: self._out.append(action))
         self._has_holders = has_holders
         self.partners: dict[Atom, bytes | None] = {}
         self.merged: dict[Atom, None] = {}
@@ -200,12 +200,12 @@ class Replica(TableMachine[Event, Action]):
     @property
     def is_filling(self) -> bool:
         """Whether this replica is new, and still pulls its first copy."""
-        return self._pulls is not None and self._pulls.is_filling
+        return self._pulls.is_filling
 
     @property
     def torn_by(self) -> Atom | None:
         """The peer of whose copy this replica is known to have only a part."""
-        return None if self._pulls is None else self._pulls.torn_by
+        return self._pulls.torn_by
 
     @property
     def receivers(self) -> list[Atom]:
@@ -287,8 +287,7 @@ class Replica(TableMachine[Event, Action]):
 
     def _on_timer_fired(self, event: TimerFired) -> None:
         if event.timer == TIDY:
-            if self._pulls is not None:
-                self._pulls.expire(self._now)
+            self._pulls.expire(self._now)
             applied = self._state.tidy(self._wall_ms)
             self._follow_up(applied)
             done = len(applied.forgotten) < FORGOTTEN_AT_ONCE
@@ -339,7 +338,7 @@ class Replica(TableMachine[Event, Action]):
         self._rounds.pop(peer, None)
         self._peers[peer] = _Peer(event.python, self._peers[peer].since if peer in self._peers else self._now)
         self._meet(peer)
-        if event.answers_pulls and self._pulls is not None and self._pulls.wants_copy:
+        if event.answers_pulls and self._pulls.wants_copy:
             self._pulls.add(peer, None, self._now)
         if not self._compare(peer):
             self._send_whole(peer)
@@ -349,20 +348,17 @@ class Replica(TableMachine[Event, Action]):
         self._peers.pop(event.peer, None)
         self._rounds.pop(event.peer, None)
         self._queues.drop(event.peer)
-        if self._pulls is not None:
-            self._pulls.lost(event.peer, self._now)
+        self._pulls.lost(event.peer, self._now)
 
     # --- pulls --------------------------------------------------------------------------------------------------------
 
     def _on_pull_asked(self, event: PullAsked) -> None:
-        assert self._pulls is not None
         self._pulls.add(event.peer, event.ticket, self._now)
 
     def _on_copy_asked(self, event: CopyAsked) -> None:
         self._request_sync(event.peer)
 
     def _on_caught_up(self, event: CaughtUp) -> None:
-        assert self._pulls is not None
         self._pulls.is_complete = True
 
     @property
@@ -386,7 +382,7 @@ class Replica(TableMachine[Event, Action]):
         self, peer: Atom, number: Any, theirs: dict[int, int], knows_holders: bool
     ) -> Iterator[Message]:
         outcome: Any = Atom("absent")
-        if self._map is not None and self._pulls is not None:
+        if self._map is not None:
             if self._has_holders:
                 outcome = list(self.merged) if knows_holders else Atom("partial")
             else:
@@ -396,7 +392,7 @@ class Replica(TableMachine[Event, Action]):
 
     def _pulled(self, peer: Atom, number: Any, outcome: Any) -> None:
         are_nodes = type(outcome) is list and all(type(node) is Atom for node in outcome)
-        if self._pulls is not None and (are_nodes or outcome in ("complete", "partial", "absent")):
+        if are_nodes or outcome in ("complete", "partial", "absent"):
             self._pulls.answered(peer, number, outcome, self._now)
 
     # --- messages -----------------------------------------------------------------------------------------------------
@@ -432,10 +428,9 @@ class Replica(TableMachine[Event, Action]):
         applied.broadcast += applied.answers  # the peer may have offered it to others as well
         if peer in self._rounds:
             self._rounds[peer].began = self._now
-        if self._pulls is not None:
-            self._pulls.heard(peer, self._now)
-            if applied.merged:
-                self._spread_soon()
+        self._pulls.heard(peer, self._now)
+        if self._map is not None and applied.merged:
+            self._spread_soon()
         self.parts_merged += 1
         self._out += [SendTo(peer, message) for message in self._syncs(iter(applied.corrections))]
         self._follow_up(applied)
@@ -467,8 +462,7 @@ class Replica(TableMachine[Event, Action]):
         if self.unconfirmed is not None and root == ours.root() and not is_visitor(peer):
             self.unconfirmed = None
         self._has_compared = True
-        if self._pulls is not None:
-            self._pulls.torn_by = None
+        self._pulls.torn_by = None
 
     def _merge_vector(self, peer: Atom, ours: Comparable, vector: Any) -> None:
         ours.believe(vector, self._wall_ms)

@@ -28,7 +28,7 @@ from barrel_p2p.overlay.service import Overlay
 from barrel_p2p.replication import replica_events as events
 from barrel_p2p.replication.crdt import Replicated
 from barrel_p2p.replication.hlc import Clock
-from barrel_p2p.replication.replica import ANTI_ENTROPY_S, Replica
+from barrel_p2p.replication.replica import Replica
 from barrel_p2p.replication.wire import delta_slices
 from barrel_p2p.support.slices import in_slices
 from barrel_p2p.term.types import Atom
@@ -63,38 +63,10 @@ class Replication(PeerListener, NodeService):
         context.serve(COPIES, self._received)
         context.listen(self)
 
-    def open(
-        self,
-        name: Atom,
-        state: Replicated,
-        *,
-        notify: Callable[[Sequence[Any]], None],
-        persist: Callable[[Iterable[Any]], None] | None = None,
-        slices: Slices | None = None,
-        anti_entropy_s: float = ANTI_ENTROPY_S,
-        tells_erlang: bool = False,
-        has_holders: bool = False,
-    ) -> ReplicaDriver:
-        """Replicate ``state`` with the replicas of the same name on other nodes.
-
-        Args:
-            name: The tag of its broadcasts, and the registered name that other nodes send to.
-            notify: Gets the changes that the user sees, in order.
-            persist: Brings parts of the state up to date on disk. It gets their keys, before any node is told.
-            slices: Cuts a delta into smaller ones, each of which merges quickly. It returns None for a short one.
-                Without it, each delta is merged whole.
-            anti_entropy_s, tells_erlang, has_holders: See ``Replica``.
-        """
+    def open(self, name: Atom, state: Replicated, **options: Any) -> ReplicaDriver:
+        """Replicate ``state`` with the replicas of the same name on other nodes. See ``ReplicaDriver`` for options."""
         assert name not in self._replicas, name
-        machine = Replica(
-            self._context.name,
-            state,
-            rng=self._context.rng,
-            anti_entropy_s=anti_entropy_s,
-            tells_erlang=tells_erlang,
-            has_holders=has_holders,
-        )
-        replica = ReplicaDriver(machine, self._context, self._broadcasts, name, notify, persist, slices)
+        replica = ReplicaDriver(self._context, self._broadcasts, name, state, **options)
         self._replicas[name] = replica
         self._broadcasts.handle(name, replica.broadcast_received)
         replica.tell(events.Started())
@@ -197,20 +169,31 @@ class Replication(PeerListener, NodeService):
 
 
 class ReplicaDriver(PeerDriver):
-    """Drives the replica of one state."""
+    """Drives the replica of one state.
+
+    Args:
+        name: The tag of its broadcasts, and the registered name that other nodes send to.
+        notify: Gets the changes that the user sees, in order.
+        persist: Brings parts of the state up to date on disk. It gets their keys, before any node is told.
+        slices: Cuts a delta into smaller ones, each of which merges quickly. It returns None for a short one.
+            Without it, each delta is merged whole.
+        options: Those of ``Replica``.
+    """
 
     def __init__(
         self,
-        machine: Replica,
         context: ServiceContext,
         broadcasts: BroadcastDriver,
         name: Atom,
+        state: Replicated,
+        *,
         notify: Callable[[Sequence[Any]], None],
-        persist: Callable[[Iterable[Any]], None] | None,
-        slices: Slices | None,
+        persist: Callable[[Iterable[Any]], None] | None = None,
+        slices: Slices | None = None,
+        **options: Any,
     ) -> None:
-        super().__init__(machine, context, name)
-        self.machine = machine
+        self.machine = Replica(context.name, state, rng=context.rng, **options)
+        super().__init__(self.machine, context, name)
         self._name = name
         self._broadcasts = broadcasts
         self._notify = notify
