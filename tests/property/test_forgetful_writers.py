@@ -12,6 +12,7 @@ from barrel_p2p.replication.map_state import MapState, Put
 from barrel_p2p.replication.replica import VECTOR_PERIOD_S, Replica
 from barrel_p2p.replication.replica_events import PeerDown, WriteAsked
 from barrel_p2p.term.types import Atom
+from harness.replication.contents import pairs_of
 from harness.replication.replicas import World
 
 HOUR_MS = 3_600_000
@@ -83,4 +84,4 @@ def test_what_a_forgetful_node_writes_stays_although_its_clock_went_back(seed: i
         world.drain()
     world.meet_again()
     for name, state in world.states.items():
-        assert dict(state.map.items()) == world.expected, name
+        assert dict(pairs_of(state.map)) == world.expected, name

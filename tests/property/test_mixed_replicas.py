@@ -10,6 +10,7 @@ from barrel_p2p.replication.map_state import Put, Remove
 from barrel_p2p.replication.replica_events import BroadcastReceived, DirectReceived, Event, PeerUp, WriteAsked
 from barrel_p2p.term.types import Atom
 from harness.names import NAMES
+from harness.replication.contents import pairs_of
 from harness.replication.erlang_replica import ErlangReplica
 from harness.replication.replicas import World, encoded
 
@@ -64,7 +65,7 @@ def test_mixed_replicas_agree() -> None:
         mixed.run()
         theirs = sorted((repr(_plain(key)), value) for key, value in mixed.erlang.live())
         for name, state in mixed.states.items():
-            assert sorted((repr(_plain(key)), value) for key, value in state.map.items()) == theirs, (seed, name)
+            assert sorted((repr(_plain(key)), value) for key, value in pairs_of(state.map)) == theirs, (seed, name)
 
 
 def _plain(key: Any) -> Any:

@@ -21,6 +21,7 @@ from barrel_p2p.replication.hlc import to_term
 from barrel_p2p.replication.map_state import Put
 from barrel_p2p.replication.service import Replication
 from barrel_p2p.testing.world import World
+from harness.replication.contents import keys_of, pairs_of
 from harness.stories import story
 
 FIRST = int(os.environ.get("TEST_FIRST_SEED", "0"))
@@ -189,7 +190,7 @@ async def test_the_unread_reminders_of_a_subscriber_that_ends_fire_again(world):
     assert await host.run(read_some, host.node, 3, change_two) == [0, 1, 2]
     await host.run(fired.listen, host.node)
     await asyncio.sleep(5)
-    assert fired == Counter(keys[3:-2]) and list(stored(host)) == [keys[-2]]
+    assert fired == Counter(keys[3:-2]) and keys_of(stored(host)) == [keys[-2]]
 
 
 @pytest.mark.parametrize("size", [1, 3])
@@ -199,7 +200,7 @@ def test_the_unread_reminders_of_a_node_that_stops_fire_again_with_their_tokens(
         stops, *others = await world.cluster(size)
         await stops.run(lambda: spawn(read_some, stops.node, 0, asyncio.Event().wait))
         await remind(stops, keys, 10)
-        tokens = {(key, value[2][1] << 32 | value[2][2]) for key, value in stored(stops).items()}
+        tokens = {(key, value[2][1] << 32 | value[2][2]) for key, value in pairs_of(stored(stops))}
         await world.until(lambda: not stored(stops))
         await stops.stop()
         heir = others[0] if others else await stops.start()
@@ -314,7 +315,7 @@ async def test_members_that_have_only_clients_as_neighbours_still_repair_each_ot
         assert host.node._service(Replication).neighbours == [client.name]
     state = first.node.reminders._service.copy._state
     state.write(Put("missed", (1 << 42, None, to_term(state.clock.last))), state.clock.last >> 32)  # no broadcast
-    await world.until(lambda: list(stored(second)) == ["missed"], within=70)
+    await world.until(lambda: keys_of(stored(second)) == ["missed"], within=70)
 
 
 # --- random stories ---------------------------------------------------------------------------------------------------

@@ -17,6 +17,7 @@ from barrel_p2p.cluster.reminders.kinds import SCHEDULE, parked
 from barrel_p2p.cluster.reminders.runner import FINISH_S, Runner
 from barrel_p2p.cluster.reminders.runs import MAX_RUNNING
 from barrel_p2p.testing.world import World
+from harness.replication.contents import keys_of
 from harness.stories import story
 
 FIRST = int(os.environ.get("TEST_FIRST_SEED", "0"))
@@ -29,7 +30,7 @@ def logged(world, level, text):
 
 
 def stored(host):
-    return [key for key in host.node.reminders._service.copy._state.map if not key[0].startswith("$")]
+    return [key for key in keys_of(host.node.reminders._service.copy._state.map) if not key[0].startswith("$")]
 
 
 def remind(host, keys, seconds, payload=None):

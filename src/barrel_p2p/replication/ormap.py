@@ -105,20 +105,6 @@ class ORMap:
     def __len__(self) -> int:
         return len(self._live)
 
-    def __contains__(self, key: object) -> bool:
-        return term_key(key) in self._live
-
-    def __iter__(self) -> Iterator[Any]:
-        return (entry.key for entry in self._live.values())
-
-    def get(self, key: Any, default: Any = None) -> Any:
-        entry = self._live.get(term_key(key))
-        return default if entry is None else entry.value
-
-    def items(self) -> Iterator[tuple[Any, Any]]:
-        """The live pairs, the oldest key first."""
-        return ((entry.key, entry.value) for entry in self._live.values())
-
     def entry(self, key: Any) -> Entry | None:
         """The live entry or the tombstone of a key."""
         return self.find(term_key(key))

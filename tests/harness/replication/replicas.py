@@ -30,6 +30,7 @@ from barrel_p2p.support.machine import TimerFired
 from barrel_p2p.term.codec import decode, encode
 from barrel_p2p.term.types import Atom
 from harness.names import NAMES
+from harness.replication.contents import value_of
 
 TTL_MS = 1000
 KEYS: list[Any] = [1, 1.0, True, NAMES["cyrillic"], Atom(NAMES["cyrillic"]), (1, [2.0])]
@@ -90,7 +91,7 @@ class World:
         value = len(self.story)
         self.tell(name, WriteAsked(Put(key, value) if put else Remove(key)))
         stamp = self.states[name].map.stamp_of(key)
-        assert self.states[name].map.get(key) == (value if put else None), f"{name} wrote {key!r} in vain"
+        assert value_of(self.states[name].map, key) == (value if put else None), f"{name} wrote {key!r} in vain"
         self.writes[number].append((stamp, put, name if put else "", value if put else None))
         self.story.append(f"{name} {'puts' if put else 'removes'} {key!r} {value} at {stamp >> 32}.{stamp & 0xFFFF}")
 
@@ -190,7 +191,7 @@ class World:
         for number, key in enumerate(KEYS):
             last = max(self.writes[number], default=(0, False, "", None))
             for name, state in self.states.items():
-                found = state.map.get(key)
+                found = value_of(state.map, key)
                 assert found == last[3], f"{name} has {found!r} for {key!r}, last written was {last}"
 
 

@@ -17,6 +17,7 @@ from barrel_p2p.term.codec import decode, encode
 from barrel_p2p.term.keys import term_key
 from barrel_p2p.term.types import Atom
 from harness import paths
+from harness.replication.contents import has_key, value_of
 
 VECTORS = json.loads((paths.VECTORS / "crdt.json").read_text())
 A, B, C = Atom("a@127.0.0.1"), Atom("b@127.0.0.1"), Atom("c@127.0.0.1")
@@ -52,7 +53,7 @@ def test_a_write_is_reported_and_merges_elsewhere() -> None:
     change = here.put("k", 1, A, clock.over(here.stamp_of("k"), 1000))
     assert change.put and not change.removed and change.key == "k"
     [merged] = there.merge(read(decode(encode(delta_term([change.new]))))).changes
-    assert merged.put and there.get(b"k") == 1 and "k" in there and here.root == there.root != 0
+    assert merged.put and value_of(there, b"k") == 1 and has_key(there, "k") and here.root == there.root != 0
 
     change = here.remove("k", clock.over(here.stamp_of("k"), 1000))
     assert change.removed and not change.put
@@ -90,9 +91,9 @@ def test_keys_are_exact() -> None:
     for number, key in enumerate(keys):
         ormap.put(key, number, A, number + 1)
     assert len(ormap) == len(keys)
-    assert [ormap.get(key) for key in keys] == list(range(len(keys)))
+    assert [value_of(ormap, key) for key in keys] == list(range(len(keys)))
     copy = filled(*read(decode(encode(delta_term(ormap.entries())))))
-    assert copy.root == ormap.root and [copy.get(key) for key in keys] == list(range(len(keys)))
+    assert copy.root == ormap.root and [value_of(copy, key) for key in keys] == list(range(len(keys)))
 
 
 def test_values_of_one_dot_are_settled_alike_everywhere() -> None:

@@ -42,6 +42,7 @@ from barrel_p2p.support.machine import StartTimer, TimerFired
 from barrel_p2p.term.codec import decode, encode
 from barrel_p2p.term.types import Atom, Pid
 from harness import paths
+from harness.replication.contents import has_key, keys_of, pairs_of, value_of
 from harness.replication.replicas import Longest
 
 VECTORS = json.loads((paths.VECTORS / "crdt.json").read_text())
@@ -149,7 +150,7 @@ def test_a_bad_write_changes_nothing_and_says_so() -> None:
     told(one, WriteAsked(Put(2, 1)))
     with pytest.raises(ValueError, match="full"):
         told(one, WriteAsked(Put(3, 1)))
-    assert sorted(state.map) == [1, 2]
+    assert sorted(keys_of(state.map)) == [1, 2]
 
 
 def test_a_validator_also_looks_at_what_comes_in() -> None:
@@ -177,7 +178,7 @@ def test_messages_of_an_erlang_node_are_understood() -> None:
     spread, persist, notify = told(one, DirectReceived(C, sync))
     assert spread.timer == "spread"
     assert isinstance(persist, Persist)
-    assert isinstance(notify, Notify) and state.map.get(Atom("key1")) == b"value1"
+    assert isinstance(notify, Notify) and value_of(state.map, Atom("key1")) == b"value1"
     [answer] = told(one, DirectReceived(C, request))
     assert isinstance(answer, SendTo) and answer.peer == C and answer.message[2] == sync[2]
 
@@ -231,7 +232,7 @@ def test_an_erlang_node_that_brings_back_what_was_removed_is_told_by_broadcast()
     told(one, TimerFired("tidy"), at=26 * 3600.0)
     assert state.map.tombstones == 0
     [answer] = told(one, DirectReceived(C, (Atom("full_sync"), C, old)), at=26 * 3600.0)
-    assert isinstance(answer, Broadcast) and "k" not in state.map and one.refused == {"removed_before": 1}
+    assert isinstance(answer, Broadcast) and not has_key(state.map, "k") and one.refused == {"removed_before": 1}
     theirs = MapState(C, NOW)
     theirs.merge(old, NOW)
     assert theirs.merge(answer.payload[2], NOW).changes[0].removed
@@ -251,7 +252,7 @@ def test_a_map_is_back_after_a_restart_with_its_clock_and_its_memory() -> None:
 
     again = MapState(A, NOW - 50_000)  # the wall clock went back meanwhile
     assert again.restore([decode(encode(delta)) for delta in disk], vector, NOW - 50_000) == {}
-    assert again.root() == state.root() and again.map.get("k") == [2.0] and again.map.tombstones == 1
+    assert again.root() == state.root() and value_of(again.map, "k") == [2.0] and again.map.tombstones == 1
     assert again.clock.now(NOW - 50_000) > entry.stamp
     assert again.seen.covers(A, entry.stamp) and again.seen.covers(A, pack(NOW, 1))
 
@@ -260,7 +261,7 @@ def test_a_broken_disk_gives_what_can_be_read() -> None:
     state = MapState(A, NOW)
     good = {1: (Atom("value"), 1, {(A, to_term(pack(NOW))): True})}
     assert state.restore([good, 5, {2: 3}], [b"nonsense"], NOW) == {"no_map": 1, "bad_shape": 1}
-    assert dict(state.map.items()) == {1: 1}
+    assert dict(pairs_of(state.map)) == {1: 1}
 
 
 # --- rounds between Python nodes --------------------------------------------------------------------------------------
@@ -282,7 +283,7 @@ def test_who_was_away_for_long_is_equal_after_one_round_that_carries_the_differe
     pair = Pair(mine, theirs)
     pair.connect()
     pair.drive()
-    assert mine.root() == theirs.root() and 7 not in mine.map and theirs.map.get(8) == b"newer"
+    assert mine.root() == theirs.root() and not has_key(mine.map, 7) and value_of(theirs.map, 8) == b"newer"
     assert len(mine.map) == 20_019
     assert pair.words.count("held") == 1 and pair.bytes < 30_000  # all of it would be 1.6 MB
 
@@ -367,7 +368,7 @@ def test_a_removal_reaches_who_compares_with_a_copy_of_tombstones_alone() -> Non
     theirs.map.remove("k", pack(NOW + 2))
     pair.tell(A, PeerUp(B, python=True))
     pair.drive()
-    assert "k" not in mine.map
+    assert not has_key(mine.map, "k")
 
 
 def test_a_request_costs_no_snapshot_while_a_copy_is_under_way() -> None:
@@ -470,7 +471,7 @@ def test_an_answer_to_a_closed_replica_is_not_taken_by_its_successor() -> None:
     pair.sides[A] = Replica(A, mine, rng=random.Random(2))
     pair.tell(A, PeerUp(B, python=True))
     pair.drive()
-    assert mine.map.get("k") == theirs.map.get("k") == 1
+    assert value_of(mine.map, "k") == value_of(theirs.map, "k") == 1
 
 
 def test_who_asks_without_reading_is_sent_one_copy() -> None:
