@@ -42,7 +42,7 @@ from barrel_p2p.process.process import BoundedProcess, Process
 from barrel_p2p.process.reasons import SHUTDOWN
 from barrel_p2p.process.results import NOREPLY
 from barrel_p2p.process.signals import Monitor
-from barrel_p2p.support.futures import set_exception, set_result
+from barrel_p2p.support.futures import set_exception, set_result, waiting_in
 from barrel_p2p.support.machine import Driver
 from barrel_p2p.support.shown import Shown
 from barrel_p2p.support.tasks import start_task
@@ -164,19 +164,17 @@ class GlobalDriver(Driver, PeerListener):
         await self.awake()
         if self._stopped:
             raise self._stops()
-        done: asyncio.Future[bool] = self._runtime.loop.create_future()
-        self._operations[done] = None
-        try:
-            operation = event(done)
-            if isinstance(operation, events.SyncAsked):
-                self._process.put(operation)  # behind the nodes that have just come up
-            else:
-                self.tell(operation)
-            return await done
-        finally:
-            del self._operations[done]
-            if done.cancelled():
-                self.tell(events.Abandoned(done))
+        with waiting_in(self._operations) as done:
+            try:
+                operation = event(done)
+                if isinstance(operation, events.SyncAsked):
+                    self._process.put(operation)  # behind the nodes that have just come up
+                else:
+                    self.tell(operation)
+                return await done
+            finally:
+                if done.cancelled():
+                    self.tell(events.Abandoned(done))
 
     def stop(self) -> None:
         super().stop()

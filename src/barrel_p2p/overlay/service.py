@@ -26,6 +26,7 @@ from barrel_p2p.overlay.hyparview.machine import HyParView
 from barrel_p2p.overlay.hyparview.wire import PROCESS, HyParViewWire, port_of_sender
 from barrel_p2p.overlay.idle_channels import IdleChannels
 from barrel_p2p.process.subscribers import Subscribers
+from barrel_p2p.support.futures import waiting_in
 from barrel_p2p.support.machine import TimerFired
 from barrel_p2p.support.shown import Shown
 from barrel_p2p.support.tasks import start_task
@@ -134,13 +135,9 @@ class Overlay(PeerDriver, PeerListener, NodeService):
         self._has_membership(seed)
         if seed in self._machine.active:
             return
-        joined: asyncio.Future[None] = self._context.runtime.loop.create_future()
-        self._joins[joined] = seed
-        try:
+        with waiting_in(self._joins, seed) as joined:
             self.tell(events.JoinRequested(seed))
             await joined
-        finally:
-            self._joins.pop(joined, None)
 
     async def join_contacts(self, timeout: float) -> None:
         """Join through one of the contacts now. Without this call, a node waits for a second before it does so.
@@ -150,16 +147,13 @@ class Overlay(PeerDriver, PeerListener, NodeService):
         """
         if self._machine.active:
             return
-        joined: asyncio.Future[None] = self._context.runtime.loop.create_future()
-        self._joins[joined] = None
-        self._timer_fired("contact")
-        try:
-            async with self._context.timeout(timeout):
-                await joined
-        except TimeoutError:
-            raise NotConnected(f"found no way into the cluster within {timeout:g} s: {self._failures()}") from None
-        finally:
-            self._joins.pop(joined, None)
+        with waiting_in(self._joins) as joined:
+            self._timer_fired("contact")
+            try:
+                async with self._context.timeout(timeout):
+                    await joined
+            except TimeoutError:
+                raise NotConnected(f"found no way into the cluster within {timeout:g} s: {self._failures()}") from None
 
     def refusal(self) -> str | None:
         """Say why all contacts refuse this node, if they do."""

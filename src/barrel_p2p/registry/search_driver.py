@@ -15,7 +15,7 @@ from barrel_p2p.process.api import receive
 from barrel_p2p.registry import search
 from barrel_p2p.registry.search import PROCESS
 from barrel_p2p.registry.state import Service
-from barrel_p2p.support.futures import set_result
+from barrel_p2p.support.futures import set_result, waiting_in
 from barrel_p2p.term.types import Reference
 
 MAX_ANSWERS: Final = 1000  # that wait in the mailbox; only nodes that were not asked can send more
@@ -46,14 +46,12 @@ class SearchDriver(PeerDriver):
         """Ask the overlay. None if nobody knows the name; that takes ``search.WAIT_S`` at most."""
         if self._stopped:
             return None
-        future: asyncio.Future[search.Where | None] = self._context.runtime.loop.create_future()
-        self._waiting[future] = None
-        try:
-            self.tell(search.Sought(future, name, self._overlay.active))
-            return await future
-        finally:
-            del self._waiting[future]
-            self.tell(search.Abandoned(future))
+        with waiting_in(self._waiting) as future:
+            try:
+                self.tell(search.Sought(future, name, self._overlay.active))
+                return await future
+            finally:
+                self.tell(search.Abandoned(future))
 
     def stop(self) -> None:
         super().stop()

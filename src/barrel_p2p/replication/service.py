@@ -30,6 +30,7 @@ from barrel_p2p.replication.crdt import Replicated
 from barrel_p2p.replication.hlc import Clock
 from barrel_p2p.replication.replica import Replica
 from barrel_p2p.replication.wire import delta_slices
+from barrel_p2p.support.futures import set_result, waiting_in
 from barrel_p2p.support.slices import in_slices
 from barrel_p2p.term.types import Atom
 
@@ -217,13 +218,9 @@ class ReplicaDriver(PeerDriver):
         """Merge what a connected node with ``Feature.COPIES`` has."""
         if self._stopped:
             return "failed"
-        ticket: asyncio.Future[events.Outcome] = self._context.runtime.loop.create_future()
-        self._tickets[ticket] = None
-        try:
+        with waiting_in(self._tickets) as ticket:
             self.tell(events.PullAsked(peer, ticket))
             return await ticket
-        finally:
-            del self._tickets[ticket]
 
     def write(self, operation: Any) -> None:
         """Apply a write of the user. If the state raises an exception, the caller gets it and nothing has changed.
@@ -310,8 +307,8 @@ class ReplicaDriver(PeerDriver):
                 self.tell(events.PeerUp(peer, python=True, answers_pulls=True))
             case events.Pull(peer, number, sums):
                 self._context.send(peer, COPIES, (Atom("pull"), self._name, number, sums))
-            case events.Pulled(ticket, outcome) if not ticket.done():
-                ticket.set_result(outcome)
+            case events.Pulled(ticket, outcome):
+                set_result(ticket, outcome)
 
     def _send_what_fits(self, peer: Atom, message: tuple[Any, ...]) -> None:
         """An entry that a peer can't take must not hold back the others. It may be older than that peer's limits."""

@@ -1,11 +1,24 @@
-"""Ends futures that may have ended already. Their waiters can be cancelled at any time."""
+"""Futures whose waiters can be cancelled at any time."""
 
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import Any, TypeVar
 
 T = TypeVar("T")
+
+
+@contextmanager
+def waiting_in(table: dict[asyncio.Future[T], Any], value: Any = None) -> Iterator[asyncio.Future[T]]:
+    """Make a future that is a key of ``table`` during the block, so that the owner of the table can end it."""
+    future: asyncio.Future[T] = asyncio.get_running_loop().create_future()
+    table[future] = value
+    try:
+        yield future
+    finally:
+        del table[future]
 
 
 def set_result(future: asyncio.Future[T] | None, result: T) -> None:
