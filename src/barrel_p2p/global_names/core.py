@@ -16,9 +16,10 @@ from msgspec import Struct
 
 from barrel_p2p.global_names.coroutines import TIMEOUT, Answers, Scheduler
 from barrel_p2p.global_names.events import Call, Cast, Forget, Log, NameChanged, Send
-from barrel_p2p.global_names.wire import GLOBAL, MAX_KNOWN, MAX_NAMES, WITHDRAW, LockId, is_name, key_of, lock_id
+from barrel_p2p.global_names.wire import GLOBAL, MAX_KNOWN, MAX_NAMES, WITHDRAW, LockId, is_name, lock_id
 from barrel_p2p.support.bounded import put_newest
 from barrel_p2p.support.tables import remove_inner
+from barrel_p2p.term.keys import term_key
 from barrel_p2p.term.size import fits, weigh
 from barrel_p2p.term.types import Atom, Pid
 
@@ -63,7 +64,7 @@ class Names:
 
     def find(self, name: Any) -> Entry | None:
         try:
-            return self.entries.get(key_of(name))
+            return self.entries.get(term_key(name))
         except ValueError:  # no process can have this name
             return None
 
@@ -72,7 +73,7 @@ class Names:
 
     def insert(self, name: Any, pid: Pid, method: Any, registrar: Any = None) -> bool:
         """Give ``pid`` the name, even if another process has it. False if the table is full or the name too large."""
-        key = key_of(name)
+        key = term_key(name)
         old = self.entries.get(key)
         size = _size_of(name, method, registrar)
         more = size if old is None else size - old.size
@@ -88,7 +89,7 @@ class Names:
         return True
 
     def delete(self, name: Any) -> None:
-        self._delete(key_of(name))
+        self._delete(term_key(name))
 
     def _delete(self, key: Hashable) -> None:
         if key in self.entries:
@@ -123,16 +124,16 @@ class Locks:
         self._bytes = 0
 
     def get(self, resource: Any) -> Lock | None:
-        return self.locks.get(key_of(resource))
+        return self.locks.get(term_key(resource))
 
     def can_set(self, resource: Any, requester: Any) -> bool:
         lock = self.get(resource)
-        return lock is None or key_of(lock.requester) == key_of(requester)
+        return lock is None or term_key(lock.requester) == term_key(requester)
 
     def set(self, resource: Any, requester: Any, pid: Pid) -> bool:
         if not self.can_set(resource, requester):
             return False
-        key = key_of(resource)
+        key = term_key(resource)
         lock = self.locks.get(key) or Lock(requester, {}, _size_of(resource, requester))
         if pid not in lock.holders:
             more = MONITORED if lock.holders else lock.size
@@ -148,7 +149,7 @@ class Locks:
     def delete(self, resource: Any, requester: Any, pid: Pid) -> None:
         lock = self.get(resource)
         if lock is not None and pid in lock.holders and self.can_set(resource, requester):
-            self._delete(key_of(resource), pid, died=False)
+            self._delete(term_key(resource), pid, died=False)
 
     def _delete(self, key: Hashable, pid: Pid, *, died: bool) -> None:
         holders = self.locks[key].holders
@@ -349,7 +350,7 @@ class Core(Scheduler):
         if not self.mesh:
             self._tell_owners(name, before, after, source)
         if isinstance(source, Pid):
-            key, by = key_of(name), source.node
+            key, by = term_key(name), source.node
             # The names of a node's own processes go with the node, whoever has heard of the change.
             if self._changes.pop(key, None) or any(pid is not None and pid.node != by for pid in (before, after)):
                 put_newest(self._changes, key, (name, by), MAX_CHANGES)
@@ -363,7 +364,7 @@ class Core(Scheduler):
 
     def finish(self, name: Any) -> bool:
         """Whether the change of a name is still unfinished. The caller finishes it."""
-        key = key_of(name)
+        key = term_key(name)
         if self._changes.get(key, (name, self.me))[1] is not None:
             return False
         self._changes[key] = (name, self.me)

@@ -50,16 +50,13 @@ class Answers(Struct):
         return (yield self)
 
 
-class Task:
+class Task(Struct, eq=False):
     """A running coroutine, and the messages that it hasn't received. Its timer has the task as name."""
 
-    __slots__ = ("coroutine", "ended", "inbox", "wait")
-
-    def __init__(self, coroutine: Coroutine[Any, Any, None]) -> None:
-        self.coroutine: Final = coroutine
-        self.inbox: deque[Any] = deque()
-        self.wait: Receive | Answers | None = None
-        self.ended = False
+    coroutine: Coroutine[Any, Any, None]
+    inbox: deque[Any] = field(default_factory=deque)
+    wait: Receive | Answers | None = None
+    ended: bool = False
 
 
 class Scheduler:

@@ -27,9 +27,10 @@ from barrel_p2p.global_names.core import Core
 from barrel_p2p.global_names.locking import LockSet, Registrar
 from barrel_p2p.global_names.partitions import Partitions
 from barrel_p2p.global_names.sessions import Sessions
-from barrel_p2p.global_names.wire import GLOBAL, is_name, is_node, key_of, lock_id
+from barrel_p2p.global_names.wire import GLOBAL, is_name, is_node, lock_id
 from barrel_p2p.support.machine import TimerFired
 from barrel_p2p.support.shown import shown
+from barrel_p2p.term.keys import term_key
 from barrel_p2p.term.types import Atom, Pid
 
 SILENT_SECONDS: Final = 0.25
@@ -222,7 +223,7 @@ class GlobalNames:
             return True
         match request:
             case ("set_lock" | "del_lock", lock) if lock_id(lock) is not None:
-                return key_of(lock[0]) != GLOBAL
+                return term_key(lock[0]) != GLOBAL
         return False
 
     def _cast_in(self, message: Any) -> None:

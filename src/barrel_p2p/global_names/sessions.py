@@ -44,8 +44,8 @@ from barrel_p2p.global_names.wire import (
     VERSION,
     LockId,
     Resolution,
-    key_of,
 )
+from barrel_p2p.term.keys import term_key
 from barrel_p2p.term.types import Atom, Pid
 
 SESSION_SECONDS: Final = 30.0
@@ -192,7 +192,7 @@ class Sessions:
         mine: list[Any] = []
         theirs: list[Any] = []
         if not core.mesh:
-            there = {(key_of(name), pid) for name, pid, _ in names}
+            there = {(term_key(name), pid) for name, pid, _ in names}
             for key, old in list(core.names.entries.items()):
                 if old.pid.node == node and (key, old.pid) not in there:
                     core.names.delete(old.name)
@@ -257,11 +257,11 @@ class Sessions:
             self._core.cast(node, (Atom("new_nodes"), self._core.me, both.ops, both.external, nodes, extra))
 
     def _apply(self, what: Resolution, lock: LockId | None) -> None:
-        registrars = {(key_of(name), pid): node for name, pid, node in what.external}
+        registrars = {(term_key(name), pid): node for name, pid, node in what.external}
         for kind, value in what.ops:
             if kind == INSERT:
                 name, pid, method = value
-                self._core.insert(name, pid, method, lock, registrars.get((key_of(name), pid)))
+                self._core.insert(name, pid, method, lock, registrars.get((term_key(name), pid)))
         for kind, value in what.ops:
             if kind == DELETE:
                 self._core.delete(value, lock)

@@ -6,7 +6,6 @@ the caller drops the message.
 
 from __future__ import annotations
 
-from collections.abc import Hashable
 from typing import Any, Final, Literal
 
 from msgspec import Struct
@@ -65,15 +64,10 @@ class Resolution(Struct, frozen=True):
     external: list[Any]
 
 
-def key_of(term: Any) -> Hashable:
-    """The key of a name or a lock. It is equal for two terms exactly if Erlang sees the same term."""
-    return term_key(term)
-
-
 def is_name(term: Any) -> bool:
     """Whether a term has a key. It has none if it nests too deep."""
     try:
-        key_of(term)
+        term_key(term)
     except ValueError:
         return False
     return True

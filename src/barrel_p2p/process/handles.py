@@ -9,7 +9,7 @@ from typing import Any, NoReturn
 from barrel_p2p.process.call import GEN_CALL, address_text, gen_call
 from barrel_p2p.process.current import runtime_of
 from barrel_p2p.process.methods import Method, methods_of
-from barrel_p2p.process.streamed import read_stream
+from barrel_p2p.process.streamed import Stream
 
 
 class Handle:
@@ -56,6 +56,6 @@ def _caller(method: Method) -> Callable[..., Any]:
 
     def stream(self: Handle, /, *arguments: Any, **keywords: Any) -> AsyncIterator[Any]:
         to, timeout, node = self._target
-        return read_stream(to, method.request(arguments, keywords), timeout, node, method.rebuild)
+        return Stream(to, method.request(arguments, keywords), timeout, node, method.rebuild)
 
     return stream if method.streams else call

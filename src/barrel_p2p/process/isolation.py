@@ -12,6 +12,8 @@ import logging
 from collections import defaultdict
 from typing import Any, Final
 
+from msgspec import Struct
+
 from barrel_p2p._native import Waiter
 from barrel_p2p.errors import DecodeError, EncodeError, Refused
 from barrel_p2p.term.codec import Codec, is_term
@@ -73,17 +75,14 @@ def _with_classes(value: Any, copy: Any) -> Any:
     return value._make(copy) if plain is tuple and hasattr(value, "_make") else copy
 
 
-class CopyingWaiter:
+class CopyingWaiter(Struct, eq=False):
     """Takes the place of a call's waiter, so that the reply is copied before the entity can change it."""
 
-    __slots__ = ("_isolation", "waiter")
-
-    def __init__(self, waiter: Waiter | asyncio.Future[Any], isolation: Isolation) -> None:
-        self.waiter = waiter
-        self._isolation = isolation
+    waiter: Waiter | asyncio.Future[Any]
+    isolation: Isolation
 
     def done(self) -> bool:
         return self.waiter.done()
 
     def set_result(self, reply: Any) -> None:
-        self.waiter.set_result(self._isolation.copy(reply))
+        self.waiter.set_result(self.isolation.copy(reply))

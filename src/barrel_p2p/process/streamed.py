@@ -57,13 +57,6 @@ class _End(Struct):
 # --- the reader -------------------------------------------------------------------------------------------------------
 
 
-def read_stream(
-    to: Any, request: Any, timeout: float | None, node: Any, rebuild: Converter | None
-) -> AsyncGenerator[Any, None]:
-    """The items of a stream. ``timeout`` limits the wait for each one. The first read sends the request."""
-    return Stream(_Reader(to, request, timeout, node, rebuild))
-
-
 class Stream(AsyncGenerator[Any, None]):
     """Acts like an async generator, but survives the cancellation of a read. A generator would end in silence.
 
@@ -72,8 +65,9 @@ class Stream(AsyncGenerator[Any, None]):
 
     __slots__ = ("__weakref__", "_reader")
 
-    def __init__(self, reader: _Reader) -> None:
-        self._reader: Final = reader
+    def __init__(self, to: Any, request: Any, timeout: float | None, node: Any, rebuild: Converter | None) -> None:
+        """``timeout`` limits the wait for each item. The first read sends the request."""
+        self._reader: Final = _Reader(to, request, timeout, node, rebuild)
 
     @property  # type: ignore[misc]
     def __class__(self) -> type:

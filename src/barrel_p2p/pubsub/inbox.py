@@ -20,6 +20,7 @@ from msgspec import Struct
 from barrel_p2p.membership.lease_table import MAX_NODES
 from barrel_p2p.pubsub.chunks import last_time_of
 from barrel_p2p.pubsub.messages import Ack, Chunk, Frame, Run
+from barrel_p2p.support.bounded import put_newest
 from barrel_p2p.support.machine import TableMachine
 
 MAX_PUBLISHERS: Final = 2 * MAX_NODES  # then the one that was silent longest is forgotten
@@ -67,7 +68,8 @@ class Inbox(TableMachine[Arrived, Deliver | Answer]):
 
     def _on_arrived(self, event: Arrived) -> None:
         frame, to = event.frame, event.frame.to[0]
-        publisher = self._publisher(frame.publisher)
+        publisher = self._publishers.get(frame.publisher) or _Publisher()
+        put_newest(self._publishers, frame.publisher, publisher, MAX_PUBLISHERS)
         offset = self._offset(publisher, frame, event.epoch_ms)
         outdated = to.version < event.needed
         again = publisher.cursor < to.after
@@ -81,15 +83,6 @@ class Inbox(TableMachine[Arrived, Deliver | Answer]):
             self._out.append(Deliver(frame.publisher, chunk, offset))
         ack = Ack(frame.publisher, to.run, to.round, publisher.cursor, again)
         self._out.append(Answer(ack, to.version if outdated and again else None))
-
-    def _publisher(self, run: Run) -> _Publisher:
-        publisher = self._publishers.get(run)
-        if publisher is None:
-            publisher = self._publishers[run] = _Publisher()
-            if len(self._publishers) > MAX_PUBLISHERS:
-                self._publishers.popitem(last=False)
-        self._publishers.move_to_end(run)
-        return publisher
 
     def _offset(self, publisher: _Publisher, frame: Frame, epoch_ms: int) -> float:
         measured, epochs_ms = self._now - frame.sent_at, epoch_ms - frame.epoch_ms

@@ -26,6 +26,7 @@ from barrel_p2p.pubsub.chunks import last_time_of, unpack
 from barrel_p2p.pubsub.inbox import Answer, Deliver, Inbox
 from barrel_p2p.pubsub.messages import Ack, Run
 from barrel_p2p.pubsub.subscribers import Subscribers
+from barrel_p2p.support.bounded import put_newest
 from barrel_p2p.support.machine import Driver
 from barrel_p2p.support.slices import batched
 from barrel_p2p.term.types import Atom
@@ -52,10 +53,7 @@ class Receiver(Driver):
         self._full: dict[Process, dict[Run, Answer | None]] = {}  # with the publishers that wait for it
 
     def came_by(self, publisher: Atom, peer: Atom) -> None:
-        self._ways[publisher] = peer
-        self._ways.move_to_end(publisher)
-        if len(self._ways) > MAX_NODES:
-            self._ways.popitem(last=False)
+        put_newest(self._ways, publisher, peer, MAX_NODES)
 
     def pass_on(self, ack: Ack) -> None:
         """Send an acknowledgement towards its publisher. If it is lost, the publisher asks again."""

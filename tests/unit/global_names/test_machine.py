@@ -12,8 +12,9 @@ from barrel_p2p.global_names import core, events, locking, partitions, sessions
 from barrel_p2p.global_names.core import Locks, Names, pid_order
 from barrel_p2p.global_names.coroutines import Scheduler
 from barrel_p2p.global_names.machine import GlobalNames
-from barrel_p2p.global_names.wire import key_of, speaker
+from barrel_p2p.global_names.wire import speaker
 from barrel_p2p.support.machine import StartTimer, StopTimer, TimerFired
+from barrel_p2p.term.keys import term_key
 from barrel_p2p.term.types import Atom, Export, Pid
 
 ME = Atom("me@h")
@@ -119,9 +120,9 @@ def story() -> Story:
 
 
 def test_terms_that_erlang_takes_for_one_are_one_name() -> None:
-    assert key_of("x") == key_of(b"x") != key_of(Atom("x"))
-    assert key_of(("a", ["b", {"c": 1}])) == key_of((b"a", [b"b", {b"c": 1}]))
-    assert len({key_of(1), key_of(1.0), key_of(True)}) == 3
+    assert term_key("x") == term_key(b"x") != term_key(Atom("x"))
+    assert term_key(("a", ["b", {"c": 1}])) == term_key((b"a", [b"b", {b"c": 1}]))
+    assert len({term_key(1), term_key(1.0), term_key(True)}) == 3
 
 
 def test_pids_are_ordered_as_erlang_orders_them() -> None:

@@ -12,9 +12,6 @@ from msgspec import Struct
 from barrel_p2p.overlay.hyparview.events import JoinFailed, Left, PeerDown, PeerLingers, PeerLost, PeerUp
 from barrel_p2p.support.machine import StartTimer, TimerFired
 
-Timer = Literal["graft", "cleanup"]
-"""The timers of the machine, at most one of each."""
-
 # --- messages ---------------------------------------------------------------------------------------------------------
 
 
