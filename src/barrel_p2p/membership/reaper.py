@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import dataclass
 from typing import Any, Final
 
 from barrel_p2p.distribution.context import ServiceContext
@@ -14,6 +15,7 @@ REAP_AFTER_S: Final = (1.0, 5.0)  # The range of a random delay, so that usually
 ERLANG_AFTER_S: Final = 60.0  # an Erlang node never takes a removal back, so it should be dead, not slow; not measured
 
 
+@dataclass(eq=False, repr=False)
 class Reaper:
     """Removes the ``entries`` of each dead node by ``write``, if there are Erlang nodes.
 
@@ -21,35 +23,28 @@ class Reaper:
         erlang: Whether to remove the entries of dead Erlang nodes as well. One reaper of a node may do that.
     """
 
-    def __init__(
-        self,
-        context: ServiceContext,
-        entries: OwnedMap,
-        write: Callable[[Any], None],
-        membership: Membership,
-        *,
-        erlang: bool = False,
-    ) -> None:
-        self._entries = entries
-        self._write = write
-        self._table = membership.table
-        self._erlang = erlang
-        self._context = context
-        self._timers = Timers(context)
-        membership.watch(lambda _: self._reap_later())
+    _context: ServiceContext
+    _entries: OwnedMap
+    _write: Callable[[Any], None]
+    _membership: Membership
+    erlang: bool = False
+
+    def __post_init__(self) -> None:
+        self._timers = Timers(self._context)
+        self._membership.watch(lambda _: self._reap_later())
 
     def _reap_later(self) -> None:
         if "reap" not in self._timers:
             self._timers.start("reap", self._context.rng.uniform(*REAP_AFTER_S), self._reap)
 
     def _reap(self) -> None:
-        table, hidden = self._table, self._entries.hidden_nodes()
-        if self._erlang:
+        table, hidden = self._membership.table, self._entries.hidden_nodes()
+        if self.erlang:
             table.keep_lease_ends(hidden)  # a node that writes entries after its lease has ended is alive
         if not table.mixed:
             return
         due = [node for node in hidden if table.runs_python(node)]
-        for node in hidden if self._erlang else ():
+        for node in hidden if self.erlang else ():
             ended = table.lease_ended_at(node)
             if ended is None or table.runs_python(node):
                 continue

@@ -75,7 +75,7 @@ class Membership(PeerListener, NodeService):
             context.name, clock=replication.clock, speaks_for=self._owners
         )
         self.table: Final = MembershipTable(
-            context.name, self._node_leases, erlang_leases, now=context.now(), channel_creation=self._channel_creation
+            context.name, self._node_leases, erlang_leases, context.now(), self._channel_creation
         )
         self._clock_watch = ClockWatch(context.name, replication.clock)
         self._instance = replication.open(NODE_LEASES, self._node_leases, notify=self._changed)

@@ -20,6 +20,7 @@ can afford to act on.
 from __future__ import annotations
 
 from collections.abc import Callable, Container
+from dataclasses import dataclass
 from typing import Any, Final
 
 from barrel_p2p.membership.erlang_leases import TTL_MS, ErlangLeases
@@ -32,34 +33,23 @@ from barrel_p2p.term.types import Atom, Pid
 MAX_LOST: Final = 1024  # The most lost nodes, and closed ports, that are remembered. The oldest goes first.
 
 
+@dataclass(eq=False, repr=False)
 class MembershipTable:
-    """The evidence about other nodes. Only ``Membership`` records it.
+    """The evidence about other nodes. Only ``Membership`` records it. All times are monotonic seconds."""
 
-    Args:
-        now: The monotonic time in seconds, as in all methods.
-        channel_creation: Returns the creation of a node to which there is a channel, else None.
-    """
+    _node: Atom
+    _node_leases: NodeLeases
+    _erlang_leases: ErlangLeases
+    _ticked: float  # the time of the last tick, or of the start
+    _channel_creation: Callable[[Atom], int | None]  # of a node to which there is a channel, else None
 
-    def __init__(
-        self,
-        node: Atom,
-        node_leases: NodeLeases,
-        erlang_leases: ErlangLeases,
-        *,
-        now: float,
-        channel_creation: Callable[[Atom], int | None],
-    ) -> None:
-        self._node = node
-        self._node_leases = node_leases
-        self._erlang_leases = erlang_leases
-        self._channel_creation = channel_creation
+    def __post_init__(self) -> None:
         self._alive: dict[Atom, None] = {}  # the others; it follows the leases, one change at a time
         self._lease_ends: dict[Atom, float] = {}
         self._lost: dict[Atom, float] = {}
         self._closed_ports: dict[Atom, int] = {}  # with the creation that had the port
         self._closed_dials: dict[Atom, tuple[int, int | None]] = {}  # the creation and its heartbeat; None: it lives
         self._creations: dict[Atom, int | None] = {}  # as last recorded
-        self._ticked = now
         self._ran = 0.0  # seconds up to the last tick, without pauses; the next two are times of this clock
         self._grace_until = 0.0
         self._grace: dict[Atom, float] = {}  # of nodes whose leases ended soon after a pause of this node

@@ -13,7 +13,7 @@ CLIENT, BOB = Atom(f"client-{'a' * FINGERPRINT_DIGITS}@h"), Atom("bob@h")
 
 def of_client(channels):
     leases = NodeLeases(CLIENT, lease_ms=10_000)
-    return leases, MembershipTable(CLIENT, leases, ErlangLeases(CLIENT), now=0.0, channel_creation=channels.get)
+    return leases, MembershipTable(CLIENT, leases, ErlangLeases(CLIENT), 0.0, channels.get)
 
 
 def test_only_a_lease_makes_a_member_and_a_channel_knows_the_creation_best() -> None:
