@@ -140,12 +140,9 @@ class Client(Visitor):
         try:
             await super().stop()
         finally:
-            self._remove_directory()
-
-    def _remove_directory(self) -> None:
-        if self._directory is not None and self._process == os.getpid():
-            shutil.rmtree(self._directory, ignore_errors=True)
-            self._directory = None
+            if self._directory is not None and self._process == os.getpid():
+                shutil.rmtree(self._directory, ignore_errors=True)
+                self._directory = None
 
 
 async def await_services_and_groups(node: Node) -> None:

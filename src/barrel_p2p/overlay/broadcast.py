@@ -44,6 +44,8 @@ class BroadcastDriver(PeerDriver):
 
     Attributes:
         urgent_tags: Their broadcasts never wait behind other messages.
+        unrepaired_tags: Their handlers don't get over a lost broadcast. The broadcasts of other handlers are only
+            announced to a busy neighbour, and don't queue.
     """
 
     def __init__(self, context: ServiceContext, membership: PeerDriver) -> None:
@@ -52,9 +54,9 @@ class BroadcastDriver(PeerDriver):
         self._membership = membership
         self.wire = PlumtreeWire(context.name, context.codec)
         self._handlers: dict[str, Handler] = {}
-        self._repairing: set[str] = set()
         self._logged_at: dict[str, float] = {}  # by the reason of a loss
         self.urgent_tags: set[str] = set()
+        self.unrepaired_tags: set[str] = set()
         self.subscribers: dict[str, Subscribers] = {}
 
     def publish(self, tag: str, payload: Any, packed: bytes | None = None) -> None:
@@ -62,15 +64,11 @@ class BroadcastDriver(PeerDriver):
         packed = packed or self._context.codec.encode(payload)
         self.tell(events.Gossip(new_id(self._context.rng), tag, payload, len(packed), packed))
 
-    def handle(self, tag: str, handler: Handler | None, *, repairs: bool = True) -> None:
+    def handle(self, tag: str, handler: Handler | None) -> None:
         """Call ``handler(payload, peer)`` for each broadcast of a tag. None ends it.
 
-        ``peer`` is the neighbour that the broadcast came from, None if this node made it. A handler that ``repairs``
-        gets over a lost broadcast. Its broadcasts are only announced to a busy neighbour, and don't queue.
+        ``peer`` is the neighbour that the broadcast came from, None if this node made it.
         """
-        self._repairing.discard(tag)
-        if handler is not None and repairs:
-            self._repairing.add(tag)
         if handler is None:
             self._handlers.pop(tag, None)
         else:
@@ -128,7 +126,7 @@ class BroadcastDriver(PeerDriver):
 
     def _queues(self, channel: Channel, message: events.Gossip) -> bool:
         """Whether a broadcast waits in a busy channel. In a burst it would leave the cache before it is requested."""
-        if message.tag in self._repairing:
+        if message.tag in self._handlers and message.tag not in self.unrepaired_tags:
             return False
         if channel.connection.queued + message.size <= self._context.options.send_hard_limit // 2:
             return True

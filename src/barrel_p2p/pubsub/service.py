@@ -70,7 +70,8 @@ class PubSubService(PeerDriver, PeerListener, NodeService):
         self._may_be_lonely = is_visitor(kernel.name)  # until the first message that needs a cluster
         kernel.listen(self)
         overlay.listen(self._view_changed)
-        overlay.broadcasts.handle(wire.NAME, self._broadcast_received, repairs=False)
+        overlay.broadcasts.handle(wire.NAME, self._broadcast_received)
+        overlay.broadcasts.unrepaired_tags.add(wire.NAME)
         membership.watch(lambda change: self._node_changed(change.node, isinstance(change, NodeAlive)))
         membership.watch_creations(lambda node: self._node_changed(node, True))
 

@@ -115,6 +115,7 @@ class RegistryState:
         self._node = node
         self._share = share
         self.entries: Final = OwnedMap(node, wall_ms, is_valid=_is_service, share=share, **options)
+        self.merge_custom, self.snapshot = self.entries.state.merge_custom, self.entries.snapshot
 
     def lookup(self, name: Any) -> list[Service]:
         """The services of a name, ours first, the others by the names of their nodes."""
@@ -172,12 +173,6 @@ class RegistryState:
 
     def tidy(self, wall_ms: int) -> Applied:
         return _told(self.entries.tidy(wall_ms))
-
-    def merge_custom(self, term: Any, wall_ms: int) -> Applied:
-        return self.entries.state.merge_custom(term, wall_ms)
-
-    def snapshot(self, wall_ms: int, *, python: bool) -> Iterator[Any]:
-        return self.entries.snapshot(wall_ms, python=python)
 
     def comparable(self) -> MapState:
         return self.entries.state

@@ -97,6 +97,3 @@ class VersionVector:
 
     def __contains__(self, node: object) -> bool:
         return node in self._spans
-
-    def __len__(self) -> int:
-        return len(self._spans)

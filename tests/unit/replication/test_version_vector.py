@@ -51,7 +51,7 @@ def test_what_was_forgotten_is_let_in_again() -> None:
     seen.advance(A, 0, 20)
     seen.forget(A)
     seen.forget(B)
-    assert not seen.covers(A, 5) and len(seen) == 1
+    assert not seen.covers(A, 5) and len(list(seen.items())) == 1
 
 
 def test_names_are_bounded_and_the_longest_silent_go() -> None:
@@ -59,7 +59,7 @@ def test_names_are_bounded_and_the_longest_silent_go() -> None:
     for number in range(MAX_WRITERS + 10):
         seen.meet(Atom(f"n{number}@h"), number)
     left = {node for node, _, _ in seen.items()}
-    assert MAX_WRITERS // 2 < len(seen) <= MAX_WRITERS
+    assert MAX_WRITERS // 2 < len(list(seen.items())) <= MAX_WRITERS
     assert "n9@h" not in left and {f"n{number}@h" for number in range(MAX_WRITERS // 2, MAX_WRITERS + 10)} <= left
 
 

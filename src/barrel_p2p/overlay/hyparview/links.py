@@ -281,7 +281,7 @@ class Links(TableMachine[Event, Action]):
         self._out.append(Notify(PeerDown(peer, reason)))
         if not self._active:
             self._contacted = None
-            self._start_contacts()
+            self._try_contacts_in(min(FIRST_CONTACT, self.config.contact_retry_ms / 1000))
             self._out.append(StartTimer("fill", self._now + FILL_DELAY))
 
     def _release(self, peer: str) -> None:
@@ -289,9 +289,6 @@ class Links(TableMachine[Event, Action]):
             self._out.append(Release(peer))
 
     # --- contacts -----------------------------------------------------------------------------------------------------
-
-    def _start_contacts(self) -> None:
-        self._try_contacts_in(min(FIRST_CONTACT, self.config.contact_retry_ms / 1000))
 
     def _try_contacts_in(self, wait: float) -> None:
         if self.config.contact_nodes and self._running:
