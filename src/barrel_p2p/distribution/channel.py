@@ -26,7 +26,8 @@ from barrel_p2p.distribution.flags import Flags
 from barrel_p2p.distribution.limits import ServiceMessage, limits_with
 from barrel_p2p.distribution.passing import Passing
 from barrel_p2p.errors import ChannelOverflow
-from barrel_p2p.net.connection import WAS_LONG, Batch, CloseKind, CloseReason, Connection
+from barrel_p2p.net.connection import WAS_LONG, CloseKind, CloseReason, Connection
+from barrel_p2p.net.inbox import Batch
 from barrel_p2p.net.quic import NO_MESSAGE
 from barrel_p2p.options import Options
 from barrel_p2p.process.process import BoundedProcess, Gate, Process
@@ -310,9 +311,9 @@ class Channel:
     def put_back(self, batch: Batch) -> None:
         """Get the rest of a batch in a later turn of the event loop, because the messages before it took long."""
         self.received_messages -= len(batch)
-        self.connection.put_back(batch)
+        self.connection.inbox.put_back(batch)
         if self.steps is not None:
-            self.connection.put_back(self.steps)
+            self.connection.inbox.put_back(self.steps)
             self.steps = None
 
     def writable(self) -> None:

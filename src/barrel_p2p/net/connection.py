@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from typing import Any, Final, Literal, Protocol
 
 from msgspec import Struct
+
+from barrel_p2p.net.inbox import Batch, Inbox
 
 #: ``local``: this side closed it. ``application``: the peer closed it. ``transport``: QUIC or TLS failed, and the text
 #: says how. ``timeout``: the peer was silent for the idle timeout. ``unreachable``: the peer's process, on this host,
@@ -16,7 +18,6 @@ CloseKind = Literal["local", "application", "transport", "timeout", "unreachable
 GAVE_WAY: Final = 0xB1
 #: Added to the result of ``Connection.send`` after a long message, which others may pass (``rust/src/frame/lanes.rs``).
 WAS_LONG: Final = (sys.maxsize + 1) >> 1
-Batch = list[tuple[tuple[Any, ...], Any]]
 
 
 class CloseReason(Struct, frozen=True):
@@ -76,6 +77,7 @@ class Connection(Protocol):
         setup_seconds: Duration of the dial.
     """
 
+    inbox: Inbox  # what has arrived, and waits for the handler
     closed: bool
     send: Callable[..., int]
     setup_seconds: float
@@ -147,12 +149,6 @@ class Connection(Protocol):
         """Deliver no more messages until ``resume``. Flow control then stops the peer. Urgent ones may still come."""
 
     def resume(self) -> None: ...
-
-    def put_back(self, rest: Batch | Iterator[None]) -> None:
-        """Deliver the rest of a batch later, or run the steps of a message. Only ``Handler.messages`` may call this."""
-
-    def lag_s(self) -> float:
-        """For how long messages that have arrived have been waiting for the event loop."""
 
     def limit_sends(self, user: tuple[int, str], service: tuple[int, str]) -> None:
         """Make ``send`` raise MessageTooLarge above a limit: its bytes and its name. Call it after ``start_dist``.

@@ -19,10 +19,9 @@ from contextlib import suppress
 from functools import partial
 from math import inf
 from time import perf_counter
-from typing import Final, Protocol
+from typing import Any, Final, Protocol
 
 from barrel_p2p._native import Backlog
-from barrel_p2p.net.connection import Batch
 from barrel_p2p.support.threads import make_way
 
 log = logging.getLogger("barrel_p2p.connect")
@@ -35,6 +34,8 @@ LONG_SLICE: Final = 0.01  # with its last step, a slice must not block the event
 MIXED: Final = 0.1  # seconds for which the slices stay short after such a message
 HANDLED_S: Final = 0.1  # for which the thread waits until the event loop has handled a message
 _DONE: Final = object()
+
+Batch = list[tuple[tuple[Any, ...], Any]]
 
 Work = Callable[[], bool | None]
 """Does one short step, and returns whether more are left."""
@@ -188,7 +189,10 @@ class Inbox:
         self._scheduler.add(self)
 
     def put_back(self, rest: Batch | Iterator[None]) -> None:
-        """Handle the rest of a batch later, or the remaining steps of a message. They come before all that waits."""
+        """Handle the rest of a batch later, or the remaining steps of a message. They come before all that waits.
+
+        Apart from the inbox itself, only ``Handler.messages`` may call this.
+        """
         if not self._receiver.closed:
             self._waiting.appendleft(rest)
 

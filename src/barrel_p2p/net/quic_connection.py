@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import functools
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from typing import Any, Final
 
 from barrel_p2p import _native
 from barrel_p2p.errors import MigrationError, MigrationTimeout, NotConnected, StreamLost
-from barrel_p2p.net.connection import Batch, CloseReason, Connection, Handler, Negotiated
-from barrel_p2p.net.inbox import Inbox
+from barrel_p2p.net.connection import CloseReason, Connection, Handler, Negotiated
+from barrel_p2p.net.inbox import Batch, Inbox
 from barrel_p2p.net.quic_stream import ByteStream
 from barrel_p2p.net.transport import Transport
 from barrel_p2p.support.futures import set_result
@@ -136,12 +136,6 @@ class QuicConnection(Connection):
 
     def limit_sends(self, user: tuple[int, str], service: tuple[int, str]) -> None:
         self._native.limit_sends(user, service)
-
-    def put_back(self, rest: Batch | Iterator[None]) -> None:
-        self.inbox.put_back(rest)
-
-    def lag_s(self) -> float:
-        return self.inbox.lag_s()
 
     def push(self) -> None:
         self._transport.wake(at_once=True)

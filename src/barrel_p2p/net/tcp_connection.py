@@ -10,14 +10,14 @@ import asyncio
 import contextlib
 import os
 import socket
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from functools import partial
 from typing import Any
 
 from barrel_p2p._native import Backlog, DistStream, TlsSession
 from barrel_p2p.errors import NotConnected
-from barrel_p2p.net.connection import Batch, CloseKind, CloseReason, Connection, Handler, Negotiated
-from barrel_p2p.net.inbox import Inbox
+from barrel_p2p.net.connection import CloseKind, CloseReason, Connection, Handler, Negotiated
+from barrel_p2p.net.inbox import Batch, Inbox
 from barrel_p2p.net.transport import Transport
 from barrel_p2p.options import Options
 
@@ -48,7 +48,7 @@ class TcpConnection(Connection):
         self._unsent = bytearray()
         self._writing = False
         self._paused = False
-        self._inbox = Inbox(self, transport.scheduler)
+        self.inbox = Inbox(self, transport.scheduler)
         self._silence_timer: asyncio.TimerHandle | None = None
         self.closed = False
         self.is_dialer: bool = is_dialer
@@ -118,7 +118,7 @@ class TcpConnection(Connection):
 
     @property
     def is_reading(self) -> bool:
-        return not self._paused and not self._inbox.is_waiting
+        return not self._paused and not self.inbox.is_waiting
 
     def pause(self) -> None:
         if not self._paused and not self.closed:
@@ -128,18 +128,12 @@ class TcpConnection(Connection):
     def resume(self) -> None:
         if self._paused and not self.closed:
             self._paused = False
-            if not self._inbox.is_waiting:
+            if not self.inbox.is_waiting:
                 self.go_on()
 
     def limit_sends(self, user: tuple[int, str], service: tuple[int, str]) -> None:
         if self._native is not None:
             self._native.limit_sends(user, service)
-
-    def put_back(self, rest: Batch | Iterator[None]) -> None:
-        self._inbox.put_back(rest)
-
-    def lag_s(self) -> float:
-        return self._inbox.lag_s()
 
     def push(self) -> None:
         self._wake(at_once=True)
@@ -201,9 +195,9 @@ class TcpConnection(Connection):
     def _deliver(self, received: tuple[Batch | Backlog, tuple[CloseKind, str] | None]) -> None:
         messages, end = received
         if messages:
-            self._inbox.take(messages)
+            self.inbox.take(messages)
         if end is not None:
-            self._inbox.then(partial(self.end, *end))
+            self.inbox.then(partial(self.end, *end))
 
     def messages(self, batch: Batch) -> None:
         self._transport.guard(self, self._listener.messages, batch)

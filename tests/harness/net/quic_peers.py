@@ -20,7 +20,8 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 from cryptography.x509.oid import NameOID
 
-from barrel_p2p.net.connection import Batch, CloseReason, Negotiated
+from barrel_p2p.net.connection import CloseReason, Negotiated
+from barrel_p2p.net.inbox import Batch
 from barrel_p2p.net.quic import QuicTransport
 from barrel_p2p.net.quic_connection import QuicConnection
 from barrel_p2p.term.codec import Codec

@@ -9,7 +9,7 @@ import weakref
 
 import pytest
 
-from barrel_p2p.net.connection import Batch
+from barrel_p2p.net.inbox import Batch
 from barrel_p2p.term.maps import TermMap
 from barrel_p2p.term.types import ImproperList
 from harness.net.quic_peers import CONTROL, Recorder, pair, sites
@@ -67,9 +67,9 @@ async def test_a_connection_has_a_lag_only_while_its_messages_wait() -> None:
         end.start()
         lags = []
         while len(end.received) < 100_000:
-            lags.append(end.connection.lag_s())
+            lags.append(end.connection.inbox.lag_s())
             await asyncio.sleep(0)
-        await until(lambda: end.connection.lag_s() == 0)
+        await until(lambda: end.connection.inbox.lag_s() == 0)
         assert max(lags) > 0
 
 
@@ -149,7 +149,7 @@ async def test_the_rest_of_a_batch_that_its_receiver_puts_back_comes_later_and_i
         def messages(self, batch: Batch) -> None:
             self.received.append(batch[0])
             if len(batch) > 1:
-                self.connection.put_back(batch[1:])
+                self.connection.inbox.put_back(batch[1:])
 
     async with sites() as (left, right):
         slow = (await left.dial(right)).start()

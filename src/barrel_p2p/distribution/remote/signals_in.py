@@ -20,7 +20,7 @@ from barrel_p2p.distribution.control import Op, check, reg_send
 from barrel_p2p.distribution.remote.spawner import Spawner
 from barrel_p2p.distribution.remote.trace_token import Propagation
 from barrel_p2p.errors import ChannelOverflow, ProtocolError
-from barrel_p2p.net.connection import Batch
+from barrel_p2p.net.inbox import Batch
 from barrel_p2p.net.quic import NO_MESSAGE
 from barrel_p2p.process.call import GEN_CALL, SYSTEM, RemoteCall, alias_tag
 from barrel_p2p.process.process import Process

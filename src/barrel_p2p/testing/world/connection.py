@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 from bisect import insort
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from contextvars import Context
 from operator import itemgetter
 from typing import Any, Final, cast
@@ -17,8 +17,8 @@ from typing import Any, Final, cast
 from barrel_p2p.distribution.connect.carrier_quic import KEEP_ALIVE_MS
 from barrel_p2p.distribution.limits import HEADER, Limit, ServiceMessage, own_limits
 from barrel_p2p.errors import DecodeError
-from barrel_p2p.net.connection import WAS_LONG, Batch, CloseKind, CloseReason, Connection, Handler, Negotiated
-from barrel_p2p.net.inbox import Inbox, Scheduler
+from barrel_p2p.net.connection import WAS_LONG, CloseKind, CloseReason, Connection, Handler, Negotiated
+from barrel_p2p.net.inbox import Batch, Inbox, Scheduler
 from barrel_p2p.net.quic import NO_MESSAGE
 from barrel_p2p.options import Options
 from barrel_p2p.term.codec import Codec
@@ -72,7 +72,7 @@ class SimulatedConnection(Connection):
         self._ahead: list[bytes] = []
         self._ahead_ms = 0  # when the last of them arrives
         self._urgent_arrived: deque[bytes] = deque()
-        self._inbox = Inbox(self, scheduler)
+        self.inbox = Inbox(self, scheduler)
         self._sent = self._received = 0  # bytes
         self._through = self._before_long = self._end = 0  # see ``progress``
         self._flushing = self._congested = self._paused = False
@@ -232,7 +232,7 @@ class SimulatedConnection(Connection):
 
     def _read(self) -> None:
         """Deliver one message at a time, because a node splits longer batches by the real time that they take."""
-        while self._handler and not (self.closed or self._inbox.is_waiting):
+        while self._handler and not (self.closed or self.inbox.is_waiting):
             if self._urgent_arrived and self._codec is not None:
                 data = self._urgent_arrived.popleft()
             elif self._arrived and not self._paused:
@@ -256,11 +256,11 @@ class SimulatedConnection(Connection):
         except DecodeError as error:
             self.broke_rule(str(error))
         else:
-            self._inbox.take([(control, message)])
+            self.inbox.take([(control, message)])
 
     @property
     def is_reading(self) -> bool:
-        return not self._inbox.is_waiting
+        return not self.inbox.is_waiting
 
     def pause(self) -> None:
         self._paused = True
@@ -268,12 +268,6 @@ class SimulatedConnection(Connection):
     def resume(self) -> None:
         self._paused = False
         self.go_on()
-
-    def put_back(self, rest: Batch | Iterator[None]) -> None:
-        self._inbox.put_back(rest)
-
-    def lag_s(self) -> float:
-        return self._inbox.lag_s()
 
     def messages(self, batch: Batch) -> None:
         assert self._handler is not None
@@ -320,7 +314,7 @@ class SimulatedConnection(Connection):
                 self._report(reason)
 
         self._link.source.watchers.pop(self, None)
-        self._loop.call_soon(self._inbox.then, end)
+        self._loop.call_soon(self.inbox.then, end)
 
     def _report(self, reason: CloseReason) -> None:
         if self._handler is not None:
