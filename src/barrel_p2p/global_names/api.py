@@ -15,7 +15,6 @@ from barrel_p2p.global_names.events import SyncAsked
 from barrel_p2p.global_names.members.names import MemberNames
 from barrel_p2p.global_names.members.table import Holder
 from barrel_p2p.global_names.wire import METHODS, ResolveName
-from barrel_p2p.process.process import RUNNING
 from barrel_p2p.process.reasons import TIMEOUT
 from barrel_p2p.process.threads import loop_only
 from barrel_p2p.term.size import size_within
@@ -113,10 +112,8 @@ class Global:
         else:
             self._context.runtime.call_from_thread(self._driver.wake_up)
         pid = self._names.whereis(name)
-        if pid is not None and pid.node == self._context.name:
-            process = self._context.runtime.find(pid)
-            if process is None or process.status != RUNNING:
-                return None
+        if pid is not None and pid.node == self._context.name and not self._context.runtime.runs(pid):
+            return None
         return pid
 
     def registered_names(self) -> list[Any]:

@@ -11,7 +11,6 @@ from barrel_p2p.groups.members import group_key
 from barrel_p2p.groups.memberships import MAX_NAME
 from barrel_p2p.groups.service import DEFAULT, GroupsService
 from barrel_p2p.process.current import current_process
-from barrel_p2p.process.process import RUNNING
 from barrel_p2p.process.reasons import NOPROC
 from barrel_p2p.process.threads import loop_only
 from barrel_p2p.term.size import fits
@@ -61,8 +60,7 @@ class Groups:
                 this node are in too many groups.
         """
         pid = self._local_pid(pid)
-        process = self._runtime.find(pid)
-        if process is None or process.status != RUNNING:
+        if not self._runtime.runs(pid):
             raise NoProc(NOPROC, f"{pid!r} can't join {group!r:.200}: it is no live process")
         if not fits(group, MAX_NAME):
             raise ValueError(f"a group is a term of at most {MAX_NAME} bytes, not {group!r:.200}")

@@ -13,7 +13,7 @@ from barrel_p2p._native import Waiter
 from barrel_p2p.errors import Exit, ReceiveConflict
 from barrel_p2p.process.current import caller_in, current, current_process, running_task, runtime_anywhere
 from barrel_p2p.process.names import ServerName
-from barrel_p2p.process.process import EXITING, RUNNING, Process
+from barrel_p2p.process.process import RUNNING, Process
 from barrel_p2p.process.reasons import DOWN, KILLED, NORMAL, as_reason, is_signal
 from barrel_p2p.support import fast
 from barrel_p2p.term import types as _types
@@ -415,8 +415,7 @@ def is_alive(pid: Pid) -> bool:
     runtime = current_process().runtime
     if _pid("is_alive", pid).node != runtime.name:
         raise ValueError(f"{pid!r} is on another node; use monitor() to learn whether it lives")
-    process = runtime.find(pid)
-    return process is not None and process.status < EXITING
+    return runtime.runs(pid)
 
 
 def processes() -> list[Pid]:

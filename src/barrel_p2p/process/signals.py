@@ -192,6 +192,11 @@ class Signals:
         is_same = pid.serial == process.pid.serial and pid.creation == self.creation and pid.node == self.name
         return process if is_same else None
 
+    def runs(self, pid: Pid) -> bool:
+        """Whether ``pid`` is a process of this node that has not begun to exit."""
+        process = self.find(pid)
+        return process is not None and process.status == RUNNING
+
     def find_name(self, name: str) -> Process | None:
         """The process that is registered as ``name`` on this node."""
         return self.names.get(name)
@@ -329,12 +334,14 @@ class Signals:
         if not self.add_link(local, remote) and self.remote is not None:
             self.remote.exit_link(local, remote, NOPROC)
 
-    def unlink_in(self, remote: Pid, local: Pid) -> None:
-        """UNLINK received."""
+    def unlink_in(self, remote: Pid, local: Pid) -> bool:
+        """UNLINK received. Returns whether there was such a link."""
         process = self.find(local)
-        if process is not None and process.links and remote in process.links:
-            del process.links[remote]
-            self._forget_link(process, remote)
+        if process is None or not process.links or remote not in process.links:
+            return False
+        del process.links[remote]
+        self._forget_link(process, remote)
+        return True
 
     def exit_in(self, remote: Pid, local: Pid, reason: Any, *, linked: bool) -> bool:
         """EXIT (``linked``) or EXIT2 received.
@@ -344,11 +351,8 @@ class Signals:
         process = self.find(local)
         if process is None:
             return True
-        if linked:
-            if not process.links or remote not in process.links:
-                return False
-            del process.links[remote]
-            self._forget_link(process, remote)
+        if linked and not self.unlink_in(remote, local):
+            return False
         self.exit_signal(process, remote, reason, linked=linked)
         return True
 

@@ -75,7 +75,7 @@ class Registry:
         """
         if pid is None:
             pid = current_process().pid
-        if isinstance(pid, Pid) and pid.node == self._runtime.name and not self._service.runs(pid):
+        if isinstance(pid, Pid) and pid.node == self._runtime.name and not self._runtime.runs(pid):
             raise NoProc(NOPROC, f"{pid!r} can't offer {name!r}: it is no live process")
         self._service.register(name, pid, {} if meta is None else meta)
 
@@ -255,7 +255,7 @@ class _Names(Resolver):
 
     def whereis_name(self, name: Any) -> Pid | None:
         for service in self._service.lookup(name):
-            if service.pid.node != self._context.name or self._service.runs(service.pid):
+            if service.pid.node != self._context.name or self._context.runtime.runs(service.pid):
                 return service.pid
         return None
 

@@ -164,7 +164,8 @@ class RegistryService(PeerListener, NodeService):
 
     def _find(self, name: Any) -> Services:
         found = [service for service in self.state.lookup(name) if not self.table.has_restarted(service.pid)]
-        if self._withdrawn and (mine := self._withdrawn.get(name_key(name))) is not None and self.runs(mine.pid):
+        mine = self._withdrawn.get(name_key(name)) if self._withdrawn else None
+        if mine is not None and self._runtime.runs(mine.pid):
             found.insert(0, mine)
         if len(found) > 1:  # the services of a lost node stay, because other nodes may still reach it
             found.sort(key=lambda service: self.table.lost_at(service.node))
@@ -231,10 +232,6 @@ class RegistryService(PeerListener, NodeService):
         self.search.stop()
         self._reaper.stop()
         self._tellings.close()
-
-    def runs(self, pid: Pid) -> bool:
-        process = self._runtime.find(pid)
-        return process is not None and process.status == RUNNING
 
 
 class _Provider:
