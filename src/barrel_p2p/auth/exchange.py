@@ -16,7 +16,6 @@ from barrel_p2p.auth.wire import (
     BINDING_SIZE,
     MAX_BODY,
     NONCE_SIZE,
-    Bad,
     Challenge,
     Endorse,
     Fail,
@@ -27,7 +26,7 @@ from barrel_p2p.auth.wire import (
     encode,
     signed_text,
 )
-from barrel_p2p.net.byte_machine import ByteMachine, Failed
+from barrel_p2p.net.byte_machine import Bad, ByteMachine, Failed
 from barrel_p2p.term.types import Atom
 
 ENDORSEMENT_SECONDS = 2.0  # for an endorsement, or the answer to ours; not measured; chosen as many round trips

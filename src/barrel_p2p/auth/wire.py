@@ -22,6 +22,7 @@ from __future__ import annotations
 from msgspec import Struct
 
 from barrel_p2p.auth.endorsement import KEY_SIZE, LINK_SIZE, MAX_LINKS, SIGNATURE_SIZE, Endorsement
+from barrel_p2p.net.byte_machine import Bad
 from barrel_p2p.term.node_name import is_node_name
 from barrel_p2p.term.types import Atom
 
@@ -48,7 +49,7 @@ class Response(Struct, frozen=True):
 
 
 class Ok(Struct, frozen=True):
-    pass
+    """The acceptor lets the dialer in."""
 
 
 class Fail(Struct, frozen=True):
@@ -58,13 +59,6 @@ class Fail(Struct, frozen=True):
 class Endorse(Struct, frozen=True):
     left: int
     link: Endorsement
-
-
-class Bad(Struct, frozen=True):
-    """An invalid body. ``reason`` is malformed, bad_name or unsupported_version."""
-
-    reason: str
-    detail: str
 
 
 Frame = Hello | Challenge | Response | Ok | Fail | Endorse

@@ -3,19 +3,15 @@
 from __future__ import annotations
 
 from _thread import get_ident
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
 from typing import Any
 
 from barrel_p2p.distribution.context import ServiceContext
-from barrel_p2p.errors import CallTimeout
 from barrel_p2p.global_names.core import AROUND_NAME, MAX_BYTES, is_storable
 from barrel_p2p.global_names.driver import GlobalDriver
 from barrel_p2p.global_names.events import SyncAsked
 from barrel_p2p.global_names.members.names import MemberNames
 from barrel_p2p.global_names.members.table import Holder
 from barrel_p2p.global_names.wire import METHODS, ResolveName
-from barrel_p2p.process.reasons import TIMEOUT
 from barrel_p2p.process.threads import loop_only
 from barrel_p2p.term.size import size_within
 from barrel_p2p.term.types import Atom, Pid
@@ -86,7 +82,7 @@ class Global:
         if not is_storable(name, method):
             raise ValueError(f"a global name with its resolve function takes at most {MAX_BYTES} bytes")
         self._context.check_size(size)
-        async with deadline(self._context, self._names, f"{name!r}: the lock of all nodes", timeout):
+        async with self._names.deadline(f"{name!r}: the lock of all nodes", timeout):
             return await self._names.register(Holder(name, pid, method), replace=replace)
 
     async def unregister_name(self, name: Any, timeout: float | None = 30.0) -> None:
@@ -97,7 +93,7 @@ class Global:
         Raises:
             CallTimeout: As for ``register_name``.
         """
-        async with deadline(self._context, self._names, f"{name!r}: the lock of all nodes", timeout):
+        async with self._names.deadline(f"{name!r}: the lock of all nodes", timeout):
             await self._names.unregister(name)
 
     def whereis_name(self, name: Any) -> Pid | None:
@@ -134,19 +130,6 @@ class Global:
         Raises:
             CallTimeout: The names of a node did not come in time.
         """
-        async with deadline(self._context, self._names, "the names of all nodes", timeout):
+        async with self._names.deadline("the names of all nodes", timeout):
             await self._driver.operate(SyncAsked)
             await self._names.sync()
-
-
-@asynccontextmanager
-async def deadline(
-    context: ServiceContext, names: MemberNames, what: str, timeout: float | None
-) -> AsyncIterator[None]:
-    """Raise a ``CallTimeout`` that names the obstacles if the block takes longer than ``timeout`` seconds."""
-    try:
-        async with context.timeout(timeout):
-            yield
-    except TimeoutError:
-        text = "; ".join([f"{what} could not be had within {timeout} s", *names.obstacles()])
-        raise CallTimeout(TIMEOUT, text) from None

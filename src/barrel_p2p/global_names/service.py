@@ -7,7 +7,7 @@ from typing import Any
 
 from barrel_p2p.distribution.context import NodeService
 from barrel_p2p.distribution.kernel import Kernel
-from barrel_p2p.global_names.api import Global, deadline
+from barrel_p2p.global_names.api import Global
 from barrel_p2p.global_names.driver import SERVER, GlobalDriver, GlobalNameServer
 from barrel_p2p.global_names.members.names import MemberNames
 from barrel_p2p.process.names import Resolver
@@ -26,7 +26,6 @@ class GlobalService(NodeService, Resolver):
     forgets_the_dead = True
 
     def __init__(self, kernel: Kernel, driver: GlobalDriver, names: MemberNames) -> None:
-        self._kernel = kernel
         self._names = names
         self.api = Global(kernel, driver, self._names)
         kernel.runtime.name_resolvers["global"] = self
@@ -45,6 +44,6 @@ class GlobalService(NodeService, Resolver):
 
     async def find_name(self, name: Any, missed: Sequence[Pid], timeout: float | None) -> Pid | None:
         if not missed and self._names.whereis(name) is None:
-            async with deadline(self._kernel, self._names, "the names of all nodes", timeout):
+            async with self._names.deadline("the names of all nodes", timeout):
                 await self._names.find(name)
         return await super().find_name(name, missed, timeout)

@@ -19,6 +19,13 @@ from barrel_p2p.term.types import Atom
 EventT = TypeVar("EventT")
 
 
+class Bad(Struct, frozen=True):
+    """An invalid message. ``reason`` becomes that of ``Failed``, and ``detail`` says what the peer has sent."""
+
+    reason: str
+    detail: str
+
+
 class NeedData(Struct, frozen=True):
     """There is nothing to tell until more bytes, an answer of the driver or the deadline come."""
 

@@ -9,7 +9,6 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from barrel_p2p.auth.fingerprint import fingerprint, fingerprint_hex
 from barrel_p2p.auth.wire import (
-    Bad,
     Challenge,
     Fail,
     Hello,
@@ -19,6 +18,7 @@ from barrel_p2p.auth.wire import (
     encode,
     signed_text,
 )
+from barrel_p2p.net.byte_machine import Bad
 from barrel_p2p.term.node_name import is_node_name
 from barrel_p2p.term.types import Atom
 from harness import paths

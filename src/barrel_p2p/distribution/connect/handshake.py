@@ -38,10 +38,10 @@ from msgspec.structs import replace
 
 from barrel_p2p.distribution.announcement import INCOMPATIBLE, Announcement, mismatch, spoken_by
 from barrel_p2p.distribution.connect import handshake_wire as wire
-from barrel_p2p.distribution.connect.handshake_wire import Ack, Answer, Bad, Challenge, Message, Name, Parser, Status
+from barrel_p2p.distribution.connect.handshake_wire import Ack, Answer, Challenge, Message, Name, Parser, Status
 from barrel_p2p.distribution.flags import DEFAULT, MANDATORY, Flags, expand, explain, missing
 from barrel_p2p.errors import ConfigError, InternalError
-from barrel_p2p.net.byte_machine import ByteMachine
+from barrel_p2p.net.byte_machine import Bad, ByteMachine
 from barrel_p2p.term.node_name import is_node_name
 from barrel_p2p.term.types import Atom
 

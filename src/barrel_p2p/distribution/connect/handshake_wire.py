@@ -25,6 +25,7 @@ import msgspec
 from msgspec import Struct
 
 from barrel_p2p.distribution.announcement import Announcement
+from barrel_p2p.net.byte_machine import Bad
 from barrel_p2p.term.node_name import MAX_NAME
 from barrel_p2p.term.types import Atom
 
@@ -56,13 +57,6 @@ class Answer(Struct, frozen=True):
 
 class Ack(Struct, frozen=True):
     digest: bytes
-
-
-class Bad(Struct, frozen=True):
-    """An invalid message. ``reason`` is malformed, unexpected_message or old_version."""
-
-    reason: str
-    detail: str
 
 
 Message = Name | Status | Challenge | Answer | Ack | Announcement

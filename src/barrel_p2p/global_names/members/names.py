@@ -25,8 +25,8 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Sequence
-from contextlib import AsyncExitStack, suppress
+from collections.abc import AsyncIterator, Sequence
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from functools import partial
 from typing import Any, Final
 from weakref import WeakValueDictionary
@@ -35,7 +35,7 @@ from barrel_p2p.distribution.announcement import Feature
 from barrel_p2p.distribution.channel import Channel
 from barrel_p2p.distribution.connect.connections import PeerListener
 from barrel_p2p.distribution.context import ServiceContext
-from barrel_p2p.errors import CallError
+from barrel_p2p.errors import CallError, CallTimeout
 from barrel_p2p.global_names.driver import GlobalDriver
 from barrel_p2p.global_names.events import ChangeAsked, NameChanged
 from barrel_p2p.global_names.members.requests import UNSUPPORTED, Requests
@@ -46,6 +46,7 @@ from barrel_p2p.membership.joining.service import JoiningService
 from barrel_p2p.membership.lease_table import NodeAlive, NodeDead
 from barrel_p2p.membership.owned_map import EntryChanged
 from barrel_p2p.membership.service import Membership
+from barrel_p2p.process.reasons import TIMEOUT
 from barrel_p2p.replication.map_state import Put, Remove
 from barrel_p2p.replication.service import Replication
 from barrel_p2p.support.shown import Shown
@@ -65,7 +66,7 @@ REGISTER, CLASH = Atom("register"), Atom("clash")
 
 
 class MemberNames(PeerListener):
-    """The global names of one node, with those of the other members. No method has a timeout of its own.
+    """The global names of one node, with those of the other members. Callers set timeouts by ``deadline``.
 
     A node with a mesh shares its names by OTP's protocol alone. It only passes on the waves of hidden members.
     """
@@ -119,6 +120,16 @@ class MemberNames(PeerListener):
     def nodes(self) -> list[Atom]:
         members = [] if self._driver.mesh else self._nodes.python_nodes()
         return [node for node in dict.fromkeys(self._driver.machine.known + members) if node != self._context.name]
+
+    @asynccontextmanager
+    async def deadline(self, what: str, timeout: float | None) -> AsyncIterator[None]:
+        """Raise a ``CallTimeout`` that names the obstacles if the block takes longer than ``timeout`` seconds."""
+        try:
+            async with self._context.timeout(timeout):
+                yield
+        except TimeoutError:
+            text = "; ".join([f"{what} could not be had within {timeout} s", *self.obstacles()])
+            raise CallTimeout(TIMEOUT, text) from None
 
     def obstacles(self) -> list[str]:
         """What keeps users of this node waiting, for the text of an error."""
