@@ -37,8 +37,6 @@ _RECEIVER_AT: Final[dict[int, int]] = {Op.SEND_SENDER: 2, Op.SEND_SENDER_TT: 2, 
 class Backpressure:
     """The full mailboxes at both ends of one channel. ``send`` sends a notice to the peer."""
 
-    __slots__ = ("_announced", "_gates", "_names", "_send")
-
     def __init__(self, send: Callable[[Any], None]) -> None:
         self._send = send
         self._announced: dict[BoundedProcess, Callable[[], None]] = {}  # ours, each with its hook in ``on_room``

@@ -12,8 +12,6 @@ OnDrop = Callable[[], None]
 class Burst:
     """Remembers these messages, so that they can be taken out of the mailbox again."""
 
-    __slots__ = ("_messages", "bytes")
-
     def __init__(self) -> None:
         self._messages: deque[tuple[Any, int, OnDrop | None]] = deque()
         self.bytes = 0

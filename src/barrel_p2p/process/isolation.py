@@ -29,8 +29,6 @@ _LEAVES: Final = _UNCHANGING | {float, Atom}
 class Isolation:
     """Copies values for the entities of one kind."""
 
-    __slots__ = ("_codec", "_has_warned", "_kind")
-
     def __init__(self, codec: Codec, kind: str | None) -> None:
         """Without a kind, it doesn't warn."""
         self._codec = codec

@@ -473,8 +473,6 @@ class Block:
     names the sender. The task belongs to the user, so gates hold it only at the await points of this library.
     """
 
-    __slots__ = ("_bound", "_cancels", "_name", "_runtime", "_token", "process")
-
     def __init__(
         self, runtime: Runtime, name: str | None, max_mailbox: int | None = None, when_full: str = "wait"
     ) -> None:

@@ -10,8 +10,6 @@ from barrel_p2p.process.process import RUNNING, Process
 class Subscribers:
     """The subscribers to one kind of event. Dead processes are removed."""
 
-    __slots__ = ("_processes",)
-
     def __init__(self) -> None:
         self._processes: dict[Process, None] = {}
 

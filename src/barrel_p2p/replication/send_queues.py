@@ -31,8 +31,6 @@ class _Peer(Struct):
 class SendQueues:
     """The queues of one replica. ``refuse`` is told why something isn't sent."""
 
-    __slots__ = ("_peers", "_refuse")
-
     def __init__(self, refuse: Callable[[str], None]) -> None:
         self._peers: dict[Atom, _Peer] = {}
         self._refuse = refuse

@@ -40,8 +40,6 @@ NOTHING: Final[Span] = (0, -1)
 
 
 class VersionVector:
-    __slots__ = ("_heard", "_spans")
-
     def __init__(self) -> None:
         self._spans: dict[Atom, Span] = {}
         self._heard: dict[Atom, int] = {}  # of the same writers: the latest stamp at which each was alive

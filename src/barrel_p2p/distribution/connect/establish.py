@@ -98,8 +98,6 @@ class Attempt:
     ``owner`` learns the outcome, unless the attempt was aborted.
     """
 
-    __slots__ = ("_dialing", "_owner", "_pause", "_rng", "_until", "name", "number", "over", "task")
-
     def __init__(self, number: int, name: Atom, owner: HandshakeOwner, rng: Random) -> None:
         self.number = number
         self.name = name

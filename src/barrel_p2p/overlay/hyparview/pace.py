@@ -17,8 +17,6 @@ class Pace:
     Changes are counted over windows of ``churn_window_ms``.
     """
 
-    __slots__ = ("_base", "_changes", "_window", "_window_start", "period")
-
     def __init__(self, options: MembershipOptions) -> None:
         self._base = options.shuffle_period_ms / 1000
         self._window = options.churn_window_ms / 1000

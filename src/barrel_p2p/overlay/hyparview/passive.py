@@ -30,8 +30,6 @@ class PassiveView:
     The same holds for a client whose lease has ended.
     """
 
-    __slots__ = ("_age", "_backoff", "_buried", "_cleaned_at", "_faults", "_max_fails", "_rng", "_size", "names")
-
     def __init__(self, config: MembershipOptions, rng: Random) -> None:
         self._size = config.passive_size
         self._backoff = Backoff(config.base_backoff_ms / 1000, MAX_BACKOFF)
@@ -141,8 +139,6 @@ class PassiveView:
 
 class LostNeighbours:
     """The latest ``MAX_LOST`` neighbours whose channel broke. They are tried again, which heals a split network."""
-
-    __slots__ = ("_peers", "_rng")
 
     def __init__(self, rng: Random) -> None:
         self._rng = rng

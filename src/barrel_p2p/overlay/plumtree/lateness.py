@@ -24,8 +24,6 @@ class Lateness:
         first: The wait until something was measured.
     """
 
-    __slots__ = ("_average", "_deviation", "_least", "_most", "wait")
-
     def __init__(self, least: float, most: float, first: float) -> None:
         self._least = least
         self._most = most
