@@ -18,11 +18,11 @@ from barrel_p2p.distribution.connect.handshake import (
     HandshakeDialer,
     PeerNamed,
 )
-from barrel_p2p.distribution.flags import DEFAULT, HIDDEN, MANDATORY, Flags
+from barrel_p2p.distribution.flags import DEFAULT, MANDATORY, Flags
 from barrel_p2p.net.byte_machine import Failed
 from barrel_p2p.term.types import Atom
 from harness import needs
-from harness.distribution.pairs import events_of
+from harness.distribution.pairs import HIDDEN, events_of
 from harness.erlang.nodes import COOKIE, Epmd
 
 pytestmark = pytest.mark.newest_erlang

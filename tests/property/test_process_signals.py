@@ -74,7 +74,8 @@ class Model:
         if parent is not None and self.actors[parent].reason is None:
             link_to = self.actors[parent].process
             self.links[frozenset((parent, len(self.actors)))] = None
-        process = self.runtime.spawn(body, link_to=link_to, trap_exit=trap)
+        process = self.runtime.spawn(body, link_to=link_to)
+        process.trap_exit = trap
         self.actors.append(Actor(process, seen))
 
     def send(self, one: int, other: int) -> None:

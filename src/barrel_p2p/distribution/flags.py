@@ -90,7 +90,6 @@ OTP_27 = (
 DEFAULT = OTP_27 | Flags.NATIVE_RECORDS | Flags.PYTHON
 
 # Other nodes leave a hidden node out of `global` and of nodes().
-HIDDEN = DEFAULT & ~Flags.PUBLISHED
 
 
 def expand(flags: int) -> Flags:

@@ -57,7 +57,8 @@ class Scope(Driver, PeerListener):
         self._show = show
         self._monitors: dict[Pid, Monitor] = {}
         self._warned: dict[Atom, set[str]] = {}  # the refusals that were logged, for each connected node
-        process = runtime.spawn(self._serve, name=name, max_mailbox=own_answers.MAX_WAITING, trap_exit=True)
+        process = runtime.spawn(self._serve, name=name, max_mailbox=own_answers.MAX_WAITING)
+        process.trap_exit = True
         assert isinstance(process, BoundedProcess)
         process.admit = self._admit
         runtime.protected[process.pid] = None

@@ -78,6 +78,7 @@ class Connection(Protocol):
     """
 
     inbox: Inbox  # what has arrived, and waits for the handler
+    is_dialer: bool
     closed: bool
     send: Callable[..., int]
     setup_seconds: float
@@ -87,9 +88,6 @@ class Connection(Protocol):
 
     @handler.setter
     def handler(self, handler: Handler) -> None: ...
-
-    @property
-    def is_dialer(self) -> bool: ...
 
     @property
     def peer_address(self) -> tuple[str, int]: ...

@@ -31,6 +31,7 @@ class QuicConnection(Connection):
 
     def __init__(self, native: _native.QuicConnection, transport: Transport) -> None:
         self._native = native
+        self.is_dialer = native.is_dialer
         self._transport = transport
         self._handler: Handler | None = None
         self._early: list[Callable[[Handler], None]] = []
@@ -55,10 +56,6 @@ class QuicConnection(Connection):
         self._handler = handler
         if self._early:
             self._transport.loop.call_soon(self._replay)
-
-    @property
-    def is_dialer(self) -> bool:
-        return self._native.is_dialer
 
     @property
     def peer_address(self) -> tuple[str, int]:

@@ -30,7 +30,7 @@ _BLOCKED, _RELIEVED, _BROKEN = 1, 2, 4
 class TcpConnection(Connection):
     """Made by ``TcpTransport``."""
 
-    __slots__ = ("is_dialer", "local_address", "peer_address")  # in place of the properties of ``Connection``
+    __slots__ = ("local_address", "peer_address")  # in place of the properties of ``Connection``
 
     streams = 0
     keeps_order = True
@@ -51,7 +51,7 @@ class TcpConnection(Connection):
         self.inbox = Inbox(self, transport.scheduler)
         self._silence_timer: asyncio.TimerHandle | None = None
         self.closed = False
-        self.is_dialer: bool = is_dialer
+        self.is_dialer = is_dialer
         self.peer_address: tuple[str, int] = sock.getpeername()[:2]
         self.local_address: tuple[str, int] = sock.getsockname()[:2]
         self.send: Callable[..., int] = _too_early

@@ -317,7 +317,6 @@ class Runtime(Signals):
         name: str | None = None,
         max_mailbox: int | None = None,
         when_full: str = "wait",
-        trap_exit: bool = False,
     ) -> Process:
         """Start a process that runs ``func(*args)``, or a coroutine.
 
@@ -338,7 +337,6 @@ class Runtime(Signals):
         except BaseException:
             coro.close()
             raise
-        process.trap_exit = trap_exit
         process.coro = coro
         if link_to is not None:
             self.link(link_to, process.pid)

@@ -192,8 +192,7 @@ class PubSubService(PeerDriver, PeerListener, NodeService):
 
     def peer_up(self, channel: Channel) -> None:
         self._node_changed(channel.name)
-        if self._sender is not None:
-            self._sender.tell(LinkChanged((channel.name, channel.creation), up=True))
+        self._tell_sender(LinkChanged((channel.name, channel.creation), up=True))
 
     def peer_down(self, channel: Channel, reason: DownReason, *, lost: bool) -> None:
         self._kernel.call_soon(self._node_changed, channel.name)  # the membership must hear of it first

@@ -54,8 +54,7 @@ class Subscribers:
     def subscribe(self, key: bytes, process: Process) -> None:
         subscriber = self._subscribers.get(process)
         if subscriber is None:
-            runtime = self._runtime
-            end = runtime.watch(process.pid, lambda _: self._forget(process))
+            end = self._runtime.watch(process.pid, lambda _: self._forget(process))
             subscriber = self._subscribers[process] = _Subscriber(end)
         subscriber.topics[key] = None
         is_new = key not in self.topics

@@ -232,9 +232,8 @@ class Stream:
     def own(self, process: Process) -> None:
         self._forget_owner()
         self.owner = process.pid
-        runtime = self._runtime
         if not self._bytes.has_ended:
-            self._monitor = runtime.watch(process.pid, self._owner_died)
+            self._monitor = self._runtime.watch(process.pid, self._owner_died)
 
     def _owner_died(self, reason: Any) -> None:
         self._monitor = None

@@ -19,12 +19,14 @@ from barrel_p2p.distribution.connect.handshake import (
     PeerNamed,
     StatusWord,
 )
+from barrel_p2p.distribution.flags import DEFAULT, Flags
 from barrel_p2p.net.byte_machine import Failed, NeedData
 from barrel_p2p.term.types import Atom
 
 ALICE, BOB = Atom("alice@127.0.0.1"), Atom("bob@127.0.0.1")
 WALL = 1_767_225_600_000
 BINDING = b"\xbb" * 32
+HIDDEN = DEFAULT & ~Flags.PUBLISHED
 
 
 class Keys:

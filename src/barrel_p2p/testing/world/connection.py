@@ -45,7 +45,6 @@ class SimulatedConnection(Connection):
 
     other: SimulatedConnection
 
-    is_dialer = False
     queued = 0
     streams = 0
     keeps_order = True

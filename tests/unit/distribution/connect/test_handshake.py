@@ -8,13 +8,14 @@ import pytest
 
 from barrel_p2p.distribution.connect import handshake_wire as wire
 from barrel_p2p.distribution.connect.handshake import Connected, Framing, PeerNamed, StatusWord
-from barrel_p2p.distribution.flags import DEFAULT, HIDDEN, MANDATORY, MANDATORY_25, OTP_27, Flags, explain, missing
+from barrel_p2p.distribution.flags import DEFAULT, MANDATORY, MANDATORY_25, OTP_27, Flags, explain, missing
 from barrel_p2p.errors import ConfigError, InternalError
 from barrel_p2p.net.byte_machine import Failed, NeedData
 from barrel_p2p.term.types import Atom
 from harness.distribution.pairs import (
     ALICE,
     BOB,
+    HIDDEN,
     HandshakePair,
     events_of,
     handshake_acceptor,
@@ -38,7 +39,7 @@ def test_challenge_is_erlangs() -> None:
 
 
 def test_flags_are_erlangs() -> None:
-    assert OTP_27 == ERLANG and HIDDEN == DEFAULT & ~1
+    assert OTP_27 == ERLANG
     assert MANDATORY_25 == 0x1070F94 and MANDATORY == 0x403070F94
 
 
