@@ -201,8 +201,8 @@ class Exchange(ByteMachine[Authenticated]):
                 f"{hello.name} presents our own public key. Two nodes must not share a key directory: give "
                 f"{hello.name} its own, or delete node.key and node.pub from the copy.",
             )
-        elif self._check_pin(hello.name, hello.public_key).word == "mismatch":
-            self._ask_for_endorsement(now)
+        elif (verdict := self._check_pin(hello.name, hello.public_key)).word == "mismatch":
+            self._ask_for_endorsement(verdict, now)
         elif self._accept_pin():
             self._identity_taken(now, wall_ms)
 
@@ -226,9 +226,8 @@ class Exchange(ByteMachine[Authenticated]):
 
     # --- a new key, endorsed by the old one -----------------------------------------------------------------
 
-    def _ask_for_endorsement(self, now: float) -> None:
+    def _ask_for_endorsement(self, verdict: PinVerdict, now: float) -> None:
         assert self.peer is not None
-        verdict = self._check_pin(self.peer, self._peer_key)
         word, text = pin_fault(verdict, self.peer, self._peer_key)
         self._send(Fail(word))
         self._wait_for_change(Failed(word, text, {"presented": self._peer_key, "pinned": verdict.pinned}), now)

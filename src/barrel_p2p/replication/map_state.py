@@ -17,6 +17,7 @@ as soon as a node hears of such a time, it stamps above it, and writes again wha
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
+from collections import Counter
 from collections.abc import Callable, Collection, Hashable, Iterable, Iterator, Mapping
 from functools import cache
 from math import ceil
@@ -300,7 +301,7 @@ class MapState:
             deltas: The ``Applied.merged`` of earlier writes and merges.
             vector: The last ``testimony``. It may only be given if every write since then is on disk.
         """
-        refused: dict[str, int] = {}
+        refused: Counter[str] = Counter()
         rules = Rules(max_ahead_ms=1 << 48, max_value_bytes=1 << 32, max_key_bytes=1 << 32)
         for delta in deltas:
             read = read_entries(delta, rules, wall_ms)
@@ -308,8 +309,7 @@ class MapState:
             own = self._learn(read.entries, wall_ms)
             self.clock.restore(own)
             self._latest = max(self._latest, own)
-            for reason, count in read.refused.items():
-                refused[reason] = refused.get(reason, 0) + count
+            refused.update(read.refused)
         for node, span, heard in _read_vector(vector, wall_ms):
             if node == self.node and span != NOTHING:
                 self._since = min(self._since, span[0])

@@ -8,6 +8,7 @@ from typing import Final
 
 from barrel_p2p.options import MembershipOptions
 from barrel_p2p.support.backoff import Backoff
+from barrel_p2p.support.bounded import put_newest
 from barrel_p2p.term.node_name import is_visitor
 
 CLEANUPS: Final = 5  # per ``passive_max_age_ms``; by default one a minute, as in the Erlang library
@@ -145,14 +146,11 @@ class LostNeighbours:
         self._peers: dict[str, tuple[float, float]] = {}  # the wait, and when it is over
 
     def add(self, peer: str, now: float) -> None:
-        self._peers.pop(peer, None)
-        if len(self._peers) >= MAX_LOST:
-            del self._peers[next(iter(self._peers))]
-        self._set(peer, REJOIN_WAIT, now)
+        put_newest(self._peers, peer, self._retry(REJOIN_WAIT, now), MAX_LOST)
 
     def failed(self, peer: str, now: float) -> None:
         if peer in self._peers:
-            self._set(peer, Backoff(0, MAX_BACKOFF).after(self._peers[peer][0]), now)
+            self._peers[peer] = self._retry(Backoff(0, MAX_BACKOFF).after(self._peers[peer][0]), now)
 
     def due(self, now: float) -> str | None:
         """Return a peer whose wait is over."""
@@ -164,8 +162,8 @@ class LostNeighbours:
     def clear(self) -> None:
         self._peers.clear()
 
-    def _set(self, peer: str, wait: float, now: float) -> None:
-        self._peers[peer] = (wait, now + wait * (0.5 + self._rng.random()))
+    def _retry(self, wait: float, now: float) -> tuple[float, float]:
+        return wait, now + wait * (0.5 + self._rng.random())
 
 
 def one_of(names: list[str], rng: Random) -> str:
