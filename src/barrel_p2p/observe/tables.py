@@ -25,22 +25,20 @@ Row = tuple[str, ...]
 def peers(snapshot: Snapshot, earlier: Snapshot, visitor: Atom | None) -> list[Row]:
     seconds = seconds_between(snapshot, earlier)
     past = {peer["node"]: peer for peer in earlier.get("peers", ())}
-    rows = []
-    for peer in sorted(snapshot["peers"], key=lambda peer: (_ORDER[_link(peer, snapshot, visitor)], peer["node"])):
-        old = past.get(peer["node"], {})
-        trip = peer["round_trip_ms"]
-        rows.append(
-            (
-                peer["node"],
-                _link(peer, snapshot, visitor),
-                "-" if trip is None else f"{trip:.2f}",
-                *(rate_text(peer, old, what, seconds) for what in ("sent", "received")),
-                *(rate_text(peer, old, what, seconds, 1024) for what in ("sent_bytes", "received_bytes")),
-                size_text(peer["queued"]),
-                "busy" if peer["busy"] else "",
-            )
-        )
-    return rows
+    rows = [_peer(one, _link(one, snapshot, visitor), past.get(one["node"], {}), seconds) for one in snapshot["peers"]]
+    return sorted(rows, key=lambda row: (_ORDER[row[1]], row[0]))
+
+
+def _peer(peer: Any, link: str, old: Any, seconds: float) -> Row:
+    return (
+        peer["node"],
+        link,
+        "-" if peer["round_trip_ms"] is None else f"{peer['round_trip_ms']:.2f}",
+        *(rate_text(peer, old, what, seconds) for what in ("sent", "received")),
+        *(rate_text(peer, old, what, seconds, 1024) for what in ("sent_bytes", "received_bytes")),
+        size_text(peer["queued"]),
+        "busy" if peer["busy"] else "",
+    )
 
 
 def is_idle(process: Row) -> bool:
@@ -57,22 +55,21 @@ def _link(peer: Any, snapshot: Snapshot, visitor: Atom | None) -> str:
 
 
 def nodes(now: Cluster, before: Cluster) -> list[Row]:
-    rows: list[Row] = []
-    for name, snapshot in now.seen.items():
-        earlier = before.seen.get(name, {})
-        rows.append(
-            (
-                name,
-                time_text(snapshot["up"]),
-                str(snapshot["processes"]),
-                str(snapshot["waiting"]),
-                f"{snapshot['lag_ms']:.1f}",
-                f"{len(snapshot['active'])}+{len(snapshot['passive'])}",
-                str(sum(not peer["hidden"] and peer["node"] != now.visitor for peer in snapshot["peers"])),
-                *(_short(node_rate(snapshot, earlier, what)) for what in ("sent", "received")),
-            )
-        )
+    rows = [_node(name, snapshot, before.seen.get(name, {}), now.visitor) for name, snapshot in now.seen.items()]
     return rows + [(name, why if why == CLIENT else f"? {why}") for name, why in now.unseen.items()]
+
+
+def _node(name: Atom, snapshot: Snapshot, earlier: Snapshot, visitor: Atom | None) -> Row:
+    return (
+        name,
+        time_text(snapshot["up"]),
+        str(snapshot["processes"]),
+        str(snapshot["waiting"]),
+        f"{snapshot['lag_ms']:.1f}",
+        f"{len(snapshot['active'])}+{len(snapshot['passive'])}",
+        str(sum(not peer["hidden"] and peer["node"] != visitor for peer in snapshot["peers"])),
+        *(_short(node_rate(snapshot, earlier, what)) for what in ("sent", "received")),
+    )
 
 
 def processes(looks: Iterable[tuple[Snapshot, Snapshot]], sort: str, *, ours: bool) -> list[Row]:
