@@ -16,7 +16,7 @@ from barrel_p2p.cli.arguments import Parser
 from barrel_p2p.cli.client import client, client_parser
 from barrel_p2p.cli.drawing import check_target, save
 from barrel_p2p.cli.exits import Usage
-from barrel_p2p.cli.top_screen import Screen
+from barrel_p2p.cli.top_screen import ALL, Screen
 from barrel_p2p.cli.top_view import ORDERS, View, picture
 from barrel_p2p.observe.crawl import Cluster, Source, crawl
 from barrel_p2p.observe.health import Trends, follow
@@ -64,7 +64,7 @@ async def run(arguments: argparse.Namespace) -> None:
         source = Source.through(visitor.node, visitor.target)
         first = await crawl(source, arguments.max_nodes)
         if sys.stdout.isatty() and not arguments.once:
-            with Screen(visitor.target, arguments.rows, arguments.sort) as screen:
+            with Screen(View(visitor.target, arguments.rows or ALL, arguments.sort)) as screen:
                 screen.show(first, first, {})
                 watch = asyncio.ensure_future(_watch(arguments, source, first, screen.show))
                 await asyncio.wait((watch, screen.quit), return_when=asyncio.FIRST_COMPLETED)

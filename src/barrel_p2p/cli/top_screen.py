@@ -12,7 +12,8 @@ import time
 import tty
 from typing import Any, Final
 
-from barrel_p2p import Atom
+from msgspec.structs import replace
+
 from barrel_p2p.cli.top_view import ORDERS, View
 from barrel_p2p.observe.crawl import Cluster
 from barrel_p2p.observe.health import Trends
@@ -33,18 +34,11 @@ _SCROLLS: Final = {
 
 
 class Screen:
-    """Shows a cluster until ``quit`` is done.
+    """Shows a cluster until ``quit`` is done. The width of ``view`` follows the terminal, and its order the keys."""
 
-    Args:
-        rows: Rows of each table. None: all.
-        sort: The first order of the processes.
-    """
-
-    def __init__(self, target: Atom, rows: int | None, sort: str) -> None:
+    def __init__(self, view: View) -> None:
         self.quit: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self._target = target
-        self._rows = rows or ALL
-        self._sort = sort
+        self._view = view
         self._top = 0  # the first line that is shown
         self._shown: tuple[Cluster, Cluster, str, Trends] | None = None
         self._before: list[Any] | None = None  # the settings of the terminal
@@ -73,7 +67,7 @@ class Screen:
             if key == "q" and not self.quit.done():
                 self.quit.set_result(None)
             elif key == "s":
-                self._sort = ORDERS[(ORDERS.index(self._sort) + 1) % len(ORDERS)]
+                self._view = replace(self._view, sort=ORDERS[(ORDERS.index(self._view.sort) + 1) % len(ORDERS)])
             elif key in _SCROLLS:
                 direction, lines = _SCROLLS[key]
                 self._top += direction * (lines or shutil.get_terminal_size().lines - 2)
@@ -84,10 +78,10 @@ class Screen:
             return
         width, height = shutil.get_terminal_size()
         room = height - 1
-        lines = View(self._target, self._rows, self._sort, width).frame(*self._shown).splitlines()
+        lines = replace(self._view, width=width).frame(*self._shown).splitlines()
         self._top = max(0, min(self._top, len(lines) - room))
         page = lines[self._top : self._top + room]
         rest = len(lines) - self._top - len(page)
-        keys = f" q quit  ↑↓ scroll{f' ({rest} more lines)' if rest else ''}  s order of processes: {self._sort} "
+        keys = f" q quit  ↑↓ scroll{f' ({rest} more lines)' if rest else ''}  s order of processes: {self._view.sort} "
         text = "".join(f"{line}{_CLEAR_LINE}\n" for line in page)
         print(f"{_HOME}{text}{_CLEAR_BELOW}{_INVERSE}{keys[:width]}{_PLAIN}", end="", flush=True)
