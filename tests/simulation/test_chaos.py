@@ -61,13 +61,15 @@ def test_a_split_heals_although_all_nodes_but_the_contacts_were_replaced_meanwhi
         clock.at(number * 500, cluster.start, f"n{number}@sim")
     clock.run(90_000)
     assert not checkers.connected(cluster)
-    cluster.cut({member.name for member in cluster.live if member.number % 2}, one_way=False)
+    cut_off: set[str] = {member.name for member in cluster.live if member.number % 2}
+    cluster.cut(cut_off, one_way=False)
     clock.run(clock.ms + 400_000)
     for old in cluster.live:
         if old.name not in cluster.config.contact_nodes:
             cluster.crash(old)
             new = f"new{cluster.made}@sim"
-            cluster.sides[new] = old.side
+            if old.name in cut_off:
+                cut_off.add(new)
             cluster.start(new)
             clock.run(clock.ms + 3000)
     clock.run(clock.ms + 400_000)

@@ -277,7 +277,10 @@ class Cluster(Generic[MemberT]):
             self.crash(member)
 
     def cut(self, names: Collection[str], *, one_way: bool) -> None:
-        """Cut some names off from all others. With ``one_way``, they still reach the others."""
+        """Cut some names off from all others. With ``one_way``, they still reach the others.
+
+        The caller may add the name of a new member to ``names`` before that member starts.
+        """
         is_cut = operator.lt if one_way else operator.ne
         self.network.cut(lambda a, b: is_cut(a.name in names, b.name in names))
         self.disturbed_ms = self.clock.ms
