@@ -22,6 +22,8 @@ from contextlib import ExitStack, contextmanager
 from functools import partial
 from typing import Any
 
+from msgspec import Struct
+
 from barrel_p2p import ConfigError, Node
 from barrel_p2p.distribution.remote.trace_token import Headers
 from barrel_p2p.process.traced import Within
@@ -106,21 +108,17 @@ class _Spans:
         return _Span(span, partial(self._context.detach, token), self._trace.StatusCode.ERROR)
 
 
-class _Span:
-    def __init__(self, span: Any, detach: Callable[[], None], error_status: Any) -> None:
-        self._span = span
-        self._detach = detach
-        self._error_status = error_status
-
-    def leave(self) -> None:
-        self._detach()
+class _Span(Struct):
+    span: Any
+    leave: Callable[[], None]
+    error_status: Any
 
     def end(self, error_type: str | None) -> None:
         try:
             if error_type is not None:
-                self._span.set_attribute("error.type", error_type)
-                self._span.set_status(self._error_status)
-            self._span.end()
+                self.span.set_attribute("error.type", error_type)
+                self.span.set_status(self.error_status)
+            self.span.end()
         except Exception:
             log.exception("OpenTelemetry could not end a span")
 

@@ -32,17 +32,9 @@ class DataDir:
 
     def __init__(self, path: Path | str) -> None:
         self.path = Path(path)
+        self.keys = self.path / "keys"  # The identity and the pins.
+        self.quic = self.path / "quic"  # The TLS certificate and its key.
         self._handle: int | None = None
-
-    @property
-    def keys(self) -> Path:
-        """The identity and the pins."""
-        return self.path / "keys"
-
-    @property
-    def quic(self) -> Path:
-        """The TLS certificate and its key."""
-        return self.path / "quic"
 
     def lock(self) -> DataDir:
         """Create the directory if necessary, and lock it until ``release`` or the end of ``with``.

@@ -12,6 +12,7 @@ from barrel_p2p._native import SqlThread
 from barrel_p2p.disk.database import Database, Outcome, SqlError, Statement
 from barrel_p2p.errors import StoreError
 from barrel_p2p.support.forks import keep_from_children
+from barrel_p2p.support.futures import set_exception, set_result
 from barrel_p2p.support.threads import make_way
 
 Result = TypeVar("Result")
@@ -79,11 +80,10 @@ class _Scripts:
         try:
             outcomes = self._thread.take()
         except SqlError as error:
-            if not (future := self._waiting.popleft()).cancelled():
-                future.set_exception(error)
+            set_exception(self._waiting.popleft(), error)
         else:
-            if outcomes is not None and not (future := self._waiting.popleft()).cancelled():
-                future.set_result(outcomes)
+            if outcomes is not None:
+                set_result(self._waiting.popleft(), outcomes)
 
     def close(self) -> None:
         self._loop.remove_reader(self.descriptors()[0])
