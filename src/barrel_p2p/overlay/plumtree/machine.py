@@ -18,7 +18,7 @@ from an announcer, and makes that link eager on both sides.
 Differences from the paper, none of which an Erlang node notices:
 
 - IHAVE is sent at once and holds one id, without a hop count: the Erlang library's message has no room for more. So the
-  tree can't be optimised by hops. To do it by time would never come to rest if senders vary.
+  tree can't be optimised by hops. ``optimize_ms`` does it by time, but never comes to rest if senders vary.
 - Now and then a broadcast is flooded, which rebuilds the tree from the fastest paths (``_is_flooded``).
 - If a GRAFT brings nothing, the other announcers are asked in turn, up to ``max_grafts`` times in all.
 - A new Python neighbour gets the ids of recent broadcasts. While a link is replaced, neither end can announce anything
@@ -105,13 +105,15 @@ class PlumtreeConfig:
     """Age up to which broadcasts are announced to a new neighbour: longer than it takes to detect a dead one."""
     max_announced: int = 64
     """Number of broadcasts announced to a new neighbour."""
+    optimize_ms: int = 0
+    """Make a link eager if its announcement came this much earlier than the payload. 0: never. Scenarios may set it."""
     max_strangers: int = 64
     """Erlang nodes outside the active view that get announcements."""
 
     def __post_init__(self) -> None:
         for item in fields(self):
             value = getattr(self, item.name)
-            least = 0 if item.name in ("max_announced", "announce_ms") else 1
+            least = 0 if item.name in ("optimize_ms", "max_announced", "announce_ms") else 1
             if not isinstance(value, int) or value < least:
                 raise ConfigError(f"{item.name} is a whole number from {least} on, not {value!r}", option=item.name)
 
@@ -210,6 +212,8 @@ class Plumtree(TableMachine[Event, Action]):
                 self._cut(entry.asked)
         self._take(message, peer)
         self._make_eager(peer)
+        if entry is not None and self.config.optimize_ms:
+            self._optimize(peer, entry)
 
     def _may_prune(self, id: bytes) -> bool:
         """Whether a broadcast may shape the tree. Few of those that cross may.
@@ -248,6 +252,17 @@ class Plumtree(TableMachine[Event, Action]):
         out += [Send(other, message) for other in self._eager if other != peer]
         announcement = IHave(message.id)
         out += [Send(other, announcement) for other in self._lazy if other != peer]
+
+    def _optimize(self, peer: str, entry: _Missing) -> None:
+        """Make the link eager that announced a broadcast long before ``peer`` sent the payload.
+
+        The next payload comes over both links, and the second copy prunes the slower one. If it was pruned here, both
+        links would be lazy for a moment.
+        """
+        faster = entry.announcers[0]
+        if faster != peer and faster in self._lazy and self._now - entry.since >= self.config.optimize_ms / 1000:
+            self._make_eager(faster)
+            self._out.append(Send(faster, Graft(NO_ID)))
 
     def _prune(self, peer: str, message: Prune) -> None:
         self._make_lazy(peer)

@@ -289,6 +289,22 @@ def test_a_new_neighbour_gets_the_ids_of_recent_broadcasts() -> None:
     assert node.sent == []
 
 
+def test_a_link_that_is_much_faster_becomes_eager_and_the_next_copy_prunes_the_slower_one() -> None:
+    node = Node("a", lazy=("c",), optimize_ms=200)
+    node.receive("c", IHave(ONE))
+    node.now += 0.1
+    node.receive("a", gossip(ONE))
+    assert node.sent == [("c", IHave(ONE))]
+    node.receive("c", IHave(TWO))
+    node.now += 0.3
+    node.receive("a", gossip(TWO))
+    assert node.sent[-1] == ("c", Graft(NO_ID))
+    assert node.machine.eager == ["a", "c"]
+    node.receive("c", gossip(b"three"))
+    node.receive("a", gossip(b"three"))
+    assert node.sent == [("a", Prune())]
+
+
 # --- neighbours and strangers -----------------------------------------------------------------------------------------
 
 
