@@ -53,8 +53,6 @@ _READS = ("get_line", "get_chars", "get_until", "get_password")
 class _PacedWork(io_lib.Work):
     """Work on a thread. Without pauses, the event loop would wait 5 ms for the interpreter in each turn."""
 
-    __slots__ = ()
-
     def spend(self, characters: int) -> None:
         give_way()
         super().spend(characters)

@@ -16,7 +16,11 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping, Sequence
+from decimal import Context, Decimal
+from math import isfinite
 from typing import Any, Final
+
+from msgspec import Struct
 
 from barrel_p2p.errors import EncodeError
 from barrel_p2p.support.shown import shown
@@ -36,6 +40,7 @@ _RESERVED = re.compile(
 )
 _ESCAPES = {8: "\\b", 9: "\\t", 10: "\\n", 11: "\\v", 12: "\\f", 13: "\\r", 27: "\\e", 92: "\\\\", 127: "\\d"}
 _NAMES: dict[Any, str] = {None: "undefined", True: "true", False: "false"}
+_EXACT = Context(17, Emin=-999, Emax=999)  # for the digits of any float, whatever the program's own context is
 _DIRECTIVE = re.compile(r"~(-?\d+|\*)?(?:\.(-?\d+|\*)?(?:\.(\*|.))?)?([tlkK]*)(.)", re.DOTALL)
 
 
@@ -43,13 +48,10 @@ class _Full(Exception):
     """The text has reached its limit, or the work."""
 
 
-class Work:
+class Work(Struct):
     """Bounds the work for all texts of one message: the characters that are made, shown or not, and the parts."""
 
-    __slots__ = ("left",)
-
-    def __init__(self, left: int = MAX_WORK) -> None:
-        self.left = left
+    left: int = MAX_WORK
 
     def spend(self, characters: int) -> None:
         self.left -= PART + characters
@@ -286,23 +288,16 @@ def _quote(codes: Any, mark: str, unicode: bool) -> str:
 
 def _float(value: float) -> str:
     """The shortest text that reads back as ``value``, plain or scientific."""
-    digits, _, exponent = f"{value!r}".partition("e")
-    sign = "-" if digits.startswith("-") else ""
-    whole, _, fraction = digits.lstrip("-").partition(".")
-    fraction = "" if fraction == "0" and not exponent else fraction
-    power = int(exponent or 0) + len(whole) - 1
-    significant = (whole + fraction).lstrip("0")
-    if not significant:
-        return sign + "0.0"
-    power -= len(whole + fraction) - len((whole + fraction).lstrip("0"))
-    significant = significant.rstrip("0")
-    scientific = f"{significant[0]}.{significant[1:] or '0'}e{power}"
-    if power < 0:
-        plain = "0." + "0" * (-power - 1) + significant
-    else:
-        padded = significant.ljust(power + 1, "0")
-        plain = f"{padded[: power + 1]}.{padded[power + 1 :] or '0'}"
-    return sign + (plain if len(plain) <= len(scientific) and abs(value) < 2**53 else scientific)
+    if not isfinite(value):  # Erlang has no such float
+        return repr(value)
+    number = Decimal(repr(value)).normalize(_EXACT)
+    mantissa, _, power = f"{number:e}".partition("e")
+    plain, scientific = _with_point(f"{number:f}"), f"{_with_point(mantissa)}e{int(power)}"
+    return plain if len(plain) <= len(scientific) and abs(value) < 2**53 else scientific
+
+
+def _with_point(digits: str) -> str:
+    return digits if "." in digits else f"{digits}.0"
 
 
 def _is_printable(code: int, unicode: bool) -> bool:

@@ -58,17 +58,7 @@ def time_out(value: time, exact: bool) -> Struct:
 
 def datetime_out(value: datetime, exact: bool) -> Struct:
     """A ``NaiveDateTime`` or, with a time zone, a ``DateTime``. Elixir knows UTC by the name ``Etc/UTC``."""
-    fields = {
-        STRUCT: DATETIME,
-        CALENDAR: ISO,
-        YEAR: value.year,
-        MONTH: value.month,
-        DAY: value.day,
-        HOUR: value.hour,
-        MINUTE: value.minute,
-        SECOND: value.second,
-        MICROSECOND: _fraction(value.microsecond),
-    }
+    fields = date_out(value, exact) | time_out(value.time(), exact) | {STRUCT: DATETIME}
     if value.tzinfo is UTC:
         return fields | _UTC_FIELDS
     offset = value.utcoffset()
