@@ -15,6 +15,8 @@ from collections.abc import Hashable
 from math import inf
 from typing import Final
 
+from msgspec import Struct
+
 from barrel_p2p.entities.overload.estimator import Estimator
 
 LINE_FRACTION: Final = 0.1  # of a timeout. The most work that the line of an overloaded lane holds.
@@ -24,18 +26,15 @@ SLOW_FRACTION: Final = 0.4  # of a timeout. A later answer lowers the limit.
 MIN_LIMIT_FRACTION: Final = 1 / 8  # of the first limit. The target must always find its next calls waiting.
 
 
-class LimitedCall:
+class LimitedCall(Struct, eq=False):
     """A call that began at ``since``. Its ``turn`` ends with True for a place, and with False for a rejection."""
 
-    __slots__ = ("host", "key", "sent_at", "since", "timeout", "turn")
-
-    def __init__(self, key: Hashable, host: Hashable, timeout: float, since: float, turn: asyncio.Future[object]):
-        self.key = key
-        self.host = host
-        self.timeout = timeout
-        self.since = since
-        self.turn = turn
-        self.sent_at: float | None = None
+    key: Hashable
+    host: Hashable
+    timeout: float
+    since: float
+    turn: asyncio.Future[object]
+    sent_at: float | None = None
 
     def set_result(self, outcome: object) -> None:
         if not self.turn.done():
