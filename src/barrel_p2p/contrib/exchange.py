@@ -24,7 +24,7 @@ import re
 import secrets
 import threading
 import time
-from typing import Any, Final
+from typing import Any, Final, Literal
 
 from barrel_p2p import Node, Pid, monitor, receive, self_pid, send, send_after, spawn
 from barrel_p2p.contrib.inboxes import Inboxes
@@ -96,11 +96,8 @@ class Exchange:
         while not await self._ask("all", "keeps_up", group):  # noqa: ASYNC110 - the readers are in other processes
             await asyncio.sleep(RETRY_S)
 
-    async def add(self, group: str, channel: str) -> None:
-        await self._ask(token_in(channel) or "all", "add", group, channel)
-
-    async def discard(self, group: str, channel: str) -> None:
-        await self._ask(token_in(channel) or "all", "discard", group, channel)
+    async def change_group(self, how: Literal["add", "discard"], group: str, channel: str) -> None:
+        await self._ask(token_in(channel) or "all", how, group, channel)
 
     async def flush(self) -> None:
         await self._ask("all", "flush")

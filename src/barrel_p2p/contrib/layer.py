@@ -89,10 +89,10 @@ class Layer:
             raise
 
     async def group_add(self, group: str, channel: str) -> None:
-        await self._run(lambda exchange: exchange.add(group, channel))
+        await self._run(lambda exchange: exchange.change_group("add", group, channel))
 
     async def group_discard(self, group: str, channel: str) -> None:
-        await self._run(lambda exchange: exchange.discard(group, channel))
+        await self._run(lambda exchange: exchange.change_group("discard", group, channel))
 
     async def group_send(self, group: str, message: bytes) -> None:
         exchange = await self._exchange()
