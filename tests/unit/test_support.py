@@ -5,8 +5,9 @@ import asyncio
 import pytest
 
 from barrel_p2p.support.backoff import Backoff
+from barrel_p2p.support.clock import LoopClock, Timers
 from barrel_p2p.support.slices import batched, in_slices
-from barrel_p2p.support.tasks import cancel_and_wait, start_task
+from barrel_p2p.support.tasks import Tasks, cancel_and_wait, start_task
 from barrel_p2p.support.waiting import wait_until
 
 
@@ -58,3 +59,22 @@ async def test_a_cancelled_task_cleans_up_before_the_wait_ends() -> None:
     await cancel_and_wait(None, task)
     assert cleaned and task.cancelled()
     await cancel_and_wait(task)
+
+
+async def test_tasks_leave_their_owner_when_they_end() -> None:
+    tasks = Tasks(asyncio.get_running_loop())
+    quick, slow = tasks.start(asyncio.sleep(0)), tasks.start(asyncio.Event().wait())
+    await asyncio.wait([quick])
+    assert list(tasks) == [slow]
+    tasks.cancel()
+    await asyncio.wait([slow])
+    assert slow.cancelled() and not tasks
+
+
+async def test_ensure_keeps_a_timer_that_runs() -> None:
+    timers, fired = Timers(LoopClock(asyncio.get_running_loop())), asyncio.Queue[str]()
+    for text in "first", "second":
+        timers.ensure("timer", 0, fired.put_nowait, text)
+    assert await fired.get() == "first"
+    timers.ensure("timer", 0, fired.put_nowait, "third")
+    assert await fired.get() == "third"

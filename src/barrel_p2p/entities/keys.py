@@ -8,7 +8,7 @@ from hashlib import sha256
 from typing import Any, Final
 
 from barrel_p2p.cluster.placement import rendezvous
-from barrel_p2p.errors import DecodeError
+from barrel_p2p.errors import ConfigError, DecodeError
 from barrel_p2p.storage.contract import KIND, PARTS
 from barrel_p2p.support.shown import printable, shown
 from barrel_p2p.term.codec import Codec
@@ -57,6 +57,14 @@ class Key:
 
     def __repr__(self) -> str:
         return printable(repr(self.term))
+
+
+def id_of(name: Any) -> tuple[str, Hashable]:
+    """The kind and the ``Key.id`` of an entity, without the cost of a ``Key``."""
+    if not isinstance(name, tuple) or len(name) != 2 or not isinstance(name[0], str):
+        raise ConfigError(f"the name of an entity is (kind, key), not {name!r:.200}: use entity(kind, key)")
+    kind, key = name
+    return kind, key.encode() if key.__class__ is str else term_key(key)
 
 
 @lru_cache(maxsize=1024)

@@ -210,8 +210,7 @@ class MapsService(PeerListener, NodeService):
     def _holder_changed(self, name: Atom, node: Atom) -> None:
         """A copy that is new or back may have entries that were never broadcast."""
         self.opened[name][0]._replica.machine.merged.pop(node, None)
-        if name not in self._timers:
-            self._timers.start(name, SETTLE_S, self._choose_partners, name)
+        self._timers.ensure(name, SETTLE_S, self._choose_partners, name)
 
     def _choose_partners(self, name: Atom) -> None:
         """If all members have the map, the overlay links the copies."""

@@ -234,8 +234,8 @@ class Membership(PeerListener, NodeService):
 
     def _view_changed(self, what: Notification) -> None:
         """Behind a new neighbour may be many nodes that haven't heard of us for long."""
-        if isinstance(what, PeerUp) and "greet" not in self._timers:
-            self._timers.start("greet", NEIGHBOUR_DELAY_S, self._greet_neighbour)
+        if isinstance(what, PeerUp):
+            self._timers.ensure("greet", NEIGHBOUR_DELAY_S, self._greet_neighbour)
 
     def _greet_neighbour(self) -> None:
         self._write_tick(beat=True, broadcast=self._replication.mixed or self.table.mixed)

@@ -48,8 +48,7 @@ class HostWatch:
         with contextlib.suppress(OSError):  # nothing more, or reports were lost: this one tells enough
             while self._socket.recv(65536):
                 pass
-        if "report" not in self._timers:
-            self._timers.start("report", SETTLE_SECONDS, self._changed)
+        self._timers.ensure("report", SETTLE_SECONDS, self._changed)
 
     def close(self) -> None:
         self._timers.close()

@@ -28,8 +28,7 @@ class ReadinessLog(NodeService):
 
     def check(self) -> None:
         """The node may have stopped being ready."""
-        if "log" not in self._timers:
-            self._timers.start("log", INTERVAL.first, self._log, INTERVAL.first)
+        self._timers.ensure("log", INTERVAL.first, self._log, INTERVAL.first)
 
     def _log(self, interval_s: float) -> None:
         if reasons := self._reasons():

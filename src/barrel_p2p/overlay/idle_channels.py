@@ -69,8 +69,7 @@ class IdleChannels(PeerDriver):
 
     def start(self) -> None:
         """Sweep from now on."""
-        if "sweep" not in self._timers:
-            self._timers.start("sweep", self._sweep_seconds, self._sweep)
+        self._timers.ensure("sweep", self._sweep_seconds, self._sweep)
 
     def stop(self) -> None:
         super().stop()

@@ -62,8 +62,7 @@ class Receiver(Driver):
         if ack.hops < MAX_HOPS and (known is not None or len(self._collected) < wire.MAX_ITEMS):
             again = ack.again or (known is not None and known.again and known.round == ack.round)
             self._collected[key] = replace(ack, again=again, hops=ack.hops + 1)
-            if "collect" not in self._timers:
-                self._timers.start("collect", COLLECT_S, self._send_collected)
+            self._timers.ensure("collect", COLLECT_S, self._send_collected)
 
     def _send_collected(self) -> None:
         by_peer: dict[Atom, list[Ack]] = {}

@@ -216,8 +216,8 @@ class RegistryService(PeerListener, NodeService):
         self._look_up_again(channel.name)
 
     def _tell_later(self, node: Atom) -> None:
-        if self.table.runs_erlang(node) and node not in self._tellings:
-            self._tellings.start(node, TELL_AFTER_S, self._tell, node)
+        if self.table.runs_erlang(node):
+            self._tellings.ensure(node, TELL_AFTER_S, self._tell, node)
 
     def _tell(self, node: Atom) -> None:
         """Tell an Erlang node of our services. Erlang nodes compare no copies, and may have missed the broadcasts."""

@@ -65,6 +65,11 @@ class Timers:
         """Call ``callback(*args)`` in ``seconds``."""
         self.start_at(name, self._clock.now() + seconds, callback, *args)
 
+    def ensure(self, name: Hashable, seconds: float, callback: Callable[..., Any], *args: Any) -> None:
+        """Start a timer, unless one of that name is still to come."""
+        if name not in self._running:
+            self.start(name, seconds, callback, *args)
+
     def start_at(self, name: Hashable, when: float, callback: Callable[..., Any], *args: Any) -> None:
         """Call ``callback(*args)`` at the time ``when``."""
         self.cancel(name)

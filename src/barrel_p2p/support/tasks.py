@@ -25,6 +25,24 @@ def start_task(
     return asyncio.Task(coro, loop=loop or asyncio.get_running_loop(), name=name, context=context)
 
 
+class Tasks(dict["asyncio.Task[Any]", None]):
+    """The running tasks of one owner, oldest first. A task leaves when it ends."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        self._loop = loop
+
+    def start(self, coro: Coroutine[Any, Any, T], context: Context | None = None) -> asyncio.Task[T]:
+        task = start_task(coro, self._loop, context=context)
+        self[task] = None
+        task.add_done_callback(self.pop)
+        return task
+
+    def cancel(self) -> None:
+        """Cancel all tasks without waiting for them."""
+        for task in self:
+            task.cancel()
+
+
 async def cancel_and_wait(*tasks: asyncio.Future[Any] | None) -> None:
     """Cancel tasks, and wait until they have ended. ``None`` stands for a task that was never started.
 

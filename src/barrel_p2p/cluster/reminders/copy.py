@@ -275,8 +275,8 @@ class Copy(NodeService):
         if self._is_closed:
             return
         if not is_visitor(self.context.name):
-            if is_visitor(peer) and "partner" not in self._timers:
-                self._timers.start("partner", COMPARE.first, self._find_partner)
+            if is_visitor(peer):
+                self._timers.ensure("partner", COMPARE.first, self._find_partner)
         elif not is_visitor(peer):
             channel = self.context.channel(peer)
             if channel is not None and not channel.understands(Feature.REMINDER_WRITES):
@@ -301,8 +301,7 @@ class Copy(NodeService):
 
     def _confirm_soon(self) -> None:
         self._unconfirmed = self._written_meanwhile = True
-        if "confirm" not in self._timers:
-            self._timers.start("confirm", COMPARE.first, self._confirm, COMPARE.first)
+        self._timers.ensure("confirm", COMPARE.first, self._confirm, COMPARE.first)
 
     def _confirm(self, waited: float) -> None:
         if self._unconfirmed and self.compare():

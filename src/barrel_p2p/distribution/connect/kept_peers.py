@@ -57,5 +57,5 @@ class KeptPeers(PeerListener):
         self._dial_later(peer)
 
     def _dial_later(self, peer: Atom) -> None:
-        if peer in self._kept and peer not in self._dials:
-            self._dials.start(peer, REDIAL_S, self._connections.to, peer, CAUSE)
+        if peer in self._kept:
+            self._dials.ensure(peer, REDIAL_S, self._connections.to, peer, CAUSE)

@@ -45,7 +45,7 @@ from barrel_p2p.process.signals import Monitor, SpawnOptions
 from barrel_p2p.support.futures import set_result
 from barrel_p2p.support.reason_text import ReasonText
 from barrel_p2p.support.shown import Shown, printable
-from barrel_p2p.support.tasks import start_task
+from barrel_p2p.support.tasks import Tasks
 from barrel_p2p.term.codec import Codec
 from barrel_p2p.term.types import Atom, Pid, Reference
 
@@ -78,7 +78,7 @@ class Spawner:
         self._propagation = propagation
         self._requests: dict[Reference, _Request] = {}
         self._linking: dict[Reference, _Request] = {}  # the requests with a link
-        self._connecting: set[asyncio.Task[Pid]] = set()
+        self._connecting = Tasks(runtime.loop)
 
     # --- on other nodes ---------------------------------------------------------------------------------------------
 
@@ -104,10 +104,7 @@ class Spawner:
             if channel is None:  # only the handshake tells whether the node would ignore the bound
                 again = partial(self.request, caller, node, function, args, options, down)
                 owner_needed = caller if options.link or options.monitor is not None else None
-                task = start_task(self._connected(node, owner_needed, again))
-                self._connecting.add(task)
-                task.add_done_callback(self._connecting.discard)
-                return task
+                return self._connecting.start(self._connected(node, owner_needed, again))
             if not channel.understands(Feature.SPAWN_BOUND):
                 raise NotSupported(
                     f"{node} can't bound the mailbox of a spawned process, because it is an Erlang node: "

@@ -21,7 +21,7 @@ from barrel_p2p.errors import BarrelError, NodeDown, Refused, StateUnavailable, 
 from barrel_p2p.storage.contract import unavailable
 from barrel_p2p.support.clock import Timers
 from barrel_p2p.support.futures import set_result
-from barrel_p2p.support.tasks import cancel_and_wait, start_task
+from barrel_p2p.support.tasks import Tasks, cancel_and_wait
 from barrel_p2p.term.types import Atom
 
 log = logging.getLogger("barrel_p2p.entities")
@@ -56,7 +56,7 @@ class Exchange(PeerListener):
         self._perform = perform
         self._numbers = count(context.creation << 30)  # an answer to an earlier run of this node fits no request
         self._asked: dict[tuple[Atom, int], asyncio.Future[wire.Result | BarrelError]] = {}
-        self._served: dict[asyncio.Task[None], None] = {}
+        self._served = Tasks(context.runtime.loop)
         self._timers = Timers(context)
         self._is_stopped = False
         context.serve(wire.SERVICE, self._received)
@@ -143,9 +143,7 @@ class Exchange(PeerListener):
         except Refused as error:
             self._reply(channel.name, message, wire.Failure("refused", str(error)))
             return
-        task = start_task(self._serve(channel.name, message), self._context.runtime.loop, context=Context())
-        self._served[task] = None
-        task.add_done_callback(self._served.pop)
+        self._served.start(self._serve(channel.name, message), Context())
 
     async def _serve(self, peer: Atom, question: wire.Question) -> None:
         timer = object()

@@ -27,7 +27,7 @@ from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.entities.atomic import wire
 from barrel_p2p.entities.atomic.running import KEY_PREFIX, Run, current_run
 from barrel_p2p.entities.atomic.wire import NOT_ATOMIC, RETRY, CallHeader, digest
-from barrel_p2p.entities.keys import Key
+from barrel_p2p.entities.keys import Key, id_of
 from barrel_p2p.entities.request import ATOMIC
 from barrel_p2p.errors import (
     BarrelError,
@@ -48,8 +48,7 @@ from barrel_p2p.process.reasons import KILLED, SHUTDOWN, STATE_UNAVAILABLE, TIME
 from barrel_p2p.process.server_loop import REPLY_NOT_SENT
 from barrel_p2p.support.backoff import Backoff
 from barrel_p2p.support.clock import Timers
-from barrel_p2p.support.tasks import cancel_and_wait, start_task
-from barrel_p2p.term.keys import term_key
+from barrel_p2p.support.tasks import Tasks, cancel_and_wait
 from barrel_p2p.term.types import Atom
 
 log = logging.getLogger("barrel_p2p.entities")
@@ -83,7 +82,7 @@ class AtomicCalls:
         self._numbers = count()
         self._acks: dict[Hashable, _Acks] = {}
         self._timers = Timers(context)
-        self._sending: dict[asyncio.Task[None], None] = {}
+        self._sending = Tasks(context.runtime.loop)
         self._warned: set[str] = set()  # kinds
 
     async def call(
@@ -136,7 +135,7 @@ class AtomicCalls:
     async def _retry(
         self, to: ServerName, header: CallHeader, given: Any, request: Any, names: Any, timeout: float, run: Run | None
     ) -> Any:
-        context, address, unheld_s = self._context, _address(to), header.pinned_s
+        context, address, unheld_s = self._context, id_of(to.name), header.pinned_s
         deadline, pause = context.now() + (WITHOUT_TIMEOUT_S if timeout == inf else timeout), BACKOFF.first
         last: CallError | None = None
         may_have_run = False
@@ -203,14 +202,14 @@ class AtomicCalls:
             if run.is_first and not after_s:
                 self._acknowledge(to, [ticket], True)
             else:
-                self._timers.start((_address(to), ticket), after_s + retry_s, self._acknowledge, to, [ticket], True)
+                self._timers.start((id_of(to.name), ticket), after_s + retry_s, self._acknowledge, to, [ticket], True)
 
     def _acknowledge(self, to: ServerName, tickets: list[bytes], is_held: bool, *, soon: bool = True) -> None:
-        acks = self._acks.setdefault(address := _address(to), _Acks(to))
+        acks = self._acks.setdefault(address := id_of(to.name), _Acks(to))
         acks.tickets += tickets[: 4 * MAX_TICKETS - len(acks.tickets)]
         acks.is_held |= is_held
-        if soon and address not in self._timers:
-            self._timers.start(address, ACK_DELAY_S, self._flush, address)
+        if soon:
+            self._timers.ensure(address, ACK_DELAY_S, self._flush, address)
         if len(self._acks) > MAX_KEYS:
             self._acks = dict(list(self._acks.items())[MAX_KEYS // 2 :])
 
@@ -226,9 +225,7 @@ class AtomicCalls:
 
     def _flush(self, address: Hashable) -> None:
         if address in self._acks and len(self._sending) < MAX_KEYS:
-            task = start_task(self._send_acks(self._acks[address]), self._runtime.loop, context=Context())
-            self._sending[task] = None
-            task.add_done_callback(self._sending.pop)
+            self._sending.start(self._send_acks(self._acks[address]), Context())
 
     async def _send_acks(self, acks: _Acks) -> None:
         """Only a held reply is worth starting its entity. After a failure, the tickets wait for the next call."""
@@ -249,10 +246,6 @@ class AtomicCalls:
     async def close(self) -> None:
         self._timers.close()
         await cancel_and_wait(*self._sending)
-
-
-def _address(to: ServerName) -> Hashable:
-    return to.name[0], term_key(to.name[1])
 
 
 def _is_key(given: Any) -> bool:

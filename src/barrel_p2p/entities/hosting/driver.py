@@ -309,8 +309,8 @@ class HostDriver(Driver):
             self._router.send(self.kind, key, None, message)
 
     def _plan_idle_check(self) -> None:
-        if self._idle_timeout is not None and self._entities and "idle" not in self._idle_checks:
-            self._idle_checks.start("idle", self._idle_timeout / IDLE_CHECKS, self._check_idle)
+        if self._idle_timeout is not None and self._entities:
+            self._idle_checks.ensure("idle", self._idle_timeout / IDLE_CHECKS, self._check_idle)
 
     def _check_idle(self, entities: list[EntityLoop] | None = None) -> None:
         """Check a slice of the entities that this round has left. The next is the last in the list.

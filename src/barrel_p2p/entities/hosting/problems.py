@@ -74,7 +74,7 @@ class Problems:
             problem = Problem(what, key, method, detail, now, now, 0)
         problem.detail, problem.last, problem.count = detail, now, problem.count + 1
         put_newest(listed, id, problem, MAX_LISTED)
-        self._keep_ticking()
+        self._timers.ensure("period", PERIOD_S, self._end_period)
 
     def solved(self, what: What, key: Key, method: str, *, name: str | None = None) -> None:
         if listed := self._listed.get(what):
@@ -98,7 +98,7 @@ class Problems:
             self._write(key, method, line)
             line.exc_info = None  # A traceback would keep the entity in memory.
             logged[key.id, line.cause] = _Logged(key, line)
-        self._keep_ticking()
+        self._timers.ensure("period", PERIOD_S, self._end_period)
 
     def stop(self) -> None:
         self._timers.close()
@@ -107,10 +107,6 @@ class Problems:
     def _write(self, key: Key, method: str, line: Line, prefix: str = "") -> None:
         arguments, extra = (self._kind, text_of(key.term), *line.arguments), log_fields(self._kind, key, method)
         log.log(line.level, f"{prefix}%s %s {line.text}", *arguments, exc_info=line.exc_info, extra=extra)
-
-    def _keep_ticking(self) -> None:
-        if "period" not in self._timers:
-            self._timers.start("period", PERIOD_S, self._end_period)
 
     def _end_period(self) -> None:
         for (what, method), logged in list(self._logged.items()):
@@ -132,4 +128,4 @@ class Problems:
             for id in [id for id, problem in listed.items() if problem.last < oldest]:
                 del listed[id]
         if self._logged or any(self._listed.values()):
-            self._keep_ticking()
+            self._timers.ensure("period", PERIOD_S, self._end_period)

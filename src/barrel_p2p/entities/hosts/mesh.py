@@ -52,8 +52,7 @@ class HostMesh:
         monitor = self._monitors.get(host)
         if monitor is not None and monitor.ref == ref:
             del self._monitors[host]
-            if "reconnect" not in self._timers:
-                self._timers.start("reconnect", RECONNECT_S, lambda: self.keep(self._hosts))
+            self._timers.ensure("reconnect", RECONNECT_S, lambda: self.keep(self._hosts))
 
     def stop(self) -> None:
         self.keep(())

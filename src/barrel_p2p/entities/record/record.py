@@ -121,8 +121,7 @@ class Record(Struct, frozen=True, array_like=True, gc=False):
         return Record(self.state, key, {**self.reminders, name: reminder}, self.replies)
 
     def without_reminder(self, name: str) -> Record:
-        reminders = dict(self.reminders)
-        reminders.pop(name, None)
+        reminders = {other: reminder for other, reminder in self.reminders.items() if other != name}
         return Record(self.state, self.key if reminders else b"", reminders, self.replies)
 
     def map_reminders(self, change: Callable[[Reminder], Reminder]) -> Record:

@@ -23,7 +23,7 @@ from barrel_p2p.storage.embedded.due import ReplicaIndexes
 from barrel_p2p.storage.embedded.kind import KindStore
 from barrel_p2p.storage.postgres import PostgresStore
 from barrel_p2p.storage.service import Stores, mark, refuse_marked
-from barrel_p2p.support.tasks import start_task
+from barrel_p2p.support.tasks import Tasks
 from barrel_p2p.term.types import Atom
 
 log = logging.getLogger("barrel_p2p.entities")
@@ -72,17 +72,17 @@ class StateStore:
         self._check: StoreCheck | None = None
         self.stepped_at = -inf
         self.completed = 0  # The number of successful requests of entities.
-        self._reaching: asyncio.Task[None] | None = None  # It runs until a named store is in use.
+        self._is_in_use = False  # The named store has passed its check, and has answered.
         self._agreed = asyncio.Event()  # It is set while all hosts are known, and have the same store.
         self._collects = False  # One host does it for all.
-        self._collecting: asyncio.Task[None] | None = None
+        self._tasks = Tasks(context.runtime.loop)
         self.layout = Layout(context, kind, self.checked_store, self.has_saved)
         self.layout.on_records.append(settings_changed)
         self.index: DueIndex | None = None
         self.due_changed: Callable[[bytes, int | None], None] = lambda row, due_ms: None
         if isinstance(store, PostgresStore):
             self.index = store.due_index()
-            self._collecting = start_task(self._collect(store), context.runtime.loop)
+            self._tasks.start(self._collect(store))
         if store is None:
             refuse_marked(context.disk, kind)
             self.embedded = stores.embedded.open(
@@ -98,7 +98,7 @@ class StateStore:
         else:
             self._check = StoreCheck(context, kind, store, settings_changed)
             store = self._check.for_entities
-            self._reaching = start_task(self._get_ready(self._check), context.runtime.loop)
+            self._tasks.start(self._get_ready(self._check))
         self.store: Store = store
 
     async def _get_ready(self, check: StoreCheck) -> None:
@@ -112,7 +112,7 @@ class StateStore:
         await self._agreed.wait()
         if not check.is_remembered:
             await mark(self.context.disk, self.kind, check.identity)
-        self._reaching = None
+        self._is_in_use = True
 
     async def _collect(self, store: PostgresStore) -> None:
         """Remove the rows of deleted keys. The row of the probe stays, as the evidence that the kind is in use here."""
@@ -164,7 +164,7 @@ class StateStore:
             log.warning("%s saves a state that its init doesn't take: write init(self, key, state=None)", self.kind)
 
     def is_ready(self) -> bool:
-        return self._reaching is None if self.embedded is None else self.embedded.is_ready
+        return self._is_in_use if self.embedded is None else self.embedded.is_ready
 
     def unready_reason(self) -> str:
         if self.embedded is not None:
@@ -219,8 +219,6 @@ class StateStore:
             await self.embedded.leave()
 
     def stop(self) -> None:
-        for task in self._reaching, self._collecting:
-            if task is not None:
-                task.cancel()
+        self._tasks.cancel()
         if self._check is not None:
             self._check.stop()

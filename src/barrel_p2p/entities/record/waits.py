@@ -54,8 +54,7 @@ class StoreWaits:
         self._timers = Timers(states.context)
 
     def watch(self, key: Key) -> Wait:
-        if "report" not in self._timers:
-            self._timers.start("report", REPORT_INTERVAL_S, self._report)
+        self._timers.ensure("report", REPORT_INTERVAL_S, self._report)
         wait = Wait(self, key, self._context.now())
         self._waiting[key.part][wait] = None
         self.pool.enter(wait.since)

@@ -16,7 +16,7 @@ from barrel_p2p.cluster.placement.rendezvous import partition
 from barrel_p2p.distribution.channel import Channel
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.entities.atomic.caller import AtomicCalls
-from barrel_p2p.entities.keys import Key, log_fields
+from barrel_p2p.entities.keys import Key, id_of, log_fields
 from barrel_p2p.entities.overload.limiter import FREE_CALLS, Limiter
 from barrel_p2p.entities.routing import routes
 from barrel_p2p.entities.routing.probes import Probes
@@ -45,9 +45,8 @@ from barrel_p2p.support.futures import set_exception, set_result
 from barrel_p2p.support.machine import Driver
 from barrel_p2p.support.reason_text import reason_text
 from barrel_p2p.support.shown import Shown
-from barrel_p2p.support.tasks import start_task
+from barrel_p2p.support.tasks import Tasks
 from barrel_p2p.support.traces import outside_of_traces
-from barrel_p2p.term.keys import term_key
 from barrel_p2p.term.size import weigh
 from barrel_p2p.term.types import Atom, Pid
 
@@ -120,7 +119,7 @@ class Router(Driver, Resolver):
     # --- what ``ServerName`` asks -------------------------------------------------------------------------------------
 
     def known_pid(self, name: Any) -> Pid | None:
-        return self._routes.pids.get(_id_of(name))
+        return self._routes.pids.get(id_of(name))
 
     def is_limiting(self) -> bool:
         """Each call that was sent has an alias."""
@@ -128,7 +127,7 @@ class Router(Driver, Resolver):
         return open_calls >= FREE_CALLS or bool(self._limiter.congested or self._limiter.unsent)
 
     def limit(self, to: ServerName, request: Any, timeout: float | None, names: tuple[str, ...]) -> Awaitable[Any]:
-        return self._limiter.call(_id_of(to.name), to, request, timeout, names)
+        return self._limiter.call(id_of(to.name), to, request, timeout, names)
 
     async def find_name(self, name: Any, missed: Sequence[Pid], timeout: float | None) -> Pid:
         """Return the pid of an entity, as soon as it runs.
@@ -389,7 +388,7 @@ class SilentHosts:
     def __init__(self, context: ServiceContext) -> None:
         self._context = context
         self._runtime = context.runtime
-        self._watches: dict[asyncio.Task[None], None] = {}
+        self._watches = Tasks(context.runtime.loop)
 
     def watch(self, node: Atom, entities: Collection[Pid]) -> None:
         """Watch the calls that are under way to these processes of a node."""
@@ -398,9 +397,7 @@ class SilentHosts:
             return
         calls = [call for call in peer.watching.values() if type(call.sink) is Waiter and call.reported_as in entities]
         if calls:
-            watch = start_task(self._watch(channel, calls), self._runtime.loop)
-            self._watches[watch] = None
-            watch.add_done_callback(self._watches.pop)
+            self._watches.start(self._watch(channel, calls))
 
     async def _watch(self, channel: Channel, calls: list[Monitor]) -> None:
         while await channel.connection.probe(PROBE_S):
@@ -413,12 +410,4 @@ class SilentHosts:
             self._runtime.down_in(call.reported_as, call.ref, NOCONNECTION, node=channel.name)
 
     def stop(self) -> None:
-        for watch in self._watches:
-            watch.cancel()
-
-
-def _id_of(name: Any) -> routes.Id:
-    if not isinstance(name, tuple) or len(name) != 2 or not isinstance(name[0], str):
-        raise ConfigError(f"the name of an entity is (kind, key), not {name!r:.200}: use entity(kind, key)")
-    kind, key = name
-    return kind, key.encode() if key.__class__ is str else term_key(key)
+        self._watches.cancel()

@@ -26,7 +26,7 @@ from barrel_p2p.membership.service import Membership
 from barrel_p2p.process.reasons import SHUTDOWN
 from barrel_p2p.support.futures import set_result
 from barrel_p2p.support.tables import remove_inner
-from barrel_p2p.support.tasks import cancel_and_wait, start_task
+from barrel_p2p.support.tasks import Tasks, cancel_and_wait
 from barrel_p2p.term.types import Atom
 
 log = logging.getLogger("barrel_p2p.global")
@@ -46,7 +46,7 @@ class Requests(PeerListener):
         self._serve = serve
         self._numbers = count(context.creation << 32)  # a reply to an earlier run matches no request
         self._waiting: dict[Atom, dict[int, asyncio.Future[Any]]] = {}
-        self._tasks: dict[asyncio.Task[Any], None] = {}
+        self._tasks = Tasks(context.runtime.loop)
         self._stopped = False
         context.serve(NAME, self._received)
         context.listen(self)
@@ -66,9 +66,7 @@ class Requests(PeerListener):
 
     def start(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
         """Run ``work`` until it ends or the node stops."""
-        task = start_task(work, self._context.runtime.loop)
-        self._tasks[task] = None
-        task.add_done_callback(self._tasks.pop)
+        task = self._tasks.start(work)
         if self._stopped:
             task.cancel()
         return task

@@ -224,8 +224,7 @@ class RosterDriver(Driver):
         names = self.machine.peers.names
         for batch in list(self.rounds.batches()):
             self.send(names[batch.voter_id], batch)
-        if "rounds" not in self._timers:
-            self._timers.start("rounds", TICK_S, self._tick)
+        self._timers.ensure("rounds", TICK_S, self._tick)
 
     def _tick(self) -> None:
         peers, now = self.machine.peers, self.context.now()

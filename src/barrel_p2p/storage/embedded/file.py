@@ -149,8 +149,7 @@ class StateFile:
                 self._is_due = False
                 record, (orders, callbacks) = self._record, self._take_orders()
                 self._running = self._now(), callbacks
-                if "hung" not in self._timers:
-                    self._timers.start("hung", HUNG_S, self._watch)
+                self._timers.ensure("hung", HUNG_S, self._watch)
                 outcome = await self._perform(record, orders)
                 if outcome.error is not None:
                     outcome = await self._recover(outcome, record, orders)

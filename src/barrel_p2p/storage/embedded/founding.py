@@ -79,8 +79,8 @@ class Founding:
             self._known.note(self._driver.kind, [self._context.name])  # for others that would found a roster
         if self._machine.record.roster is not None and not self._context.options.auto_init:
             self._known.note_initialized()
-        if self._machine.record.roster is None and "soon" not in self._timers:
-            self._timers.start("soon", 0, self._poll)
+        if self._machine.record.roster is None:
+            self._timers.ensure("soon", 0, self._poll)
 
     def _has_own_states(self) -> bool:
         record = self._machine.record
