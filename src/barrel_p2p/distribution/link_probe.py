@@ -54,9 +54,8 @@ class LinkProbe:
             return
         stats = channel.connection.stats()
         if stats.get("packets_sent", 0) > MAX_PACKETS:
-            self._close(
-                f"the connection to {channel.name} is used up (its keys can't be renewed again); the next one is new"
-            )
+            text = f"the connection to {channel.name} is used up (its keys can't be renewed again); the next one is new"
+            self._close(text)
             return
         before, self._sent = self._sent, stats.get("bytes_sent", 0)
         if channel.received_messages != self._seen or channel.waiting_for:

@@ -100,8 +100,7 @@ class HostDriver(Driver):
         self.alarms = Alarms(states, machine.views, self.edit, self.health.reminder_done)
         states.due_changed = self.alarms.written
         states.layout.on_records.append(self.alarms.search)
-        if may_remind(make) or has_atomic_methods(make):
-            self.alarms.start()
+        self.alarms.is_on = may_remind(make) or has_atomic_methods(make)
         self._edits: dict[Hashable, asyncio.Event] = {}
         self._starting: dict[Hashable, tuple[GenServer, StateLease, Any]] = {}  # Each has its fetched state.
         self._fetches: dict[Hashable, asyncio.Task[None]] = {}

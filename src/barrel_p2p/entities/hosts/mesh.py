@@ -41,12 +41,9 @@ class HostMesh:
             self._runtime.end_monitor(self._monitors.pop(host))
         for host in self._hosts:
             if host not in self._monitors:
-                self._monitor(host)
-
-    def _monitor(self, host: Atom) -> None:
-        runtime = self._runtime
-        ref = runtime.reference()
-        self._monitors[host] = runtime.monitor(runtime.pid, partial(self._lost, host, ref), (NET_KERNEL, host), ref)
+                ref = self._runtime.reference()
+                lost = partial(self._lost, host, ref)
+                self._monitors[host] = self._runtime.monitor(self._runtime.pid, lost, (NET_KERNEL, host), ref)
 
     def _lost(self, host: Atom, ref: Any, _: Any) -> None:
         monitor = self._monitors.get(host)
