@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
+
 import pytest
 
 from guarantees import program
@@ -45,6 +47,7 @@ async def test_one_of_three_nodes_is_cut_off_and_comes_back(site):
     for host in hosts:
         await host.do(program.publish, [(host.name, "during")])
     await alone.do(program.put, [(name, STATES["record"]) for name in NAMES[:6]])
+    await asyncio.sleep(0.005)  # The writes of two sides have no order within one millisecond.
     await rest[0].do(program.put, [(name, STATES["blob"]) for name in NAMES[3:9]])
     await rest[1].do(program.remove, NAMES[9:])
     async with never_two_leaders(hosts, VOTED):
