@@ -13,7 +13,6 @@ from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
-from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Final, cast
 
 from barrel_p2p._native import StepRunner, Waiter
@@ -99,14 +98,14 @@ class Process(StepRunner):
     budget = REDUCTIONS
 
     # The task takes the process for its coroutine. Debuggers and the task's repr read these attributes.
-    __name__ = property(attrgetter("coro.__name__"))
-    cr_await = property(attrgetter("coro.cr_await"))
-    cr_code = property(attrgetter("coro.cr_code"))
-    cr_frame = property(attrgetter("coro.cr_frame"))
-    cr_origin = property(attrgetter("coro.cr_origin"))
-    cr_running = property(attrgetter("coro.cr_running"))
-    cr_state = property(attrgetter("coro.cr_state"))  # since Python 3.15
-    cr_suspended = property(attrgetter("coro.cr_suspended"))
+    __name__ = property(lambda self: self.coro.__name__)
+    cr_await = property(lambda self: self.coro.cr_await)
+    cr_code = property(lambda self: self.coro.cr_code)
+    cr_frame = property(lambda self: self.coro.cr_frame)
+    cr_origin = property(lambda self: self.coro.cr_origin)
+    cr_running = property(lambda self: self.coro.cr_running)
+    cr_state = property(lambda self: self.coro.cr_state)  # since Python 3.15
+    cr_suspended = property(lambda self: self.coro.cr_suspended)
 
     def put(self, message: Any, source: Atom | None = None) -> Gate | None:
         """Append a message and wake the process. The result is the gate to suspend the sender on, if any.
