@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from barrel_p2p import AuthError, CallError, Node, NotConnected, call, entity, receive, spawn
+from barrel_p2p import AuthError, CallTimeout, Entity, Node, NotConnected, method, receive, spawn
 from barrel_p2p.distribution.connect import establish
 from barrel_p2p.net.quic import QuicTransport
 from barrel_p2p.net.quic_connection import QuicConnection
@@ -215,12 +215,24 @@ async def test_a_node_withdraws_many_services_and_members_in_steps(cluster: Clus
     await until(lambda: not alice.registry.list() and not alice.groups.members("workers"))
 
 
+class Unhosted(Entity):
+    kind = "unhosted"
+
+    @method
+    async def read(self) -> None: ...
+
+    @method(atomic=True)
+    async def write(self) -> None: ...
+
+
+@pytest.mark.parametrize("name", ["read", "write"])
 @pytest.mark.parametrize("count", [1, 300])  # Most of 300 calls wait for the limit of their node.
-async def test_calls_of_plain_tasks_that_wait_for_an_entity_end_with_their_node(cluster: Cluster, count: int) -> None:
+async def test_calls_of_plain_tasks_that_wait_for_an_entity_end_with_their_node(cluster, count, name):
     alice = Node("alice@127.0.0.1", **cluster.options("alice"))
     await alice.start()
-    calls = [asyncio.create_task(call(entity("unhosted", "key"), "hello", None, node=alice)) for _ in range(count)]
+    handle = Unhosted.ref("key", node=alice, timeout=None)
+    calls = [asyncio.create_task(getattr(handle, name)()) for _ in range(count)]
     await asyncio.sleep(0)
     await alice.stop()
     for error in await asyncio.gather(*calls, return_exceptions=True):
-        assert type(error) is CallError and "not sent: alice@127.0.0.1 has stopped" in str(error)
+        assert type(error) is CallTimeout and "not sent: alice@127.0.0.1 has stopped" in str(error)

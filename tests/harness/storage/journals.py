@@ -77,12 +77,12 @@ class Journals:
                 place = await self.rng.choice(self.run.live()).run(getattr(handle, name), line, *arguments)
             except ConfigError:  # the node is still starting
                 await asyncio.sleep(0.1)
-            except Killed:
-                if request_id is None:
+            except (Killed, BarrelError) as error:
+                if not (isinstance(error, Killed) or getattr(error, "reason", None) == "not_running"):
+                    return self.run.problems.append(f"{name}({line}) of {key} has failed: {error!r}")
+                if request_id is None:  # The caller's own node has ended, so the outcome is unknown.
                     return
                 await asyncio.sleep(0.1)
-            except BarrelError as error:
-                return self.run.problems.append(f"{name}({line}) of {key} has failed: {error!r}")
             else:
                 self.places[key]["appended" if name == "append" else "cancelled", line] = place
                 return

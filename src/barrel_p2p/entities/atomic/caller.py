@@ -60,6 +60,7 @@ ACK_DELAY_S: Final = 1.0  # How long an acknowledgement waits for a call that co
 MAX_KEYS: Final = 10_000  # The most keys that wait for an acknowledgement. The replies of others expire.
 MAX_TICKETS: Final = 2048  # The most tickets in one message, which must fit the smallest ``max_message``.
 
+NOT_RUNNING: Final = Atom("not_running")  # The reason of the calls that wait for an entity when their node stops.
 #: A process has ended for one of these reasons. The last three come from the calls that its method has made.
 _RETRY_AFTER: Final = (KILLED, SHUTDOWN, TIMEOUT, STATE_UNAVAILABLE, Atom("nodedown"))
 
@@ -254,7 +255,7 @@ def _is_key(given: Any) -> bool:
 
 def _is_retryable(error: CallError) -> bool:
     """Whether a retry may have another outcome. A fault of the method itself would only happen again."""
-    if isinstance(error, Refused):
+    if isinstance(error, Refused) or error.reason is NOT_RUNNING:
         return is_signal(error.reason, RETRY, 2)
     reason = error.reason
     while type(reason) is tuple and len(reason) == 2:

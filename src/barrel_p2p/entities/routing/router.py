@@ -15,7 +15,7 @@ from barrel_p2p._native import Waiter
 from barrel_p2p.cluster.placement.rendezvous import partition
 from barrel_p2p.distribution.channel import Channel
 from barrel_p2p.distribution.context import ServiceContext
-from barrel_p2p.entities.atomic.caller import AtomicCalls
+from barrel_p2p.entities.atomic.caller import NOT_RUNNING, AtomicCalls
 from barrel_p2p.entities.keys import Key, id_of, log_fields
 from barrel_p2p.entities.overload.limiter import FREE_CALLS, Limiter
 from barrel_p2p.entities.routing import routes
@@ -58,7 +58,6 @@ POLL_INTERVAL_S: Final = 0.02  # How often a stopping node checks whether these 
 ALIVE_S: Final = 1.0  # A host doesn't hang if it was heard within this time.
 OWN_FAULT_SHARE: Final = 0.25  # A timeout is this node's fault if it reads answers late by this share of it.
 MAX_LOGGED: Final = 10  # The number of lost messages that are logged one by one.
-NOT_RUNNING: Final = Atom("not_running")  # The reason of the calls that wait when their node stops.
 
 Send = Callable[[str, Atom, Any], None]
 PROBE_S: Final = 2.0  # The timeout of a probe, and the pause between two. It allows a few lost packets.
@@ -133,8 +132,8 @@ class Router(Driver, Resolver):
         """Return the pid of an entity, as soon as it runs.
 
         Raises:
-            CallTimeout: It doesn't run in time.
-            CallError: It didn't start, or this node has stopped.
+            CallTimeout: It doesn't run in time, or this node has stopped.
+            CallError: It didn't start.
         """
         if self._stopped:
             raise self._stopped_error()
@@ -155,7 +154,7 @@ class Router(Driver, Resolver):
         try:
             async with self._context.timeout(timeout):
                 return await found
-        except CallTimeout:  # The host has refused.
+        except CallTimeout:  # The host has refused, or this node has stopped.
             raise
         except TimeoutError:
             assert timeout is not None
@@ -374,8 +373,9 @@ class Router(Driver, Resolver):
             log.error("%d more messages to entities are lost in the same way", len(self._waiting) - MAX_LOGGED)
         self._waiting.clear()
 
-    def _stopped_error(self) -> CallError:
-        return CallError._unsent(NOT_RUNNING, "the entity can't be reached", f"{self._context.name} has stopped")
+    def _stopped_error(self) -> CallTimeout:
+        """The call could only time out, so its caller need not wait for that."""
+        return CallTimeout._unsent(NOT_RUNNING, "the entity can't be reached", f"{self._context.name} has stopped")
 
 
 class SilentHosts:
