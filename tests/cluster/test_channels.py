@@ -14,8 +14,9 @@ from asgiref.sync import async_to_sync
 from channels.exceptions import ChannelFull, MessageTooLarge
 from django.utils.safestring import mark_safe
 
-from barrel_p2p import ConfigError, Entity, Node, method
+from barrel_p2p import ConfigError, Node
 from barrel_p2p.contrib.channels import ChannelLayer
+from cluster.node.test_slots import Counter
 from harness.async_tests import async_fixture
 from harness.waiting import LIMIT, until
 
@@ -237,19 +238,6 @@ async def test_a_lone_sender_warns_and_a_dropped_layer_stops_its_node(tmp_path, 
     assert (
         caplog.text.count("finds no other node") == caplog.text.count("2 messages for the channel jobs are lost") == 1
     )
-
-
-class Counter(Entity):
-    kind = "counter"
-
-    async def init(self, key, state=None):
-        self.count = state or 0
-
-    @method
-    async def add(self):
-        self.count += 1
-        await self.save(self.count)
-        return self.count
 
 
 async def test_an_adapter_leaves_the_states_to_the_host_whichever_starts_first(tmp_path):
