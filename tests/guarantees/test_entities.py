@@ -227,6 +227,8 @@ async def test_the_contact_node_may_die_and_restart(site):
     seed = await site.start(0, host_entities)
     await try_to_add(seed, "after", acknowledged, 5)
     site.heal()
+    # A join would share the dial that began during the split, whose next packet is due only at its timeout.
+    await until(lambda: seed.do("ping", others[0].name))
     await seed.do("join", others[0].name)
     await all_host([seed, *others])
     await nothing_is_lost(others[0], acknowledged)
