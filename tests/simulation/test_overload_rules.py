@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from barrel_p2p import CallTimeout, Entity, Overloaded, method
+from barrel_p2p import CallTimeout, Entity, Overloaded, entity, method
 from harness.stories import story
 
 KEYS = 4
@@ -137,3 +137,29 @@ async def test_calls_that_a_draining_entity_leaves_to_its_successor_do_not_fill_
     await asyncio.sleep(1)
     assert await caller.run(Worker.ref(key).total) == 0
     await asyncio.gather(*running)
+
+
+@story
+async def test_the_error_of_a_call_that_has_followed_its_entity_names_its_whole_timeout(world):
+    caller, host, (key, *_), _ = await workshop(world)
+    running = [caller.run(Worker.ref(key).work, 0, 1)]
+    await asyncio.sleep(0.1)
+    running.append(asyncio.ensure_future(host.stop()))
+    await asyncio.sleep(0.1)
+    began = world.now
+    with pytest.raises(CallTimeout, match="within 3 s"):
+        await caller.run(Worker.ref(key, timeout=3).work, 1, 4)
+    assert world.now - began == pytest.approx(3, abs=0.05)
+    await asyncio.gather(*running)
+
+
+@story
+async def test_a_timeout_causes_no_new_search_while_the_host_answers_other_calls(world):
+    """Calls that wait for a search have a lane of their own, which would admit the whole rush again."""
+    caller, _, (slow, other, *_), _ = await workshop(world)
+    others = caller.run(offer, lambda number: Worker.ref(other, timeout=60).work(number, 0.02), 200)
+    with pytest.raises(CallTimeout):
+        await caller.run(Worker.ref(slow, timeout=2).wait, 3)
+    name = entity("worker", slow)
+    assert name.resolver(caller.node._runtime).known_pid(name.name) is not None
+    assert await others == [None] * 200

@@ -122,7 +122,7 @@ async def gen_call(
     process, it goes to another one that has the name. ``missed`` are the processes that were tried.
 
     ``names`` are those of the last arguments of the request, if the caller gave them by keyword.
-    ``waited``: The seconds that the call has waited to pass the limit of its registry.
+    ``waited``: The seconds that the call has spent already, at the limit of its registry or at those processes.
     """
     if timeout is not None and not isinstance(timeout, (float, int)):
         raise TypeError(f"timeout must be seconds or None, not {timeout!r}")
@@ -130,7 +130,7 @@ async def gen_call(
     if type(to) is ServerName:
         resolver, process = to.resolver(runtime), current.get()
         if waited is None:
-            if kind is GEN_CALL and not missed and resolver.is_limiting():
+            if kind is GEN_CALL and resolver.is_limiting():
                 return await resolver.limit(to, request, timeout, names)
         elif timeout is not None and waited > WORTH_COUNTING:
             timeout = max(0.0, round(timeout - waited, 2))
@@ -138,7 +138,7 @@ async def gen_call(
         if target is None:
             target, timeout = await _look_up(to, resolver, runtime, missed, timeout)
             if timeout == 0 and (missed or allowed) and resolver.starts_processes:  # Nobody sends after its deadline.
-                raise _timed_out(runtime, to, allowed, _call_location(to, request, allowed))
+                raise timed_out(runtime, to, allowed, _call_location(to, request, allowed))
         if resolver.starts_processes and kind is GEN_CALL and timeout is not None and timeout < math.inf:
             sent = WITHIN, float(timeout), request
         found = runtime.loop.time()
@@ -171,13 +171,13 @@ async def gen_call(
     if type(answer) is Down:
         if monitor.missed and isinstance(to, ServerName) and len(missed) < _most_missed(to, runtime):
             missed = (*missed, target)
-            left = None if timeout is None else round(max(0.0, found + timeout - runtime.loop.time()), 3)
+            waited = allowed - (timeout or 0) + runtime.loop.time() - found if allowed and allowed < math.inf else 0
             if to.resolver(runtime).starts_processes or await to.whereis(runtime, missed) is not None:
-                return await gen_call(kind, to, request, left, runtime, names, missed)
+                return await gen_call(kind, to, request, allowed, runtime, names, missed, waited)
         reason = isolated(monitor.target, answer.reason)
         raise call_error(runtime, reason, to, monitor.reported_as, _call_location(to, request, timeout))
     if answer is EXPIRED:
-        raise _timed_out(runtime, to, allowed, _call_location(to, request, timeout))
+        raise timed_out(runtime, to, allowed, _call_location(to, request, timeout))
     if isinstance(answer, Refused):
         if sent is not request and timeout is not None and is_word(answer.reason, OVERLOADED):
             raise overloaded(to, _call_location(to, request, timeout))
@@ -189,10 +189,12 @@ def _most_missed(name: ServerName, runtime: Runtime) -> int:
     return MOST_RESTARTS if name.resolver(runtime).starts_processes else MOST_MISSED
 
 
-def _timed_out(runtime: Runtime, to: Any, timeout: float | None, location: Any) -> CallTimeout:
+def timed_out(
+    runtime: Runtime, to: Any, timeout: float | None, location: Any = None, what: str = "answer"
+) -> CallTimeout:
     """A variable with this error, in the frame that raises it, would make a reference cycle."""
-    text = f"no answer from {address_text(to)} within {timeout} s"
-    error = to.resolver(runtime).timed_out(to.name, text) if isinstance(to, ServerName) else None
+    text = f"no {what} from {address_text(to)} within {timeout} s"
+    error = to.resolver(runtime).timed_out(to.name, timeout or 0, text) if isinstance(to, ServerName) else None
     error = error or CallTimeout(TIMEOUT, text)
     error.call = location
     return error

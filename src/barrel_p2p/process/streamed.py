@@ -21,9 +21,9 @@ from typing import Any, Final
 
 from msgspec import Struct
 
-from barrel_p2p.errors import CallError, CallTimeout, EncodeError, MessageTooLarge, Refused
+from barrel_p2p.errors import CallError, EncodeError, MessageTooLarge, Refused
 from barrel_p2p.process.api import monitor, receive
-from barrel_p2p.process.call import GEN_CALL, address_text, gen_call, isolated
+from barrel_p2p.process.call import GEN_CALL, address_text, gen_call, isolated, timed_out
 from barrel_p2p.process.current import caller_in, current_process, running_task, runtime_of
 from barrel_p2p.process.names import ServerName
 from barrel_p2p.process.process import RUNNING, Process
@@ -162,9 +162,7 @@ class _Reader:
             if not self._arrived.empty():
                 return self._arrived.get_nowait()
             self._cut(TIMEOUT, "an earlier read has timed out")  # a handler of TimeoutError may read again
-            text = f"no item from {address_text(to)} within {self._timeout} s"
-            error = to.resolver(runtime).timed_out(to.name, text) if isinstance(to, ServerName) else None
-            raise error or CallTimeout(TIMEOUT, text) from None
+            raise timed_out(runtime, to, self._timeout, what="item") from None
 
     def _end_of(self, reply: Any) -> Exception:
         if is_signal(reply, STREAM, 2) and reply[1] == self._count:

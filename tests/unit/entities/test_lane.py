@@ -1,25 +1,99 @@
-"""The limit of a lane follows the delay of its target, and not that of its own node."""
+"""Lanes that share a target. It is a queue that answers a fixed number of calls in each step."""
+
+from collections import Counter, deque
 
 import pytest
 
 from barrel_p2p.entities.overload.lane import Lane, LimitedCall
 
+TIMEOUT = 5.0
+STEP = 0.01
+CAPACITY = 12  # calls in each step
+LIMIT = 256
 
-def fill(lane):
-    calls = []
-    while lane.join(call := LimitedCall("key", "host", 5.0, 0.0, None)):
+
+class Target:
+    """Drives the lanes as the limiter does."""
+
+    def __init__(self, callers):
+        self.now = 0.0
+        self.lanes = [Lane(LIMIT, self.now) for _ in range(callers)]
+        self.queue = deque()
+
+    def lower(self, lane):
+        """Let a whole window of calls time out, as in an outage."""
+        calls = [LimitedCall("key", lane, TIMEOUT, self.now, None, self.now) for _ in range(LIMIT + 1)]
+        for call in calls:
+            if lane.join(call):
+                lane.occupy(call)
+        for call in calls:
+            lane.leave(call, self.now, is_answered=False, is_late=True)
+
+    def run(self, seconds, rates):
+        """Each lane gets its rate of calls in each step. Count their fates, for each lane."""
+        fates = {lane: Counter() for lane in self.lanes}
+        for _ in range(round(seconds / STEP)):
+            self.now += STEP
+            for _ in range(min(CAPACITY, len(self.queue))):
+                call = self.queue.popleft()
+                is_late = self.now - call.since > TIMEOUT
+                call.host.leave(call, self.now, is_answered=not is_late, is_late=is_late)
+                fates[call.host]["late" if is_late else "answered"] += 1
+                self._advance(call.host, fates[call.host])
+            for lane, rate in zip(self.lanes, rates, strict=True):
+                for _ in range(rate):
+                    if lane.rejects(TIMEOUT, self.now):
+                        fates[lane]["rejected"] += 1
+                    elif lane.join(call := LimitedCall("key", lane, TIMEOUT, self.now, None)):
+                        self._send(call)
+        return list(fates.values())
+
+    def _advance(self, lane, fates):
+        while (call := lane.take()) is not None:
+            if lane.is_late(call, self.now):
+                fates["rejected"] += 1
+            else:
+                self._send(call)
+
+    def _send(self, call):
+        call.host.occupy(call)
+        call.sent_at = self.now
+        self.queue.append(call)
+
+
+def test_a_lowered_limit_recovers_while_others_keep_a_queue():
+    """The queue grows slowly, so no answer is quick. But each call has time to spare."""
+    target, rates = Target(3), [4, 4, 5]
+    target.lower(target.lanes[0])
+    target.run(0.2, [0, CAPACITY, CAPACITY])
+    target.run(2, rates)
+    assert [list(fates) for fates in target.run(5, rates)] == [["answered"]] * 3
+
+
+@pytest.mark.parametrize("callers", [2, 3])
+def test_the_past_of_a_caller_does_not_decide_its_share_of_a_short_queue(callers):
+    target, rates = Target(callers), [3 * CAPACITY // callers] * callers
+    target.lower(target.lanes[0])
+    target.run(10, rates)
+    for fates in target.run(10, rates):
+        assert fates["late"] == 0
+        assert fates["answered"] == pytest.approx(10 / STEP * CAPACITY / callers, rel=0.2)
+
+
+def test_a_slow_answer_takes_away_the_places_that_are_unused():
+    """Many callers that each stay far below their limits can still make a queue longer than the timeout."""
+    lane = Lane(LIMIT, 0.0)
+    calls = [LimitedCall("key", lane, TIMEOUT, 0.0, None, 0.0) for _ in range(LIMIT // 4)]
+    for call in calls:
         lane.occupy(call)
-        call.sent_at = 0.0
-        calls.append(call)
-    lane.leave(call, 0.0, is_answered=False, is_late=False)
-    return calls
+    for call in calls[:2]:
+        lane.leave(call, TIMEOUT / 2, is_answered=True, is_late=False)
+    lane.occupy(calls[0])
+    assert not lane.join(calls[1])
 
 
-@pytest.mark.parametrize(("lag", "restored"), [(0.001, 0), (1.0, 16)])
-def test_a_late_event_loop_restores_a_limit_that_slow_answers_have_lowered(lag, restored):
-    lane = Lane(32, 0.0)
-    for call in fill(lane):
-        lane.leave(call, 3.0, is_answered=True, is_late=False)
-    assert len(fill(lane)) == 16
-    lane.lagged(lag)
-    assert len(fill(lane)) == restored
+def test_a_lane_that_has_missed_a_deadline_rejects_as_soon_as_it_has_one_sample():
+    target = Target(1)
+    target.lower(target.lanes[0])
+    (fates,) = target.run(0.9, [10 * CAPACITY])
+    assert fates["rejected"] > 0

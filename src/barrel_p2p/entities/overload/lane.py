@@ -1,7 +1,9 @@
 """The calls of one node to one target: a limited number in flight, and a line of others that wait for a place.
 
 The limit keeps the queues of the target short. It grows while calls wait here although answers are quick. It shrinks
-while answers are slow or rejections, so several nodes share a target without knowing of each other.
+while answers are slow or rejections, so several nodes share a target without knowing of each other. A lowered limit
+recovers with any answer that takes less time than the line may. Otherwise a short queue of other nodes would hold it
+down, and this node alone would reject calls.
 
 A call is cheapest to reject when it arrives. So an overloaded lane keeps its line short, as CoDel does (Nichols and
 Jacobson, 2012): it admits only calls that it expects to send within ``LINE_FRACTION`` of their timeout.
@@ -64,6 +66,9 @@ class Lane:
     def is_overloaded(self, now: float) -> bool:
         return self._estimator.margin_s(now) > 0
 
+    def has_moved(self, seconds: float, now: float) -> bool:
+        return self._estimator.has_moved(seconds, now)
+
     def rejects(self, timeout: float, now: float) -> bool:
         """Decide on a new call. The first in line may always wait, because the calls in flight may be long polls."""
         if not self.line:
@@ -98,18 +103,13 @@ class Lane:
             return
         if is_answered and had_place:
             self._quickest_s = min(self._quickest_s, now - call.sent_at)
-            self._served(now - call.sent_at, now, max(call.timeout * QUICK_FRACTION, self._quickest_s * JITTER))
+            quick_s = call.timeout * (LINE_FRACTION if self._limit < self._first_limit else QUICK_FRACTION)
+            self._served(now - call.sent_at, now, max(quick_s, self._quickest_s * JITTER))
         if is_late and self.line and call.timeout < inf:
             self._estimator.missed(call.timeout, now)
-        if is_late:
-            self._limit = min(self._limit, len(self._in_flight) + 1)  # Unused places would delay the effect.
         if is_late or (had_place and now - call.sent_at > call.timeout * SLOW_FRACTION):
-            self._limit = max(self._first_limit * MIN_LIMIT_FRACTION, self._limit - 0.5)  # It halves in one round trip.
-
-    def lagged(self, seconds: float) -> None:
-        """This node's event loop is so late. If no answer can look quick, a lowered limit would never recover."""
-        if self._in_flight and seconds > next(iter(self._in_flight)).timeout * QUICK_FRACTION:
-            self._limit = max(self._limit, self._first_limit)
+            used = min(self._limit, len(self._in_flight) + 1)  # Unused places would delay the effect.
+            self._limit = max(self._first_limit * MIN_LIMIT_FRACTION, used - 0.5)  # It halves in one round trip.
 
     def sent(self) -> list[LimitedCall]:
         """The calls that a probe would follow."""

@@ -71,6 +71,10 @@ class Limiter:
                 raise self._targets.rejection(key, to)
         return self._call(LimitedCall(key, host, seconds, now, self._loop.create_future()), to, request, timeout, names)
 
+    def has_answered(self, host: Hashable, seconds: float) -> bool:
+        """Whether a host has answered within the last seconds. Only calls that pass the lanes count."""
+        return host in self._lanes and self._lanes[host].has_moved(seconds, self._context.now())
+
     async def _reject_later(self, key: Hashable, to: ServerName) -> None:
         """A task that retries at once would otherwise block the event loop."""
         await self._context.sleep(PROBES.first)
@@ -151,9 +155,8 @@ class Limiter:
             calls, began = lane.sent(), now()
             has_freed = bool(lane.line and calls) and await probe(target) and lane.release(calls, began, now())
             self._advance(target, lane, now())
-            pause, began = PROBES.first if has_freed else PROBES.after(pause), now()
+            pause = PROBES.first if has_freed else PROBES.after(pause)
             await self._context.sleep(pause)
-            lane.lagged(now() - began - pause)
         del self.congested[target]
         self._advance(target, lane, now())
 

@@ -55,7 +55,6 @@ log = logging.getLogger("barrel_p2p.entities")
 MAX_WAIT_S: Final = 60.0  # The longest wait of a message for its entity. It covers several leases.
 FINISH_S: Final = 2.0  # How long a stopping node waits while no entity of its messages can start.
 POLL_INTERVAL_S: Final = 0.02  # How often a stopping node checks whether these messages have left.
-ALIVE_S: Final = 1.0  # A host doesn't hang if it was heard within this time.
 OWN_FAULT_SHARE: Final = 0.25  # A timeout is this node's fault if it reads answers late by this share of it.
 MAX_LOGGED: Final = 10  # The number of lost messages that are logged one by one.
 
@@ -107,7 +106,6 @@ class Router(Driver, Resolver):
         self._gate = Gate()
         self._waiting: dict[_Message, None] = {}
         self._questions: dict[tuple[str, Atom], list[routes.Ask]] = {}  # Those of one turn share their messages.
-        self._heard_at: dict[Atom, float] = {}
         self._silent = SilentHosts(context)
         self._limiter = Limiter(context, self)
         self._probes = Probes(context, send)
@@ -165,15 +163,14 @@ class Router(Driver, Resolver):
                 self.tell(routes.Dropped(kind, known, found))
             del found  # Its error refers to this frame. In a rush, such cycles would keep the garbage collector busy.
 
-    def timed_out(self, name: Any, text: str) -> CallTimeout | None:
+    def timed_out(self, name: Any, timeout: float, text: str) -> CallTimeout | None:
         """Look the entity up again if its host may hang. Later calls then wait here, and go to its successor.
 
-        A host that is merely slow gets no further work from a timeout.
+        A busy host that has answered other calls meanwhile gets no further work from a timeout.
         """
-        pid = self.known_pid(name)
-        if pid is not None and self._context.now() - self._heard_at.get(pid.node, -inf) > ALIVE_S:
-            self.tell(routes.Missed(name[0], Key(name[1]), pid))
-        kind, key = name
+        (kind, key), pid = name, self.known_pid(name)
+        if pid is not None and not self._limiter.has_answered((kind, pid.node, False), timeout):
+            self.tell(routes.Missed(kind, Key(key), pid))
         unavailable_reason = self._routes.unavailable_reason(kind, Key(key), self._context.now())
         return None if unavailable_reason is None else StateUnavailable(TIMEOUT, f"{text}: {unavailable_reason}")
 
@@ -293,7 +290,6 @@ class Router(Driver, Resolver):
             self.tell(routes.Wanted(kind, key, _Question(asker), deadline, repeats=True))
 
     def heard(self, peer: Atom, kind: str, message: Any) -> None:
-        self._heard_at[peer] = self._context.now()
         checked = read(message)
         if checked is not None and checked[0] == PING:
             self._send(kind, peer, (PONG, checked[1]))
@@ -303,7 +299,6 @@ class Router(Driver, Resolver):
             self.tell(routes.Told(peer, kind, checked))
 
     def peer_lost(self, peer: Atom) -> None:
-        self._heard_at.pop(peer, None)
         self.tell(PeerLost(peer))
 
     def give_up_on(self, node: Atom) -> None:
