@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from barrel_p2p import CallTimeout, Entity, Overloaded, entity, method
+from barrel_p2p import CallError, CallTimeout, Entity, Overloaded, method
 from harness.stories import story
 
 KEYS = 4
@@ -30,6 +30,11 @@ class Worker(Entity):
     @method(atomic=True)
     async def work_atomically(self, number: int, seconds: float) -> None:
         await self.work(number, seconds)
+
+    @method
+    async def crash(self, seconds: float) -> None:
+        await asyncio.sleep(seconds)
+        raise RuntimeError
 
     @method
     async def total(self) -> int:
@@ -154,12 +159,49 @@ async def test_the_error_of_a_call_that_has_followed_its_entity_names_its_whole_
 
 
 @story
-async def test_a_timeout_causes_no_new_search_while_the_host_answers_other_calls(world):
-    """Calls that wait for a search have a lane of their own, which would admit the whole rush again."""
-    caller, _, (slow, other, *_), _ = await workshop(world)
-    others = caller.run(offer, lambda number: Worker.ref(other, timeout=60).work(number, 0.02), 200)
-    with pytest.raises(CallTimeout):
-        await caller.run(Worker.ref(slow, timeout=2).wait, 3)
-    name = entity("worker", slow)
-    assert name.resolver(caller.node._runtime).known_pid(name.name) is not None
-    assert await others == [None] * 200
+async def test_calls_of_a_running_entity_that_expire_at_their_node_name_the_overload(world):
+    """The timeouts of the calls before them are no reason to search for the entity again."""
+    caller, _, (key, *_), began = await workshop(world)
+    results = await caller.run(offer, lambda number: Worker.ref(key, timeout=1).work(number, 0.05), 200)
+    unsent = {number: result for number, result in enumerate(results) if "not sent" in str(result)}
+    assert len(unsent) >= 100 and unsent.keys().isdisjoint(dict(began))
+    assert {type(result) for result in unsent.values()} == {Overloaded}
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(("fault", "lasts"), [("block", 6), ("freeze", 60)])
+@pytest.mark.parametrize(
+    ("name", "seconds", "keys", "rate"),
+    [("work", 0.05, 1, 100), ("work", 2, 1, 20), ("work_atomically", 0.1, 1, 40), ("wait", 0.5, 50, 200)],
+)
+@story
+async def test_a_steady_load_is_served_at_capacity_again_after_an_outage(
+    world, fault, lasts, name, seconds, keys, rate
+):
+    """The outage leaves a line in which each call has nearly timed out when it is sent. That must not last."""
+    caller, host, *_ = await workshop(world)
+    await caller.run(offer, lambda key: Worker.ref(key).total(), 200)
+    own = await host.run(host.node.entities.running, "worker")
+
+    def call(number):
+        arguments = (seconds,) if name == "wait" else (number, seconds)
+        return getattr(Worker.ref(own[number % keys]), name)(*arguments)
+
+    rush = caller.run(offer, call, 35 * rate, rate)
+    await asyncio.sleep(2)
+    getattr(host, fault)(lasts)
+    capacity = rate if name == "wait" else 1 / seconds
+    assert (await rush)[25 * rate :].count(None) >= 0.8 * 10 * capacity
+
+
+@story
+async def test_a_call_ends_within_its_timeout_although_its_entity_restarts_again_and_again(world):
+    caller, _, (key, *_), _ = await workshop(world)
+
+    async def call(_):
+        with pytest.raises(CallError):
+            await Worker.ref(key, timeout=2).crash(0.05)
+        return world.now
+
+    began = world.now
+    assert max(await caller.run(offer, call, 60)) - began == pytest.approx(2, abs=0.02)

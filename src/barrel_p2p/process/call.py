@@ -134,6 +134,7 @@ async def gen_call(
                 return await resolver.limit(to, request, timeout, names)
         elif timeout is not None and waited > WORTH_COUNTING:
             timeout = max(0.0, round(timeout - waited, 2))
+        began = runtime.loop.time() - (waited or 0)
         target = None if missed or (process is not None and process.gates) else resolver.known_pid(to.name)
         if target is None:
             target, timeout = await _look_up(to, resolver, runtime, missed, timeout)
@@ -141,7 +142,6 @@ async def gen_call(
                 raise timed_out(runtime, to, allowed, _call_location(to, request, allowed))
         if resolver.starts_processes and kind is GEN_CALL and timeout is not None and timeout < math.inf:
             sent = WITHIN, float(timeout), request
-        found = runtime.loop.time()
     monitor = fast.begin_call(runtime, target, sent, timeout) if kind is GEN_CALL and not names else None
     if monitor is None:
         caller = caller_in(runtime)
@@ -171,9 +171,8 @@ async def gen_call(
     if type(answer) is Down:
         if monitor.missed and isinstance(to, ServerName) and len(missed) < _most_missed(to, runtime):
             missed = (*missed, target)
-            waited = allowed - (timeout or 0) + runtime.loop.time() - found if allowed and allowed < math.inf else 0
             if to.resolver(runtime).starts_processes or await to.whereis(runtime, missed) is not None:
-                return await gen_call(kind, to, request, allowed, runtime, names, missed, waited)
+                return await gen_call(kind, to, request, allowed, runtime, names, missed, runtime.loop.time() - began)
         reason = isolated(monitor.target, answer.reason)
         raise call_error(runtime, reason, to, monitor.reported_as, _call_location(to, request, timeout))
     if answer is EXPIRED:
@@ -194,7 +193,7 @@ def timed_out(
 ) -> CallTimeout:
     """A variable with this error, in the frame that raises it, would make a reference cycle."""
     text = f"no {what} from {address_text(to)} within {timeout} s"
-    error = to.resolver(runtime).timed_out(to.name, timeout or 0, text) if isinstance(to, ServerName) else None
+    error = to.resolver(runtime).timed_out(to.name, text) if isinstance(to, ServerName) else None
     error = error or CallTimeout(TIMEOUT, text)
     error.call = location
     return error

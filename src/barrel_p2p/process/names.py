@@ -64,7 +64,7 @@ class Resolver(ABC):
         """Make a call when it is its turn."""
         raise NotImplementedError
 
-    def timed_out(self, name: Any, timeout: float, text: str) -> CallTimeout | None:
+    def timed_out(self, name: Any, text: str) -> CallTimeout | None:
         """A call has timed out. Return a better error that begins with ``text``, if the registry knows the cause."""
         return None
 

@@ -4,12 +4,11 @@ from collections import Counter, deque
 
 import pytest
 
-from barrel_p2p.entities.overload.lane import Lane, LimitedCall
+from barrel_p2p.entities.overload.lane import HOST_LIMIT, Lane, LimitedCall
 
 TIMEOUT = 5.0
 STEP = 0.01
 CAPACITY = 12  # calls in each step
-LIMIT = 256
 
 
 class Target:
@@ -17,12 +16,12 @@ class Target:
 
     def __init__(self, callers):
         self.now = 0.0
-        self.lanes = [Lane(LIMIT, self.now) for _ in range(callers)]
+        self.lanes = [Lane(self.now, is_key=False) for _ in range(callers)]
         self.queue = deque()
 
     def lower(self, lane):
         """Let a whole window of calls time out, as in an outage."""
-        calls = [LimitedCall("key", lane, TIMEOUT, self.now, None, self.now) for _ in range(LIMIT + 1)]
+        calls = [LimitedCall("key", lane, TIMEOUT, self.now, None, self.now) for _ in range(HOST_LIMIT + 1)]
         for call in calls:
             if lane.join(call):
                 lane.occupy(call)
@@ -80,20 +79,14 @@ def test_the_past_of_a_caller_does_not_decide_its_share_of_a_short_queue(callers
         assert fates["answered"] == pytest.approx(10 / STEP * CAPACITY / callers, rel=0.2)
 
 
-def test_a_slow_answer_takes_away_the_places_that_are_unused():
-    """Many callers that each stay far below their limits can still make a queue longer than the timeout."""
-    lane = Lane(LIMIT, 0.0)
-    calls = [LimitedCall("key", lane, TIMEOUT, 0.0, None, 0.0) for _ in range(LIMIT // 4)]
+@pytest.mark.parametrize("is_key", [True, False])
+def test_a_slow_answer_takes_away_the_unused_places_of_a_key_but_not_of_a_host(is_key):
+    """Many callers that each stay far below their limits can still make a mailbox longer than the timeout."""
+    lane = Lane(0.0, is_key=is_key)
+    calls = [LimitedCall("key", lane, TIMEOUT, 0.0, None, 0.0) for _ in range(10)]
     for call in calls:
         lane.occupy(call)
     for call in calls[:2]:
         lane.leave(call, TIMEOUT / 2, is_answered=True, is_late=False)
     lane.occupy(calls[0])
-    assert not lane.join(calls[1])
-
-
-def test_a_lane_that_has_missed_a_deadline_rejects_as_soon_as_it_has_one_sample():
-    target = Target(1)
-    target.lower(target.lanes[0])
-    (fates,) = target.run(0.9, [10 * CAPACITY])
-    assert fates["rejected"] > 0
+    assert lane.join(calls[1]) != is_key

@@ -25,7 +25,6 @@ class Estimator:
 
     Attributes:
         pace_s: Seconds per request, or 0 if unknown. It is the median of three samples, which ignores a pause.
-            The first sample stands alone, or an overloaded queue would admit everything until it has more.
     """
 
     __slots__ = ("_busy_s", "_count", "_overloaded_until", "_samples", "_served_at", "_since", "_timeout", "pace_s")
@@ -46,7 +45,7 @@ class Estimator:
         self._count += 1
         if self._busy_s >= SAMPLE_S:
             self._samples = *self._samples[1:], self._busy_s / self._count
-            self.pace_s, self._busy_s, self._count = sorted(self._samples)[1] or self._samples[2], 0.0, 0
+            self.pace_s, self._busy_s, self._count = sorted(self._samples)[1], 0.0, 0
 
     def has_moved(self, seconds: float, now: float) -> bool:
         return now - self._served_at < seconds

@@ -21,6 +21,8 @@ from msgspec import Struct
 
 from barrel_p2p.entities.overload.estimator import Estimator
 
+KEY_LIMIT: Final = 32  # The first limit of the lane of a key.
+HOST_LIMIT: Final = 256  # The same for a host. It fills the batches of a store.
 LINE_FRACTION: Final = 0.1  # of a timeout. The most work that the line of an overloaded lane holds.
 QUICK_FRACTION: Final = 0.02  # of a timeout. An answer within this time raises the limit.
 JITTER: Final = 1.1  # So does an answer within this multiple of the quickest one.
@@ -50,11 +52,12 @@ class Lane:
         line: The calls that wait, the oldest first. Only the lane changes it.
     """
 
-    __slots__ = ("_estimator", "_first_limit", "_in_flight", "_limit", "_quickest_s", "line")
+    __slots__ = ("_estimator", "_first_limit", "_in_flight", "_is_key", "_limit", "_quickest_s", "line")
 
-    def __init__(self, limit: int, now: float) -> None:
-        self._limit: float = limit
-        self._first_limit = limit
+    def __init__(self, now: float, *, is_key: bool) -> None:
+        self._is_key = is_key
+        self._first_limit = KEY_LIMIT if is_key else HOST_LIMIT
+        self._limit: float = self._first_limit
         self._quickest_s = inf  # of all answers. A distant store needs this time without any queue.
         self._estimator = Estimator(now)
         self._in_flight: dict[LimitedCall, None] = {}
@@ -65,9 +68,6 @@ class Lane:
 
     def is_overloaded(self, now: float) -> bool:
         return self._estimator.margin_s(now) > 0
-
-    def has_moved(self, seconds: float, now: float) -> bool:
-        return self._estimator.has_moved(seconds, now)
 
     def rejects(self, timeout: float, now: float) -> bool:
         """Decide on a new call. The first in line may always wait, because the calls in flight may be long polls."""
@@ -108,19 +108,26 @@ class Lane:
         if is_late and self.line and call.timeout < inf:
             self._estimator.missed(call.timeout, now)
         if is_late or (had_place and now - call.sent_at > call.timeout * SLOW_FRACTION):
-            used = min(self._limit, len(self._in_flight) + 1)  # Unused places would delay the effect.
-            self._limit = max(self._first_limit * MIN_LIMIT_FRACTION, used - 0.5)  # It halves in one round trip.
+            if is_late or self._is_key:  # A host with a slow store needs its places, because they fill the batches.
+                self._limit = min(self._limit, len(self._in_flight) + 1)  # Unused places would delay the effect.
+            self._limit = max(self._first_limit * MIN_LIMIT_FRACTION, self._limit - 0.5)  # It halves in one round trip.
 
     def sent(self) -> list[LimitedCall]:
         """The calls that a probe would follow."""
         return [call for call in self._in_flight if call.sent_at is not None]
 
     def release(self, calls: list[LimitedCall], probed_at: float, now: float) -> bool:
-        """A probe has overtaken these calls, so they are in no queue. Return whether that has freed a place."""
+        """A probe has overtaken these calls, so they are in no queue. Return whether that has freed a place.
+
+        Behind a full line, each call may be sent too late for an answer. The probe then shows that the queue moves, and
+        at which pace. Otherwise the lane would take this for an outage, and never shorten its line.
+        """
         calls = [call for call in calls if call in self._in_flight]
         for call in calls:
             del self._in_flight[call]
             self._served(now - probed_at, now, call.timeout * LINE_FRACTION)
+        if not self._estimator.has_moved(now - probed_at, now):
+            self._estimator.served(now)
         return bool(calls)
 
     def _served(self, seconds: float, now: float, quick_s: float) -> None:

@@ -27,8 +27,6 @@ from barrel_p2p.support.backoff import Backoff
 from barrel_p2p.support.tasks import start_task
 
 FREE_CALLS: Final = 64  # A node with fewer open calls overloads nobody, so they need no lanes.
-KEY_LIMIT: Final = 32  # The first limit of the lane of a key.
-HOST_LIMIT: Final = 256  # The same for a host. It fills the batches of a store.
 PROBES: Final = Backoff(0.01, 0.5)  # The pause before a probe grows while probes free no place.
 
 
@@ -70,10 +68,6 @@ class Limiter:
                     return self._reject_later(key, to)
                 raise self._targets.rejection(key, to)
         return self._call(LimitedCall(key, host, seconds, now, self._loop.create_future()), to, request, timeout, names)
-
-    def has_answered(self, host: Hashable, seconds: float) -> bool:
-        """Whether a host has answered within the last seconds. Only calls that pass the lanes count."""
-        return host in self._lanes and self._lanes[host].has_moved(seconds, self._context.now())
 
     async def _reject_later(self, key: Hashable, to: ServerName) -> None:
         """A task that retries at once would otherwise block the event loop."""
@@ -120,7 +114,7 @@ class Limiter:
 
     def _lane(self, call: LimitedCall, target: Hashable, now: float) -> Lane:
         if (lane := self._lanes.get(target)) is None:
-            lane = self._lanes[target] = Lane(KEY_LIMIT if target is call.key else HOST_LIMIT, now)
+            lane = self._lanes[target] = Lane(now, is_key=target is call.key)
         return lane
 
     def _join(self, call: LimitedCall, target: Hashable, now: float) -> None:

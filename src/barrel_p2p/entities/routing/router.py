@@ -163,13 +163,14 @@ class Router(Driver, Resolver):
                 self.tell(routes.Dropped(kind, known, found))
             del found  # Its error refers to this frame. In a rush, such cycles would keep the garbage collector busy.
 
-    def timed_out(self, name: Any, timeout: float, text: str) -> CallTimeout | None:
-        """Look the entity up again if its host may hang. Later calls then wait here, and go to its successor.
+    def timed_out(self, name: Any, text: str) -> CallTimeout | None:
+        """Look the entity up again, because its host may hang. Later calls then wait here, and go to its successor.
 
-        A busy host that has answered other calls meanwhile gets no further work from a timeout.
+        With many open calls, the limiter makes them wait, and the host may only be slow. A search would add to its
+        work, and its calls would pass a new lane, which admits a whole rush before it knows its pace.
         """
         (kind, key), pid = name, self.known_pid(name)
-        if pid is not None and not self._limiter.has_answered((kind, pid.node, False), timeout):
+        if pid is not None and not self.is_limiting():
             self.tell(routes.Missed(kind, Key(key), pid))
         unavailable_reason = self._routes.unavailable_reason(kind, Key(key), self._context.now())
         return None if unavailable_reason is None else StateUnavailable(TIMEOUT, f"{text}: {unavailable_reason}")
@@ -221,7 +222,10 @@ class Router(Driver, Resolver):
         return self._probes.of_key(self._routes.pids.get(key))
 
     def probe_host(self, host: tuple[str, Atom | None, bool]) -> Awaitable[bool]:
-        return self._probes.of_host(*host)
+        """The calls in the lane of a former host go to its successors, so they must not wait for its answer."""
+        kind, node, starts = host
+        is_host = any(self._owner(kind, part, None) == node for part in range(PARTS))
+        return self._probes.of_host(kind, node if is_host else None, starts)
 
     def rejection(self, id: routes.Id, to: ServerName, /, expired_after: float | None = None) -> CallTimeout:
         """The error of a call that was never sent. One that has waited until its timeout may have met an outage."""
