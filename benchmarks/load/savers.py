@@ -93,7 +93,7 @@ class Caller:
             lambda number: self._request(kind, key(number % keys if keys else number * nodes + place), state(number))
         )
         async with asyncio.timeout(PATIENCE_S):
-            while not await self._generator.capacity(max(CALLERS) // nodes, 0.5) or self._generator.begun < (keys or 0):
+            while not await self._generator.capacity(min(CALLERS) // nodes, 0.5) or self._generator.begun < (keys or 0):
                 pass
         return ()
 
