@@ -5,6 +5,7 @@ import asyncio
 import pytest
 
 from barrel_p2p import CallError, CallTimeout, Entity, Overloaded, method
+from barrel_p2p.entities.overload.lane import Lane
 from harness.stories import story
 
 KEYS = 4
@@ -205,3 +206,40 @@ async def test_a_call_ends_within_its_timeout_although_its_entity_restarts_again
 
     began = world.now
     assert max(await caller.run(offer, call, 60)) - began == pytest.approx(2, abs=0.02)
+
+
+@story
+async def test_a_burst_that_fits_its_timeout_succeeds_soon_after_a_rush(world):
+    caller, _, (key, *_), _ = await workshop(world)
+
+    def call(number):
+        return Worker.ref(key).work(number, 0.02)
+
+    assert Overloaded in map(type, (await caller.run(offer, call, 3000, 300))[-20:])
+    await asyncio.sleep(1)
+    assert await caller.run(offer, call, 150) == [None] * 150
+
+
+@story
+async def test_answers_that_a_busy_caller_reads_late_do_not_spread_its_line_over_the_keys(world, monkeypatch):
+    """Each short line of a key would admit all calls, although their sum is far too long."""
+    caller, host, *_ = await workshop(world)
+    await caller.run(offer, lambda key: Worker.ref(key).total(), 200)
+    own, join, waited_at_key = await host.run(host.node.entities.running, "worker"), Lane.join, []
+
+    def watched_join(lane, call):
+        if not (has_place := join(lane, call)) and lane._is_key:
+            waited_at_key.append(call)
+        return has_place
+
+    monkeypatch.setattr(Lane, "join", watched_join)
+
+    async def burst():
+        calls = asyncio.gather(*(Worker.ref(own[number % len(own)]).total() for number in range(3000)))
+        for _ in range(3):
+            await asyncio.sleep(0)
+        caller.block(2.5)
+        return await calls
+
+    assert await caller.run(burst) == [0] * 3000
+    assert not waited_at_key

@@ -13,12 +13,10 @@ class Flags(IntFlag, boundary=KEEP):
     """A set of distribution flags. It keeps the unknown bits of newer peers."""
 
     PUBLISHED = 0x1
-    ATOM_CACHE = 0x2
     EXTENDED_REFERENCES = 0x4
     DIST_MONITOR = 0x8
     FUN_TAGS = 0x10
     DIST_MONITOR_NAME = 0x20
-    HIDDEN_ATOM_CACHE = 0x40
     NEW_FUN_TAGS = 0x80
     EXTENDED_PIDS_PORTS = 0x100
     EXPORT_PTR_TAG = 0x200

@@ -26,7 +26,7 @@ class Target:
             if lane.join(call):
                 lane.occupy(call)
         for call in calls:
-            lane.leave(call, self.now, is_answered=False, is_late=True)
+            lane.leave(call, self.now, is_answered=False, is_late=True, is_blamed=True)
 
     def run(self, seconds, rates):
         """Each lane gets its rate of calls in each step. Count their fates, for each lane."""
@@ -36,7 +36,7 @@ class Target:
             for _ in range(min(CAPACITY, len(self.queue))):
                 call = self.queue.popleft()
                 is_late = self.now - call.since > TIMEOUT
-                call.host.leave(call, self.now, is_answered=not is_late, is_late=is_late)
+                call.host.leave(call, self.now, is_answered=not is_late, is_late=is_late, is_blamed=True)
                 fates[call.host]["late" if is_late else "answered"] += 1
                 self._advance(call.host, fates[call.host])
             for lane, rate in zip(self.lanes, rates, strict=True):
@@ -87,6 +87,30 @@ def test_a_slow_answer_takes_away_the_unused_places_of_a_key_but_not_of_a_host(i
     for call in calls:
         lane.occupy(call)
     for call in calls[:2]:
-        lane.leave(call, TIMEOUT / 2, is_answered=True, is_late=False)
+        lane.leave(call, TIMEOUT / 2, is_answered=True, is_late=False, is_blamed=True)
     lane.occupy(calls[0])
     assert lane.join(calls[1]) != is_key
+
+
+@pytest.mark.parametrize(("probe_s", "sent"), [(0.01, 2 * HOST_LIMIT), (0.3, HOST_LIMIT)])
+def test_a_probe_raises_the_limit_only_if_an_answer_as_quick_would(probe_s, sent):
+    """In a rush, probes overtake a few calls all the time. The limit must not creep up while the queue grows."""
+    lane = Lane(0.0, is_key=False)
+    for _ in range(4 * HOST_LIMIT):
+        if lane.join(call := LimitedCall("key", lane, TIMEOUT, 0.0, None, 0.0)):
+            lane.occupy(call)
+    assert lane.release(lane.sent(), 0.0, probe_s)
+    while (call := lane.take()) is not None:
+        lane.occupy(call)
+    assert len(lane.in_flight) == sent
+
+
+def test_an_empty_lane_stays_congested_until_it_has_rejected_nothing_between_two_looks():
+    """One long turn of the caller can empty a lane. To take in the whole rush again would make the next one longer."""
+    target = Target(1)
+    target.run(5, [4 * CAPACITY])
+    first_look, (lane,) = target.now, target.lanes
+    target.run(0.1, [4 * CAPACITY])
+    target.run(3, [0])
+    assert lane.is_empty() and lane.is_congested(first_look, target.now)
+    assert not lane.is_congested(target.now, target.now + STEP)

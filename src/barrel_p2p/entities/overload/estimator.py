@@ -24,17 +24,18 @@ class Estimator:
     """The pace of one queue. Call ``resume`` when work begins after a rest, and ``served`` for each result.
 
     Attributes:
+        missed_at: When a call last began or prolonged an overload.
         pace_s: Seconds per request, or 0 if unknown. It is the median of three samples, which ignores a pause.
     """
 
-    __slots__ = ("_busy_s", "_count", "_overloaded_until", "_samples", "_served_at", "_since", "_timeout", "pace_s")
+    __slots__ = ("_busy_s", "_count", "_samples", "_served_at", "_since", "_timeout", "missed_at", "pace_s")
 
     def __init__(self, now: float = 0.0) -> None:
         self.pace_s = self._busy_s = self._timeout = 0.0
         self._samples = 0.0, 0.0, 0.0
         self._count = 0
         self._since = now  # The work for the next result began then.
-        self._served_at = self._overloaded_until = -inf
+        self._served_at = self.missed_at = -inf
 
     def resume(self, now: float) -> None:
         self._since = now
@@ -52,12 +53,12 @@ class Estimator:
 
     def margin_s(self, now: float) -> float:
         """The time that a call must have to spare. It is 0 unless the queue is overloaded."""
-        return max(self._timeout * MARGIN_FRACTION, self.pace_s) if now < self._overloaded_until else 0.0
+        return max(self._timeout * MARGIN_FRACTION, self.pace_s) if now < self.missed_at + self._timeout else 0.0
 
     def missed(self, timeout: float, now: float) -> None:
         """A call has expired or was rejected. The margin follows its timeout, so a hasty call costs others little."""
-        if now + timeout > self._overloaded_until:
-            self._overloaded_until, self._timeout = now + timeout, timeout
+        if now + timeout > self.missed_at + self._timeout:
+            self.missed_at, self._timeout = now, timeout
 
     def rejects(
         self,
@@ -74,7 +75,7 @@ class Estimator:
         ``delay`` is the evidence: the seconds that a recent request has really spent in this queue.
         ``reserve`` is the margin in an overload, as a fraction of the timeout.
         """
-        if now < self._overloaded_until:
+        if now < self.missed_at + self._timeout:
             needed = (ahead + 1) * self.pace_s + max(min(timeout, self._timeout) * reserve, self.pace_s)
         elif delay >= timeout * EVIDENCE_FRACTION:
             needed = (ahead + 1) * min(self._samples)  # The first rejection must hold even at the best pace.

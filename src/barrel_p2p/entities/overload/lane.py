@@ -49,10 +49,11 @@ class Lane:
     """A call must ``leave`` if it has used ``join`` or ``occupy``. Ask ``take`` whenever a place may be free.
 
     Attributes:
+        in_flight: The calls that hold a place. Only the lane changes it.
         line: The calls that wait, the oldest first. Only the lane changes it.
     """
 
-    __slots__ = ("_estimator", "_first_limit", "_in_flight", "_is_key", "_limit", "_quickest_s", "line")
+    __slots__ = ("_estimator", "_first_limit", "_is_key", "_limit", "_quickest_s", "in_flight", "line")
 
     def __init__(self, now: float, *, is_key: bool) -> None:
         self._is_key = is_key
@@ -60,14 +61,19 @@ class Lane:
         self._limit: float = self._first_limit
         self._quickest_s = inf  # of all answers. A distant store needs this time without any queue.
         self._estimator = Estimator(now)
-        self._in_flight: dict[LimitedCall, None] = {}
+        self.in_flight: dict[LimitedCall, None] = {}
         self.line: OrderedDict[LimitedCall, None] = OrderedDict()
 
     def is_empty(self) -> bool:
-        return not (self._in_flight or self.line)
+        return not (self.in_flight or self.line)
 
-    def is_overloaded(self, now: float) -> bool:
-        return self._estimator.margin_s(now) > 0
+    def is_congested(self, since: float, now: float) -> bool:
+        """A lane that still rejects calls may be empty for a moment. A new lane would admit the whole rush again.
+
+        So an empty lane is congested if it has rejected a call ``since`` the previous look.
+        """
+        is_in_use = not self.is_empty() or self._estimator.missed_at >= since
+        return bool(self.line) or (is_in_use and self._estimator.margin_s(now) > 0)
 
     def rejects(self, timeout: float, now: float) -> bool:
         """Decide on a new call. The first in line may always wait, because the calls in flight may be long polls."""
@@ -78,43 +84,45 @@ class Lane:
 
     def join(self, call: LimitedCall) -> bool:
         """Return whether there is a place for the call. Otherwise it waits in line."""
-        if self.line or len(self._in_flight) >= self._limit:
+        if self.line or len(self.in_flight) >= self._limit:
             self.line[call] = None
         return not self.line
 
     def take(self) -> LimitedCall | None:
         """Remove the first call in line, if there is a place for it."""
-        return self.line.popitem(last=False)[0] if self.line and len(self._in_flight) < self._limit else None
+        return self.line.popitem(last=False)[0] if self.line and len(self.in_flight) < self._limit else None
 
     def is_late(self, call: LimitedCall, now: float) -> bool:
         """Decide again on a call that has left the line."""
         waited = now - call.since
-        return self._estimator.rejects(len(self._in_flight), call.timeout, now, waited=waited, delay=waited)
+        return self._estimator.rejects(len(self.in_flight), call.timeout, now, waited=waited, delay=waited)
 
     def occupy(self, call: LimitedCall) -> None:
-        self._in_flight[call] = None
+        self.in_flight[call] = None
 
-    def leave(self, call: LimitedCall, now: float, *, is_answered: bool, is_late: bool) -> None:
-        """A call has ended. It is neither answered nor late if it was cancelled, for example."""
+    def leave(self, call: LimitedCall, now: float, *, is_answered: bool, is_late: bool, is_blamed: bool) -> None:
+        """A call has ended. It is neither answered nor late if it was cancelled, for example.
+
+        ``is_blamed``: If the call was slow, this lane's target may have been the cause.
+        """
         self.line.pop(call, None)
-        had_place = call in self._in_flight
-        self._in_flight.pop(call, None)
+        had_place = call in self.in_flight
+        self.in_flight.pop(call, None)
         if call.sent_at is None:
             return
         if is_answered and had_place:
             self._quickest_s = min(self._quickest_s, now - call.sent_at)
-            quick_s = call.timeout * (LINE_FRACTION if self._limit < self._first_limit else QUICK_FRACTION)
-            self._served(now - call.sent_at, now, max(quick_s, self._quickest_s * JITTER))
+            self._served(call, now - call.sent_at, now, self._quickest_s * JITTER)
         if is_late and self.line and call.timeout < inf:
             self._estimator.missed(call.timeout, now)
-        if is_late or (had_place and now - call.sent_at > call.timeout * SLOW_FRACTION):
+        if is_blamed and (is_late or (had_place and now - call.sent_at > call.timeout * SLOW_FRACTION)):
             if is_late or self._is_key:  # A host with a slow store needs its places, because they fill the batches.
-                self._limit = min(self._limit, len(self._in_flight) + 1)  # Unused places would delay the effect.
+                self._limit = min(self._limit, len(self.in_flight) + 1)  # Unused places would delay the effect.
             self._limit = max(self._first_limit * MIN_LIMIT_FRACTION, self._limit - 0.5)  # It halves in one round trip.
 
     def sent(self) -> list[LimitedCall]:
         """The calls that a probe would follow."""
-        return [call for call in self._in_flight if call.sent_at is not None]
+        return [call for call in self.in_flight if call.sent_at is not None]
 
     def release(self, calls: list[LimitedCall], probed_at: float, now: float) -> bool:
         """A probe has overtaken these calls, so they are in no queue. Return whether that has freed a place.
@@ -122,15 +130,17 @@ class Lane:
         Behind a full line, each call may be sent too late for an answer. The probe then shows that the queue moves, and
         at which pace. Otherwise the lane would take this for an outage, and never shorten its line.
         """
-        calls = [call for call in calls if call in self._in_flight]
+        calls = [call for call in calls if call in self.in_flight]
         for call in calls:
-            del self._in_flight[call]
-            self._served(now - probed_at, now, call.timeout * LINE_FRACTION)
+            del self.in_flight[call]
+            self._served(call, now - probed_at, now)
         if not self._estimator.has_moved(now - probed_at, now):
             self._estimator.served(now)
         return bool(calls)
 
-    def _served(self, seconds: float, now: float, quick_s: float) -> None:
+    def _served(self, call: LimitedCall, seconds: float, now: float, unqueued_s: float = 0.0) -> None:
+        """A call has left the queues within ``seconds``. It would have needed ``unqueued_s`` without any queue."""
         self._estimator.served(now)
-        if self.line and seconds < quick_s:
+        quick_s = call.timeout * (LINE_FRACTION if self._limit < self._first_limit else QUICK_FRACTION)
+        if self.line and seconds < max(quick_s, unqueued_s):
             self._limit += 1  # It doubles in one round trip.

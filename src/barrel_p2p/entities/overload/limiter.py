@@ -6,6 +6,9 @@ takes few places of its host.
 A call needs its place only while it may be in a queue. The caller can't tell a queue from slow work, so a lane with a
 line sends a *probe* through the queues of its target. The calls that the probe overtakes give up their places. Thus
 long polls don't fill a lane, and a nested call never waits for the call that has made it.
+
+If the probes of a congested host don't overtake a slow call, its key is not to blame. Otherwise a busy host, or a busy
+event loop here, would lower the limits of all keys. One long line would turn into many short ones that reject nothing.
 """
 
 from __future__ import annotations
@@ -92,9 +95,10 @@ class Limiter:
             raise
         finally:
             now = self._context.now()
-            for target in key, host:
+            is_held_by_host = host in self.congested and call in self._lanes[host].in_flight
+            for target, is_blamed in (key, not is_held_by_host), (host, True):
                 if (lane := self._lanes.get(target)) is not None:
-                    lane.leave(call, now, is_answered=is_answered, is_late=is_late)
+                    lane.leave(call, now, is_answered=is_answered, is_late=is_late, is_blamed=is_blamed)
                     self._advance(target, lane, now)
 
     async def _wait(self, call: LimitedCall) -> object:
@@ -144,8 +148,9 @@ class Limiter:
 
     async def _keep_probing(self, target: Hashable, lane: Lane, *, is_key: bool) -> None:
         probe, now = self._targets.probe_key if is_key else self._targets.probe_host, self._context.now
+        began = now()
         await self._context.sleep(pause := PROBES.first)
-        while lane.line or (lane.is_overloaded(now()) and not lane.is_empty()):
+        while lane.is_congested(began, now()):
             calls, began = lane.sent(), now()
             has_freed = bool(lane.line and calls) and await probe(target) and lane.release(calls, began, now())
             self._advance(target, lane, now())
