@@ -97,6 +97,7 @@ class Pool:
     def __init__(self) -> None:
         self.estimator = Estimator()
         self.latency_s = 0.0
+        self._quickest_s = inf  # since the pool was last empty. A request needs this time without any queue.
         self._count = 0
 
     def enter(self, now: float) -> None:
@@ -109,11 +110,12 @@ class Pool:
         if is_served:
             self.estimator.served(now)
             self.latency_s += (now - since - self.latency_s) * GAIN
+            self._quickest_s = min(self._quickest_s, now - since)
         if not self._count:
-            self.latency_s = 0.0
+            self.latency_s, self._quickest_s = 0.0, inf
 
     def rejects(self, timeout: float, now: float, waited: float = 0.0) -> bool:
         """If requests are served quickly, then the others don't queue, but wait for something that is out of reach."""
-        if self.latency_s < timeout * MARGIN_FRACTION:
+        if (queued_s := self.latency_s - self._quickest_s) < timeout * MARGIN_FRACTION:
             return False
-        return self.estimator.rejects(self._count, timeout, now, waited=waited, delay=self.latency_s)
+        return self.estimator.rejects(self._count, timeout, now, waited=waited, delay=queued_s)
