@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from barrel_p2p import CallError, CallTimeout, Entity, Overloaded, method
+from barrel_p2p import CallError, CallTimeout, Entity, Overloaded, Refused, method
 from barrel_p2p.entities.overload.lane import Lane
 from harness.stories import story
 
@@ -206,6 +206,56 @@ async def test_a_call_ends_within_its_timeout_although_its_entity_restarts_again
 
     began = world.now
     assert max(await caller.run(offer, call, 60)) - began == pytest.approx(2, abs=0.02)
+
+
+@story
+async def test_long_polls_give_up_their_places_on_a_slow_link(world):
+    caller, host, (key, *_), _ = await workshop(world)
+    world.link(caller, host).latency_ms = world.link(host, caller).latency_ms = 60
+    assert await caller.run(offer, lambda _: Worker.ref(key).wait(4), 300) == [None] * 300
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("keys", [12, 20])
+@story
+async def test_many_hot_keys_cost_the_other_keys_of_their_host_nothing(world, keys):
+    """Together they hold more places than the lowest limit of a host."""
+    caller, host, *_ = await workshop(world)
+    await caller.run(offer, lambda key: Worker.ref(key).total(), 200)
+    own = await host.run(host.node.entities.running, "worker")
+    hot, cold = own[:keys], own[keys:]
+    rush = caller.run(offer, lambda number: Worker.ref(hot[number % keys], timeout=2).work(number, 0.5), 4000, 100)
+    others = caller.run(offer, lambda number: Worker.ref(cold[number % len(cold)], timeout=2).total(), 800, 20)
+    assert (await others)[200:] == [0] * 600
+    assert (await rush)[1000:].count(None) >= 0.8 * 30 * keys / 0.5
+
+
+@pytest.mark.long
+@story
+async def test_a_bounded_wait_keeps_a_pool_that_many_keys_share_at_its_capacity(world):
+    """A host can't tell this queue from slow work, so the manual recommends the bound."""
+    pool, capacity = asyncio.Lock(), 40
+
+    class Reader(Entity):
+        kind = "reader"
+
+        async def init(self, key): ...
+
+        @method
+        async def read(self) -> None:
+            try:
+                await asyncio.wait_for(pool.acquire(), 1)
+            except TimeoutError:
+                raise Refused("busy") from None
+            await asyncio.sleep(1 / capacity)
+            pool.release()
+
+    host, caller = await world.cluster(2)
+    await host.run(host.node.entities.register, Reader)
+    await caller.run(Reader.ref(0, timeout=60).read)
+    results = await caller.run(offer, lambda number: Reader.ref(number % 1000).read(), 2400, 3 * capacity)
+    assert results[1200:].count(None) >= 0.8 * 10 * capacity
+    assert all(result is None or isinstance(result, Refused) for result in results)
 
 
 @story

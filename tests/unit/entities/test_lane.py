@@ -92,17 +92,18 @@ def test_a_slow_answer_takes_away_the_unused_places_of_a_key_but_not_of_a_host(i
     assert lane.join(calls[1]) != is_key
 
 
-@pytest.mark.parametrize(("probe_s", "sent"), [(0.01, 2 * HOST_LIMIT), (0.3, HOST_LIMIT)])
-def test_a_probe_raises_the_limit_only_if_an_answer_as_quick_would(probe_s, sent):
+@pytest.mark.parametrize(("first_s", "second_s", "factor"), [(0.01, 0.05, 4), (0.3, 0.3, 4), (0.01, 0.3, 2)])
+def test_a_probe_raises_the_limit_unless_it_has_queued(first_s, second_s, factor):
     """In a rush, probes overtake a few calls all the time. The limit must not creep up while the queue grows."""
     lane = Lane(0.0, is_key=False)
-    for _ in range(4 * HOST_LIMIT):
+    for _ in range(10 * HOST_LIMIT):
         if lane.join(call := LimitedCall("key", lane, TIMEOUT, 0.0, None, 0.0)):
             lane.occupy(call)
-    assert lane.release(lane.sent(), 0.0, probe_s)
-    while (call := lane.take()) is not None:
-        lane.occupy(call)
-    assert len(lane.in_flight) == sent
+    for seconds in first_s, second_s:
+        assert lane.release(lane.sent(), 0.0, seconds)
+        while (call := lane.take()) is not None:
+            lane.occupy(call)
+    assert len(lane.in_flight) == factor * HOST_LIMIT
 
 
 def test_an_empty_lane_stays_congested_until_it_has_rejected_nothing_between_two_looks():

@@ -59,9 +59,9 @@ class Lane:
         self._is_key = is_key
         self._first_limit = KEY_LIMIT if is_key else HOST_LIMIT
         self._limit: float = self._first_limit
-        self._quickest_s = inf  # of all answers. A distant store needs this time without any queue.
+        self._quickest_s = {"answer": inf, "probe": inf}  # A distant target needs this time without any queue.
         self._estimator = Estimator(now)
-        self.in_flight: dict[LimitedCall, None] = {}
+        self.in_flight: dict[LimitedCall, bool] = {}
         self.line: OrderedDict[LimitedCall, None] = OrderedDict()
 
     def is_empty(self) -> bool:
@@ -98,7 +98,7 @@ class Lane:
         return self._estimator.rejects(len(self.in_flight), call.timeout, now, waited=waited, delay=waited)
 
     def occupy(self, call: LimitedCall) -> None:
-        self.in_flight[call] = None
+        self.in_flight[call] = True
 
     def leave(self, call: LimitedCall, now: float, *, is_answered: bool, is_late: bool, is_blamed: bool) -> None:
         """A call has ended. It is neither answered nor late if it was cancelled, for example.
@@ -106,14 +106,12 @@ class Lane:
         ``is_blamed``: If the call was slow, this lane's target may have been the cause.
         """
         self.line.pop(call, None)
-        had_place = call in self.in_flight
-        self.in_flight.pop(call, None)
+        had_place = self.in_flight.pop(call, False)
         if call.sent_at is None:
             return
         if is_answered and had_place:
-            self._quickest_s = min(self._quickest_s, now - call.sent_at)
-            self._served(call, now - call.sent_at, now, self._quickest_s * JITTER)
-        if is_late and self.line and call.timeout < inf:
+            self._served(call, "answer", now - call.sent_at, now)
+        if is_blamed and is_late and self.line and call.timeout < inf:
             self._estimator.missed(call.timeout, now)
         if is_blamed and (is_late or (had_place and now - call.sent_at > call.timeout * SLOW_FRACTION)):
             if is_late or self._is_key:  # A host with a slow store needs its places, because they fill the batches.
@@ -133,14 +131,18 @@ class Lane:
         calls = [call for call in calls if call in self.in_flight]
         for call in calls:
             del self.in_flight[call]
-            self._served(call, now - probed_at, now)
+            self._served(call, "probe", now - probed_at, now)
         if not self._estimator.has_moved(now - probed_at, now):
             self._estimator.served(now)
         return bool(calls)
 
-    def _served(self, call: LimitedCall, seconds: float, now: float, unqueued_s: float = 0.0) -> None:
-        """A call has left the queues within ``seconds``. It would have needed ``unqueued_s`` without any queue."""
+    def _served(self, call: LimitedCall, sign: str, seconds: float, now: float) -> None:
+        """An answer or a probe shows that a call has left the queues within ``seconds``.
+
+        A probe causes no work, so it has queued if any answer was quicker.
+        """
         self._estimator.served(now)
+        self._quickest_s[sign] = min(self._quickest_s[sign], self._quickest_s["answer"], seconds)
         quick_s = call.timeout * (LINE_FRACTION if self._limit < self._first_limit else QUICK_FRACTION)
-        if self.line and seconds < max(quick_s, unqueued_s):
+        if self.line and seconds < max(quick_s, self._quickest_s[sign] * JITTER):
             self._limit += 1  # It doubles in one round trip.

@@ -7,8 +7,11 @@ A call needs its place only while it may be in a queue. The caller can't tell a 
 line sends a *probe* through the queues of its target. The calls that the probe overtakes give up their places. Thus
 long polls don't fill a lane, and a nested call never waits for the call that has made it.
 
-If the probes of a congested host don't overtake a slow call, its key is not to blame. Otherwise a busy host, or a busy
-event loop here, would lower the limits of all keys. One long line would turn into many short ones that reject nothing.
+A slow call lowers the limit of the lane that is to blame, or of both if nothing tells which:
+
+- The host, if it is congested and no probe has overtaken the call. So a busy host, or a busy event loop here, doesn't
+  lower the limits of all keys. One long line would turn into many short ones that reject nothing.
+- Otherwise the key, if it is congested. So hot keys don't lower the limit that other keys of their host need.
 """
 
 from __future__ import annotations
@@ -28,9 +31,10 @@ from barrel_p2p.process.deadlines import EXPIRED, Deadlines
 from barrel_p2p.process.names import ServerName
 from barrel_p2p.support.backoff import Backoff
 from barrel_p2p.support.tasks import start_task
+from barrel_p2p.support.waiting import wait_until
 
 FREE_CALLS: Final = 64  # A node with fewer open calls overloads nobody, so they need no lanes.
-PROBES: Final = Backoff(0.01, 0.5)  # The pause before a probe grows while probes free no place.
+PROBES: Final = Backoff(0.01, 0.5)  # The pause before a probe grows while a line lasts, and probes free no place.
 
 
 class Targets(Protocol):
@@ -46,7 +50,8 @@ class Limiter:
     """The lanes of one node. A lane exists only while it has calls, or is congested.
 
     Attributes:
-        congested: The targets whose lanes have a line or an overload, each with the task that probes it.
+        congested: The targets whose lanes have a line or an overload, each with the task that probes it, and an event
+            that wakes this task.
         unsent: For each key with calls that wait, their host and their number. Further calls must follow them.
     """
 
@@ -55,7 +60,7 @@ class Limiter:
         self._loop = context.runtime.loop
         self._targets = targets
         self._lanes: dict[Hashable, Lane] = {}
-        self.congested: dict[Hashable, asyncio.Task[None]] = {}
+        self.congested: dict[Hashable, tuple[asyncio.Task[None], asyncio.Event]] = {}
         self._deadlines: Any = Deadlines(self._loop)  # It needs only the ``set_result`` of a waiter.
         self._last_rejected: object = None  # a weak reference to a task
         self.unsent: dict[Hashable, tuple[Hashable, int]] = {}
@@ -96,7 +101,7 @@ class Limiter:
         finally:
             now = self._context.now()
             is_held_by_host = host in self.congested and call in self._lanes[host].in_flight
-            for target, is_blamed in (key, not is_held_by_host), (host, True):
+            for target, is_blamed in (key, not is_held_by_host), (host, is_held_by_host or key not in self.congested):
                 if (lane := self._lanes.get(target)) is not None:
                     lane.leave(call, now, is_answered=is_answered, is_late=is_late, is_blamed=is_blamed)
                     self._advance(target, lane, now)
@@ -125,9 +130,11 @@ class Limiter:
         lane = self._lane(call, target, now)
         if lane.join(call):
             self._pass(call, target, lane, now)
-        elif target not in self.congested:
-            probing = self._keep_probing(target, lane, is_key=target is call.key)
-            self.congested[target] = start_task(probing, self._loop, context=Context())
+        elif target in self.congested:
+            self.congested[target][1].set()
+        else:
+            probing = self._probe(target, lane, joined := asyncio.Event(), now, is_key=target is call.key)
+            self.congested[target] = start_task(probing, self._loop, context=Context()), joined
 
     def _pass(self, call: LimitedCall, target: Hashable, lane: Lane, now: float) -> None:
         if target == call.host:
@@ -146,19 +153,19 @@ class Limiter:
         if lane.is_empty() and target not in self.congested:
             del self._lanes[target]
 
-    async def _keep_probing(self, target: Hashable, lane: Lane, *, is_key: bool) -> None:
+    async def _probe(self, target: Hashable, lane: Lane, joined: asyncio.Event, began: float, *, is_key: bool) -> None:
         probe, now = self._targets.probe_key if is_key else self._targets.probe_host, self._context.now
-        began = now()
         await self._context.sleep(pause := PROBES.first)
         while lane.is_congested(began, now()):
             calls, began = lane.sent(), now()
             has_freed = bool(lane.line and calls) and await probe(target) and lane.release(calls, began, now())
             self._advance(target, lane, now())
-            pause = PROBES.first if has_freed else PROBES.after(pause)
+            pause = PROBES.first if has_freed or not lane.line else PROBES.after(pause)
+            await wait_until(lambda: lane.line, joined, PROBES.longest)
             await self._context.sleep(pause)
         del self.congested[target]
         self._advance(target, lane, now())
 
     def stop(self) -> None:
-        for task in self.congested.values():
+        for task, _ in self.congested.values():
             task.cancel()
