@@ -8,7 +8,7 @@ import pytest
 
 from barrel_p2p import Atom, CallError, CallTimeout, Entity, Overloaded, StateUnavailable, cast, entity, method
 from barrel_p2p.entities import wire
-from barrel_p2p.entities.hosting import driver
+from barrel_p2p.entities.hosting import driver, events
 from barrel_p2p.entities.hosting.health import Health
 from barrel_p2p.entities.hosting.machine import Host
 from barrel_p2p.entities.hosting.process import EntityLoop
@@ -293,6 +293,19 @@ async def test_a_rush_on_running_entities_is_served_at_the_capacity_of_the_store
     assert sum(map(len, seen.values())) == 600 + sum(not are_refusals([each]) for each in rush)
     await asyncio.sleep(3)
     assert not any(await caller.run(offer, range(50), capacity / 3))
+
+
+@pytest.mark.long
+@story
+async def test_a_host_is_behind_only_if_its_callers_reject_calls(world, monkeypatch):
+    """It then returns keys at full speed after a cordon, which would overload a host that is only busy."""
+    _, caller, _, _ = await shop(world)
+    behind, told = events.Behind, []
+    monkeypatch.setattr(events, "Behind", lambda: told.append(world.now) or behind())
+    assert not any(await caller.run(offer, range(600), None, 60))
+    assert not told
+    assert any(await caller.run(offer, list(range(600)) * 6, 300))
+    assert told
 
 
 @pytest.mark.long

@@ -40,7 +40,6 @@ class Flags(IntFlag, boundary=KEEP):
     V4_NC = 1 << 34
     ALIAS = 1 << 35
     LOCAL_EXT = 1 << 36
-    ALTACT_SIG = 1 << 37
     NATIVE_RECORDS = 1 << 38
     # These are ours, not OTP's. OTP assigns bits from 32 upwards and ignores unknown ones. Below bit 59 the set is
     # still a small integer in Erlang.

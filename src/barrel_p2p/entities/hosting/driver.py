@@ -339,7 +339,8 @@ class HostDriver(Driver):
     def probed(self, peer: Atom, number: int) -> None:
         """Answer a ping of ``routing.probes`` after twice the present delay, so that it overtakes no queued call."""
         self._pongs.start((peer, number % 2), 0, self._pong, peer, number, self.context.now())
-        self.tell(events.Behind())
+        if number & 2:
+            self.tell(events.Behind())
 
     def _pong(self, peer: Atom, number: int, since: float) -> None:
         starts, now = number % 2, self.context.now()

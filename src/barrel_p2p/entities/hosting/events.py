@@ -97,7 +97,7 @@ class Outdated(Struct, frozen=True):
 
 
 class Behind(Struct, frozen=True):
-    """Calls for this host wait at a calling node."""
+    """A calling node rejects calls for this host."""
 
 
 class Stalled(Struct, frozen=True):
