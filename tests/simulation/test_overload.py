@@ -206,21 +206,21 @@ async def test_a_rush_of_keys_whose_init_waits_for_a_pool_is_served_at_capacity(
 
 
 @pytest.mark.long
-@pytest.mark.parametrize(("least_s", "rates"), [(3, [60]), (3, [30, 60, 120])])
+@pytest.mark.parametrize("rates", [[60], [30, 60, 120]])
 @story
-async def test_a_slow_init_is_no_overload(world, monkeypatch, least_s, rates):
+async def test_a_slow_init_is_no_overload(world, monkeypatch, rates):
     _, caller, database, _ = await shop(world)
     database.request_s = 0
 
     async def init(self, key, state=None):
         self.items = []
-        await asyncio.sleep(least_s + key % 10 / 10)
+        await asyncio.sleep(3 + key % 10 / 10)
 
     monkeypatch.setattr(Cart, "init", init)
     steps = []
     for step, rate in enumerate(rates):
-        steps.append(caller.run(offer, [1000 * step + key for key in range(8 * rate)], rate))
-        await asyncio.sleep(8)
+        steps.append(caller.run(offer, [1000 * step + key for key in range(10 * rate)], rate))
+        await asyncio.sleep(10)
     assert not any(map(any, await asyncio.gather(*steps)))
 
 

@@ -4,7 +4,8 @@ The expected delay is the length of the queue times its pace (Little's law). Wor
 rejects nothing: the queue must also have delayed a request by a quarter of the timeout.
 
 A queue that rejected only hopeless calls would serve all others at the last moment, and half of them too late. So a
-queue that has missed a deadline is *overloaded*, and demands a margin. That ends one timeout after its last rejection.
+queue that has missed a deadline is *overloaded*, and demands a margin.
+It recovers one timeout after its last rejection.
 
 A queue that doesn't move rejects nothing. That is an outage, and its callers get the reason when they time out.
 """
