@@ -157,7 +157,7 @@ class Cluster:
         self.database = database
         self.options = {} if database is None else {"entity_store": database.new_schema()}
         self.pinned: Sequence[str] = ()  # the start of a command that keeps a host on one core
-        self.rate = 0.0  # appends a second of each host to the crowd
+        self.rate = 0.0  # appends a second of each host to the crowd, for each unit of the core's speed
         self.starts = itertools.count(1)
         self.appends: dict[int, Append] = {}
         self.saves: list[Save] = []

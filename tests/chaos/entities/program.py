@@ -4,8 +4,9 @@ It must also run on a release, so it uses only the public API. It reports one ev
 SIGKILL nor a full disk can take away. It reads commands: ``fill`` appends to every key, ``load RATE`` starts the
 appends, ``block SECONDS`` blocks the event loop, and ``read`` reports all lists. The end of its input stops the node.
 
-The keys of the crowd get ``RATE`` appends a second. ``saturate SECONDS`` appends to them as fast as the answers come,
-and ``read crowd`` reports their lists. The journals get atomic appends, if the release has them.
+The keys of the crowd get ``RATE`` appends a second for each unit of speed, which ``core.py`` measures.
+``saturate SECONDS`` appends to them as fast as the answers come, and ``read crowd`` reports their lists. The journals
+get atomic appends, if the release has them.
 """
 
 from __future__ import annotations
@@ -25,6 +26,7 @@ from typing import Any
 
 from barrel_p2p import BarrelError, GenServer, Node, call, entity
 from chaos.entities.checks import summary
+from chaos.entities.core import read_speed
 from chaos.entities.load import BUSY, BUSY_PAUSE, CROWD, JOURNALS, KEYS, LARGE, LARGE_BYTES, LARGE_PAUSE
 
 PORT = 9100
@@ -150,13 +152,13 @@ async def saturate(node: Node, end: float) -> None:
 
 
 async def offer(node: Node, rate: float) -> None:
-    """Append at a fixed rate, without waiting for answers. A host that has paused makes up for a second at most."""
+    """Append without waiting for answers. A host that has paused makes up for a second at most."""
     due, before = 0.0, time.monotonic()
     async with asyncio.TaskGroup() as group:
         while rate:
             await asyncio.sleep(TICK)
             now = time.monotonic()
-            count, due = divmod(due + min(now - before, 1) * rate, 1)
+            count, due = divmod(due + min(now - before, 1) * rate * read_speed(Path()), 1)
             before = now
             for _ in range(int(count)):
                 group.create_task(try_append(node, random.choice(CROWD)))

@@ -15,6 +15,7 @@ import os
 import random
 import shutil
 import signal
+import statistics
 import subprocess
 import sys
 import tempfile
@@ -25,6 +26,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 
+from chaos.entities import core
 from chaos.entities.checks import Phase, failures, failures_under_load, recovery
 from chaos.entities.cluster import DATABASE, PLACES, Cluster, Stuck, wait_for
 from chaos.entities.load import BUSY, BUSY_PAUSE, KEYS
@@ -36,7 +38,8 @@ from harness.storage.postgres import Postgres
 RECOVERY: Final = 13.0  # seconds: the default lease, and three more
 LOAD: Final = 0.6  # of the capacity
 LOADED_RECOVERY: Final = 15.0  # seconds after a heal: the default lease, and five more
-SAMPLE: Final = 4.0  # seconds in which the capacity is measured, or the calls after a recovery are counted
+SATURATION: Final = 12.0  # seconds in which the capacity is measured
+SAMPLE: Final = 4.0  # seconds in which the calls after a recovery are counted
 CALM: Final = 3.0  # seconds of load between two situations
 #: Acknowledged appends for each planned second: a quarter of what three hosts make without faults.
 LEAST_RATE: Final = 3 * len(BUSY) / BUSY_PAUSE / 4
@@ -58,11 +61,10 @@ def new_cluster(directory: Path, store: str, python: str = sys.executable) -> It
 
 
 @contextlib.contextmanager
-def busy_core() -> Iterator[list[str]]:
+def busy_core(directory: Path) -> Iterator[list[str]]:
     """Keep a core busy, and yield the start of a command that runs on it. The loop also ends if this program dies."""
     pinned = ["taskset", "--cpu-list", str(max(os.sched_getaffinity(0)))]
-    spin = f"import os\nwhile os.getppid() == {os.getpid()}: pass"
-    with subprocess.Popen([*pinned, sys.executable, "-c", spin]) as loop:
+    with subprocess.Popen([*pinned, sys.executable, core.__file__, directory]) as loop:
         try:
             yield pinned
         finally:
@@ -135,21 +137,30 @@ class Run:
 
     async def _choose_rate(self) -> None:
         cluster = self._cluster
-        for _ in range(2):  # the first round starts the entities
+        for seconds in SAMPLE, SATURATION:  # the first round starts the entities
             began = time.monotonic()
-            await asyncio.gather(*(host.tell(f"saturate {SAMPLE}") for host in cluster.hosts))
-        answered = sum(
-            one.fate == "acknowledged" and 0 < one.ended - began < SAMPLE for one in cluster.appends.values()
-        )
-        cluster.rate = LOAD * answered / SAMPLE / len(cluster.hosts)
-        self._say(f"The capacity is {answered / SAMPLE:.0f} calls a second, and the load is {LOAD:.0%} of it.")
+            rounds = [host.tell(f"saturate {seconds}") for host in cluster.hosts]
+            speed, *_ = await asyncio.gather(self._mean_speed(seconds), *rounds)
+        ends = [one.ended - began for one in cluster.appends.values() if one.fate == "acknowledged"]
+        capacity = sum(0 < end < SATURATION for end in ends) / SATURATION
+        cluster.rate = LOAD * capacity / speed / len(cluster.hosts)
+        self._say(f"The capacity is {capacity:.0f} calls a second, and the load is {LOAD:.0%} of it.")
+
+    async def _mean_speed(self, seconds: float) -> float:
+        """The speed of the hosts' core during the next ``seconds``."""
+        end, speeds = time.monotonic() + seconds, []
+        while time.monotonic() < end:
+            await asyncio.sleep(core.SAMPLE)
+            speeds.append(core.read_speed(self._cluster.directory))
+        return statistics.mean(speeds)
 
     async def _judge_heal(self, heal: Phase) -> None:
         cluster, began = self._cluster, heal.began + LOADED_RECOVERY
-        await asyncio.sleep(began + SAMPLE - time.monotonic())
+        await asyncio.sleep(began - time.monotonic())
+        rate = cluster.rate * len(cluster.hosts) * await self._mean_speed(SAMPLE)
         appends = [append for append in cluster.appends.values() if append.began >= began]
         await wait_for(lambda: all(append.ended < math.inf for append in appends), "the calls after a heal have ended")
-        found = failures_under_load(appends, began, began + SAMPLE, cluster.rate * len(cluster.hosts))
+        found = failures_under_load(appends, began, began + SAMPLE, rate)
         self._say(f"    {LOADED_RECOVERY:g} s after the heal: {found[0] if found else 'the calls succeed'}")
         self._verdict.late += [f'{text}, {LOADED_RECOVERY:g} s after "{heal.name}"' for text in found]
 
@@ -227,7 +238,7 @@ def _run(stores: Iterable[str], options: argparse.Namespace, directory: Path) ->
             (directory / store).mkdir()
             cluster = stack.enter_context(new_cluster(directory / store, store, options.python))
             if options.load:
-                cluster.pinned = stack.enter_context(busy_core())
+                cluster.pinned = stack.enter_context(busy_core(cluster.directory))
             runs.append(Run(cluster, options.plans[store], options.seed, seconds, loaded=options.load))
         try:
             return asyncio.run(_perform(runs))
