@@ -96,6 +96,22 @@ async def test_both_ends_of_a_broken_link_call_all_entities_and_take_their_keys_
 
 
 @story
+async def test_keys_return_when_a_link_has_worked_for_five_seconds_and_not_while_it_flaps(world):
+    one, other, third = hosts = await with_disks(world, 3)
+    before = owners(third)
+    world.cut(one, other)
+    await counts(hosts)
+    for _ in range(3):
+        world.heal()
+        await asyncio.sleep(3)
+        world.cut(one, other)
+        await asyncio.sleep(3)
+        assert set(owners(third)) == {third.name}
+    world.heal()
+    await world.until(lambda: owners(third) == before, 8)
+
+
+@story
 async def test_entities_take_their_unsaved_states_around_a_link_that_fails_in_one_direction(world):
     one, other, third = await with_disks(world, 3)
     before = await counts([third], "keep")

@@ -28,7 +28,10 @@ log = logging.getLogger("barrel_p2p.entities")
 
 ROUND_S: Final = 1.0  # The timeout of one probe.
 BAD_ROUNDS: Final = 3  # The consecutive failures that make a fault. A database restart causes one or two.
-GOOD_ROUNDS: Final = 10  # The consecutive answers after which the report of a fault is withdrawn.
+# The consecutive answers after which the report of a fault is withdrawn. A broken link cordons two hosts, which may
+# overload the others. A store must work for longer, because a relapse there costs what entities have not saved.
+GOOD_LINK_ROUNDS: Final = 5
+GOOD_STORE_ROUNDS: Final = 10
 HEARTBEATS: Final = 2  # The heartbeats that prove a silent host alive. A dead host may have one in flight.
 WITNESSES: Final = 3  # The number of hosts per round that are asked to try their store.
 
@@ -95,11 +98,11 @@ class LinkProbe(_Probe):
         log.warning(text, node, extra={"peer": node})
         self._report(link_report(node, creation))
         good = 0
-        while good < GOOD_ROUNDS and self.hosts.get(node) == creation:
+        while good < GOOD_LINK_ROUNDS and self.hosts.get(node) == creation:
             good = good + 1 if await self._answers(node) else 0
             if good:
                 await self._context.sleep(ROUND_S)
-        if good == GOOD_ROUNDS:
+        if good == GOOD_LINK_ROUNDS:
             log.info("%s answers this node again", node, extra={"peer": node})
         self._registry.unregister(link_report(node, creation))
 
@@ -170,7 +173,7 @@ class StoreProbe(_Probe):
         log.warning(text, kind, self._states.unavailable_reason(probe_row(part)))
         self._report(store_report(kind))
         good = 0
-        while good < GOOD_ROUNDS:
+        while good < GOOD_STORE_ROUNDS:
             good = good + 1 if await self._states.answers(part, BAD_ROUNDS * ROUND_S) else 0
             await self._context.sleep(ROUND_S)
         log.info("this host reaches the store of %r again, and takes its entities back", kind)
