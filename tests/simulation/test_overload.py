@@ -297,14 +297,14 @@ async def test_a_rush_on_running_entities_is_served_at_the_capacity_of_the_store
 
 @pytest.mark.long
 @story
-async def test_a_host_is_behind_only_if_its_callers_reject_calls(world, monkeypatch):
-    """It then returns keys at full speed after a cordon, which would overload a host that is only busy."""
+async def test_a_host_is_behind_before_its_callers_reject_calls(world, monkeypatch):
+    """It then returns keys at full speed after a cordon. At the slow pace, the lines would grow until calls fail."""
     _, caller, _, _ = await shop(world)
     behind, told = events.Behind, []
     monkeypatch.setattr(events, "Behind", lambda: told.append(world.now) or behind())
-    assert not any(await caller.run(offer, range(600), None, 60))
+    assert not any(await caller.run(offer, range(200), None, 60))
     assert not told
-    assert any(await caller.run(offer, list(range(600)) * 6, 300))
+    assert not any(await caller.run(offer, range(200, 800), None, 60))
     assert told
 
 

@@ -339,8 +339,7 @@ class HostDriver(Driver):
     def probed(self, peer: Atom, number: int) -> None:
         """Answer a ping of ``routing.probes`` after twice the present delay, so that it overtakes no queued call."""
         self._pongs.start((peer, number % 2), 0, self._pong, peer, number, self.context.now())
-        if number & 2:  # The caller rejects calls for this host.
-            self.tell(events.Behind())
+        self.tell(events.Behind())
 
     def _pong(self, peer: Atom, number: int, since: float) -> None:
         starts, now = number % 2, self.context.now()

@@ -97,7 +97,7 @@ class Outdated(Struct, frozen=True):
 
 
 class Behind(Struct, frozen=True):
-    """A calling node rejects calls for this host."""
+    """Calls for this host wait at a calling node."""
 
 
 class Stalled(Struct, frozen=True):

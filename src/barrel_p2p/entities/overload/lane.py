@@ -53,14 +53,14 @@ class Lane:
         line: The calls that wait, the oldest first. Only the lane changes it.
     """
 
-    __slots__ = ("_first_limit", "_is_key", "_limit", "_quickest_s", "estimator", "in_flight", "line")
+    __slots__ = ("_estimator", "_first_limit", "_is_key", "_limit", "_quickest_s", "in_flight", "line")
 
     def __init__(self, now: float, *, is_key: bool) -> None:
         self._is_key = is_key
         self._first_limit = KEY_LIMIT if is_key else HOST_LIMIT
         self._limit: float = self._first_limit
         self._quickest_s = {"answer": inf, "probe": inf}  # A distant target needs this time without any queue.
-        self.estimator = Estimator(now)
+        self._estimator = Estimator(now)
         self.in_flight: dict[LimitedCall, bool] = {}
         self.line: OrderedDict[LimitedCall, None] = OrderedDict()
 
@@ -72,15 +72,15 @@ class Lane:
 
         So an empty lane is congested if it has rejected a call ``since`` the previous look.
         """
-        is_in_use = not self.is_empty() or self.estimator.missed_at >= since
-        return bool(self.line) or (is_in_use and self.estimator.margin_s(now) > 0)
+        is_in_use = not self.is_empty() or self._estimator.missed_at >= since
+        return bool(self.line) or (is_in_use and self._estimator.margin_s(now) > 0)
 
     def rejects(self, timeout: float, now: float) -> bool:
         """Decide on a new call. The first in line may always wait, because the calls in flight may be long polls."""
         if not self.line:
             return False
         delay = now - next(iter(self.line)).since
-        return self.estimator.rejects(len(self.line), timeout, now, delay=delay, reserve=1 - LINE_FRACTION)
+        return self._estimator.rejects(len(self.line), timeout, now, delay=delay, reserve=1 - LINE_FRACTION)
 
     def join(self, call: LimitedCall) -> bool:
         """Return whether there is a place for the call. Otherwise it waits in line."""
@@ -95,7 +95,7 @@ class Lane:
     def is_late(self, call: LimitedCall, now: float) -> bool:
         """Decide again on a call that has left the line."""
         waited = now - call.since
-        return self.estimator.rejects(len(self.in_flight), call.timeout, now, waited=waited, delay=waited)
+        return self._estimator.rejects(len(self.in_flight), call.timeout, now, waited=waited, delay=waited)
 
     def occupy(self, call: LimitedCall) -> None:
         self.in_flight[call] = True
@@ -112,7 +112,7 @@ class Lane:
         if is_answered and had_place:
             self._served(call, "answer", now - call.sent_at, now)
         if is_blamed and is_late and self.line and call.timeout < inf:
-            self.estimator.missed(call.timeout, now)
+            self._estimator.missed(call.timeout, now)
         if is_blamed and (is_late or (had_place and now - call.sent_at > call.timeout * SLOW_FRACTION)):
             if is_late or self._is_key:  # A host with a slow store needs its places, because they fill the batches.
                 self._limit = min(self._limit, len(self.in_flight) + 1)  # Unused places would delay the effect.
@@ -132,8 +132,8 @@ class Lane:
         for call in calls:
             del self.in_flight[call]
             self._served(call, "probe", now - probed_at, now)
-        if not self.estimator.has_moved(now - probed_at, now):
-            self.estimator.served(now)
+        if not self._estimator.has_moved(now - probed_at, now):
+            self._estimator.served(now)
         return bool(calls)
 
     def _served(self, call: LimitedCall, sign: str, seconds: float, now: float) -> None:
@@ -141,7 +141,7 @@ class Lane:
 
         A probe causes no work, so it has queued if any answer was quicker.
         """
-        self.estimator.served(now)
+        self._estimator.served(now)
         self._quickest_s[sign] = min(self._quickest_s[sign], self._quickest_s["answer"], seconds)
         quick_s = call.timeout * (LINE_FRACTION if self._limit < self._first_limit else QUICK_FRACTION)
         if self.line and seconds < max(quick_s, self._quickest_s[sign] * JITTER):

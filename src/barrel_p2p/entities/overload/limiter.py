@@ -38,14 +38,11 @@ PROBES: Final = Backoff(0.01, 0.5)  # The pause before a probe grows while a lin
 
 
 class Targets(Protocol):
-    """What the limiter needs of the router. A probe returns whether it has passed the queues of its target.
-
-    ``sheds``: The lane rejects calls. Its target can't see that by itself.
-    """
+    """What the limiter needs of the router. A probe returns whether it has passed the queues of its target."""
 
     def host_of(self, key: Any, to: ServerName) -> Hashable: ...
-    def probe_key(self, key: Any, sheds: bool) -> Awaitable[bool]: ...
-    def probe_host(self, host: Any, sheds: bool) -> Awaitable[bool]: ...
+    def probe_key(self, key: Any) -> Awaitable[bool]: ...
+    def probe_host(self, host: Any) -> Awaitable[bool]: ...
     def rejection(self, key: Any, to: ServerName, /, expired_after: float | None = None) -> CallTimeout: ...
 
 
@@ -160,8 +157,8 @@ class Limiter:
         probe, now = self._targets.probe_key if is_key else self._targets.probe_host, self._context.now
         await self._context.sleep(pause := PROBES.first)
         while lane.is_congested(began, now()):
-            calls, began, sheds = lane.sent(), now(), lane.estimator.margin_s(now()) > 0
-            has_freed = bool(lane.line and calls) and await probe(target, sheds) and lane.release(calls, began, now())
+            calls, began = lane.sent(), now()
+            has_freed = bool(lane.line and calls) and await probe(target) and lane.release(calls, began, now())
             self._advance(target, lane, now())
             pause = PROBES.first if has_freed or not lane.line else PROBES.after(pause)
             await wait_until(lambda: lane.line, joined, PROBES.longest)

@@ -3,9 +3,8 @@
 The probe of a key goes through its mailbox. It is an atomic call of no method, which 0.3.0 refuses too.
 
 The probe of a host is a ping, which passes the network and both event loops. The host delays its pong while calls wait
-for its store. If the lowest bit of the number is set, the host adds the delay of its starts. The next bit says that
-the caller rejects calls for this host. The numbers are negative, because hosts of 0.3.0 ping their callers with
-positive ones, and need the pong at once.
+for its store. If the number is odd, the host adds the delay of its starts. The numbers are negative, because hosts of
+0.3.0 ping their callers with positive ones, and need the pong at once.
 """
 
 from __future__ import annotations
@@ -35,7 +34,7 @@ class Probes:
     def __init__(self, context: ServiceContext, send: Callable[[str, Atom, Any], None]) -> None:
         self._context = context
         self._send = send
-        self._numbers = count(-4, -4)
+        self._numbers = count(-2, -2)
         self._pongs: dict[tuple[Atom, int], asyncio.Event] = {}
 
     async def of_key(self, pid: Pid | None) -> bool:
@@ -46,10 +45,10 @@ class Probes:
             return isinstance(error, Refused) and is_word(error.reason, NOT_ATOMIC)
         return False
 
-    async def of_host(self, kind: str, host: Atom | None, starts: bool, sheds: bool) -> bool:
+    async def of_host(self, kind: str, host: Atom | None, starts: bool) -> bool:
         if host is None or (host != self._context.name and self._context.channel(host) is None):
             return True  # The calls wait for a host, and not in its queues.
-        number = next(self._numbers) + starts + 2 * sheds
+        number = next(self._numbers) + starts
         pong = self._pongs[host, number] = asyncio.Event()
         try:
             self._send(kind, host, (PING, number))

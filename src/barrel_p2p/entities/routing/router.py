@@ -218,14 +218,14 @@ class Router(Driver, Resolver):
             return key[0], pid.node, False
         return key[0], self._owner(key[0], partition(to.name[1], PARTS), None), True
 
-    def probe_key(self, key: routes.Id, sheds: bool) -> Awaitable[bool]:
+    def probe_key(self, key: routes.Id) -> Awaitable[bool]:
         return self._probes.of_key(self._routes.pids.get(key))
 
-    def probe_host(self, host: tuple[str, Atom | None, bool], sheds: bool) -> Awaitable[bool]:
+    def probe_host(self, host: tuple[str, Atom | None, bool]) -> Awaitable[bool]:
         """The calls in the lane of a former host go to its successors, so they must not wait for its answer."""
         kind, node, starts = host
         is_host = any(self._owner(kind, part, None) == node for part in range(PARTS))
-        return self._probes.of_host(kind, node if is_host else None, starts, sheds)
+        return self._probes.of_host(kind, node if is_host else None, starts)
 
     def rejection(self, id: routes.Id, to: ServerName, /, expired_after: float | None = None) -> CallTimeout:
         """The error of a call that was never sent. One that has waited until its timeout may have met an outage."""
