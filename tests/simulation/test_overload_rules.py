@@ -58,7 +58,11 @@ class Worker(Entity):
 async def workshop(world):
     """Return a caller, a host that may stop, some keys of that host, and the calls that have begun."""
     began = []
-    caller, _, host = await world.cluster(3, lambda node: node.entities.register(Worker, lambda: Worker(world, began)))
+    hosts = await world.cluster(3, lambda node: node.entities.register(Worker, lambda: Worker(world, began)))
+    caller, _, host = hosts
+    await world.until(
+        lambda: all(len({one.node.entities.owner("worker", key) for key in range(30)}) == 3 for one in hosts)
+    )
     assert await caller.run(offer, lambda key: Worker.ref(key, timeout=60).total(), 30) == [0] * 30
     keys = (await host.run(host.node.entities.running, "worker"))[:KEYS]
     assert len(keys) == KEYS
