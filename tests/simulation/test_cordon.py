@@ -103,7 +103,7 @@ async def test_keys_return_when_a_link_has_worked_for_five_seconds_and_not_while
     await counts(hosts)
     for _ in range(3):
         world.heal()
-        await asyncio.sleep(3)
+        await asyncio.sleep(4.5)
         world.cut(one, other)
         await asyncio.sleep(3)
         assert set(owners(third)) == {third.name}

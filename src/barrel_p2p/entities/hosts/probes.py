@@ -30,7 +30,7 @@ ROUND_S: Final = 1.0  # The timeout of one probe.
 BAD_ROUNDS: Final = 3  # The consecutive failures that make a fault. A database restart causes one or two.
 # The consecutive answers after which the report of a fault is withdrawn. A broken link cordons two hosts, which may
 # overload the others. A store must work for longer, because a relapse there costs what entities have not saved.
-GOOD_LINK_ROUNDS: Final = 5
+GOOD_LINK_ROUNDS: Final = 6  # They span five seconds.
 GOOD_STORE_ROUNDS: Final = 10
 HEARTBEATS: Final = 2  # The heartbeats that prove a silent host alive. A dead host may have one in flight.
 WITNESSES: Final = 3  # The number of hosts per round that are asked to try their store.
@@ -99,9 +99,9 @@ class LinkProbe(_Probe):
         self._report(link_report(node, creation))
         good = 0
         while good < GOOD_LINK_ROUNDS and self.hosts.get(node) == creation:
-            good = good + 1 if await self._answers(node) else 0
             if good:
                 await self._context.sleep(ROUND_S)
+            good = good + 1 if await self._answers(node) else 0
         if good == GOOD_LINK_ROUNDS:
             log.info("%s answers this node again", node, extra={"peer": node})
         self._registry.unregister(link_report(node, creation))
