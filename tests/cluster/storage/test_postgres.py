@@ -558,6 +558,23 @@ async def test_a_silent_host_does_not_hide_the_next_host(
         writer.close()
 
 
+async def test_the_limit_of_the_login_does_not_cover_the_statements_after_it(
+    new_store: NewStore, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    def delayed(step):
+        async def run(*arguments, **options):
+            await asyncio.sleep(session.CONNECT_S / 2)
+            return await step(*arguments, **options)
+
+        return run
+
+    monkeypatch.setattr(session, "CONNECT_S", 8.0)  # for a busy machine
+    monkeypatch.setattr(asyncpg, "connect", delayed(asyncpg.connect))
+    monkeypatch.setattr(session.Session, "_prepare", delayed(session.Session._prepare))
+    assert (await new_store().take("cart", b"ann"))[1] is None
+    assert "can't be used" not in caplog.text
+
+
 @pytest.mark.parametrize("in_query", [False, True])
 @pytest.mark.parametrize("code", [b"57P03", b"53300"])  # it is recovering; it has too many connections
 async def test_a_host_that_refuses_does_not_hide_the_next_host(

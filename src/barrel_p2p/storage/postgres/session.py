@@ -96,7 +96,8 @@ class Session:
                     statement_cache_size=0,
                     timeout=None,
                 )
-                await self._prepare(self._connection)
+            # As in libpq, the limit is for the login. Each round trip here takes a turn, and a busy host's are long.
+            await asyncio.wait_for(self._prepare(self._connection), limit)
         except TimeoutError:
             self._address.rotate()
             return self._give_up(f"it accepted no connection within {limit:g} s")
