@@ -34,6 +34,7 @@ class Feature(StrEnum):
     ENTITIES = "barrel_p2p_entities"
     GLOBAL_NAMES = "barrel_p2p_global"
     GLOBAL_TABLE = "barrel_p2p_global_replica"
+    GRANTS = "barrel_p2p_grants"
     GROUPS = "barrel_p2p_groups"
     HEARTBEATS = "barrel_p2p_news"
     HELD_REMINDERS = "barrel_p2p_held_reminders"
@@ -46,6 +47,7 @@ class Feature(StrEnum):
     LINK_CHECKS = "barrel_p2p_links"
     MAILBOXES = "barrel_p2p_mailboxes"
     MIGRATION = "barrel_p2p_paths"
+    POOL_QUEUES = "barrel_p2p_pool_queues"
     REFUSAL_CLASSES = "barrel_p2p_refusals"
     REMINDER_WRITES = "barrel_p2p_reminder_writes"
     REMINDERS = "barrel_p2p_reminders"
@@ -90,7 +92,7 @@ class Announcement(Struct, frozen=True, omit_defaults=True):
 
 
 #: Each release raises both versions, so that it shares a cluster with the release before it, and with no earlier one.
-OURS: Final = Announcement(__version__, oldest=4, newest=5, features=frozenset(feature.value for feature in Feature))
+OURS: Final = Announcement(__version__, oldest=5, newest=6, features=frozenset(feature.value for feature in Feature))
 
 #: A Python node that announces nothing.
 SILENT: Final = Announcement("0.1.0", oldest=1, newest=1, features=frozenset())

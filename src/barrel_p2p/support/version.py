@@ -1,3 +1,3 @@
 """The version of this package. A test compares it with ``pyproject.toml``: reading it from there takes too long."""
 
-__version__ = "0.5.0"
+__version__ = "0.6.0"
