@@ -203,7 +203,7 @@ class EntitiesService(PeerListener, NodeService):
         self._joins.close()
         await self._stop_probes()
         self.table.stop()
-        await self._router.acks.close()
+        self._router.acks.close()
         self._router.stop()
         self._context.serve(ENTITIES, None)
         for host in self.hosts.values():

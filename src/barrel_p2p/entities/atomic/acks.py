@@ -2,8 +2,6 @@
 
 The next call to a key carries its waiting tickets. The remaining tickets go to the key's host, in one message for many
 keys. The host changes the record itself. So an acknowledgement starts no entity, and waits in no mailbox.
-
-A host of 0.4.0 knows only the request ``$ack``, which goes to the entity.
 """
 
 from __future__ import annotations
@@ -11,25 +9,19 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Hashable
 from contextlib import suppress
-from contextvars import Context
 from itertools import count
 from typing import Any, Final
 
 from msgspec import Struct
 
-from barrel_p2p.distribution.announcement import Feature
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.entities.atomic import wire
-from barrel_p2p.entities.atomic.wire import ACK_DELAY_S, Ack, CallHeader
+from barrel_p2p.entities.atomic.wire import ACK_DELAY_S, Ack
 from barrel_p2p.entities.keys import Key, id_of
-from barrel_p2p.entities.request import ATOMIC
 from barrel_p2p.entities.wire import ACKS, ENTITIES, MAX_BYTES, MAX_KEYS
-from barrel_p2p.errors import BarrelError
-from barrel_p2p.process.call import GEN_CALL, gen_call
-from barrel_p2p.process.names import ServerName, entity
+from barrel_p2p.process.names import ServerName
 from barrel_p2p.support.clock import Timers
 from barrel_p2p.support.slices import batched
-from barrel_p2p.support.tasks import Tasks, cancel_and_wait
 from barrel_p2p.term.size import weigh
 from barrel_p2p.term.types import Atom, Pid
 
@@ -37,7 +29,6 @@ TIMEOUT_S: Final = 15.0  # How long a host may take to confirm. It may have to w
 MAX_TICKETS: Final = 256  # The most tickets in one ``Ack``. That is a quarter of the replies that a key pins.
 MAX_REPLY_BYTES: Final = 128 << 10  # Tickets are sent at once if their replies take a quarter of the key's budget.
 MAX_WAITING_KEYS: Final = 1024  # The same holds for the tickets of this many keys, which bounds the work of a turn.
-MAX_CALLS: Final = 10_000  # The most open ``$ack`` calls. The replies of further keys expire.
 TICKET_BYTES: Final = 32  # An upper bound for a ticket in a message.
 
 
@@ -84,22 +75,20 @@ class Acks:
         self._unsent: dict[tuple[str, Atom], _Message] = {}  # by kind and host
         self._unconfirmed: dict[int, _Message] = {}
         self._numbers = count(context.creation << 32)  # An answer for an earlier run of this node confirms nothing.
-        self._calls = Tasks(context.runtime.loop)
         self._timers = Timers(context)
 
     async def finish(self) -> None:
         """Send the waiting tickets, because the node stops."""
         self._flush_all()
         self._send_all()
-        under_way = [*self._calls, *(message.applied for message in self._unconfirmed.values())]
+        under_way = [message.applied for message in self._unconfirmed.values()]
         if under_way:
             with suppress(TimeoutError):
                 async with self._context.timeout(ACK_DELAY_S):
                     await asyncio.wait(under_way)
 
-    async def close(self) -> None:
+    def close(self) -> None:
         self._timers.close()
-        await cancel_and_wait(*self._calls)
 
     # --- pinned replies, which soon expire if their ticket is lost ----------------------------------------------------
 
@@ -143,33 +132,25 @@ class Acks:
         if pid is None or not waiting.sizes:
             return
         kind, term = waiting.to.name
-        if self._takes_acks(pid.node):
+        if self._is_connected(pid.node):
             self._post(kind, pid.node, term, Ack(tickets=list(waiting.sizes)))
-        elif len(self._calls) < MAX_CALLS:
-            self._calls.start(self._call(pid, list(waiting.sizes)), Context())
 
     # --- held replies -------------------------------------------------------------------------------------------------
 
-    async def release(self, kind: str, key: Key, guards: dict[bytes, int], since: float) -> bool:
-        """Try once to end holds, and return whether that is stored. ``guards`` count from ``since``, see ``Ack``."""
+    async def release(self, kind: str, key: Key, guards: dict[bytes, int]) -> bool:
+        """Try once to end holds, and return whether that is stored. ``Ack`` explains the ``guards``."""
         host = self._connected_host(kind, key)
         if host is None:
             return False
         for some in map(dict, batched(guards.items(), MAX_TICKETS)):
-            if self._takes_acks(host):
-                is_stored = await self._deliver(kind, host, key, Ack(released=some))
-            elif self._context.now() >= since + max(some.values()):  # A host of 0.4.0 keeps no guard.
-                is_stored = await self._call(entity(kind, key.term), list(some))
-            else:
-                is_stored = False
-            if not is_stored:
+            if not await self._deliver(kind, host, key, Ack(released=some)):
                 return False
         return True
 
     async def renew(self, kind: str, key: Key, tickets: list[bytes]) -> bool:
         """Try once to renew holds, and return whether that is stored."""
         host = self._connected_host(kind, key)
-        if host is None or not self._takes_acks(host):
+        if host is None:
             return False
         for some in batched(tickets, MAX_TICKETS):
             if not await self._deliver(kind, host, key, Ack(renewed=list(some))):
@@ -180,7 +161,7 @@ class Acks:
         """The host of a key. If it isn't connected, it is dialled for the next attempt."""
         pid = self._known_pid((kind, key.term))
         host = self._owner(kind, key.part, None) if pid is None else pid.node
-        if host is None or host == self._context.name or self._context.channel(host) is not None:
+        if host is None or self._is_connected(host):
             return host
         self._context.dial(host, ENTITIES)
         return None
@@ -192,9 +173,8 @@ class Acks:
 
     # --- messages -----------------------------------------------------------------------------------------------------
 
-    def _takes_acks(self, host: Atom) -> bool:
-        channel = self._context.channel(host)
-        return host == self._context.name or (channel is not None and channel.understands(Feature.ACKS))
+    def _is_connected(self, host: Atom) -> bool:
+        return host == self._context.name or self._context.channel(host) is not None
 
     def _post(self, kind: str, host: Atom, term: Any, ack: Ack) -> _Message:
         """Add to the next message for a host. All that it has for one key shares a write."""
@@ -235,12 +215,3 @@ class Acks:
         del self._unconfirmed[number]
         self._timers.cancel(number)
         message.applied.set_result({key for key, result in zip(message.acks, results, strict=False) if result})
-
-    async def _call(self, to: Pid | ServerName, tickets: list[bytes]) -> bool:
-        header = CallHeader(bytes(wire.ID_BYTES), acknowledged=tickets)
-        request = ATOMIC, (wire.encode_header(header), None), wire.ACK
-        try:
-            await gen_call(GEN_CALL, to, request, TIMEOUT_S, self._context.runtime)
-        except BarrelError:
-            return False
-        return True

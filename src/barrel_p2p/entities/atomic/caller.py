@@ -142,7 +142,7 @@ class AtomicCalls:
             header.ticket = b""
             return
         if is_derived or (_is_key(call.given) and call.given in run.keys):
-            # The id belongs to this run anyway. An attempt on a host of 0.4.0 uses this ticket too.
+            # The id belongs to this run anyway. Stored holds have this form of the ticket.
             header.ticket = digest(((run.entity.kind, run.row()), header.id))
         else:
             header.ticket = digest((run.scope(), header.id))

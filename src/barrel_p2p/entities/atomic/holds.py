@@ -225,8 +225,7 @@ class Holds:
 
     async def _release(self, runs: dict[bytes, RunHolds]) -> Change:
         """Return the change that removes the lists. A key that stays out of reach for a day lets its holds expire."""
-        since = self._context.now()
-        attempts = (partial(self._acks.release, each.kind, each.key, each.guards, since) for each in _targets(runs))
+        attempts = (partial(self._acks.release, each.kind, each.key, each.guards) for each in _targets(runs))
         await self._retry(attempts, HOLD_S)
         return lambda record: record.without_holds(runs)
 

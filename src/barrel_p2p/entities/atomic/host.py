@@ -136,21 +136,6 @@ class AtomicMethods:
             first_step=header.step,
         )
 
-    async def acknowledge(self, entity: EntityProcess, term: Any) -> Refused | None:
-        """Answer the ``$ack`` of a node of 0.4.0."""
-        header = wire.read_header(term)
-        if header is None:
-            return Refused("this is no atomic call")
-        try:
-            replies = self._replies(entity, await entity.record())
-            is_burden = replies.is_burden() or not entity.lease.is_stored
-            replies.acknowledge(header.acknowledged)
-            if is_burden:
-                await self._store_replies(entity)
-        except Exception as error:  # The store may be the user's.
-            return Refused((RETRY, str(error)))
-        return None
-
     async def _look_up(
         self, entity: EntityProcess, state: AtomicState, request: _Request, header: CallHeader
     ) -> bytes | Refused | None:

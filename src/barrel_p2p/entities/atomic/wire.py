@@ -14,7 +14,6 @@ from msgspec import DecodeError, Meta, Struct, msgpack
 from barrel_p2p.term.keys import canonical
 from barrel_p2p.term.types import Atom
 
-ACK: Final = Atom("$ack")  # This request only carries ``acknowledged``. It is used with nodes of 0.4.0.
 RETRY: Final = Atom("$again")  # The refusal ``{RETRY, Text}``: the method has not run, and the caller should retry.
 NOT_ATOMIC: Final = Atom("$not_atomic")  # The refusal of a host whose version of the method is not atomic.
 STOPPED: Final = Atom("$stopped")  # ``{STOPPED, Reason}`` is stored for a method that has stopped without a reply.
@@ -38,7 +37,7 @@ class CallHeader(Struct, array_like=True, gc=False):
         pinned_s: How long the call may be retried.
         acknowledged: The tickets of earlier calls to the key that their callers won't retry.
         ticket: It tells the callers of an external id apart. Any other id is its own ticket.
-        step: The number of other replies that are kept for the caller's run. A host of 0.4.0 skips it.
+        step: The number of other replies that are kept for the caller's run.
     """
 
     id: Annotated[bytes, Meta(min_length=ID_BYTES, max_length=ID_BYTES)]

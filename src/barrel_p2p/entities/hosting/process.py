@@ -22,7 +22,7 @@ from typing import Any, Final, Protocol
 from barrel_p2p.entities.atomic.holds import Holds
 from barrel_p2p.entities.atomic.host import AtomicMethods, stage
 from barrel_p2p.entities.atomic.running import AtomicState, current_run
-from barrel_p2p.entities.atomic.wire import ACK, NOT_ATOMIC, RETRY
+from barrel_p2p.entities.atomic.wire import NOT_ATOMIC, RETRY
 from barrel_p2p.entities.hosting.drain import Drain, DrainingHost
 from barrel_p2p.entities.hosting.health import Activity, Health
 from barrel_p2p.entities.hosting.timers import Left, OwnTimers
@@ -324,8 +324,6 @@ class EntityLoop(ServerLoop):
             self._taken[call.ref] = call.name
             if call.name == REMIND and is_reminder(call.request):
                 return self._close(call.ref, await host.reminders.handle(self, call.request))
-            if call.name == ACK and call.atomic is not None:
-                return self._close(call.ref, await host.atomic.acknowledge(self, call.atomic))
         method = None if call is None else methods_of(type(self.server)).get(call.name)
         host.health.begin(self, self.activity, callback, method)
         try:

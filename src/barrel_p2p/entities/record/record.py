@@ -74,7 +74,7 @@ class Reply(Struct, frozen=True, array_like=True, gc=False):
             An entry of 8 bytes is the digest of the request without its defaults. An entry of 4 bytes is a guard, see
             ``atomic.replies``. To an earlier release, each is a ticket that nobody acknowledges.
             ``atomic.host.PLAIN_ID`` is stored like a digest.
-        age_h: The hours in which the key was in use since the hold was last renewed. A host of 0.4.0 resets it.
+        age_h: The hours in which the key was in use since the hold was last renewed.
     """
 
     value: bytes
@@ -169,7 +169,7 @@ class Origin(IntEnum):
 class Record(Struct, frozen=True, array_like=True, gc=False):
     """``key`` is the stored term of a key that its row would give back with other types. Reminders wake that key.
 
-    Most records leave out ``holds`` and ``origin``. A host of 0.4.0 drops both at its next write, and the holds expire.
+    Most records leave out ``holds`` and ``origin``.
     """
 
     state: bytes

@@ -3,8 +3,7 @@
 The probe of a key goes through its mailbox. It is an atomic call of no method.
 
 The probe of a host is a ping, which passes the network and both event loops. The host delays its pong while calls wait
-for its store. If the number is odd, the host adds the delay of its starts. The numbers are negative, because a host of
-0.4.0 answers any other ping at once.
+for its store. If the number is odd, the host adds the delay of its starts.
 """
 
 from __future__ import annotations
@@ -39,7 +38,7 @@ class Probes:
     def __init__(self, context: ServiceContext, send: Callable[[str, Atom, Any], None]) -> None:
         self._context = context
         self._send = send
-        self._numbers = count(-2, -2)
+        self._numbers = count(0, 2)
         self._pongs: dict[tuple[Atom, int], asyncio.Event] = {}
 
     async def of_key(self, pid: Pid | None) -> bool:
