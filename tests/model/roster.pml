@@ -8,6 +8,7 @@
  * Left out: how a step is chosen (agreement.pml), a second change, partitions of the keys, donors, damaged rows, new
  * rosters (survivor.pml), two takes with the same epoch (as two equal ballots in agreement.pml), and liveness.
  * A stranded partition keeps its voters, so to complete its change is the same as to call the change off.
+ * A read that completes a write is the same as a repeated request of that write.
  * An answer is counted at once or never, and a row is copied in one move. A replica learns of a step with the first
  * request of that step; to learn it earlier only makes it refuse more, which is the same as lost requests.
  *
@@ -113,7 +114,8 @@ inline take(r) {
         :: is_quorum(me.granted, me.step) ->
             if
             :: is_settled -> answer()
-            :: else -> me.phase = writing_back; me.version = 2 * epoch; me.granted = 0
+            :: !is_settled || me.granted != voters(me.step) ->  /* A replica that has not answered may be away. */
+                me.phase = writing_back; me.version = 2 * epoch; me.granted = 0
             fi;
             me.holders = 0
         :: else

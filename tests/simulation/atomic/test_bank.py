@@ -2,7 +2,8 @@
 
 Unfinished transfers go through four kinds of faults: crashes at every ``await`` of the handlers, graceful restarts, an
 outage of two days, and the restore of an old backup. Each seed has two kinds, one of them with replies that fill the
-hot account. Soon after the last fault, all work must have ended. ``TEST_SEEDS=300`` runs more seeds.
+hot account. Each seed also cuts a host off during a sale, whose retry is refused because of the time or another key.
+Soon after the last fault, all work must have ended. ``TEST_SEEDS=300`` runs more seeds.
 """
 
 import asyncio
@@ -37,6 +38,7 @@ class Bank:
         self.closed = set()  # These steps fail.
         self.world, self.rng = world, Random(world.seed)
         self.trap = self.victim = None
+        self.cuts_off = False
         self.transfers, self.accepted = {}, set()
 
     async def step(self, entity, name, function, *arguments, **options):
@@ -138,6 +140,39 @@ class Bank:
             await host.run(host.node.entities.restore, kind, self.folder / kind.kind)
             await self.other_calls()
 
+    async def refused_sale(self):
+        """The first attempt reaches only the disk of a host that is cut off."""
+        rng = self.rng
+        for key in range(12):  # A first refusal restarts its entity, and a second start would hide the fault.
+            with suppress(Refused):
+                await self.hosts[0].run(Account.ref(key, timeout=60).buy, 0)
+        owner = self.world.hosts[await self.hosts[0].run(Account.ref("buyer", timeout=60).host)]
+        caller = rng.choice([host for host in self.hosts if host is not owner])
+        balance = OPENING
+        if rng.random() < 0.5:
+            balance = await caller.run(Account.ref("buyer", timeout=60).add, 1)
+        is_timed = rng.random() < 0.5
+        buyer = Account.ref("buyer", timeout=120, request_id=rng.choice([None, "sale"]))
+        for stock in range(100, 200):  # The stock must be sold out before the buyer has moved.
+            if await caller.run(Account.ref(stock, timeout=60).host) != owner.name:
+                break
+        self.cuts_off = True
+        sale = caller.run(buyer.buy, self.world.now + (2 if is_timed else DAY), stock)
+        await self.world.until(lambda: not self.cuts_off)
+        if not is_timed:
+            await caller.run(Account.ref(stock, timeout=60).add, -OPENING)
+        with pytest.raises(Refused, match="closed" if is_timed else "sold out"):
+            await sale
+        self.world.heal()
+        await asyncio.sleep(30)
+        assert await caller.run(Account.ref("buyer", timeout=60).peek) == balance
+
+    def cut_off(self, entity):
+        if self.cuts_off:
+            self.cuts_off = False
+            owner = self.world.hosts[entity.node.name]
+            self.world.partition([owner], [host for host in self.hosts if host is not owner])
+
     async def is_settled(self):
         host = self.hosts[0]
         for number in self.transfers:
@@ -162,6 +197,24 @@ class Account(Entity):
             self.balance += amount
             await self.bank.step(self, "save debit" if amount < 0 else "save credit", self.save, self.balance)
         return bytes(receipt) or self.balance
+
+    @method(atomic=True)
+    async def buy(self, closes_at, stock=None):
+        if self.bank.world.now >= closes_at:
+            raise Refused("closed")
+        if not await Account.ref(stock).peek():
+            raise Refused("sold out")
+        self.balance -= 7
+        await self.save(self.balance)
+        self.bank.cut_off(self)
+
+    @method
+    async def peek(self):
+        return self.balance
+
+    @method
+    async def host(self):
+        return self.node.name
 
 
 class Transfer(Entity):
@@ -201,6 +254,7 @@ class Transfer(Entity):
 async def run_bank(world):
     bank, rng = Account.bank, Account.bank.rng
     await bank.open("first")
+    await bank.refused_sale()
     pair, half = divmod(world.seed - 1, 2)  # Two seeds in a row have all kinds.
     faults = Random(pair).sample([bank.crashes, bank.graceful_restarts, bank.long_outage, bank.restore], 4)[half::2]
     with_large_replies = rng.choice(faults)

@@ -2,6 +2,8 @@
 
 import asyncio
 
+import pytest
+
 from barrel_p2p.storage.embedded import versions
 from barrel_p2p.storage.embedded.orders import Merge
 from barrel_p2p.storage.embedded.service import EmbeddedStore
@@ -73,3 +75,38 @@ async def test_a_state_that_a_take_has_returned_is_not_replaced_by_a_failed_writ
     world.cut(first, third)
     assert (await take(first, ANN))[1] == b"tea"
     assert (await take(third, ANN))[1] == b"tea"
+
+
+async def leave_unfinished_write(world, state):
+    """Return three hosts. Only the first has the write that follows ``state``."""
+    hosts = await three_hosts(world)
+    claim, _ = await take(hosts[0], ANN)
+    if state:
+        await hosts[0].run(store(hosts[0]).registers.write, claim, state)
+    await asyncio.sleep(5)
+    version = versions.version(claim.epoch, 2, roster_of(hosts[0]).id)
+    await put(hosts[0], Row(ANN, claim.epoch, version, b"", 4, b"cake"))
+    return hosts
+
+
+@story
+async def test_a_state_that_a_read_has_shown_does_not_vanish_with_its_host(world):
+    first, second, _ = await leave_unfinished_write(world, b"tea")
+    assert await first.run(store(first).registers.read, KIND, ANN) == b"cake"
+    first.kill()
+    _, state = await take(second, ANN)
+    assert state == b"cake"
+
+
+@pytest.mark.parametrize("state", [b"tea", None])
+@story
+async def test_an_unfinished_write_does_not_return_after_a_failover(world, state):
+    hosts = first, second, _ = await leave_unfinished_write(world, state)
+    first.kill()
+    await asyncio.sleep(12)
+    claim, found = await take(second, ANN)
+    assert found == state
+    await start(first, hosts)
+    await asyncio.sleep(20)
+    assert [await host.run(store(host).registers.read, KIND, ANN) for host in hosts] == [state] * 3
+    assert await second.run(store(second).registers.holds, claim)

@@ -3,6 +3,9 @@
 A method that fails may have changed the entity's attributes, so its process ends, and the next one starts from the
 record. That would make each refusal slow. So a method that has refused before gets a look at the attributes before it
 runs, and a refusal that has left them alone ends nothing.
+
+A refusal promises that the call has no effect, now or later. But an earlier attempt may have left a write on a minority
+of the replicas. Only a later write rules that out (see ``Store``), so a possible retry is refused only after one.
 """
 
 from __future__ import annotations
@@ -234,7 +237,15 @@ class AtomicMethods:
         header = request.header
         if run.has_called:  # Other tasks still can't save meanwhile, as they would save what the method has left.
             await self._store(run, request, with_class(refusal, is_term), [])
-        elif header is not None and header.pinned_s >= HOLD_S and not header.is_first:
+            return
+        if header is None:
+            return
+        if not header.is_first or (header.is_external and not run.entity.lease.is_settled):
+            try:
+                await run.entity.write(lambda record: record)
+            except Exception as error:  # The store may be the user's.
+                raise await self._not_stored(run, request, error) from None
+        if header.pinned_s >= HOLD_S and not header.is_first:
             put_newest(self._fenced, header.ticket, True, MAX_FENCED)
 
     def _is_unchanged(self, entity: EntityProcess, request: _Request, memory: bytes | None) -> bool:
@@ -259,14 +270,19 @@ class AtomicMethods:
                 changes.append(partial(self._with_reply, entity, header, reply))
             if changes or run.holds:
                 await entity.write(self._holds.with_list(run, partial(_apply, changes)))
-        except StaleEpoch:
-            raise Stop(SHUTDOWN) from None
         except Exception as error:  # The store may be the user's.
-            assert entity.atomic is not None
-            entity.atomic.run = run  # Other tasks must not save what the method has left.
-            await self._failed(run)
-            raise entity.crash("handle_call", request.method.function, request.call.request, _fault_of(error)) from None
+            raise await self._not_stored(run, request, error) from None
         self._holds.finished(run)
+
+    async def _not_stored(self, run: Run, request: _Request, error: Exception) -> Stop:
+        """Return the end of a process whose write has failed."""
+        if isinstance(error, StaleEpoch):
+            return Stop(SHUTDOWN)
+        entity = run.entity
+        assert entity.atomic is not None
+        entity.atomic.run = run  # Other tasks must not save what the method has left.
+        await self._failed(run)
+        return entity.crash("handle_call", request.method.function, request.call.request, _fault_of(error))
 
     def _memory_of(self, server: GenServer) -> bytes | None:
         """Bytes that change with the attributes of a server. None if some of them can't be compared."""

@@ -38,6 +38,7 @@ class StateLease:
     Attributes:
         needs_state: The ``init`` of the server takes the state, or the server has atomic methods.
         inherited: The reminders that the claim has found. An earlier process may have begun to run them.
+        is_settled: A write of this claim has succeeded, so no write of an earlier claim can still take effect.
         is_stored: The last write has succeeded.
     """
 
@@ -57,6 +58,7 @@ class StateLease:
         "_valid_until",
         "_waits",
         "inherited",
+        "is_settled",
         "is_stored",
         "needs_state",
     )
@@ -73,6 +75,7 @@ class StateLease:
         self._claim: Claim | None = None
         self._record = records.EMPTY  # as the claim has found it, with all changes that have begun
         self.inherited = records.EMPTY.reminders
+        self.is_settled = False
         self.is_stored = True
         self._valid_until = -inf
         self._turn: asyncio.Lock | None = None  # It exists only while it has takers.
@@ -199,6 +202,7 @@ class StateLease:
                 text = "the Store of %s failed to write %d bytes. If its limit is 1 MiB, raise it to 2 MiB"
                 log.warning(text, states.kind, len(data))
             raise
+        self.is_settled = True
         self.is_stored |= self._record is record
         if before.reminders or before.holds or (data is not record.state and due_of(data) is not None):
             states.due_changed(self._row, due_of(data) if self._record is record else self._record.due_ms())

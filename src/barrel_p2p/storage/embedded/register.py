@@ -4,6 +4,10 @@
 one later: an older one, or a failed write of an epoch in between. That is needless if a majority has the state and
 there is no such epoch. Each write then needs a majority that has promised no later epoch.
 
+A replica that is away may have an unfinished write of the last epoch, which would spread when it returns. So ``take``
+also writes back while a replica is away. ``read`` completes an unfinished write before it returns that state, as in
+Attiya, Bar-Noy and Dolev's register.
+
 A replica without a row refuses the epochs below the floor (see ``collection``), also if nobody has taken the key. The
 claim then gets a new epoch, provided that the key is still as the claim has left it.
 
@@ -104,9 +108,7 @@ class Registers(Store):
                 newest = self._newest(round, known)
                 history = _History(epoch, newest.version, newest.ancestry, newest.version, not newest.size, roster.step)
                 claim = _Claim(kind, key, epoch, history)
-                holders = [voter_id for voter_id, row in _rows(round) if row.version == newest.version]
-                is_last = versions.epoch_of(newest.version) == epoch - 1
-                if newest.version == NO_VERSION or (is_last and are_majorities(holders, round.groups)):
+                if not self._needs_write_back(round, newest, epoch):
                     return claim, newest.data or None
                 if await self._write(claim, newest.data or b"", renews=False):
                     return claim, newest.data or None
@@ -114,6 +116,15 @@ class Registers(Store):
             attempts += 1
             if attempts > 1:  # another host takes the key too
                 await self._context.sleep(self._context.rng.random() * Backoff(0.01, TICK_S).nth(attempts))
+
+    def _needs_write_back(self, round: Round, newest: Row, epoch: int) -> bool:
+        if newest.version == NO_VERSION:
+            if epoch - 1 == self._machine.record.floor:  # This is the first claim on the key.
+                return False
+        elif versions.epoch_of(newest.version) != epoch - 1 or not _is_on_majority(round, newest):
+            return True
+        # An absent host that serves alone makes real saves, and a mere start must not win against them.
+        return not self._driver.serves_alone and self._driver.rounds.misses_replica(round)
 
     async def write(self, claim: Claim, state: bytes) -> None:
         assert isinstance(claim, _Claim)
@@ -195,7 +206,17 @@ class Registers(Store):
     async def read(self, kind: str, key: bytes) -> bytes | None:
         if key in self._driver.file.damaged:
             await self._local(key)
-        return self._newest(await self._until_answered(Get(key), key[0]), Row(key)).data or None
+        refused = NO_VERSION
+        while True:
+            round = await self._until_answered(Get(key), key[0])
+            newest = self._newest(round, Row(key))
+            # If a later claim has written nothing, only a take could decide. That would end its process.
+            if newest.version == refused or _is_on_majority(round, newest):
+                return newest.data or None
+            round = await self._ask(Write(key, newest.version, newest.ancestry, newest.data or b""), key[0])
+            if round.result == "granted":
+                return newest.data or None
+            refused = newest.version
 
     async def keys(self, kind: str) -> AsyncIterator[bytes]:
         self._require_all_states()
@@ -296,6 +317,11 @@ class Registers(Store):
         if len(newest.data or b"") != newest.size or len(rows) < len(round.grants):
             raise unavailable("a replica has answered without the state. Check that all hosts run this library")
         return newest
+
+
+def _is_on_majority(round: Round, newest: Row) -> bool:
+    holders = [voter_id for voter_id, row in _rows(round) if row.version == newest.version]
+    return are_majorities(holders, round.groups)
 
 
 def _rows(round: Round) -> list[tuple[int, Row]]:

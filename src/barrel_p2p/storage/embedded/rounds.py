@@ -232,6 +232,11 @@ class Rounds:
                 return [voter_id for voter_id, text in round.failures.items() if text == DAMAGED_COPY.failure]
         return []
 
+    def misses_replica(self, round: Round) -> bool:
+        """Whether a replica has not granted a round, and can't be expected to."""
+        able = self._expected(round) | round.grants.keys()
+        return not all(group <= able for group in round.groups)
+
     def _expected(self, round: Round) -> set[int]:
         """The replicas that may still grant."""
         answered = round.grants.keys() | round.refusals.keys() | round.failures.keys()
