@@ -164,6 +164,48 @@ async def test_a_hold_that_nobody_renews_ends_after_a_day_of_use_and_a_restore_r
     assert await count_held(host, Ledger, "shop") == 1
 
 
+@pytest.mark.parametrize("is_abandoned", [True, False], ids=["abandoned", "of a failing reminder"])
+@story
+async def test_only_an_abandoned_hold_ends_after_a_day_in_which_nobody_uses_its_key(world, events, is_abandoned):
+    async def work(self):
+        if not events:
+            await book()
+        raise RuntimeError
+
+    host, _ = await shop(world, work)
+    with suppress(CallError):
+        await host.run(Job.ref(1, request_id="once").now if is_abandoned else Job.ref(1).later)
+    await asyncio.sleep(5)
+    for hour in range(27):
+        if hour % 10 == 0:
+            await host.restart()
+        host.jump_clock(HOUR)
+        await asyncio.sleep(16)
+    assert events == ["init"]
+    assert await booked(world, host) == 1
+    assert await count_held(host, Ledger, "shop") == (0 if is_abandoned else 1)
+
+
+@story
+async def test_a_call_that_may_be_a_retry_is_refused_only_after_a_write_of_its_process(world, monkeypatch):
+    """Until then, any store may still complete the write of an earlier attempt."""
+
+    async def work(self):
+        raise Refused("closed")
+
+    async def refuse(request_id):
+        with pytest.raises(Refused):
+            await host.run(Job.ref(1, request_id=request_id).now)
+        return len(writes)
+
+    host, _ = await shop(world, work)
+    await host.run(Job.ref(1).later, HOUR)
+    writes = []
+    write = store_of(host, Job).write
+    monkeypatch.setattr(store_of(host, Job), "write", lambda *given: writes.append(given) or write(*given))
+    assert [await refuse(request_id) for request_id in (None, None, "first", "second")] == [0, 0, 1, 1]
+
+
 @pytest.mark.parametrize("is_wiped", [True, False], ids=["into an empty store", "over the same state"])
 @story
 async def test_an_outbox_that_ends_between_two_backups_pays_once(world, monkeypatch, tmp_path, is_wiped):

@@ -73,6 +73,7 @@ class Replies:
         self._all: dict[bytes, Reply] = {}
         self._entries: dict[bytes, bytes] = {}  # The same replies, encoded.
         self._deadlines: dict[bytes, float] = {}  # of pinned and held replies
+        self._aging_ms: dict[bytes, int] = {}  # of held replies
         self._ids: dict[bytes, bytes] = {}  # by ticket
         self._recent = _Group(MAX_EXTERNAL)
         self._pinned = _Group(MAX_PINNED)
@@ -142,7 +143,8 @@ class Replies:
             if self._recent.usage() <= 1 and self._all[oldest].until_ms > wall_ms:
                 break
             self._evict(oldest, wall_ms)
-        self.stored = EncodedReplies(self._all, self._entries.values())
+        aging_ms = min(self._aging_ms.values(), default=None)
+        self.stored = EncodedReplies(self._all, self._entries.values(), aging_ms)
         self.has_aged = False
         return replace(record, replies=self.stored)
 
@@ -223,10 +225,16 @@ class Replies:
     def _set(self, id_: bytes, reply: Reply) -> None:
         self._all[id_] = reply
         self._entries[id_] = encode_entry(id_, reply)
+        aging_ms = reply.aging_ms()
+        if aging_ms is None:
+            self._aging_ms.pop(id_, None)
+        else:
+            self._aging_ms[id_] = aging_ms
 
     def _delete(self, id_: bytes) -> None:
         del self._all[id_]
         del self._entries[id_]
+        self._aging_ms.pop(id_, None)
 
 
 def restored(reply: Reply, wall_ms: int) -> Reply:

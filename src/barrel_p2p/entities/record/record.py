@@ -28,6 +28,7 @@ HOLD_MS: Final = 1 << 61
 HOLD_S: Final = 86_400  # A reply that is pinned for this long is *held* for an entity that may run again.
 HOUR_MS: Final = 3_600_000
 MAX_AGE_H: Final = 24  # A hold that nobody renews or releases ends at this age.
+AGING_STEP_MS: Final = 300_000  # The holds of a key whose hours end within one such step age in one write.
 MAX_HOLDS_BYTES: Final = 256 << 10  # A record lists some 5,000 holds. Further holds are released from memory only.
 _MAP_32: Final = b"\xdf"  # The tag of a map in MessagePack.
 _NONE: Final[Mapping[Any, Any]] = {}
@@ -74,7 +75,7 @@ class Reply(Struct, frozen=True, array_like=True, gc=False):
             An entry of 8 bytes is the digest of the request without its defaults. An entry of 4 bytes is a guard, see
             ``atomic.replies``. To an earlier release, each is a ticket that nobody acknowledges.
             ``atomic.host.PLAIN_ID`` is stored like a digest.
-        age_h: The hours in which the key was in use since the hold was last renewed.
+        age_h: The hours in which the store was serving since the hold was last renewed.
     """
 
     value: bytes
@@ -89,6 +90,13 @@ class Reply(Struct, frozen=True, array_like=True, gc=False):
     def is_held(self) -> bool:
         return self.pinned_s >= HOLD_S
 
+    def aging_ms(self) -> int | None:
+        """When the record is due for this hold to age. At its full age, a hold waits for the next use of its key."""
+        if not self.is_held or self.age_h >= MAX_AGE_H:
+            return None
+        hour_ends_ms = self.until_ms - 1000 * HOLD_S
+        return hour_ends_ms + -hour_ends_ms % AGING_STEP_MS
+
     def aged(self, wall_ms: int) -> Reply | None:
         """The reply as it is at this time. None: it has expired.
 
@@ -101,7 +109,8 @@ class Reply(Struct, frozen=True, array_like=True, gc=False):
             return self
         if self.age_h >= MAX_AGE_H:
             return None
-        return replace(self.renewed(wall_ms), age_h=self.age_h + 1)
+        step_began_ms = wall_ms - wall_ms % AGING_STEP_MS  # Otherwise each hour would take a step longer.
+        return replace(self.renewed(step_began_ms), age_h=self.age_h + 1)
 
     def renewed(self, wall_ms: int) -> Reply:
         if not self.is_held:
@@ -145,12 +154,14 @@ class EncodedReplies(dict[bytes, Reply]):
 
     Args:
         entries: The result of ``encode_entry`` for each reply.
+        aging_ms: The earliest ``Reply.aging_ms``.
     """
 
-    __slots__ = ("raw",)
+    __slots__ = ("aging_ms", "raw")
 
-    def __init__(self, replies: dict[bytes, Reply], entries: Iterable[bytes]) -> None:
+    def __init__(self, replies: dict[bytes, Reply], entries: Iterable[bytes], aging_ms: int | None) -> None:
         super().__init__(replies)
+        self.aging_ms = aging_ms
         self.raw = msgspec.Raw(_MAP_32 + len(replies).to_bytes(4) + b"".join(entries))
 
 
@@ -189,14 +200,24 @@ class Record(Struct, frozen=True, array_like=True, gc=False):
         return bool(self.state or self.replies)
 
     def due_ms(self) -> int | None:
-        """When a reminder runs next, holds must be released, or a record that has only replies can be deleted."""
+        """When a reminder runs next, holds age or must be released, or a record with only replies can be deleted."""
+        times = []
         if self.reminders or self.holds:
-            times = [reminder.at_ms for reminder in self.reminders.values()]
+            times += [reminder.at_ms for reminder in self.reminders.values()]
             times += [listed.due_ms for listed in self.holds.values() if not self.may_run_again(listed)]
-            return min(times)
-        if self.replies and not self.state:
-            return max([reply.until_ms for reply in self.replies.values()])
-        return None
+        elif self.replies and not self.state:
+            times.append(max([reply.until_ms for reply in self.replies.values()]))
+        aging_ms = self.aging_ms()
+        if aging_ms is not None:
+            times.append(aging_ms)
+        return min(times) if times else None
+
+    def aging_ms(self) -> int | None:
+        """When the next held reply ages. Storing that step proves that the store was serving in that hour."""
+        if isinstance(self.replies, EncodedReplies):
+            return self.replies.aging_ms
+        times = (reply.aging_ms() for reply in self.replies.values())
+        return min((time for time in times if time is not None), default=None)
 
     def may_run_again(self, listed: RunHolds) -> bool:
         if listed.reminder is None or listed.reminder.name not in self.reminders:

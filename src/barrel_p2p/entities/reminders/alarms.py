@@ -226,10 +226,10 @@ class Alarms:
                 self._take_failures(row, {})
             elif due_ms > self._context.calendar.wall_ms():
                 self._add(row, due_ms)
+            elif self._has_old_replies(record):
+                await self._edit(Key(term_of(row)), lambda record: record)  # Each write ages and drops replies.
             elif record.reminders or record.holds:
                 await self._run_reminders(row, record)
-            else:
-                await self._edit(Key(term_of(row)), lambda record: record)  # Each write drops the old replies.
         except Exception as error:  # the store may be the user's
             if not isinstance(error, (StateUnavailable, StaleEpoch)):
                 log.error("the reminders of %s can't run: %r", describe(states.kind, row), error)
@@ -240,6 +240,15 @@ class Alarms:
             if row in self._deferred:
                 self._add(row, self._deferred.pop(row))
             self._make_way(row)
+
+    def _has_old_replies(self, record: Record) -> bool:
+        """Whether a due record needs a write for its replies."""
+        aging_ms = record.aging_ms()
+        if aging_ms is None or aging_ms > self._context.calendar.wall_ms():
+            return not (record.reminders or record.holds)
+        # Hourly writes would give an unused key the longer history, which wins against the other side's saves.
+        embedded = self._states.embedded
+        return embedded is None or not embedded.may_be_split()
 
     def _retry_ms(self, backoff_s: float) -> int:
         seconds = backoff_s * self._context.rng.uniform(1 - JITTER, 1)

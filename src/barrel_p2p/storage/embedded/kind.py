@@ -67,6 +67,12 @@ class KindStore:
         has_joined = machine.roster is not None if is_visitor(self._context.name) else machine.is_voter()
         return has_joined and not self.driver.awaited_hosts() and self.repair.is_current()
 
+    def may_be_split(self) -> bool:
+        """Whether absent hosts may be saving another history of the same keys."""
+        if not self.driver.serves_alone:
+            return False
+        return self.repair.count_lagging() > 0 or any(fork.awaited for fork in self.machine.record.forks)
+
     def set_hosts(self, names: Collection[str], *, is_complete: bool) -> None:
         self.founding.knows_hosts = is_complete
         self.driver.tell(events.Hosts([str(name) for name in names]))
