@@ -312,3 +312,12 @@ async def test_what_a_peer_may_have_running_is_bounded(
             f"[slept,slept,slept,{limit},{limit}]"
         )
         assert await erlang.ask(f"rpc:block_call('{PY}', shop, add, [1, 2]).") == "3"
+
+
+async def test_a_multicall_and_a_cast_reach_erlang(epmd: Epmd, tmp_path: Path) -> None:
+    async with beside_erlang(epmd, tmp_path) as (node, erlang):
+        node.rpc_cast(erlang.name, "erlang", "send", [self_pid(), Atom("cast")])
+        assert await receive(timeout=30) == "cast"
+        results = await node.rpc_multicall([erlang.name, node.name], "lists", "sum", [[300, 400]], timeout=30)
+        assert results[erlang.name] == 700
+        assert results[node.name].reason == "undef"

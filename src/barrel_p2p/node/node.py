@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, contextmanager
 from functools import partial
 from pathlib import Path
@@ -20,6 +20,7 @@ from barrel_p2p.distribution.connect.migration import PathStats
 from barrel_p2p.distribution.environment import Environment
 from barrel_p2p.distribution.kernel import Kernel
 from barrel_p2p.distribution.node_monitors import How, NodeType
+from barrel_p2p.distribution.remote import rpc as remote
 from barrel_p2p.distribution.remote.exports import Exports
 from barrel_p2p.distribution.remote.trace_token import Propagation
 from barrel_p2p.entities.api import Entities
@@ -47,6 +48,7 @@ from barrel_p2p.overlay.api import Gossip
 from barrel_p2p.overlay.service import Overlay
 from barrel_p2p.process.current import current_process, runtime_of
 from barrel_p2p.process.guard import refuse_in_worker
+from barrel_p2p.process.multi_call import warn_of_missed_members
 from barrel_p2p.process.runtime import Block, Runtime
 from barrel_p2p.process.threads import loop_only
 from barrel_p2p.pubsub.api import PubSub
@@ -311,7 +313,7 @@ class Node:
 
     @property
     def election(self) -> Election:
-        """One leader for a name: ``lead``, ``resign``, ``leader``, ``fence``, ..."""
+        """One leader for a name: ``lock``, ``lead``, ``resign``, ``leader``, ``fence``, ..."""
         return self._service(Election)
 
     @property
@@ -398,7 +400,7 @@ class Node:
         return self._kernel.listen_address
 
     def nodes(self) -> list[Atom]:
-        """The names of the connected nodes."""
+        """The names of the connected nodes. To reach the whole cluster, use ``members``."""
         return list(self._kernel.connections.channels)
 
     def members(self) -> list[Atom]:
@@ -713,6 +715,52 @@ class Node:
             CallTimeout: The result didn't come in time.
             TypeError: ``args`` is neither a list nor a tuple.
         """
-        if not isinstance(args, (list, tuple)):
-            raise TypeError(f"args must be a list or tuple of the arguments, not {args!r}: [{args!r}] for one")
-        return await self._kernel.rpc(validate_node_name(node), module, function, list(args), timeout)
+        arguments = remote.argument_list(args)
+        return await self._kernel.rpc(validate_node_name(node), module, function, arguments, timeout)
+
+    async def rpc_multicall(
+        self,
+        nodes: Iterable[str],
+        module: str,
+        function: str,
+        args: list[Any] | tuple[Any, ...] = (),
+        timeout: float | None = 5.0,
+    ) -> dict[Atom, Any]:
+        """Run ``module:function(*args)`` on several nodes at once (``erpc:multicall``).
+
+        ::
+
+            sizes = await node.rpc_multicall(node.members(), "cache", "size")
+
+        Args:
+            nodes: Names of nodes. This node may be among them. Each is called once.
+            timeout: Seconds for all calls together, or None to wait for ever.
+
+        Returns:
+            For each node, its result or the exception that ``rpc`` would raise, in the order of ``nodes``.
+
+        Raises:
+            EncodeError: An argument can't be sent. The function may have run on this node.
+            TypeError: ``nodes`` is a single name, or ``args`` is neither a list nor a tuple.
+        """
+        if isinstance(nodes, str):
+            raise TypeError(f"nodes must be a list of node names, not {nodes!r}: [{nodes!r}] for one")
+        names = [validate_node_name(name) for name in nodes]
+        arguments = remote.argument_list(args)
+        warn_of_missed_members(self._kernel.runtime, names)
+        return await remote.multicall(self._kernel.spawner, names, module, function, arguments, timeout)
+
+    def rpc_cast(self, peer: str, module: str, function: str, args: list[Any] | tuple[Any, ...] = ()) -> None:
+        """Start ``module:function(*args)`` on a node, and wait for nothing (``erpc:cast``).
+
+        ::
+
+            node.rpc_cast("bob@127.0.0.1", "cache", "flush")
+
+        The function runs at most once. A missing node is no error, and only ``peer`` logs a failure of the function.
+
+        Raises:
+            EncodeError: An argument can't be sent.
+            TypeError: ``args`` is neither a list nor a tuple.
+        """
+        remote.cast(self._kernel.spawner, validate_node_name(peer), module, function, remote.argument_list(args))

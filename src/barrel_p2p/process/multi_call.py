@@ -3,16 +3,21 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections.abc import Iterable
 from contextlib import suppress
+from threading import get_ident
 from typing import Any
 
 from barrel_p2p.errors import ChannelOverflow
 from barrel_p2p.process.call import cast
-from barrel_p2p.process.current import current, runtime_of
+from barrel_p2p.process.current import current, runtime_anywhere, runtime_of
 from barrel_p2p.process.requests import Request, answer_of, send_request, wait_for
 from barrel_p2p.process.runtime import Runtime
+from barrel_p2p.term.node_name import is_visitor
 from barrel_p2p.term.types import Atom
+
+logger = logging.getLogger("barrel_p2p.process")
 
 
 async def multi_call(
@@ -20,7 +25,7 @@ async def multi_call(
 ) -> tuple[list[tuple[Atom, Any]], list[Atom]]:
     """Call the servers with the same name on several nodes at once (``gen_server:multi_call``).
 
-    >>> replies, bad_nodes = await multi_call([node.name, *node.nodes()], "counter", "inc", 5.0)
+    >>> replies, bad_nodes = await multi_call(node.members(), "counter", "inc", 5.0)
     >>> replies, bad_nodes
     ([('alice@127.0.0.1', 7), ('bob@127.0.0.1', 3)], ['carol@127.0.0.1'])
 
@@ -44,7 +49,7 @@ async def multi_call(
     runtime = runtime_of(node)
     asked: list[tuple[Atom, Request | None]] = []
     try:
-        for each in _names(nodes, name):
+        for each in _names(runtime, nodes, name):
             myself = timeout is None and each == runtime.name and _is_caller(name, runtime)
             sent = None
             if not myself:
@@ -64,7 +69,7 @@ async def multi_call(
 def abcast(nodes: Iterable[str], name: str, request: Any, *, node: Any = None) -> None:
     """Send a request that needs no reply to the servers with the same name on several nodes (``gen_server:abcast``).
 
-    >>> abcast([node.name, *node.nodes()], "counter", "reset")
+    >>> abcast(node.members(), "counter", "reset")
 
     Missing nodes and servers are no error. The arguments are those of ``multi_call``.
 
@@ -72,15 +77,35 @@ def abcast(nodes: Iterable[str], name: str, request: Any, *, node: Any = None) -
         EncodeError: the request is no Erlang term. Some of the nodes may have got it.
         TypeError: ``nodes`` is a single name, or ``name`` is no ``str``.
     """
-    for each in _names(nodes, name):
+    for each in _names(runtime_anywhere(node), nodes, name):
         with suppress(ChannelOverflow):  # that node is lost, which is logged, but the others get the request
             cast((name, each), request, node=node)
 
 
-def _names(nodes: Iterable[str], name: str) -> list[Atom]:
+def warn_of_missed_members(runtime: Runtime, names: list[Atom]) -> None:
+    """Warn once if a client addresses exactly its connected nodes, and the cluster has further members."""
+    node = runtime.node
+    if node is None or runtime.has_missed_members or not is_visitor(runtime.name) or get_ident() != runtime.thread:
+        return
+    others = set(names) - {runtime.name}
+    if others != set(node.nodes()):
+        return
+    missed = set(node.members()) - others
+    if missed:
+        runtime.has_missed_members = True
+        text = (
+            "a request of %s goes to its connected nodes, and leaves out %d of the members. To reach the whole "
+            "cluster, pass node.members() instead of node.nodes()"
+        )
+        logger.warning(text, runtime.name, len(missed))
+
+
+def _names(runtime: Runtime, nodes: Iterable[str], name: str) -> list[Atom]:
     if isinstance(nodes, str) or not isinstance(name, str):
         raise TypeError(f"give a list of node names and the name of the servers, not {nodes!r} and {name!r}")
-    return [Atom(each) for each in nodes]
+    names = [Atom(each) for each in nodes]
+    warn_of_missed_members(runtime, names)
+    return names
 
 
 def _is_caller(name: str, runtime: Runtime) -> bool:

@@ -93,6 +93,7 @@ class Runtime(Signals):
         self.remote_resolver: Callable[[Atom, Atom], Resolver] | None = None
         #: The ``Node`` that these processes belong to. It sets this.
         self.node: Any = None
+        self.has_missed_members = False  # see ``multi_call.warn_of_missed_members``
         #: Whether local requests carry a trace context. The node sets it.
         self.tracing = Tracing()
         #: The I/O server of this node, the default group leader.

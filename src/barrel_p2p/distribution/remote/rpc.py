@@ -7,14 +7,17 @@ from typing import Any, Final
 
 from barrel_p2p.distribution.remote.exports import EXIT, RETURN, Outcome, outcome_of
 from barrel_p2p.distribution.remote.spawner import Spawner
-from barrel_p2p.errors import CallTimeout, EncodeError, NodeDown, Refused, RemoteError
+from barrel_p2p.errors import BarrelError, CallTimeout, EncodeError, NodeDown, Refused, RemoteError
+from barrel_p2p.process.current import caller_in
 from barrel_p2p.process.names import Resolver
 from barrel_p2p.process.reasons import is_word
 from barrel_p2p.process.signals import SpawnOptions
 from barrel_p2p.support.futures import set_result
 from barrel_p2p.support.reason_text import reason_text
+from barrel_p2p.support.tasks import start_task
 from barrel_p2p.term.types import Atom, Pid, Reference
 
+EXECUTE_CAST: Final = ("erpc", "execute_cast")
 NAMES_TIMEOUT: Final = 5.0  # seconds; OTP's default for a call
 
 
@@ -35,6 +38,48 @@ async def rpc(spawner: Spawner, node: Atom, module: str, function: str, args: li
             raise outcome[1]
         return outcome[1]
     raise _failed(node, module, function, len(args), outcome) from cause
+
+
+async def multicall(
+    spawner: Spawner, nodes: list[Atom], module: str, function: str, args: list[Any], timeout: float | None
+) -> dict[Atom, Any]:
+    """See ``Node.rpc_multicall``."""
+
+    async def result_of(node: Atom) -> Any:
+        try:
+            return await rpc(spawner, node, module, function, args, timeout)
+        except EncodeError:  # This is the caller's fault, and no node's.
+            raise
+        except BarrelError as error:
+            return error
+
+    calls = {node: start_task(result_of(node)) for node in dict.fromkeys(nodes)}
+    try:
+        results = await asyncio.gather(*calls.values())
+    finally:
+        for call in calls.values():
+            call.cancel()
+    return dict(zip(calls, results, strict=True))
+
+
+def cast(spawner: Spawner, node: Atom, module: str, function: str, args: list[Any]) -> None:
+    """See ``Node.rpc_cast``."""
+    runtime = spawner.runtime
+    call = (Atom(module), Atom(function), args)
+    if node == runtime.name:
+        process = runtime.spawn(spawner.run_exported, (EXECUTE_CAST, call))
+        process.label = f"{module}:{function}"
+        return
+    try:
+        spawner.request(caller_in(runtime), node, EXECUTE_CAST, call, SpawnOptions())
+    except EncodeError as error:
+        raise error.in_content() from None
+
+
+def argument_list(args: list[Any] | tuple[Any, ...]) -> list[Any]:
+    if not isinstance(args, (list, tuple)):
+        raise TypeError(f"args must be a list or tuple of the arguments, not {args!r}: [{args!r}] for one")
+    return list(args)
 
 
 async def _run_here(spawner: Spawner, module: str, function: str, args: list[Any]) -> tuple[Outcome, Exception | None]:

@@ -275,7 +275,8 @@ class Spawner:
         if outcome[0] != RETURN:
             called = Shown((module, function))
             reason = ReasonText(outcome[1:] if len(outcome) == 3 else outcome[1])  # only an error has a stack
-            log.info("%s called %s, which failed: %s", node, called, reason, extra={"peer": node})
+            level = logging.WARNING if ref is None else logging.INFO  # Nobody else learns that a cast has failed.
+            log.log(level, "%s called %s, which failed: %s", node, called, reason, extra={"peer": node})
         if ref is None:
             return
         try:
