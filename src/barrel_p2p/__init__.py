@@ -26,7 +26,7 @@ __getattr__, __dir__, __all__ = exports(
         "barrel_p2p.entities.entity": "Entity",
         "barrel_p2p.errors": """
             AuthError BadTag BarrelError CallError CallTimeout ChannelOverflow ConfigError DecodeError
-            EncodeError Exit ExitReason HandshakeError InternalError MapClosed MessageTooLarge
+            EncodeError Exit ExitReason HandshakeError InternalError LockLost MapClosed MessageTooLarge
             MigrationDisabled
             MigrationError MigrationTimeout NameTaken NodeDown NoProc NotConnected NotDialer
             NotInProcess NotSupported Overloaded ProtocolError ReceiveConflict Refused RemoteError StaleEpoch
@@ -47,6 +47,7 @@ __getattr__, __dir__, __all__ = exports(
         """,
         "barrel_p2p.process.call": "call cast reply stop",
         "barrel_p2p.servers.child": "ChildSpec",
+        "barrel_p2p.servers.dynamic_supervisor": "DynamicSupervisor",
         "barrel_p2p.servers.gen_server": "GenServer",
         "barrel_p2p.process.io": "group_leader",
         "barrel_p2p.servers.methods": "method",

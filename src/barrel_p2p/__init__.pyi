@@ -18,6 +18,7 @@ from barrel_p2p.errors import (
     ExitReason as ExitReason,
     HandshakeError as HandshakeError,
     InternalError as InternalError,
+    LockLost as LockLost,
     MapClosed as MapClosed,
     MessageTooLarge as MessageTooLarge,
     MigrationDisabled as MigrationDisabled,
@@ -79,6 +80,7 @@ from barrel_p2p.process.api import (
 )
 from barrel_p2p.process.call import call as call, cast as cast, reply as reply, stop as stop
 from barrel_p2p.servers.child import ChildSpec as ChildSpec
+from barrel_p2p.servers.dynamic_supervisor import DynamicSupervisor as DynamicSupervisor
 from barrel_p2p.servers.gen_server import GenServer as GenServer
 from barrel_p2p.process.io import group_leader as group_leader
 from barrel_p2p.servers.methods import method as method

@@ -69,6 +69,13 @@ class MapClosed(BarrelError):
 # --- the machine's fault ----------------------------------------------------------------------------------------
 
 
+class LockLost(BarrelError):
+    """The node has lost a lock of ``node.election.lock``, or has stopped. The block may have run in part or in full.
+
+    Another node may have the lock now. Take the lock again if the work is safe to retry.
+    """
+
+
 class StoreError(BarrelError, OSError):
     """A write to the disk failed. The operation had no effect, in memory or on other nodes.
 

@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import TypeVar, cast
 
 from barrel_p2p.cluster.election.api import Election
+from barrel_p2p.cluster.election.locks import Locks
 from barrel_p2p.cluster.election.service import ElectionService
 from barrel_p2p.cluster.placement.service import PlacementService
 from barrel_p2p.cluster.reminders.api import Reminders
@@ -138,7 +139,8 @@ async def assemble(
     add(PubSub(kernel, pubsub, add(Groups(kernel, groups))))
     placement = add(PlacementService(kernel.runtime, membership))
     add(placement.api)
-    add(Election(kernel.runtime, add(ElectionService(kernel, overlay, replication, membership))))
+    election = add(ElectionService(kernel, overlay, replication, membership))
+    add(Election(kernel.runtime, election, add(Locks(kernel, election, membership))))
     reminders = add(
         RemindersService(kernel, reminder_copy, overlay, replication, membership, joining, placement, registry)
     )

@@ -15,6 +15,8 @@ handles       the caller's side of methods
 streamed      streamed replies
 reader_watch  notices a reader that has left its stream
 
-supervisor    starts and restarts processes
-child         their specifications
+supervisor          starts and restarts a list of processes
+dynamic_supervisor  does so for processes that come and go
+supervision         the rules that both share
+child               the specifications of their children
 """

@@ -7,36 +7,32 @@ can't name the Python function that starts them.
 
 from __future__ import annotations
 
-import asyncio
-import logging
-from collections import deque
 from collections.abc import Iterable
 from typing import Any, ClassVar, Final
 
-from barrel_p2p.errors import CallError, ConfigError, Exit, StartError
-from barrel_p2p.metrics.meter import MAX_NAMES
-from barrel_p2p.metrics.telemetry import OTHER
-from barrel_p2p.process.api import demonitor, exit, monitor, process_flag, receive, unlink
-from barrel_p2p.process.call import GEN_CAST, call, stop
-from barrel_p2p.process.reasons import DOWN, EXIT, KILL, SHUTDOWN, is_orderly, is_signal, is_word
-from barrel_p2p.process.steps import Steps
-from barrel_p2p.process.system import sendable
+from barrel_p2p.errors import ConfigError, Exit, StartError
+from barrel_p2p.process.call import call, stop
+from barrel_p2p.process.reasons import EXIT, SHUTDOWN, is_signal, is_word
 from barrel_p2p.servers.child import Child, ChildSpec
 from barrel_p2p.servers.gen_server import GenServer
 from barrel_p2p.servers.results import IGNORE, Stop
 from barrel_p2p.servers.server_loop import callback_error
 from barrel_p2p.servers.start import start_server
-from barrel_p2p.support.reason_text import ReasonText, reason_text
-from barrel_p2p.support.shown import Shown
+from barrel_p2p.servers.supervision import (
+    ERROR,
+    OK,
+    TRY_AGAIN,
+    UNDEFINED,
+    Supervision,
+    bad_significance,
+    counts_of,
+    require_ok,
+    started_pid,
+)
 from barrel_p2p.term.types import Atom, Pid
-
-logger = logging.getLogger("barrel_p2p.process")
 
 STRATEGIES: Final = ("one_for_one", "one_for_all", "rest_for_one")
 AUTO_SHUTDOWNS: Final = ("never", "any_significant", "all_significant")
-OK: Final = Atom("ok")
-ERROR: Final = Atom("error")
-TRY_AGAIN: Final = Atom("try_again_restart")
 _ABOUT_A_CHILD: Final = ("terminate_child", "restart_child", "delete_child", "get_childspec", "which_child")
 
 
@@ -131,22 +127,22 @@ class Supervisor:
             StartError: the child didn't start, or its id is taken. Then the reason is ``already_present`` or
                 ``(already_started, pid)``.
         """
-        return _started(await call(supervisor, (Atom("start_child"), spec), None))
+        return started_pid(await call(supervisor, (Atom("start_child"), spec), None))
 
     @staticmethod
     async def terminate_child(supervisor: Any, id: Any) -> None:
         """End a child. It isn't restarted. Its specification stays, unless the child is temporary."""
-        _done(await call(supervisor, (Atom("terminate_child"), id), None))
+        require_ok(await call(supervisor, (Atom("terminate_child"), id), None))
 
     @staticmethod
     async def restart_child(supervisor: Any, id: Any) -> Pid:
         """Start a child again that has ended, and return its pid."""
-        return _started(await call(supervisor, (Atom("restart_child"), id), None))
+        return started_pid(await call(supervisor, (Atom("restart_child"), id), None))
 
     @staticmethod
     async def delete_child(supervisor: Any, id: Any) -> None:
         """Remove the specification of a child that isn't running."""
-        _done(await call(supervisor, (Atom("delete_child"), id), None))
+        require_ok(await call(supervisor, (Atom("delete_child"), id), None))
 
     @staticmethod
     async def which_children(supervisor: Any) -> list[tuple[Any, Any, Atom, Any]]:
@@ -170,27 +166,22 @@ class _SupervisorServer(GenServer):
     ) -> None:
         if strategy not in STRATEGIES:
             raise ConfigError(f"strategy must be one of {STRATEGIES}, not {strategy!r}")
-        if intensity < 0 or period <= 0:
-            raise ConfigError("intensity must not be negative, and period must be positive seconds")
         if auto_shutdown not in AUTO_SHUTDOWNS:
             raise ConfigError(f"auto_shutdown must be one of {AUTO_SHUTDOWNS}, not {auto_shutdown!r}")
         self._supervisor = supervisor
         self._auto_shutdown = auto_shutdown
         self._strategy = strategy
-        self._intensity = intensity
-        self._period = period
-        self._restarts: deque[float] = deque()
+        self._supervision = Supervision(type(supervisor).__name__, intensity, period)
         self._children: dict[Any, Child] = {}  # by id, in the order of their start
         self._by_pid: dict[Pid, Child] = {}
         self._significant: set[Any] = set()  # the ids of significant children that run, or wait for a restart
 
     @property
     def _title(self) -> str:
-        return type(self._supervisor).__name__
+        return self._supervision.title
 
     async def init(self, *args: Any, **options: Any) -> Any:
-        process_flag("trap_exit", True)
-        self._add_to_metric(0)  # Prometheus sees no increase in a series that begins with 1
+        self._supervision.begin()
         specs = await self._specs(args, options)
         if specs is None:
             return IGNORE
@@ -226,21 +217,11 @@ class _SupervisorServer(GenServer):
             raise ConfigError(f"{self._title} needs a list of ChildSpec, not {given!r}")
         return specs
 
-    async def _start(self, child: Child) -> Any:
-        """Start one child. If its ``init`` returns ``IGNORE``, it stays without a process."""
-        try:
-            child.pid = await child.spec.launch()
-        except StartError as error:
-            child.pid = None
-            if not is_word(error.reason, "ignore"):
-                raise
-            if child.spec.restart == "temporary":
-                self._children.pop(child.spec.id, None)
-        child.restarting = False
+    async def _start(self, child: Child) -> None:
+        await self._supervision.start(child)
+        if child.pid is None and child.spec.restart == "temporary":
+            self._children.pop(child.spec.id, None)
         self._index(child)
-        runtime = self._loop.process.runtime
-        if child.pid is not None and runtime.find(child.pid) is not None:
-            runtime.supervisors[child.pid] = self._loop.process
 
     def _index(self, child: Child) -> None:
         """Follow a change of a child, so that no exit has to search all children."""
@@ -257,27 +238,19 @@ class _SupervisorServer(GenServer):
         child.pid = None
         self._index(child)
 
-    def _add_to_metric(self, restarts: int) -> None:
-        counts = self._loop.process.runtime.restarts
-        label = str(self._loop.process.name or self._title)
-        if label not in counts and len(counts) >= MAX_NAMES:
-            label = OTHER
-        counts[label] = counts.get(label, 0) + restarts
-
     def _more_status(self) -> list[Any]:
-        return [(Atom("supervisor"), [(list(b"Callback"), Atom(self._title))])]  # for supervisor:get_callback_module
+        return self._supervision.status()
 
     # --- requests ---------------------------------------------------------------------------------------------------
 
     async def handle_call(self, request: Any, from_: Any) -> Any:
-        answer = await self._answer(request)
-        return answer if from_[0].node == self._loop.process.runtime.name else sendable(answer)
+        return self._supervision.reply_for(from_[0], await self._answer(request))
 
     async def _answer(self, request: Any) -> Any:
         if is_word(request, "which_children"):
             return [child.entry() for child in reversed(self._children.values())]
         if is_word(request, "count_children"):
-            return self._count()
+            return counts_of(self._children.values())
         if isinstance(request, tuple) and len(request) == 2 and isinstance(request[0], str):
             what, argument = request
             if what == "start_child":
@@ -307,22 +280,11 @@ class _SupervisorServer(GenServer):
         del self._children[child.spec.id]
         return OK
 
-    def _count(self) -> list[tuple[Atom, int]]:
-        children = self._children.values()
-        supervisors = sum(child.spec.type == "supervisor" for child in children)
-        return [
-            (Atom("specs"), len(children)),
-            (Atom("active"), sum(child.pid is not None for child in children)),
-            (Atom("supervisors"), supervisors),
-            (Atom("workers"), len(children) - supervisors),
-        ]
-
     async def _start_child(self, spec: Any) -> Any:
         if not isinstance(spec, ChildSpec):
             return (ERROR, (Atom("invalid_child_spec"), spec))
         if spec.significant and self._auto_shutdown == "never":
-            pair = [(Atom("auto_shutdown"), Atom("never")), (Atom("significant"), True)]
-            return (ERROR, (Atom("bad_combination"), pair))
+            return bad_significance()
         known = self._children.get(spec.id)
         if known is not None:
             return (ERROR, Atom("already_present") if known.pid is None else (Atom("already_started"), known.pid))
@@ -344,7 +306,7 @@ class _SupervisorServer(GenServer):
             await self._start(child)
         except StartError as error:
             return (ERROR, error.reason)
-        return (OK, Atom("undefined") if child.pid is None else child.pid)
+        return (OK, UNDEFINED if child.pid is None else child.pid)
 
     # --- ends and restarts ------------------------------------------------------------------------------------------
 
@@ -354,7 +316,7 @@ class _SupervisorServer(GenServer):
             if isinstance(pid, Pid) and pid in self._by_pid:
                 await self._ended(self._by_pid[pid], reason)
         else:
-            logger.error("supervisor %s got an unexpected message: %s", self._loop.process, Shown(message))
+            self._supervision.report_unexpected(message)
 
     async def handle_cast(self, request: Any) -> Any:
         if is_signal(request, TRY_AGAIN, 2):
@@ -364,13 +326,8 @@ class _SupervisorServer(GenServer):
 
     async def _ended(self, child: Child, reason: Any) -> None:
         self._forget_process(child)
-        if not is_orderly(reason):  # a warning is enough: the child has logged its crash
-            logger.warning("supervisor %s: child %r ended: %s", self._loop.process, child.spec.id, ReasonText(reason))
+        self._supervision.report_exit(child, reason)
         if child.wants_restart(reason):
-            if not is_orderly(reason):  # An exit signal ends a child without any report of its own.
-                process = self._loop.process
-                detail = f"its child {Shown(child.spec.id)} has ended: {reason_text(reason)}"
-                process.runtime.incidents.add("restarting", process.title, detail)
             await self._restart(child)
             return
         if child.spec.restart == "temporary":
@@ -379,8 +336,7 @@ class _SupervisorServer(GenServer):
             raise Exit(SHUTDOWN)
 
     async def _restart(self, child: Child) -> None:
-        self._count_restart(child)
-        self._add_to_metric(1)
+        self._supervision.count_restart(child)
         if self._strategy == "one_for_one":
             group = [child]
         elif self._strategy == "one_for_all":
@@ -397,24 +353,9 @@ class _SupervisorServer(GenServer):
             try:
                 await self._start(other)
             except StartError as error:
-                text = "supervisor %s: child %r could not be restarted: %s"
-                logger.error(text, self._loop.process, other.spec.id, ReasonText(error.reason))
-                other.restarting = True
+                self._supervision.retry_later(other, other.spec.id, error)
                 self._index(other)
-                self._loop.process.put_signal((GEN_CAST, (TRY_AGAIN, other.spec.id)))
                 return
-
-    def _count_restart(self, child: Child) -> None:
-        """End the supervisor after too many restarts in too short a time. Its own supervisor decides what is next."""
-        now = asyncio.get_running_loop().time()
-        self._restarts.append(now)
-        while self._restarts[0] < now - self._period:
-            self._restarts.popleft()
-        if len(self._restarts) > self._intensity:
-            text = "supervisor %s gives up: more than %d restarts in %g s"
-            logger.error(text, self._loop.process, self._intensity, self._period)
-            self._loop.process.ended_by = f"its child {child.spec.id!r} crashed too often"
-            raise Exit(SHUTDOWN)
 
     async def terminate(self, reason: Any) -> Any:
         await self._end_all()
@@ -424,45 +365,5 @@ class _SupervisorServer(GenServer):
             await self._end(child)
 
     async def _end(self, child: Child) -> None:
-        """End the process of a child by the rule of its ``shutdown``, and wait until the process is gone."""
-        pid = child.pid
+        await self._supervision.end([child])
         self._forget_process(child)
-        if pid is None:
-            return
-        ref = monitor(pid)
-        unlink(pid)
-        shutdown = child.spec.shutdown
-        exit(pid, KILL if shutdown == "brutal_kill" else SHUTDOWN)
-        seconds = shutdown if isinstance(shutdown, (int, float)) else None
-        process = self._loop.process.runtime.find(pid)
-        if process is not None and isinstance(process.steps, Steps):
-            process.steps.allow(seconds)
-        try:
-            down = await _down(ref, seconds)
-        except TimeoutError:
-            exit(pid, KILL)
-            down = await _down(ref, None)
-        finally:
-            demonitor(ref, flush=True)
-            # An EXIT may have arrived before the unlink.
-            self._loop.process.discard(lambda message: is_signal(message, EXIT, 3) and message[1] == pid)
-        expected = ("killed",) if shutdown == "brutal_kill" else ("shutdown", "normal", "noproc")
-        if not is_orderly(down[4]) and down[4] not in expected:
-            text = "supervisor %s: child %r ended with %s during its shutdown"
-            logger.error(text, self._loop.process, child.spec.id, ReasonText(down[4]))
-
-
-async def _down(ref: Any, timeout: float | None) -> Any:
-    return await receive(match=lambda message: is_signal(message, DOWN, 5) and message[1] == ref, timeout=timeout)
-
-
-def _started(answer: Any) -> Pid:
-    if answer[0] == OK:
-        pid: Pid = answer[1]
-        return pid
-    raise StartError(answer[1], f"the child was not started: {reason_text(answer[1])}")
-
-
-def _done(answer: Any) -> None:
-    if answer != OK:
-        raise CallError(answer[1], f"the supervisor refused: {reason_text(answer[1])}")

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import re
+from contextvars import Context
 from pathlib import Path
 
 import asyncpg
 import pytest
 
-from barrel_p2p import exit, receive, spawn
+from barrel_p2p import LockLost, exit, spawn
 from harness.storage.postgres import Postgres
 from harness.stories import story
 from harness.waiting import until
@@ -40,7 +41,7 @@ async def test_the_database_takes_the_tokens_of_a_leader_and_rejects_its_predece
         finally:
             working.remove(fence)
 
-    example = {"asyncio": asyncio, "receive": receive, "consume": consume}
+    example = {"LockLost": LockLost, "consume": consume}
     exec(block("python", "read_feed"), example)
     first = await cluster.node("alice", lease_ms=3000)
     nodes = [first, *[await cluster.node(name, lease_ms=3000, contact_nodes=[first.name]) for name in ("bob", "carol")]]
@@ -72,10 +73,26 @@ async def test_a_leader_whose_work_raises_gives_way(world):
             raise ValueError("a bad item")
         await asyncio.Event().wait()
 
-    example = {"asyncio": asyncio, "receive": receive, "consume": consume}
+    example = {"LockLost": LockLost, "consume": consume}
     exec(block("python", "read_feed"), example)
     for host in await world.cluster(3):
         await host.run(spawn, example["read_feed"], host.node, None)
     await world.until(lambda: len(fences) == 2)
     assert fences[0] < fences[1]
     assert any("a bad item" in line.text for line in world.log)
+
+
+async def test_a_stop_of_the_node_ends_holders_and_waiters_that_are_no_processes(cluster):
+    node = await cluster.node("alice", lease_ms=1000)
+    entered = asyncio.Event()
+
+    async def hold(name, quorum):
+        async with node.election.lock(name, quorum):
+            entered.set()
+            await asyncio.Future()
+
+    locks = [("held", 1), ("held", 1), ("without a quorum", 2)]
+    tasks = [asyncio.create_task(hold(*lock), context=Context()) for lock in locks]
+    await entered.wait()
+    await node.stop()
+    assert [type(error) for error in await asyncio.gather(*tasks, return_exceptions=True)] == [LockLost] * 3

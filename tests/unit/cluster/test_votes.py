@@ -10,7 +10,6 @@ import pytest
 from barrel_p2p.cluster.election import votes as votes_module
 from barrel_p2p.cluster.election.tokens import MAX_AHEAD_MS
 from barrel_p2p.cluster.election.votes import (
-    KEEP_S,
     MAX_RAISES,
     CandidacyStarted,
     Heard,
@@ -139,10 +138,9 @@ def test_a_voter_remembers_a_bounded_number_of_names(monkeypatch: pytest.MonkeyP
         return sent(voter, Heard(asker, question(name, asker)), now)[0][0]
 
     assert [answer(name, A, 0.0) for name in ("billing", "reports", "backups")] == ["vote", "vote", "busy"]
-    assert answer("backups", A, KEEP_S) == "busy", "the former tokens still matter"
-    assert answer("billing", A, KEEP_S + LEASE) == "vote"
-    assert answer("backups", A, KEEP_S + LEASE + 1) == "vote"
-    assert answer("billing", B, KEEP_S + LEASE + 1) == "busy", "a vote that holds is never forgotten"
+    assert answer("billing", A, LEASE - 1) == "vote"
+    assert answer("backups", A, LEASE + 1) == "vote", "a vote that has ended takes no room"
+    assert answer("billing", B, LEASE + 1) == "busy", "a vote that holds is never forgotten"
 
 
 def test_a_voter_tells_the_greatest_token_of_all_former_leaders() -> None:

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+from contextlib import AbstractAsyncContextManager
 from typing import Any
 
+from barrel_p2p.cluster.election.candidates import MAX_NAME, is_name
+from barrel_p2p.cluster.election.locks import Locks
 from barrel_p2p.cluster.election.service import ElectionService
 from barrel_p2p.cluster.placement import rendezvous
 from barrel_p2p.process.current import current_process
@@ -28,9 +31,40 @@ class Election:
     tokens help.
     """
 
-    def __init__(self, runtime: Runtime, service: ElectionService) -> None:
+    def __init__(self, runtime: Runtime, service: ElectionService, locks: Locks) -> None:
         self._runtime = runtime
         self._service = service
+        self._locks = locks
+
+    def lock(self, name: Any, quorum: int = 3, timeout: float | None = None) -> AbstractAsyncContextManager[int]:
+        """Run a block in one task of the cluster at a time, like ``global:trans``.
+
+        ::
+
+            async with node.election.lock("migration", quorum=3) as fence:
+                await migrate(database, fence)
+
+        The block gets a fence token, which grows from turn to turn. Tasks of one node take turns in order, but the
+        lock isn't fair between nodes. Each turn is an election, so use entities for frequent work per key.
+
+        Args:
+            name: As for ``lead``.
+            quorum: As for ``lead``: more than half of the Python nodes. The default suits three to five nodes.
+            timeout: Seconds to wait for the lock, or None to wait for ever. It doesn't limit the block.
+
+        Raises:
+            LockLost: The node has lost its quorum or has stopped. A running block is cancelled first.
+            CallTimeout: The block has not run. The text says whether a holder or the quorum was the obstacle.
+            NameTaken: This task has the lock already, or this node has called ``lead`` for the name.
+            ValueError: An argument is wrong.
+        """
+        _check_name(name)
+        _check_quorum(quorum)
+        if not is_name(name):
+            raise ValueError(f"the name of a lock may take about {MAX_NAME} bytes, and {name!r:.100} is larger")
+        if timeout is not None and not (isinstance(timeout, (int, float)) and timeout > 0):
+            raise ValueError(f"timeout must be None or seconds above 0, because votes take time, not {timeout!r:.100}")
+        return self._locks.hold(name, quorum, timeout)
 
     def lead(self, name: Any, priority: int = 0, *, quorum: int | None = None) -> None:
         """Let the current process lead as soon as it is its turn, until it resigns or ends.
@@ -54,13 +88,12 @@ class Election:
             NameTaken: This node has a candidate for the name already.
             ValueError: An argument is wrong.
         """
-        term_key(name)  # this and the next line raise for a wrong name
-        rendezvous.partition(name)
+        _check_name(name)
         process = current_process()
         if priority.__class__ is not int:
             raise ValueError(f"priority must be a whole number, not {priority!r:.100}")
-        if quorum is not None and (quorum.__class__ is not int or quorum < 1):
-            raise ValueError(f"quorum must be a whole number above 0, not {quorum!r:.100}")
+        if quorum is not None:
+            _check_quorum(quorum)
         if quorum is not None and priority:
             raise ValueError("a candidate has either a priority or a quorum: nodes vote for the first one that asks")
         self._service.start_candidacy(name, process, priority, quorum)
@@ -68,7 +101,7 @@ class Election:
     def resign(self, name: Any) -> None:
         """End the candidacy of this node, whoever of its processes began it. The process gets no message.
 
-        Nothing happens if there is none.
+        Nothing happens if there is none. A ``lock`` ends only with its block.
         """
         self._service.resign(name)
 
@@ -83,3 +116,13 @@ class Election:
     def fence(self, name: Any) -> int | None:
         """Return the fence token of this node's candidate. None if it doesn't lead now."""
         return self._service.fence(name)
+
+
+def _check_name(name: Any) -> None:
+    term_key(name)  # this and the next line raise for a wrong name
+    rendezvous.partition(name)
+
+
+def _check_quorum(quorum: int) -> None:
+    if quorum.__class__ is not int or quorum < 1:
+        raise ValueError(f"quorum must be a whole number above 0, not {quorum!r:.100}")

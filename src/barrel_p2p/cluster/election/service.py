@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Hashable, Mapping, Sequence
+from collections.abc import Callable, Hashable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
 from typing import Any, Final
 
 from msgspec import Struct
@@ -62,6 +63,7 @@ class ElectionService(NodeService):
         self._settling = Timers(context)
         self._runtime = context.runtime
         self._ours: dict[Hashable, _Candidate] = {}
+        self._listeners: dict[Hashable, Callable[[bool], None]] = {}  # of the candidacies that last for a block
         self.state = candidates.Candidates(
             context.name, context.wall_ms(), alive=membership.table.alive, clock=replication.clock
         )
@@ -73,9 +75,7 @@ class ElectionService(NodeService):
         self._reaper = Reaper(context, self.state.entries, self._replica.write, membership, erlang=True)
 
     def start_candidacy(self, name: Any, process: Process, priority: int, quorum: int | None) -> None:
-        key = term_key(name)
-        if key in self._ours:
-            raise NameTaken(f"{self._name} has a candidate for {name!r:.200} already")
+        key = self._unused_key(name)
         if quorum is None:
             self._stand(name, process.pid, priority)
         ref = self._runtime.reference()
@@ -83,6 +83,24 @@ class ElectionService(NodeService):
         self._ours[key] = _Candidate(name, process, monitor, priority, quorum)
         if quorum is not None:
             self._votes.tell(votes.CandidacyStarted(name, process.pid, quorum))
+
+    @contextmanager
+    def candidacy(self, name: Any, pid: Pid, quorum: int, listener: Callable[[bool], None]) -> Iterator[None]:
+        """Stand until the block ends. ``listener`` hears whether the candidate leads with a full lease."""
+        key = self._unused_key(name)
+        self._listeners[key] = listener
+        try:
+            self._votes.tell(votes.CandidacyStarted(name, pid, quorum, confirms=True))
+            yield
+        finally:
+            del self._listeners[key]
+            self._votes.tell(votes.Resigned(name))
+
+    def _unused_key(self, name: Any) -> Hashable:
+        key = term_key(name)
+        if key in self._ours or key in self._listeners:
+            raise NameTaken(f"{self._name} has a candidate for {name!r:.200} already")
+        return key
 
     def resign(self, name: Any) -> None:
         candidate = self._ours.get(term_key(name))
@@ -92,9 +110,14 @@ class ElectionService(NodeService):
 
     def fence(self, name: Any) -> int | None:
         candidate = self._ours.get(term_key(name))
-        if candidate is None:
-            return None
-        return candidate.fence if candidate.quorum is None else self._votes.fence(name)
+        if candidate is not None and candidate.quorum is None:
+            return candidate.fence
+        return self._votes.fence(name)
+
+    def leading_node(self, name: Any) -> Atom | None:
+        """The node that leads, or that has kept our candidate waiting until a moment ago."""
+        leader = self.state.leader(name)
+        return self._votes.recent_leader(name) if leader is None else leader.node
 
     # --- what happens -------------------------------------------------------------------------------------------------
 
@@ -115,13 +138,20 @@ class ElectionService(NodeService):
 
     def won(self, name: Any, pid: Pid, fence: int) -> None:
         """A quorum has voted for our candidate."""
-        self._replica.write(candidates.LeaderRecorded(name, pid, fence))
+        with suppress(ValueError):  # The table is full. Rivals then learn of the leader from its voters.
+            self._replica.write(candidates.LeaderRecorded(name, pid, fence))
         self._tell(name, (ELECTED, fence))
+
+    def confirmed(self, name: Any) -> None:
+        if listener := self._listeners.get(term_key(name)):
+            listener(True)
 
     def lost(self, name: Any) -> None:
         """Our candidate has lost its quorum, or has resigned."""
         self._replica.write(candidates.Resign(name))
         self._tell(name, REVOKED)
+        if listener := self._listeners.get(term_key(name)):
+            listener(False)
 
     def _changed(self, changes: Sequence[Any]) -> None:
         for change in changes:
@@ -230,6 +260,9 @@ class VotesDriver(PeerDriver):
     def fence(self, name: Any) -> int | None:
         return self.machine.fence(name, self._context.now())
 
+    def recent_leader(self, name: Any) -> Atom | None:
+        return self.machine.recent_leader(name, self._context.now())
+
     def _voters(self, name: Any) -> list[Atom]:
         nodes = self._membership.table.python_members()
         return rendezvous.owners(nodes, rendezvous.partition(name), len(nodes))
@@ -251,6 +284,8 @@ class VotesDriver(PeerDriver):
                     self._idle.release(self._dialled.popitem()[0])
             case votes.Won(name, pid, fence):
                 self._election.won(name, pid, fence)
+            case votes.Confirmed(name):
+                self._election.confirmed(name)
             case votes.Reserve(token):
                 self._election.tokens.reserve(token)
             case votes.Lost(name):

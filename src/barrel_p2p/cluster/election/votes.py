@@ -55,8 +55,7 @@ HURRY_S: Final = 2.0  # for which that shorter pause holds: the leader's votes m
 MAX_RAISES: Final = 8  # of the token in one attempt; two are enough among honest nodes
 NEXT_ATTEMPTS_MS: Final = 4000  # whose tokens a voter reserves too; else a slow disk would be late for each of them
 MAX_LEASE_MS: Final = 3_600_000  # an hour, as for the leases of nodes
-MAX_BALLOTS: Final = 10_000  # names that a node votes for; then votes that ended an hour ago are forgotten
-KEEP_S: Final = 3600.0
+MAX_BALLOTS: Final = 10_000  # names that a node votes for; then the votes that have ended are forgotten
 
 ASK, VOTE, BUSY, FREE = Atom("ask"), Atom("vote"), Atom("busy"), Atom("free")
 
@@ -64,11 +63,12 @@ ASK, VOTE, BUSY, FREE = Atom("ask"), Atom("vote"), Atom("busy"), Atom("free")
 
 
 class CandidacyStarted(Struct, frozen=True):
-    """A process of this node wants to lead, with at least ``quorum`` votes."""
+    """A process of this node wants to lead, with at least ``quorum`` votes. ``confirms`` asks for ``Confirmed``."""
 
     name: object
     pid: Pid
     quorum: int
+    confirms: bool = False
 
 
 class Resigned(Struct, frozen=True):
@@ -118,6 +118,12 @@ class Won(Struct, frozen=True):
     fence: int
 
 
+class Confirmed(Struct, frozen=True):
+    """Our leader has exchanged its short lease for a full one."""
+
+    name: object
+
+
 class Lost(Struct, frozen=True):
     """Our candidate leads no more."""
 
@@ -134,7 +140,7 @@ class Reserve(Struct, frozen=True):
     token: int
 
 
-Action = SendTo | Won | Lost | Waiting | Reserve | StartTimer | StopTimer
+Action = SendTo | Won | Confirmed | Lost | Waiting | Reserve | StartTimer | StopTimer
 
 # --- the machine ------------------------------------------------------------------------------------------------------
 
@@ -156,8 +162,10 @@ class _Bid(Struct):
     pid: Pid
     quorum: int
     lease: MajorityLease
+    confirms: bool
     fence: int = 0
     leads: bool = False
+    short_until: float | None = None  # the end of the lease with which it has won, until ``Confirmed``
     hurries_until: float = 0.0
     scouts_until: float = 0.0
     last_leader: Atom | None = None
@@ -222,11 +230,17 @@ class Votes(TableMachine[Event, Action]):
         bid = self._bids.get(term_key(name))
         return bid.fence if bid is not None and bid.leads and now < bid.lease.until else None
 
+    def recent_leader(self, name: Any, now: float) -> Atom | None:
+        """The node of the leader for which our candidate has waited until a moment ago."""
+        bid = self._bids.get(term_key(name))
+        return bid.last_leader if bid is not None and now < bid.hurries_until else None
+
     # --- candidates ---------------------------------------------------------------------------------------------------
 
     def _on_candidacy_started(self, event: CandidacyStarted) -> None:
         key = term_key(event.name)
-        self._bids[key] = _Bid(event.name, event.pid, event.quorum, MajorityLease(event.quorum, self._lease))
+        lease = MajorityLease(event.quorum, self._lease)
+        self._bids[key] = _Bid(event.name, event.pid, event.quorum, lease, event.confirms)
         self._attempt(key, self._bids[key])
 
     def _on_resigned(self, event: Resigned) -> None:
@@ -329,8 +343,12 @@ class Votes(TableMachine[Event, Action]):
         self._out.append(StartTimer(("end", key), deadline))
         if not bid.leads:
             bid.leads = True
+            bid.short_until = deadline if bid.confirms else None
             self._out.append(Won(bid.name, bid.pid, bid.fence))
             self._renew(key, bid)
+        elif bid.short_until is not None and (deadline > bid.short_until or self._lease <= SHORT_LEASE_S):
+            bid.short_until = None
+            self._out.append(Confirmed(bid.name))
 
     def _raise_token(self, key: Hashable, bid: _Bid, former: int) -> None:
         """A voter knows a greater token than ours. Only votes for the new token count."""
@@ -447,8 +465,9 @@ class Votes(TableMachine[Event, Action]):
         return (VOTE, name, pid, number, granted, max(ballot.former, self._floor))
 
     def _has_room(self) -> bool:
+        """The floor stands in for the tokens of forgotten ballots, so tokens still grow."""
         if len(self._ballots) >= MAX_BALLOTS:
-            for key in [key for key, ballot in self._ballots.items() if ballot.until < self._now - KEEP_S]:
+            for key in [key for key, ballot in self._ballots.items() if ballot.until <= self._now]:
                 forgotten = self._ballots.pop(key)
                 self._floor = max(self._floor, forgotten.fence, forgotten.former)
         return len(self._ballots) < MAX_BALLOTS

@@ -1,0 +1,167 @@
+"""Cluster-wide locks. A turn is a candidacy with a quorum, which lasts as long as a block of code.
+
+A node has one candidate for a name, so its tasks queue here. Each turn is a new election with a new fence token. The
+block begins only with a full lease, because it may keep the event loop from renewing a short one.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import AsyncIterator, Hashable
+from contextlib import AsyncExitStack, asynccontextmanager
+from math import inf
+from typing import Any
+
+from msgspec import Struct, field
+
+from barrel_p2p.cluster.election.service import ElectionService
+from barrel_p2p.distribution.context import NodeService, ServiceContext
+from barrel_p2p.errors import CallTimeout, LockLost, NameTaken
+from barrel_p2p.membership.service import Membership
+from barrel_p2p.process.current import caller_in
+from barrel_p2p.process.reasons import TIMEOUT
+from barrel_p2p.support.clock import Timers
+from barrel_p2p.support.shown import Shown
+from barrel_p2p.term.keys import term_key
+
+log = logging.getLogger("barrel_p2p.election")
+
+
+class _Turn(Struct):
+    """The candidacy of one task. ``block`` exists while the task's block runs, and cancels it by expiring."""
+
+    task: asyncio.Task[Any] | None
+    changed: asyncio.Event = field(default_factory=asyncio.Event)
+    leads: bool = False
+    block: asyncio.Timeout | None = None
+
+    def set_leads(self, leads: bool) -> None:
+        self.leads = leads
+        self.changed.set()
+        if not leads and self.block is not None and self.block.when() is None:
+            self.block.reschedule(-inf)
+
+
+class _Queue(Struct):
+    """The tasks of this node that have or want one lock."""
+
+    order: asyncio.Lock = field(default_factory=asyncio.Lock)
+    length: int = 0
+    turn: _Turn | None = None
+
+
+class Locks(NodeService):
+    def __init__(self, context: ServiceContext, election: ElectionService, membership: Membership) -> None:
+        self._context = context
+        self._election = election
+        self._members = membership.table
+        self._queues: dict[Hashable, _Queue] = {}
+        self._timers = Timers(context)
+        self._has_warned = False
+        self._is_stopped = False
+
+    def stop(self) -> None:
+        """Tasks that are no processes outlive their node."""
+        self._is_stopped = True
+        self._timers.close()
+        for queue in self._queues.values():
+            if queue.turn is not None:
+                queue.turn.set_leads(False)
+
+    @asynccontextmanager
+    async def hold(self, name: Any, quorum: int, timeout: float | None) -> AsyncIterator[int]:
+        """See ``Election.lock``."""
+        turn = _Turn(asyncio.current_task())
+        async with AsyncExitStack() as stack:
+            try:
+                async with self._context.timeout(timeout):
+                    await stack.enter_async_context(self._candidacy(name, quorum, turn))
+                    fence = await self._elected(name, quorum, turn)
+            except TimeoutError:
+                text = f"the lock {Shown(name)} was not acquired within {timeout} s: {self._obstacle(name, quorum)}"
+                raise CallTimeout(TIMEOUT, text) from None
+            try:
+                async with self._context.timeout(None) as block:
+                    turn.block = block
+                    yield fence
+            except TimeoutError as error:
+                if block.expired():
+                    raise self._lost(name) from error.__cause__
+                raise
+            finally:
+                turn.block = None
+            # The block may have caught its cancellation, or kept the event loop from noticing the loss.
+            if self._fence(name, turn) != fence:
+                raise self._lost(name)
+
+    @asynccontextmanager
+    async def _candidacy(self, name: Any, quorum: int, turn: _Turn) -> AsyncIterator[None]:
+        """Wait for the earlier tasks of this node, and then stand for election."""
+        key = term_key(name)
+        queue = self._queues.setdefault(key, _Queue())
+        if queue.turn is not None and queue.turn.task is turn.task:
+            raise NameTaken(f"this task has the lock {Shown(name)} already, and would wait for itself")
+        runtime = self._context.runtime
+        pid = (caller_in(runtime) or runtime).pid
+        queue.length += 1
+        try:
+            async with queue.order:
+                if self._is_stopped:
+                    raise self._lost(name)
+                with self._election.candidacy(name, pid, quorum, turn.set_leads):
+                    queue.turn = turn
+                    yield
+        finally:
+            if queue.turn is turn:
+                queue.turn = None
+            queue.length -= 1
+            if not queue.length:
+                del self._queues[key]
+
+    async def _elected(self, name: Any, quorum: int, turn: _Turn) -> int:
+        key = term_key(name)
+        # Nobody votes during the first lease of a cluster, and its nodes may still be joining.
+        self._timers.start(key, 2 * self._context.options.lease_ms / 1000, self._check_quorum, name, quorum)
+        try:
+            while (fence := self._fence(name, turn)) is None:
+                if self._is_stopped:
+                    raise self._lost(name)
+                turn.changed.clear()
+                await turn.changed.wait()
+        finally:
+            self._timers.cancel(key)
+        self._check_quorum(name, quorum)
+        return fence
+
+    def _fence(self, name: Any, turn: _Turn) -> int | None:
+        return self._election.fence(name) if turn.leads else None
+
+    # --- what users are told ------------------------------------------------------------------------------------------
+
+    def _check_quorum(self, name: Any, quorum: int) -> None:
+        voters = len(self._members.python_members())
+        if self._has_warned or quorum <= voters < 2 * quorum:
+            return
+        self._has_warned = True
+        effect = "nobody gets it" if voters < quorum else "two nodes can hold it during a partition"
+        text = "the lock %s has quorum=%d among %d living Python members, so %s. Use a majority of all your nodes"
+        log.warning(text, Shown(name), quorum, voters, effect)
+
+    def _obstacle(self, name: Any, quorum: int) -> str:
+        voters = len(self._members.python_members())
+        if voters < quorum:
+            return f"its quorum is {quorum}, but the number of living Python members is {voters}"
+        holder = self._election.leading_node(name)
+        if holder is not None:
+            return f"it was held on {holder}"
+        return (
+            f"no holder is known, but no quorum of {quorum} has voted for this node. Voters may be out of reach, or "
+            "have started less than lease_ms ago"
+        )
+
+    def _lost(self, name: Any) -> LockLost:
+        why = "the node has stopped"
+        if not self._is_stopped:
+            why = "no quorum has renewed it in time. Check the network, and whether the event loop was blocked"
+        return LockLost(f"{self._context.name} has lost the lock {Shown(name)}, because {why}")

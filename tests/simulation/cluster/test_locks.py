@@ -1,0 +1,202 @@
+"""``node.election.lock`` lets one task of the cluster in at a time. ``TEST_SEEDS=200`` runs more random faults."""
+
+import asyncio
+import os
+from contextlib import suppress
+from random import Random
+
+import pytest
+
+from barrel_p2p import CallTimeout, LockLost, NameTaken, exit, spawn
+from barrel_p2p.cluster.election import votes
+from barrel_p2p.cluster.election.locks import Locks
+from barrel_p2p.testing.world import Killed, World
+from harness.stories import story
+
+FIRST = int(os.environ.get("TEST_FIRST_SEED", "1"))
+SEEDS = range(FIRST, FIRST + int(os.environ.get("TEST_SEEDS", "2")))
+
+
+async def voters(world, size=3):
+    hosts = await world.cluster(size)
+    await asyncio.sleep(11)  # A new node doesn't vote for one lease.
+    return hosts
+
+
+async def turn(host, seconds=0, *, name="job", quorum=2, timeout=None):
+    async with host.node.election.lock(name, quorum, timeout) as fence:
+        await asyncio.sleep(seconds)
+    return fence
+
+
+async def holding(world, host, seconds=1000):
+    held = host.run(turn, host, seconds)
+    await world.until(lambda: host.node.election.is_leader("job"))
+    await asyncio.sleep(0.5)
+    return held
+
+
+@story
+async def test_tasks_of_one_node_take_turns_in_order_and_leave_nothing_behind(world):
+    host, *_ = await voters(world)
+    fences = await host.run(lambda: asyncio.gather(*(turn(host, 0.1, timeout=5) for _ in range(20))))
+    assert fences == sorted(set(fences))
+    assert not host.node._service(Locks)._queues and host.node.election.leader("job") is None
+
+
+@story
+async def test_clients_and_distant_members_get_their_turns_beside_a_hung_voter(world):
+    hung, *others = await voters(world, 9)
+    others.append(await world.client(contact_nodes=[others[0].name]))
+    hung.freeze(100)
+    fences = await asyncio.gather(*(host.run(turn, host, 0.1, quorum=5, timeout=60) for host in others))
+    assert len(set(fences)) == 9
+
+
+@story
+async def test_a_holder_that_is_cut_off_is_cancelled_before_the_next_one_enters(world):
+    first, *others = await voters(world)
+    held = await holding(world, first)
+    world.partition([first], others)
+    await others[0].run(turn, others[0], timeout=20)
+    assert isinstance(held.exception(), LockLost)
+
+
+@story
+async def test_a_block_that_catches_its_cancellation_still_raises(world):
+    first, *others = await voters(world)
+
+    async def stubborn():
+        with pytest.raises(LockLost, match="no quorum has renewed"):
+            async with first.node.election.lock("job", 2):
+                world.partition([first], others)
+                with suppress(asyncio.CancelledError):
+                    await asyncio.Future()
+        assert not asyncio.current_task().cancelling()
+
+    await first.run(stubborn)
+
+
+@pytest.mark.parametrize(("seconds", "is_lost"), [(7, False), (12, True)])
+@story
+async def test_a_block_may_keep_the_event_loop_busy_within_the_lease(world, seconds, is_lost):
+    host, *_ = await voters(world)
+
+    async def busy():
+        async with host.node.election.lock("job", 2):
+            host.block(seconds)
+            await asyncio.sleep(0.001)
+
+    [outcome] = await asyncio.gather(host.run(busy), return_exceptions=True)
+    assert isinstance(outcome, LockLost) if is_lost else outcome is None
+
+
+@story
+async def test_an_error_or_a_kill_releases_the_lock_and_resign_does_not(world):
+    first, second, _ = await voters(world)
+
+    async def fail():
+        async with first.node.election.lock("job", 2):
+            first.node.election.resign("job")
+            assert first.node.election.is_leader("job")
+            raise TimeoutError("its own")
+
+    with pytest.raises(TimeoutError, match="its own"):
+        await first.run(fail)
+    pid = await second.run(spawn, turn, second, 1000)
+    await world.until(lambda: first.node.election.leader("job") == pid, 2)
+    await second.run(exit, pid, "kill")
+    await first.run(turn, first, timeout=2)
+
+
+@story
+async def test_a_timeout_names_its_obstacle(world):
+    first, second, third = await voters(world)
+    held = await holding(world, first, 5)
+    for host in first, second:
+        with pytest.raises(CallTimeout, match=f"held on {first.name}"):
+            await host.run(turn, host, timeout=1)
+    await held
+    world.partition([first], [second, third])
+    with pytest.raises(CallTimeout, match="no quorum of 2 has voted"):
+        await first.run(turn, first, timeout=2)
+    with pytest.raises(CallTimeout, match="living Python members is 1"):
+        await first.run(turn, first, timeout=30)
+    assert sum("nobody gets it" in line.text for line in world.log) == 1
+
+
+@story
+async def test_finished_names_leave_room_for_new_ones(world, monkeypatch):
+    monkeypatch.setattr(votes, "MAX_BALLOTS", 3)
+    hosts = await voters(world)
+    hosts[0].jump_clock(2)
+    fences = [await hosts[0].run(turn, hosts[0], name=name, timeout=2) for name in range(10)]
+    assert await hosts[1].run(turn, hosts[1], name=0, timeout=2) > fences[0]
+
+
+@story
+async def test_mistakes_are_reported(world):
+    host, *_ = await voters(world)
+
+    async def mistakes():
+        for wrong in {"quorum": 0}, {"quorum": None}, {"timeout": 0}, {"timeout": "1"}, {"name": "x" * 10_000}:
+            with pytest.raises(ValueError, match=next(iter(wrong))):
+                await turn(host, **wrong)
+        async with host.node.election.lock("job", 1):
+            with pytest.raises(NameTaken, match="wait for itself"):
+                await turn(host)
+            with pytest.raises(NameTaken):
+                host.node.election.lead("job")
+
+    await host.run(mistakes)
+    assert sum("two nodes can hold it" in line.text for line in world.log) == 1
+
+
+async def random_faults(world):
+    rng = Random(world.seed)
+    hosts = await world.cluster(5, contact_nodes=[world.host(f"n{number}").name for number in range(1, 6)])
+    inside = set()
+    entries = []
+    waiters = []
+
+    async def work(host, seconds):
+        while True:
+            with suppress(LockLost):
+                async with host.node.election.lock("job") as fence:
+                    entries.append((fence, set(inside)))
+                    inside.add((host, fence))
+                    try:
+                        await asyncio.sleep(seconds)
+                    finally:
+                        inside.discard((host, fence))
+                return
+
+    for _ in range(12):
+        for host in rng.choices(hosts, k=3):
+            waiters.append(host.run(work, host, rng.choice([0, 0.1, 1, 15])))
+        await asyncio.sleep(rng.choice([0.001, 0.1, 3]))
+        rng.choice(waiters[-6:]).cancel()
+        victim = rng.choice([host for host, _ in inside] * 5 + hosts)
+        if rng.random() < 0.4:
+            rng.choice([victim.kill, victim.power_off])()
+            inside -= {entry for entry in inside if entry[0] is victim}
+            await asyncio.sleep(rng.choice([0, 12]))
+            await victim.start()
+        else:
+            some = [victim, rng.choice(hosts)]
+            world.partition(some, [host for host in hosts if host not in some], one_way=rng.random() < 0.3)
+            await asyncio.sleep(rng.choice([1, 9, 25]))
+            world.heal()
+    waiters += [host.run(work, host, 0) for host in hosts]
+    async with asyncio.timeout(600):
+        outcomes = await asyncio.gather(*waiters, return_exceptions=True)
+    assert all(outcome is None or isinstance(outcome, (Killed, asyncio.CancelledError)) for outcome in outcomes)
+    assert not any(others for _, others in entries)
+    fences = [fence for fence, _ in entries]
+    assert len(fences) >= 5 and fences == sorted(set(fences))
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("seed", SEEDS)
+def test_one_holder_at_a_time_growing_tokens_and_every_waiter_gets_through(seed):
+    World(seed).play(random_faults)
