@@ -198,6 +198,9 @@ class Options(MembershipOptions):
     send_hard_limit: int = 256 << 20
     """A channel with more unsent bytes is closed, because its senders never awaited. A large message that made
     the channel busy doesn't count. The default is twice the largest message."""
+    max_unread_bytes: int = 512 << 20
+    """The budget for the unread bytes of all byte streams of this node. Each stream may hold 256 KiB besides. Writers
+    wait while the budget is used up. The default lets 64 writers be 8 MiB ahead of their readers."""
     congestion_control: Literal["loss_tolerant", "cubic"] = "loss_tolerant"
     """How this node adapts its sending rate to other machines, over QUIC. ``cubic`` slows down at every lost packet.
     ``loss_tolerant`` does so only if round trips have grown, or if more than 5 % of the packets are lost."""

@@ -1,28 +1,79 @@
-//! Flow control for each stream, between two nodes with `Feature.CREDITS`.
+//! Flow control for each stream, between two nodes of this library.
 //!
 //! QUIC's own flow control can't slow the sender down, because `unread.rs` takes all bytes from quinn at once. So the
-//! receiver reports how much its program has read, and the sender stays at most `WINDOW` bytes ahead of that.
+//! nodes exchange credits, as `kind:2 stream:62 bytes:64`. Credits travel on stream 0, which such nodes don't use after
+//! the handshake.
 //!
-//! A credit is `stream:64 read:64`. Credits travel on stream 0, which such nodes don't use after the handshake.
+//! Grants and releases are differences, not offsets. So both sides agree on the limit even if the two cross on the way.
 
 use bytes::Buf;
 
 pub const STREAM: u64 = 0;
 /// Part of the protocol. It is the default of `stream_receive_window`.
 pub const WINDOW: u64 = 8 << 20;
+/// Part of the protocol. It is one read of a program, and all streams that a peer may open take 60 MiB of it.
+pub const BASE_WINDOW: u64 = 256 << 10;
 /// The bytes that a reader takes between two credits. quinn updates its windows at the same fraction.
 const STEP: u64 = WINDOW / 8;
 const SIZE: usize = 16;
+const STREAM_BITS: u32 = 62;
+
+/// What limits the sender of a stream.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+pub enum FlowControl {
+    /// Only QUIC's windows, as with Erlang.
+    #[default]
+    Quic,
+    /// `Feature.CREDITS`: the sender stays within `WINDOW` of what the receiver has read.
+    Fixed,
+    /// `Feature.GRANTS`: the sender begins with `BASE_WINDOW`, and `grants/ledger.rs` decides about the rest.
+    Grants,
+}
+
+impl FlowControl {
+    /// Messages never wait for the budget of the user streams.
+    pub fn of_messages(self) -> Self {
+        match self {
+            Self::Grants => Self::Fixed,
+            other => other,
+        }
+    }
+}
+
+/// All but `Read` need `FlowControl::Grants`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Kind {
+    /// The receiver has read `bytes` in all.
+    Read = 0,
+    /// The receiver raises the limit by `bytes`.
+    Grant = 1,
+    /// The receiver asks for one `Release`, as soon as the sender is idle.
+    Recall = 2,
+    /// The sender lowers its limit by `bytes`.
+    Release = 3,
+}
+
+const KINDS: [Kind; 4] = [Kind::Read, Kind::Grant, Kind::Recall, Kind::Release];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Credit {
+    pub kind: Kind,
     pub stream: u64,
-    pub read: u64,
+    pub bytes: u64,
 }
 
 impl Credit {
+    pub fn new(kind: Kind, stream: u64, bytes: u64) -> Self {
+        Self {
+            kind,
+            stream,
+            bytes,
+        }
+    }
+
     pub fn encode(self) -> Vec<u8> {
-        [self.stream.to_be_bytes(), self.read.to_be_bytes()].concat()
+        let head = (self.kind as u64) << STREAM_BITS | self.stream;
+        [head.to_be_bytes(), self.bytes.to_be_bytes()].concat()
     }
 }
 
@@ -37,36 +88,28 @@ impl Decoder {
         self.incomplete.extend_from_slice(bytes);
         let mut rest = &self.incomplete[..];
         while rest.len() >= SIZE {
-            credits.push(Credit {
-                stream: rest.get_u64(),
-                read: rest.get_u64(),
-            });
+            let head = rest.get_u64();
+            let kind = KINDS[(head >> STREAM_BITS) as usize];
+            let stream = head % (1 << STREAM_BITS);
+            credits.push(Credit::new(kind, stream, rest.get_u64()));
         }
         self.incomplete = rest.to_vec();
     }
 }
 
-/// The receiver's side of one stream.
+/// The receiver's side of one stream with `FlowControl::Fixed`.
 #[derive(Default)]
 pub struct Reporter {
-    read: u64,
     reported: u64,
 }
 
 impl Reporter {
-    pub fn count(&mut self, bytes: usize) {
-        self.read += bytes as u64;
-    }
-
-    pub fn take_due(&mut self, stream: u64) -> Option<Credit> {
-        if self.read - self.reported < STEP {
+    pub fn take_due(&mut self, stream: u64, read: u64) -> Option<Credit> {
+        if read - self.reported < STEP {
             return None;
         }
-        self.reported = self.read;
-        Some(Credit {
-            stream,
-            read: self.read,
-        })
+        self.reported = read;
+        Some(Credit::new(Kind::Read, stream, read))
     }
 }
 
@@ -74,28 +117,38 @@ impl Reporter {
 #[derive(Default)]
 pub struct Allowance {
     pub sent: u64,
-    /// What the peer has read. None if it sends no credits.
-    read: Option<u64>,
+    limit: u64,
 }
 
 impl Allowance {
-    pub fn new(has_credits: bool) -> Self {
-        Self {
-            sent: 0,
-            read: has_credits.then_some(0),
-        }
+    pub fn new(flow: FlowControl) -> Self {
+        let limit = match flow {
+            FlowControl::Quic => u64::MAX,
+            FlowControl::Fixed => WINDOW,
+            FlowControl::Grants => BASE_WINDOW,
+        };
+        Self { sent: 0, limit }
     }
 
     /// The bytes that may be sent now.
     pub fn left(&self) -> usize {
-        match self.read {
-            Some(read) => (read + WINDOW - self.sent) as usize,
-            None => usize::MAX,
-        }
+        usize::try_from(self.limit - self.sent).unwrap_or(usize::MAX)
     }
 
-    pub fn grant(&mut self, credit: Credit) {
-        self.read = self.read.map(|read| credit.read.clamp(read, self.sent));
+    pub fn raise(&mut self, credit: Credit) {
+        let limit = match credit.kind {
+            Kind::Read => credit.bytes.saturating_add(WINDOW),
+            Kind::Grant => self.limit.saturating_add(credit.bytes),
+            Kind::Recall | Kind::Release => return,
+        };
+        self.limit = limit.min(self.sent + WINDOW).max(self.limit);
+    }
+
+    /// Gives up all room beyond `BASE_WINDOW`, and returns its size.
+    pub fn release(&mut self) -> u64 {
+        let unused = self.limit.saturating_sub(self.sent + BASE_WINDOW);
+        self.limit -= unused;
+        unused
     }
 }
 
@@ -105,10 +158,7 @@ mod tests {
 
     #[test]
     fn credits_arrive_in_pieces_of_any_size() {
-        let sent = [4, 68, u64::MAX].map(|stream| Credit {
-            stream,
-            read: !stream,
-        });
+        let sent = KINDS.map(|kind| Credit::new(kind, u64::MAX >> 2, !(kind as u64)));
         let bytes = sent.map(Credit::encode).concat();
         for size in 1..=bytes.len() {
             let mut decoder = Decoder::default();
@@ -122,10 +172,10 @@ mod tests {
 
     #[test]
     fn no_credit_takes_room_away_or_gives_more_than_the_window() {
-        let mut allowance = Allowance::new(true);
+        let mut allowance = Allowance::new(FlowControl::Fixed);
         allowance.sent = WINDOW;
         for (read, left) in [(0, 0), (100, 100), (7, 100), (u64::MAX, WINDOW)] {
-            allowance.grant(Credit { stream: 4, read });
+            allowance.raise(Credit::new(Kind::Read, 4, read));
             assert_eq!(allowance.left() as u64, left);
         }
     }

@@ -12,13 +12,15 @@ pub mod closed_ports;
 pub mod congestion;
 pub mod connection;
 pub mod core;
-mod credit;
+pub mod credit;
 pub mod gate;
+pub mod grants;
 pub mod loss_tolerant;
 mod meter;
 pub mod options;
 pub mod preamble;
 pub mod reason;
+mod route;
 pub mod socket;
 pub mod stream_id;
 pub mod streams;
@@ -65,7 +67,12 @@ pub enum Event {
     /// The peer allows more streams than before.
     StreamsAvailable { id: u64 },
     /// The unread bytes of a user stream whose connection ended. `Closed` follows.
-    StreamRest { id: u64, stream: u64, rest: Found },
+    StreamRest {
+        id: u64,
+        stream: u64,
+        rest: Found,
+        account: Option<grants::Account>,
+    },
     /// The new path of a connection works.
     Moved { id: u64 },
     /// The last event of a connection.

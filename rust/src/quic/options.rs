@@ -2,8 +2,10 @@
 
 use super::congestion::{LocalWindow, Observed};
 use super::loss_tolerant::LossTolerant;
+use super::route;
 use crate::budget::{ADDRESS_BURST, ADDRESS_PER_SECOND};
 use quinn_proto::{congestion, IdleTimeout, MtuDiscoveryConfig, TransportConfig, VarInt};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -89,8 +91,10 @@ options! {
     stream_high_water = 1 << 20;
     /// Writers continue when the queue has fallen to this.
     stream_low_water = 256 << 10;
-    /// User streams that may have a whole window unread, without taking room from the messages. Not measured: Erlang
-    /// lets a peer open 100 streams and uses 17 itself.
+    /// The budget for unread bytes of all user streams: see `grants/ledger.rs`.
+    max_unread_bytes = 512 << 20;
+    /// User streams of a peer without grants that may have a whole window waiting in quinn, without taking room from
+    /// the messages. Not measured: Erlang lets a peer open 100 streams and uses 17 itself.
     roomy_streams = 64;
     /// User streams of a peer whose tag is incomplete. More are refused. The Erlang library has the same number.
     max_preambles = 64;
@@ -122,7 +126,7 @@ options! {
     batch_bytes = 1 << 20;
     /// The socket buffers that we ask the kernel for. It may grant less (net.core.rmem_max).
     socket_buffer = 4 << 20;
-    /// UDP payload for peers on this host: what loopback takes whole. Erlang's stack advertises 1452 and gets that.
+    /// UDP payload for peers on this host, if loopback takes it whole. Erlang's stack advertises 1452 and gets that.
     local_mtu = 64_000;
     /// Bytes in flight to a peer on this host, but at most half of the socket's buffer. A loop that stalls takes
     /// this much in each turn.
@@ -146,7 +150,12 @@ pub enum Place {
 
 impl Options {
     /// The transport settings for a peer.
-    pub fn transport(&self, place: Place, socket_buffer: usize) -> TransportConfig {
+    pub fn transport(
+        &self,
+        place: Place,
+        peer: SocketAddr,
+        socket_buffer: usize,
+    ) -> TransportConfig {
         let mut config = TransportConfig::default();
         let idle = self.idle_timeout_ms.max(1);
         let local = place != Place::Remote;
@@ -174,14 +183,15 @@ impl Options {
             .datagram_receive_buffer_size(None);
         let mut mtu = MtuDiscoveryConfig::default();
         if local {
-            let size = self.local_mtu.clamp(1200, 65_000) as u16;
+            let size = route::local_payload(peer, self.local_mtu);
             config.initial_mtu(size);
-            mtu.upper_bound(size.max(1452));
+            mtu.upper_bound(size);
             let window = self.local_window.min(socket_buffer as u64 / 2);
             config.congestion_controller_factory(Observed::factory(LocalWindow {
                 max: window.max(4 * u64::from(size)),
             }));
         } else {
+            mtu.upper_bound(route::remote_payload(peer));
             config.congestion_controller_factory(self.controller_between_hosts());
         }
         config.mtu_discovery_config(Some(mtu));

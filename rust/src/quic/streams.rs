@@ -2,7 +2,7 @@
 //!
 //! A stream begins with a preamble that holds its tag (`preamble.rs`). After that, both directions carry bytes of the
 //! application. We only report that bytes have come. The bytes wait in `unread.rs` until somebody reads them. Flow
-//! control stalls the writer of a slow reader, and nobody else.
+//! control stalls the writer of a slow reader, and nobody else: see `grants/ledger.rs`.
 //!
 //! Written bytes queue here. The streams take turns, one quantum each, while their share of the send window has room.
 //! Messages have a share of their own and a higher priority. A bulk transfer therefore delays them only by the packets
@@ -11,7 +11,8 @@
 //! Erlang's stack keeps a broken record of a stream whose first frame is a RESET_STREAM or STOP_SENDING. On our own
 //! streams both frames therefore wait until the peer has acknowledged something that we wrote.
 
-use super::credit::{Allowance, Credit};
+use super::credit::{Allowance, Credit, FlowControl, Kind, BASE_WINDOW};
+use super::grants::{Grants, Key};
 use super::meter::Meter;
 use super::options::{varint, Options};
 use super::preamble::Preamble;
@@ -20,7 +21,7 @@ use super::unread::{Quota, Unread};
 use super::{End, Event, Found};
 use bytes::{Buf, Bytes};
 use quinn_proto::{Connection, Dir, ReadError, WriteError};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
 
 /// The error code of a stream that nobody takes, as in Erlang.
@@ -34,8 +35,6 @@ pub const QUANTUM: usize = 32 << 10;
 /// Smaller writes are gathered, so that many of them don't become many chunks.
 const GATHER_BELOW: usize = 8 << 10;
 const GATHERED: usize = 64 << 10;
-/// Whole windows that we buffer for a peer without credits. Its streams have their room in quinn, and this comes on top.
-const WINDOWS_WITHOUT_CREDITS: u64 = 2;
 
 #[derive(Default)]
 pub struct UserStreams {
@@ -50,10 +49,13 @@ pub struct UserStreams {
     full: Vec<u64>,
     /// Streams of ours to reset or stop once something on them is acknowledged.
     doomed: Vec<u64>,
+    /// Streams on which the peer waits for our release.
+    recalled: BTreeSet<u64>,
     held: Meter,
     /// The number of streams that the connection's receive window has room for.
     roomy_for: u64,
-    has_credits: bool,
+    flow: FlowControl,
+    pub grants: Grants,
     quota: Quota,
     /// Credits that the connection has to send.
     pub due_credits: Vec<Credit>,
@@ -134,13 +136,16 @@ impl UserStreams {
     }
 
     /// The distribution starts.
-    pub fn start(&mut self, has_credits: bool, options: &Options) {
-        let windows = match has_credits {
-            true => options.roomy_streams,
-            false => WINDOWS_WITHOUT_CREDITS,
-        };
-        self.has_credits = has_credits;
-        self.quota = Quota::new(options.stream_receive_window, windows);
+    pub fn start(&mut self, flow: FlowControl, grants: Grants, options: &Options) {
+        let window = options.stream_receive_window;
+        // Both sides open streams. One more window pays for the gaps of a lossy path.
+        let beside_budget = 2 * options.max_bidi_streams * BASE_WINDOW + window;
+        self.quota = Quota::new(
+            window,
+            options.max_unread_bytes.saturating_add(beside_budget),
+        );
+        self.flow = flow;
+        self.grants = grants;
     }
 
     // --- what the application asks for -------------------------------------------------------------------------
@@ -228,7 +233,7 @@ impl UserStreams {
         self.cut(quic, stream);
     }
 
-    /// Reads up to `max` bytes that have arrived. Also returns whether QUIC has something to send now.
+    /// Reads up to `max` bytes that have arrived. Also returns whether there is something to send now.
     pub fn read(&mut self, quic: &mut Connection, stream: u64, max: usize) -> (Found, bool) {
         let mut found = Found::default();
         let Some(known) = self.streams.get_mut(&stream) else {
@@ -249,12 +254,16 @@ impl UserStreams {
             left -= bytes.len();
             found.chunks.push(bytes);
         }
-        let transmit = known.unread.settle(&mut self.due_credits);
+        let transmit = known.unread.settle();
+        if self.flow == FlowControl::Fixed {
+            self.due_credits.extend(known.unread.take_report());
+        }
         if found.end.is_some() {
             known.receiving.phase = ReceivePhase::Done;
             self.forget_if_done(stream);
         }
-        (found, transmit)
+        let has_credits = !self.due_credits.is_empty() || self.grants.has_due();
+        (found, transmit || has_credits)
     }
 
     // --- what happened -----------------------------------------------------------------------------------------
@@ -310,11 +319,38 @@ impl UserStreams {
         }
     }
 
-    /// The peer has read more of a stream.
-    pub fn grant(&mut self, credit: Credit) {
-        if let Some(known) = self.streams.get_mut(&credit.stream) {
-            known.sending.allowance.grant(credit);
-            self.writable(credit.stream);
+    /// The peer has sent a credit.
+    pub fn credited(&mut self, credit: Credit) {
+        let stream = credit.stream;
+        let Some(known) = self.streams.get_mut(&stream) else {
+            return;
+        };
+        match credit.kind {
+            Kind::Read | Kind::Grant => {
+                known.sending.allowance.raise(credit);
+                self.writable(stream);
+            }
+            Kind::Recall => drop(self.recalled.insert(stream)),
+            Kind::Release => self.grants.released(self.key(stream), credit.bytes),
+        }
+    }
+
+    /// Our ledger has a grant or a recall for the peer. A peer without grants sends regardless, and the excess waits in
+    /// quinn. So we play its part: a grant takes bytes out of quinn, and a recall is answered unless bytes wait there.
+    pub fn pass_on(&mut self, quic: &mut Connection, credit: Credit) {
+        let stream = credit.stream;
+        let Some(known) = self.streams.get_mut(&stream) else {
+            return;
+        };
+        if self.flow == FlowControl::Grants {
+            self.due_credits.push(credit);
+            return;
+        }
+        if known.unread.is_full() {
+            known.unread.fill(quic);
+        }
+        if !known.unread.is_full() {
+            self.grants.released(self.key(stream), u64::MAX); // ignored without a recall
         }
     }
 
@@ -379,14 +415,19 @@ impl UserStreams {
     pub fn close(&mut self, quic: &mut Connection, events: &mut Vec<Event>) {
         let numbers: Vec<u64> = self.streams.keys().copied().collect();
         for stream in numbers {
-            let open = self
-                .streams
-                .get(&stream)
-                .is_some_and(|s| matches!(s.receiving.phase, ReceivePhase::Open));
-            if open {
+            let Some(known) = self.streams.get_mut(&stream) else {
+                continue;
+            };
+            if matches!(known.receiving.phase, ReceivePhase::Open) {
+                let account = known.unread.take_account();
                 let (rest, _) = self.read(quic, stream, usize::MAX);
                 let id = self.id;
-                events.push(Event::StreamRest { id, stream, rest });
+                events.push(Event::StreamRest {
+                    id,
+                    stream,
+                    rest,
+                    account,
+                });
             }
         }
         self.clear();
@@ -398,6 +439,7 @@ impl UserStreams {
         self.sendable.clear();
         self.full.clear();
         self.doomed.clear();
+        self.recalled.clear();
     }
 
     // --- writing -----------------------------------------------------------------------------------------------
@@ -449,6 +491,22 @@ impl UserStreams {
                 self.schedule(stream);
             }
         }
+    }
+
+    /// Answers the recalls of streams that have become idle.
+    pub fn release_idle(&mut self) {
+        self.recalled.retain(|&stream| {
+            let Some(known) = self.streams.get_mut(&stream) else {
+                return false;
+            };
+            if known.sending.is_busy() {
+                return true;
+            }
+            let unused = known.sending.allowance.release();
+            self.due_credits
+                .push(Credit::new(Kind::Release, stream, unused));
+            false
+        });
     }
 
     fn schedule(&mut self, stream: u64) {
@@ -535,12 +593,18 @@ impl UserStreams {
 
     // --- bookkeeping -------------------------------------------------------------------------------------------
 
+    fn key(&self, stream: u64) -> Key {
+        let connection = self.id;
+        Key { connection, stream }
+    }
+
     fn new_stream(&self, stream: u64) -> UserStream {
+        let account = self.grants.open(self.key(stream));
         UserStream {
             ours: self.is_ours(stream),
-            unread: Unread::new(stream, &self.quota),
+            unread: Unread::new(stream, &self.quota, Some(account)),
             sending: Sending {
-                allowance: Allowance::new(self.has_credits),
+                allowance: Allowance::new(self.flow),
                 ..Sending::default()
             },
             receiving: Receiving::default(),
@@ -553,7 +617,7 @@ impl UserStreams {
         let _ = quic.send_stream(stream_id(stream)).set_priority(PRIORITY);
         // Bytes that wait in quinn must not use up the window of the messages, so each such stream brings its own.
         let streams = (self.streams.len() as u64).min(options.roomy_streams);
-        if !self.has_credits && streams > self.roomy_for {
+        if self.flow != FlowControl::Grants && streams > self.roomy_for {
             self.roomy_for = streams;
             let window = options.receive_window + streams * options.stream_receive_window;
             quic.set_receive_window(varint(window));
@@ -596,6 +660,11 @@ impl Sending {
 
     fn has_more(&self) -> bool {
         self.queued > 0 || self.phase == SendPhase::Ending
+    }
+
+    /// On a long path, the queue of a busy stream is often empty, but much is in flight.
+    fn is_busy(&self) -> bool {
+        self.queued > 0 || self.held.level() as u64 >= BASE_WINDOW
     }
 
     /// Gives QUIC one quantum. True if the stream has more.

@@ -4,10 +4,11 @@
 //! it doesn't merge short frames with the long ones between them (`assembler.rs` of quinn-proto 0.11.19). So we take
 //! each frame at once, even one behind a lost packet.
 //!
-//! quinn then lets the peer send more, so `credit.rs` slows the sender down instead. A peer without credits fills this
-//! buffer first, and then quinn's window.
+//! quinn then lets the peer send more, so `credit.rs` slows the sender down instead. A peer without grants may send
+//! more than there is room for. It fills this buffer first, and then quinn's window.
 
 use super::credit::{Credit, Reporter};
+use super::grants::Account;
 use super::stream_id::stream_id;
 use super::End;
 use bytes::{Buf, Bytes};
@@ -22,8 +23,10 @@ const SHORT: usize = 16 << 10;
 const LAG: usize = 32;
 /// The memory that a chunk behind a gap takes beside its bytes, here and in quinn.
 const GAP_COST: usize = 128;
+/// The bytes that a reader gets at once from a stream without room.
+const OVERDRAFT: usize = 64 << 10;
 
-/// The memory that some streams of one connection share.
+/// The memory that some streams of one connection share. Unlike the budget of `grants`, it also counts `GAP_COST`.
 #[derive(Clone, Default)]
 pub struct Quota {
     per_stream: usize,
@@ -32,10 +35,10 @@ pub struct Quota {
 }
 
 impl Quota {
-    pub fn new(per_stream: u64, streams: u64) -> Self {
+    pub fn new(per_stream: u64, total: u64) -> Self {
         Self {
             per_stream: per_stream as usize,
-            total: per_stream.saturating_mul(streams) as usize,
+            total: total as usize,
             used: Arc::default(),
         }
     }
@@ -47,6 +50,11 @@ pub struct Unread {
     quota: Quota,
     /// Our part of `quota.used`.
     charged: usize,
+    /// Only user streams have one.
+    account: Option<Account>,
+    /// All bytes that quinn has given us, and all that the reader has taken.
+    received: u64,
+    read: u64,
     /// The oldest bytes.
     merged: VecDeque<Bytes>,
     /// The bytes behind those, as they came.
@@ -55,7 +63,7 @@ pub struct Unread {
     contiguous: u64,
     /// Chunks behind a gap, by offset.
     early: BTreeMap<u64, Bytes>,
-    /// quinn has bytes that the quota had no room for.
+    /// quinn has bytes that we had no room for.
     is_full: bool,
     end: Option<End>,
     reporter: Reporter,
@@ -63,11 +71,14 @@ pub struct Unread {
 }
 
 impl Unread {
-    pub fn new(stream: u64, quota: &Quota) -> Self {
+    pub fn new(stream: u64, quota: &Quota, account: Option<Account>) -> Self {
         Self {
             stream,
             quota: quota.clone(),
             charged: 0,
+            account,
+            received: 0,
+            read: 0,
             merged: VecDeque::new(),
             fresh: VecDeque::new(),
             contiguous: 0,
@@ -79,7 +90,7 @@ impl Unread {
         }
     }
 
-    /// Takes what has arrived from quinn, as far as the quota allows.
+    /// Takes what has arrived from quinn, as far as the quota and the account allow.
     pub fn fill(&mut self, quic: &mut Connection) {
         self.is_full = false;
         if self.end.is_some() {
@@ -95,6 +106,9 @@ impl Unread {
             Err(ReadError::Reset(code)) => self.discard(End::Reset(code.into())),
         }
         self.wants_transmit |= chunks.finalize().should_transmit();
+        if let Some(account) = &self.account {
+            account.received(self.received, self.end.is_some());
+        }
     }
 
     /// The next bytes, at most `max`. None if there are none now. `end` then says whether more can come.
@@ -109,36 +123,62 @@ impl Unread {
         self.end
     }
 
+    pub fn is_full(&self) -> bool {
+        self.is_full
+    }
+
+    /// The connection has ended. The bytes that are unread now count against the budget while the result lives.
+    pub fn take_account(&mut self) -> Option<Account> {
+        let account = self.account.take()?;
+        account.received(self.received, true);
+        Some(account)
+    }
+
     /// Drops all bytes, because nobody will read them.
     pub fn discard(&mut self, end: End) {
         self.merged.clear();
         self.fresh.clear();
         self.early.clear();
         self.release(self.charged);
+        self.account = None;
         self.end = Some(end);
     }
 
-    /// Call this after reading. Adds a credit if one is due, and returns whether there is anything to send.
-    pub fn settle(&mut self, credits: &mut Vec<Credit>) -> bool {
-        credits.extend(self.reporter.take_due(self.stream));
-        std::mem::take(&mut self.wants_transmit) || !credits.is_empty()
+    /// Call this after reading. Returns whether QUIC has something to send.
+    pub fn settle(&mut self) -> bool {
+        if let Some(account) = &self.account {
+            account.read(self.read);
+        }
+        std::mem::take(&mut self.wants_transmit)
+    }
+
+    /// The next credit for a sender with `FlowControl::Fixed`.
+    pub fn take_report(&mut self) -> Option<Credit> {
+        self.reporter.take_due(self.stream, self.read)
     }
 
     fn take_chunks(&mut self, chunks: &mut Chunks<'_>) -> Result<(), ReadError> {
         let mut lags = self.fresh.len() >= LAG;
+        let limit = self.account.as_ref().map_or(u64::MAX, Account::limit);
         loop {
-            // Asking for 0 bytes takes nothing, but shows the lowest offset.
-            if !self.has_room() && chunks.next(0)?.is_some_and(|next| !self.needs(&next)) {
-                self.is_full = true;
-                return Ok(());
+            let mut room =
+                usize::try_from(limit.saturating_sub(self.received)).unwrap_or(usize::MAX);
+            if room == 0 || !self.has_room() {
+                // Asking for 0 bytes takes nothing, but shows the lowest offset.
+                if chunks.next(0)?.is_some_and(|next| !self.needs(&next)) {
+                    self.is_full = true;
+                    return Ok(());
+                }
+                room = OVERDRAFT;
             }
-            let Some(chunk) = chunks.next(usize::MAX)? else {
+            let Some(chunk) = chunks.next(room)? else {
                 self.end = Some(End::Finished);
                 return Ok(());
             };
             if std::mem::take(&mut lags) {
                 self.merge();
             }
+            self.received += chunk.bytes.len() as u64;
             self.insert(chunk);
         }
     }
@@ -205,7 +245,7 @@ impl Unread {
             queue.push_front(bytes.split_off(max));
         }
         self.release(bytes.len());
-        self.reporter.count(bytes.len());
+        self.read += bytes.len() as u64;
         Some(bytes)
     }
 
@@ -234,9 +274,9 @@ mod tests {
     fn chunks_come_out_in_order_and_give_their_quota_back() {
         let content: Bytes = (0..60_000).map(|n| (n % 251) as u8).collect();
         let cuts = [0, 1, 60, 1000, 30_000, 30_001, 31_000, 60_000];
-        let quota = Quota::new(1 << 20, 1);
+        let quota = Quota::new(1 << 20, 1 << 20);
         for stride in 1..7 {
-            let mut unread = Unread::new(0, &quota);
+            let mut unread = Unread::new(0, &quota, None);
             let mut read = Vec::new();
             for turn in 0..7 {
                 let at = (turn * stride + 2) % 7;
@@ -258,9 +298,9 @@ mod tests {
 
     #[test]
     fn tiny_chunks_behind_gaps_use_up_the_quota_until_their_stream_ends() {
-        let quota = Quota::new(100 * GAP_COST as u64, 1);
-        let mut gapped = Unread::new(0, &quota);
-        let other = Unread::new(4, &quota);
+        let quota = Quota::new(1 << 20, 100 * GAP_COST as u64);
+        let mut gapped = Unread::new(0, &quota, None);
+        let other = Unread::new(4, &quota, None);
         for n in 1..=100 {
             gapped.insert(Chunk {
                 offset: 2 * n,

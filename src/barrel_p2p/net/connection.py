@@ -42,6 +42,7 @@ class Negotiated(Struct, frozen=True, kw_only=True):
         native_records: The peer offered the NATIVE_RECORDS flag. Otherwise ``send`` refuses such a record.
         lanes: Both sides have ``Feature.LANES``.
         credits: Both sides have ``Feature.CREDITS``.
+        grants: Both sides also have ``Feature.GRANTS``.
     """
 
     fragments: bool
@@ -51,6 +52,7 @@ class Negotiated(Struct, frozen=True, kw_only=True):
     native_records: bool = False
     lanes: bool = False
     credits: bool = False
+    grants: bool = False
 
 
 class Handler(Protocol):

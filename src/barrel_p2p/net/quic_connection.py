@@ -98,6 +98,7 @@ class QuicConnection(Connection):
             long_frames=agreed.python_peer,
             lanes=agreed.lanes,
             credits=agreed.credits,
+            grants=agreed.grants,
             max_frame=agreed.max_frame,
         )
         self._lanes = agreed.lanes and agreed.fragments
@@ -317,5 +318,5 @@ REPORTS: Final[dict[int, Callable[..., None]]] = {
     _native.STREAM_WRITABLE: _to_stream(ByteStream.writable),
     _native.STREAM_FINISHED: _to_stream(ByteStream.finished),
     _native.STREAM_STOPPED: _to_stream(ByteStream.stopped),
-    _native.STREAM_REST: _to_stream(ByteStream.arrived),
+    _native.STREAM_REST: _to_stream(ByteStream.keep_rest),
 }

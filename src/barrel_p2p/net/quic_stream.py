@@ -60,6 +60,7 @@ class ByteStream:
         self._received = 0
         self._buffer: deque[bytes | memoryview] = deque()  # taken from the extension, but not yet by the program
         self._buffered = 0
+        self._loan: object = None  # see ``keep_rest``
         self._read_ahead = 1  # QUIC shows an end or a reset only to a reader
         self._read_error: StreamError | None = None
         self._stop_code: int | None = None
@@ -305,6 +306,11 @@ class ByteStream:
             self._read_error = _refused() if end == REFUSED else StreamReset(text, end)
         self._wake_reader()
 
+    def keep_rest(self, data: bytes, end: int | None, loan: object) -> None:
+        """Take what an ended connection left unread. It counts against ``max_unread_bytes`` while ``loan`` lives."""
+        self._loan = loan
+        self.arrived(data, end)
+
     def lost(self, why: str) -> None:
         error = StreamLost(f"the connection of this stream ended: {why}")
         if self._receiving:
@@ -330,6 +336,8 @@ class ByteStream:
         if self._stop_code is not None and self._receiving and not self._awaits_acceptance:
             self._receiving = False
             self._native.stop(self._stop_code or (RECEIPT + self._received if self._has_receipts else 0))
+        if not self._buffer:
+            self._loan = None
         self._changed.set()
         while self.on_end and self.has_ended:
             self.on_end.pop()()

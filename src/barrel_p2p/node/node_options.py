@@ -45,6 +45,7 @@ class NodeOptions(TypedDict, total=False):
     published: bool | None
     send_high_water: int
     send_hard_limit: int
+    max_unread_bytes: int
     congestion_control: Literal["loss_tolerant", "cubic"]
     busy_wait_us: int
     entity_store: str | None

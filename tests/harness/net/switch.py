@@ -26,9 +26,10 @@ from harness.net.wire import Host, Namespaces, do
 
 
 class Switch(Namespaces):
-    def __init__(self, size: int) -> None:
+    def __init__(self, size: int, mtu: int = 1500) -> None:
         super().__init__("switch")
         self._middle = self._name
+        self._mtu = str(mtu)
         self.hosts = [Host(f"{self._name}-{number}", f"10.99.0.{number + 1}", "eth0") for number in range(size)]
         self._next = itertools.count(size + 1)
         self._links: dict[int, subprocess.Popen[str]] = {}
@@ -77,6 +78,12 @@ class Switch(Namespaces):
             everything = ["u32", "match", "u32", "0", "0"]
             do(*tc, "add", *where, *everything, "action", "mirred", "egress", "redirect", "dev", f"{port}-slow")
 
+    def narrow(self, number: int, mtu: int) -> None:
+        """Drop longer packets from and to one host. Its own interface keeps its MTU."""
+        do("ip", "-n", self._middle, "link", "set", f"port{number}", "mtu", str(mtu))
+        for host in self.hosts:  # a bridge would pass a batch of any size, so the hosts must split their batches
+            do("ip", "-n", host.namespace, "link", "set", host.device, "gso_max_segs", "1")
+
     def move(self, number: int) -> None:
         """Take the address of a host away for good, and give the host a new one."""
         old = self.hosts[number]
@@ -95,8 +102,8 @@ class Switch(Namespaces):
         port = f"port{number}"
         self._add(host.namespace)
         end = ["dev", host.device, "address", f"02:00:00:00:00:{number:02x}", "netns", host.namespace]
-        do("ip", "link", "add", *end, "type", "veth", "peer", "name", port, "netns", self._middle)
-        do("ip", "-n", self._middle, "link", "set", port, "master", "switch", "up")
+        do("ip", "link", "add", *end, "mtu", self._mtu, "type", "veth", "peer", "name", port, "netns", self._middle)
+        do("ip", "-n", self._middle, "link", "set", port, "mtu", self._mtu, "master", "switch", "up")
         do("tc", "-n", self._middle, "qdisc", "add", "dev", port, "clsact")
         host.bring_up()
 

@@ -13,6 +13,7 @@ use crate::py::wake::wake;
 use crate::quic::channel::{Channel, Form, State, PATH_FULL};
 use crate::quic::connection::{Connection, Reading};
 use crate::quic::core::MoveError;
+use crate::quic::credit::FlowControl;
 use crate::quic::reason::CloseReason;
 use crate::quic::Link;
 use pyo3::prelude::*;
@@ -158,9 +159,9 @@ impl QuicConnection {
 
     /// Ends the handshake: data streams are deframed and decoded from now on, and `send` works. `long_frames`: the peer
     /// reads frames of any size well, so messages need no fragments. `lanes`: it also knows lanes and fences.
-    /// `credits`: both sides send those of `credit.rs`.
+    /// `credits`: both sides send those of `credit.rs`. `grants`: they also know grants.
     #[allow(clippy::too_many_arguments)]
-    #[pyo3(signature = (codec=None, *, fragments, long_frames=false, lanes=false, credits=false, max_frame))]
+    #[pyo3(signature = (codec=None, *, fragments, long_frames=false, lanes=false, credits=false, grants=false, max_frame))]
     fn start_dist(
         &self,
         py: Python<'_>,
@@ -169,11 +170,17 @@ impl QuicConnection {
         long_frames: bool,
         lanes: bool,
         credits: bool,
+        grants: bool,
         max_frame: usize,
     ) -> PyResult<()> {
         let id = self.id();
+        let flow = match (credits, grants) {
+            (false, _) => FlowControl::Quic,
+            (true, false) => FlowControl::Fixed,
+            (true, true) => FlowControl::Grants,
+        };
         let result = self.handle.with_core(py, |core| {
-            core.start_dist(id, fragments, long_frames, lanes, credits, max_frame)
+            core.start_dist(id, fragments, long_frames, lanes, flow, max_frame)
         })?;
         result.map_err(|text| error(py, "NotConnected", text))?;
         if let Some(codec) = codec {

@@ -1,7 +1,7 @@
 //! `QuicEndpoint`: drives the core, and turns its events into Python objects.
 
 use super::connection::QuicConnection;
-use super::stream::found;
+use super::stream::{found, Loan};
 use super::{duplicate, ip, pair, Codecs, Handle};
 use crate::frame::RawMessage;
 use crate::py::errors::{error, os_error};
@@ -314,9 +314,15 @@ impl QuicEndpoint {
                 Event::StreamsAvailable { id } => {
                     (STREAMS_AVAILABLE, id).into_pyobject(py)?.into_any()
                 }
-                Event::StreamRest { id, stream, rest } => {
+                Event::StreamRest {
+                    id,
+                    stream,
+                    rest,
+                    account,
+                } => {
                     let (data, end) = found(py, rest)?;
-                    (STREAM_REST, id, stream, data, end)
+                    let loan = Loan { _account: account };
+                    (STREAM_REST, id, stream, data, end, loan)
                         .into_pyobject(py)?
                         .into_any()
                 }

@@ -2,6 +2,7 @@
 
 use super::Handle;
 use crate::py::kept::keep;
+use crate::quic::grants::Account;
 use crate::quic::options::Options;
 use crate::quic::streams::UserStreams;
 use crate::quic::{End, Found};
@@ -109,6 +110,12 @@ impl QuicStream {
         self.handle.ask_for_flush(py)?;
         Ok(result)
     }
+}
+
+/// While this lives, the unread bytes of a stream whose connection has ended still count against the budget.
+#[pyclass(frozen, module = "barrel_p2p._native")]
+pub struct Loan {
+    pub _account: Option<Account>,
 }
 
 /// Makes Python objects of what was read, with one copy.

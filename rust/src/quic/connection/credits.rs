@@ -6,6 +6,7 @@ use crate::quic::stream_id::stream_id;
 
 impl Connection {
     pub(super) fn write_credits(&mut self) {
+        self.user.release_idle();
         self.due_credits.append(&mut self.user.due_credits);
         for credit in std::mem::take(&mut self.due_credits) {
             if self.credit_decoder.is_some() {
@@ -26,15 +27,15 @@ impl Connection {
             self.unflushed |= chunks.finalize().should_transmit();
         }
         for credit in credits {
-            self.grant(credit);
+            self.credited(credit);
         }
     }
 
-    fn grant(&mut self, credit: Credit) {
+    fn credited(&mut self, credit: Credit) {
         let id = stream_id(credit.stream);
         match self.messages.iter_mut().find(|lane| lane.id == id) {
-            Some(lane) => lane.allowance.grant(credit),
-            None => self.user.grant(credit),
+            Some(lane) => lane.allowance.raise(credit),
+            None => self.user.credited(credit),
         }
         self.unflushed = true;
     }

@@ -2,7 +2,7 @@
 
 use crate::frame::lanes::Lane;
 use crate::quic::channel::Channel;
-use crate::quic::credit::Allowance;
+use crate::quic::credit::{Allowance, FlowControl};
 use crate::quic::reason::CloseReason;
 use crate::quic::stream_id::stream_id;
 use crate::quic::streams::QUANTUM;
@@ -22,7 +22,7 @@ pub struct MessageStream {
 }
 
 impl MessageStream {
-    pub fn new(quic: &mut quinn_proto::Connection, lane: Lane, id: u64, has_credits: bool) -> Self {
+    pub fn new(quic: &mut quinn_proto::Connection, lane: Lane, id: u64, flow: FlowControl) -> Self {
         if lane == Lane::Urgent {
             // Fails only if the stream has ended, which `write` reports.
             let _ = quic.send_stream(stream_id(id)).set_priority(1);
@@ -30,7 +30,7 @@ impl MessageStream {
         Self {
             lane,
             id: stream_id(id),
-            allowance: Allowance::new(has_credits),
+            allowance: Allowance::new(flow.of_messages()),
             rest: Bytes::new(),
             blocked: false,
         }

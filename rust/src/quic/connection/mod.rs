@@ -15,7 +15,8 @@ mod write;
 pub use stats::Stats;
 
 use super::channel::{Channel, Form};
-use super::credit;
+use super::credit::{self, FlowControl};
+use super::grants::Grants;
 use super::options::{varint, Options, Place};
 use super::reason::{close_reason, CloseReason};
 use super::stream_id::{is_handshake, is_user, of_lane};
@@ -44,6 +45,8 @@ pub struct Connection {
     pub same_host: bool,
     /// The peer's port, if the kernel reports its end.
     pub watched: Option<u16>,
+    /// We check the peer's port ourselves: see `has_lost_its_port`.
+    probes_port: bool,
     pub phase: Phase,
     pub reading: Reading,
     /// There may be something to send.
@@ -118,6 +121,8 @@ pub struct Path {
     pub first_datagram: Option<u64>,
     /// Bytes of the peer that let us follow it to another address: see `take`.
     pub credit: usize,
+    /// The PATH_RESPONSE frames that had come before the peer's last move: see `may_send`.
+    responses_before_move: Option<u64>,
 }
 
 /// The kernel called the peer's port unreachable: see `Connection::suspect`.
@@ -169,6 +174,7 @@ impl Connection {
                 unproven: false,
                 first_datagram: None,
                 credit: 0,
+                responses_before_move: None,
             },
             channel,
             fd,
@@ -177,6 +183,8 @@ impl Connection {
             quic,
             same_host: place != Place::Remote,
             watched: (place == Place::Watched).then_some(peer.port()),
+            // An address of this host may lead elsewhere, such as into a container. Its port is then free from the start.
+            probes_port: place == Place::Local && !is_dialer && !timers::is_port_free(peer),
             phase: Phase::Handshaking,
             reading: Reading::All,
             unflushed: true,
@@ -227,7 +235,8 @@ impl Connection {
         now: Instant,
         limits: Limits,
         form: Form,
-        has_credits: bool,
+        flow: FlowControl,
+        grants: Grants,
         options: &Options,
     ) -> Result<(), String> {
         if self.phase != Phase::Unauthenticated {
@@ -250,11 +259,12 @@ impl Connection {
             return Err("the peer lets us open too few data streams".into());
         }
         self.messages = streams
-            .map(|(lane, id)| MessageStream::new(&mut self.quic, lane, id, has_credits))
+            .map(|(lane, id)| MessageStream::new(&mut self.quic, lane, id, flow))
             .into();
-        self.quota = Quota::new(options.stream_receive_window, Lane::COUNT as u64);
-        self.credit_decoder = has_credits.then(credit::Decoder::default);
-        self.user.start(has_credits, options);
+        let window = options.stream_receive_window;
+        self.quota = Quota::new(window, window * Lane::COUNT as u64);
+        self.credit_decoder = (flow != FlowControl::Quic).then(credit::Decoder::default);
+        self.user.start(flow, grants, options);
         self.merger = form.fences.then(Merger::default);
         self.deframer = Some(Deframer::new(limits));
         self.phase = Phase::Distribution;
@@ -404,7 +414,7 @@ impl Connection {
             Phase::Distribution if is_handshake(stream) => self.read_control(stream),
             Phase::Distribution => {
                 let entry = self.unread.entry(stream);
-                let unread = entry.or_insert_with(|| Unread::new(stream, &self.quota));
+                let unread = entry.or_insert_with(|| Unread::new(stream, &self.quota, None));
                 unread.fill(&mut self.quic);
                 self.mark_readable(stream);
             }

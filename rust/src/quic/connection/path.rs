@@ -1,8 +1,9 @@
 //! Where a connection is, and whether the path of its last move works.
 
 use super::Connection;
+use crate::quic::route::ETHERNET_PAYLOAD;
 use crate::quic::Event;
-use quinn_proto::ConnectionEvent;
+use quinn_proto::{ConnectionEvent, Transmit};
 use std::net::SocketAddr;
 
 /// Bytes that a peer must have sent before we follow it to another address. We then send one packet there, of up to
@@ -15,7 +16,16 @@ const MAX_CREDIT: usize = 16 * FOLLOW_COST;
 impl Connection {
     /// Whether the datagram that quinn has just built may leave. An address that may be forged gets at most three times
     /// the bytes that came from it (RFC 9000, section 8.1). quinn always lets it have one whole datagram more.
-    pub fn may_send(&self) -> bool {
+    ///
+    /// quinn also probes the MTU of such an address, and `FOLLOW_COST` doesn't pay for a jumbo frame. It retries the probe.
+    pub fn may_send(&self, transmit: &Transmit) -> bool {
+        let size = transmit.segment_size.unwrap_or(transmit.size);
+        if size > usize::from(self.quic.current_mtu().max(ETHERNET_PAYLOAD)) {
+            let responses = self.quic.stats().frame_rx.path_response;
+            if self.path.responses_before_move == Some(responses) {
+                return false;
+            }
+        }
         self.path.first_datagram.is_none_or(|first| {
             let stats = self.quic.stats();
             stats.udp_tx.bytes <= 3 * (first + stats.udp_rx.bytes)
@@ -46,6 +56,7 @@ impl Connection {
         let peer = self.quic.remote_address();
         if peer != self.path.peer {
             self.path.peer = peer;
+            self.path.responses_before_move = Some(self.quic.stats().frame_rx.path_response);
             self.path.moves += 1;
         }
         // A valid packet that came to the new socket was sent to its address. So the peer knows it, and both ways work.

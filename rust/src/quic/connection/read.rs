@@ -184,7 +184,8 @@ impl Connection {
             }
             fed?;
         }
-        self.unflushed |= unread.settle(&mut self.due_credits);
+        self.due_credits.extend(unread.take_report());
+        self.unflushed |= unread.settle() || !self.due_credits.is_empty();
         if has_ended {
             // The end of a data stream means nothing, as in Erlang. The peer has more of them.
             self.unread.remove(&stream);

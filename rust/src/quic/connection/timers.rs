@@ -3,10 +3,9 @@
 //! One more timer watches a peer whose port the kernel calls unreachable, and another probes a broken path (`stall`).
 
 use super::{Connection, Phase, Suspicion};
-use crate::platform::is_linux;
 use crate::quic::options::Options;
 use crate::quic::reason::CloseReason;
-use std::net::UdpSocket;
+use std::net::{SocketAddr, UdpSocket};
 use std::time::{Duration, Instant};
 
 /// How often we ask a suspected peer for a sign of life.
@@ -34,7 +33,7 @@ impl Connection {
 
     /// Does what is due.
     pub fn run_timers(&mut self, now: Instant, options: &Options) {
-        if !is_linux() && self.has_lost_its_port(now) {
+        if self.has_lost_its_port(now) {
             self.suspect(now);
         }
         self.check_suspicion(now, options);
@@ -84,14 +83,12 @@ impl Connection {
         }
     }
 
-    /// Only Linux tells a listening socket of closed ports. Elsewhere we can find out for a silent peer on this host: its
-    /// port is closed if we can bind it.
+    /// Only Linux tells a listening socket of closed ports, and sandboxes such as gVisor don't. We can still find out
+    /// for a silent peer on this host: its port is closed if we can bind it.
     fn has_lost_its_port(&self, now: Instant) -> bool {
         let is_silent = now.saturating_duration_since(self.heard) >= PROBE_INTERVAL;
-        let is_accepted = self.quic.side().is_server() && self.phase != Phase::Closed;
-        let mut peer = self.quic.remote_address();
-        peer.set_ip(peer.ip().to_canonical());
-        self.same_host && is_silent && is_accepted && UdpSocket::bind(peer).is_ok()
+        let is_open = self.phase != Phase::Closed;
+        self.probes_port && is_silent && is_open && is_port_free(self.quic.remote_address())
     }
 
     /// Clears, probes or confirms a suspicion.
@@ -124,4 +121,9 @@ impl Connection {
             self.unflushed = true;
         }
     }
+}
+
+pub(super) fn is_port_free(mut address: SocketAddr) -> bool {
+    address.set_ip(address.ip().to_canonical());
+    UdpSocket::bind(address).is_ok()
 }

@@ -3,6 +3,7 @@
 use super::{Connection, Phase};
 use crate::quic::meter::Meter;
 use crate::quic::options::{varint, Options};
+use crate::quic::route::ETHERNET_PAYLOAD;
 use crate::quic::stream_id::stream_id;
 use crate::quic::Event;
 use bytes::Bytes;
@@ -68,7 +69,8 @@ impl Connection {
     /// Bytes of messages that QUIC may hold. The Erlang library takes only short packets, and reads them slowly. On this
     /// host, a whole `local_window` of them would only wait in its socket.
     fn message_window(&self, options: &Options) -> usize {
-        let slow = self.same_host && u64::from(self.quic.current_mtu()) < options.local_mtu / 2;
+        let short = (options.local_mtu / 2).min(2 * u64::from(ETHERNET_PAYLOAD));
+        let slow = self.same_host && u64::from(self.quic.current_mtu()) < short;
         let most = if slow {
             options.local_window / 2
         } else {

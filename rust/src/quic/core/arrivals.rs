@@ -180,7 +180,8 @@ impl Core {
         }
         let port = endpoint.address.port();
         let place = self.place(peer, local_ip.map(|ip| SocketAddr::new(ip, port)));
-        let server = Some(self.configs.server(place));
+        let transport = self.options.transport(place, peer, self.socket_buffer);
+        let server = Some(self.configs.server(transport));
         let endpoint = self.endpoints.get_mut(&fd)?;
         match endpoint.quinn.accept(new, now, &mut self.packet, server) {
             Ok((handle, quic)) => {

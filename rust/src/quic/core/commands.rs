@@ -7,6 +7,7 @@ use super::Core;
 use crate::frame::Limits;
 use crate::quic::channel::Form;
 use crate::quic::connection::{Connection, Phase};
+use crate::quic::credit::FlowControl;
 use crate::quic::options::Options;
 use crate::quic::reason::CloseReason;
 use crate::quic::socket::Socket;
@@ -32,7 +33,8 @@ impl Core {
         let mut endpoint = Endpoint::new(socket, &self.configs, false)?;
         let local = endpoint.address;
         let place = self.place(peer, Some(local));
-        let config = self.configs.client(place);
+        let transport = self.options.transport(place, peer, self.socket_buffer);
+        let config = self.configs.client(transport);
         let (handle, quic) = match endpoint.quinn.connect(now, config, peer, server_name) {
             Ok(connection) => connection,
             Err(error) => {
@@ -74,7 +76,7 @@ impl Core {
         fragments: bool,
         long_frames: bool,
         lanes: bool,
-        credits: bool,
+        flow: FlowControl,
         max_frame: usize,
     ) -> Result<(), String> {
         let limits = Limits {
@@ -94,7 +96,7 @@ impl Core {
             split: fragments && !long_frames,
             fences: fragments && long_frames && lanes,
         };
-        connection.start_dist(now, limits, form, credits, &self.options)?;
+        connection.start_dist(now, limits, form, flow, self.grants.clone(), &self.options)?;
         self.schedule.touch(connection);
         self.gate.known(id, now);
         Ok(())

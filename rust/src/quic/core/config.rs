@@ -1,6 +1,6 @@
 //! The configuration of quinn: who we are, and how connections behave.
 
-use crate::quic::options::{Options, Place};
+use crate::quic::options::Options;
 use crate::quic::tls;
 use quinn_proto::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use quinn_proto::crypto::HandshakeTokenKey;
@@ -33,49 +33,21 @@ pub enum SetupError {
 pub struct Configs {
     endpoint: Arc<EndpointConfig>,
     client: Arc<QuicClientConfig>,
-    transport: PerPlace<Arc<TransportConfig>>,
     /// Seals the tokens of Retry packets. It outlives a change of the certificate.
     token_key: Arc<dyn HandshakeTokenKey>,
-    server: PerPlace<Arc<ServerConfig>>,
+    server: Arc<ServerConfig>,
     /// Takes no connections. quinn then drops an unknown Initial before it derives keys.
     shut: Arc<ServerConfig>,
 }
 
-/// Settings that depend on the place of the peer.
-struct PerPlace<T> {
-    watched: T,
-    local: T,
-    remote: T,
-}
-
-impl<T> PerPlace<T> {
-    fn get(&self, place: Place) -> &T {
-        match place {
-            Place::Watched => &self.watched,
-            Place::Local => &self.local,
-            Place::Remote => &self.remote,
-        }
-    }
-}
-
 impl Configs {
-    pub fn new(
-        identity: &Identity<'_>,
-        options: &Options,
-        socket_buffer: usize,
-    ) -> Result<Self, String> {
-        let transport = PerPlace {
-            watched: Arc::new(options.transport(Place::Watched, socket_buffer)),
-            local: Arc::new(options.transport(Place::Local, socket_buffer)),
-            remote: Arc::new(options.transport(Place::Remote, socket_buffer)),
-        };
+    pub fn new(identity: &Identity<'_>, options: &Options) -> Result<Self, String> {
         let crypto = tls::server(identity.certificate, identity.private_key, identity.alpn)?;
         let token_key: Arc<dyn HandshakeTokenKey> = Arc::new(token_key()?);
-        let (server, shut) = servers(&crypto, &token_key, &transport, options);
+        let (server, shut) = servers(&crypto, &token_key, options);
         Ok(Self {
             endpoint: Arc::new(endpoint(identity.reset_key)?),
             client: tls::client(identity.alpn)?,
-            transport,
             token_key,
             server,
             shut,
@@ -90,7 +62,7 @@ impl Configs {
         options: &Options,
     ) -> Result<(), String> {
         let crypto = tls::server(certificate, private_key, alpn)?;
-        (self.server, self.shut) = servers(&crypto, &self.token_key, &self.transport, options);
+        (self.server, self.shut) = servers(&crypto, &self.token_key, options);
         Ok(())
     }
 
@@ -99,24 +71,22 @@ impl Configs {
     }
 
     /// For one dialed connection.
-    pub fn client(&self, place: Place) -> ClientConfig {
+    pub fn client(&self, transport: TransportConfig) -> ClientConfig {
         let mut config = ClientConfig::new(self.client.clone());
-        config.transport_config(self.transport.get(place).clone());
+        config.transport_config(Arc::new(transport));
         config
     }
 
     /// For one accepted connection.
-    pub fn server(&self, place: Place) -> Arc<ServerConfig> {
-        self.server.get(place).clone()
+    pub fn server(&self, transport: TransportConfig) -> Arc<ServerConfig> {
+        let mut config = ServerConfig::clone(&self.server);
+        config.transport_config(Arc::new(transport));
+        Arc::new(config)
     }
 
     /// For the listener itself. Before it accepts a connection, it can't know where the peer is.
     pub fn listener(&self, shut: bool) -> Arc<ServerConfig> {
-        let config = if shut {
-            &self.shut
-        } else {
-            &self.server.remote
-        };
+        let config = if shut { &self.shut } else { &self.server };
         config.clone()
     }
 }
@@ -145,17 +115,15 @@ fn token_key() -> Result<aws_lc_rs::hkdf::Prk, String> {
     Ok(aws_lc_rs::hkdf::Salt::new(aws_lc_rs::hkdf::HKDF_SHA256, &[]).extract(&secret))
 }
 
-/// Configurations that accept connections, and the one that takes none.
+/// The configuration that accepts connections, and the one that takes none.
 fn servers(
     crypto: &Arc<QuicServerConfig>,
     token_key: &Arc<dyn HandshakeTokenKey>,
-    transport: &PerPlace<Arc<TransportConfig>>,
     options: &Options,
-) -> (PerPlace<Arc<ServerConfig>>, Arc<ServerConfig>) {
-    let one = |transport: &Arc<TransportConfig>, max_incoming: usize| {
+) -> (Arc<ServerConfig>, Arc<ServerConfig>) {
+    let one = |max_incoming: usize| {
         let mut config = ServerConfig::new(crypto.clone(), token_key.clone());
         config.migration(options.refuse_migration == 0);
-        config.transport_config(transport.clone());
         let mut tokens = ValidationTokenConfig::default();
         tokens.sent(0);
         config.validation_token_config(tokens);
@@ -165,10 +133,5 @@ fn servers(
         config.incoming_buffer_size_total(INCOMING_BYTES * MAX_INCOMING as u64);
         Arc::new(config)
     };
-    let accepting = PerPlace {
-        watched: one(&transport.watched, MAX_INCOMING),
-        local: one(&transport.local, MAX_INCOMING),
-        remote: one(&transport.remote, MAX_INCOMING),
-    };
-    (accepting, one(&transport.remote, 0))
+    (one(MAX_INCOMING), one(0))
 }

@@ -27,9 +27,28 @@ impl Core {
                 endpoint.socket.is_blocked()
             })
         });
-        for id in self.schedule.take_active() {
-            self.flush_one(id, now);
+        self.pass_on_grants();
+        loop {
+            for id in self.schedule.take_active() {
+                self.flush_one(id, now);
+            }
+            // A flush can end streams, whose loans go to others.
+            if !self.pass_on_grants() {
+                break;
+            }
         }
+    }
+
+    /// Hands the ledger's credits to their connections. True if there were any.
+    fn pass_on_grants(&mut self) -> bool {
+        let due = self.grants.take_due();
+        for (id, credit) in &due {
+            if let Some(connection) = self.connection(*id) {
+                guarded(connection, |c| c.user.pass_on(&mut c.quic, *credit));
+                connection.unflushed = true;
+            }
+        }
+        !due.is_empty()
     }
 
     /// Sends what one connection has, and notes what it waits for.
@@ -79,7 +98,7 @@ fn transmit(
             let Some(transmit) = connection.poll_transmit(now, segments, packet) else {
                 break;
             };
-            if !connection.may_send() {
+            if !connection.may_send(&transmit) {
                 continue;
             }
             sent = true;

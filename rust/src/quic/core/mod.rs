@@ -22,6 +22,7 @@ use super::channel::Channel;
 use super::closed_ports::ClosedPorts;
 use super::connection::{Budget, Connection};
 use super::gate::{Gate, TurnedAway};
+use super::grants::Grants;
 use super::options::{Options, Place};
 use super::socket::{Socket, MAX_SEND};
 use super::{Event, Link};
@@ -41,7 +42,10 @@ use std::time::Instant;
 pub struct Core {
     options: Options,
     configs: Configs,
+    /// The receive buffer that the kernel gives a socket.
+    socket_buffer: usize,
     gate: Gate,
+    grants: Grants,
     listener: Option<RawFd>,
     /// By the descriptors of their sockets.
     endpoints: BTreeMap<RawFd, Endpoint>,
@@ -75,7 +79,7 @@ impl Core {
             .transpose()
             .map_err(SetupError::Bind)?;
         let granted = socket.as_ref().map_or(buffer, Socket::receive_buffer);
-        let configs = Configs::new(identity, &options, granted).map_err(SetupError::Identity)?;
+        let configs = Configs::new(identity, &options).map_err(SetupError::Identity)?;
         let listener = socket.as_ref().map(Socket::fd);
         let mut endpoints = BTreeMap::new();
         if let Some(socket) = socket {
@@ -85,6 +89,8 @@ impl Core {
         }
         Ok(Self {
             gate: Gate::new(&options),
+            grants: Grants::new(options.max_unread_bytes),
+            socket_buffer: granted,
             ports: (options.watch_ports != 0).then(ClosedPorts::open).flatten(),
             options,
             configs,

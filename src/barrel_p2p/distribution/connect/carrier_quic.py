@@ -85,6 +85,7 @@ class QuicCarrier(Carrier):
             idle_timeout_ms=options.net_ticktime_ms,
             keep_alive_ms=min(options.net_ticktime_ms // 4, KEEP_ALIVE_MS),
             max_unauthenticated=options.max_unauthenticated,
+            max_unread_bytes=options.max_unread_bytes,
             high_water=options.send_high_water,
             busy_wait_us=options.busy_wait_us,
             congestion_control=CONTROLLERS[options.congestion_control],
