@@ -17,6 +17,7 @@ from barrel_p2p.auth.exchange import AuthConfig, Authenticated
 from barrel_p2p.auth.fingerprint import fingerprint
 from barrel_p2p.auth.keys import TrustStore
 from barrel_p2p.auth.roles import AuthAcceptor, AuthDialer
+from barrel_p2p.disk.threads import in_thread
 from barrel_p2p.distribution.connect.establish import (
     CONTROL_STREAM,
     Accepting,
@@ -123,10 +124,7 @@ class _KeyExchange(Establishing):
         assert proven is not None
         if proven.first_contact and proven.public_key is not None:
             self._settings.trust.meet(proven.peer, proven.public_key)
-            try:
-                self._loop.run_in_executor(None, self._settings.trust.sync, proven.peer)  # the disk may take its time
-            except RuntimeError:  # executors take no work once the main thread has ended
-                self._settings.trust.sync(proven.peer)
+            in_thread(self._settings.trust.sync, proven.peer)  # the disk may take its time
         elif proven.endorsed:
             self._settings.trust.move(proven.peer, proven.endorsed)
         super()._connected(event)
