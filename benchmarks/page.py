@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Final
 
-from benchmarks.messages.plan import HOST_TARGETS, ROWS, TARGETS, TITLES, Target
+from benchmarks.messages.plan import HOST_TARGETS, JUMBO_TARGETS, ROWS, TARGETS, TITLES, Target
 from benchmarks.support.figures import markdown, named, show, spread
 
 RESULTS: Final = Path(__file__).resolve().parent / "results"
@@ -34,6 +34,7 @@ def write() -> None:
 def text(results: Path = RESULTS) -> str:
     sections = {
         "hosts": ("Messages between hosts", lambda document: messages(document, HOST_TARGETS)),
+        "jumbo": ("Large messages with jumbo frames", lambda document: messages(document, JUMBO_TARGETS)),
         "loopback": ("Messages on loopback", lambda document: messages(document, TARGETS)),
         "pool": ("Pools", pool),
         "paths": ("Slow and lossy paths", paths),

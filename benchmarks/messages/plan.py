@@ -159,6 +159,11 @@ HOST_TARGETS: Final = (
     Target("stuck_memory", "ours_quic", None, 100.0),
 )
 
+JUMBO_TARGETS: Final = (
+    Target("message_16kib_mb_s", "ours_quic", "otp_tls", 1.0),
+    Target("message_1mib_mb_s", "ours_quic", "otp_tls", 2.5),
+)
+
 #: On loopback.
 TARGETS: Final = (
     *(
@@ -178,6 +183,7 @@ PAIR_WORKS: Final = ("oneway_1", "oneway_10", "pingpong", "call_1", "call_50", "
 
 
 HOST_WORKS: Final = ("oneway_1", "pingpong", "call_1", "call_50", "message_16kib", "message_1mib", "pubsub", "stuck")
+JUMBO_WORKS: Final = ("message_16kib", "message_1mib")
 LOOPBACK_WORKS: Final = tuple(work for work in WORKS if work not in ("message_16kib", "pubsub", "stuck"))
 
 

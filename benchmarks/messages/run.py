@@ -1,12 +1,13 @@
 """``make bench``: our nodes beside stock Erlang nodes, brokers and Python rivals, in the same run.
 
-    python -m benchmarks messages [--table hosts|loopback] [--quick|--tiny] [--only PATTERN,...] [--systems NAME,...]
+    python -m benchmarks messages [--table NAME] [--quick|--tiny] [--only PATTERN,...] [--systems NAME,...]
                              [--runs N] [--json PATH] [--one-core] [--loop asyncio] [--plain DIR] [--baseline DIR]
 
-The first table is measured between machines, the second on loopback. ``--quick`` does a tenth of the work on loopback
-and sets its ratios beside the committed ones. Each round starts every system afresh and takes the works one by one
-through all systems, so that a change of the machine's mood hits them alike; the order of the systems turns by one
-each round. How to read it: benchmarks/README.md.
+The tables ``hosts`` and ``jumbo`` are measured between machines, and ``--table hosts`` takes both.
+
+``--quick`` does a tenth of the work on loopback and sets its ratios beside the committed ones. Each round starts every
+system afresh and takes the works one by one through all systems, so that a change of the machine's mood hits them
+alike; the order of the systems turns by one each round. How to read it: benchmarks/README.md.
 """
 
 from __future__ import annotations
@@ -26,6 +27,8 @@ from benchmarks.messages.plan import (
     FULL,
     HOST_TARGETS,
     HOST_WORKS,
+    JUMBO_TARGETS,
+    JUMBO_WORKS,
     LOOPBACK_WORKS,
     QUICK,
     TINY,
@@ -38,30 +41,43 @@ from benchmarks.messages.systems import FAULTS, Session, System, builds, otp, ou
 from benchmarks.messages.systems.sessions import Sessions
 from benchmarks.support import event_loop
 from benchmarks.support.figures import named
-from benchmarks.support.hosts import LOOPBACK, Network, switched
+from benchmarks.support.hosts import JUMBO_MTU, LOOPBACK, MTU, Network, switched
 from benchmarks.support.publishing import LOCAL, RESULTS, commit, destination, machine, write_json
 
 PUBLISHED = RESULTS / "loopback.json"
+#: The MTU, the works and the targets of each table between machines.
+HOST_TABLES = {"hosts": (MTU, HOST_WORKS, HOST_TARGETS), "jumbo": (JUMBO_MTU, JUMBO_WORKS, JUMBO_TARGETS)}
 
 
 def main() -> int:
     options, here = _options(), machine()
     print(f"machine: {here}", flush=True)
-    between = _between_hosts(options, here) if options.table != "loopback" else None
-    loopback = _on_loopback(options, here) if options.table != "hosts" else None
-    measured = [results for results in (between, loopback) if results]
+    measured = []
+    for table in _tables(options):
+        results = _between_hosts(table, options, here) if table in HOST_TABLES else _on_loopback(options, here)
+        if results:
+            measured.append(results)
     if not measured:
         print("nothing to measure: --only and --systems match no work that can run here", file=sys.stderr)
         return 2
     return 1 if any(text.startswith("ours") for results in measured for text in results.failures) else 0
 
 
-def _between_hosts(options: argparse.Namespace, here: dict[str, Any]) -> Results | None:
-    with switched(3) as network:
-        results = Results(network.about, HOST_TARGETS, machine=here)
-        path = options.json or (RESULTS if options.whole and network != LOOPBACK else LOCAL) / "hosts.json"
+def _tables(options: argparse.Namespace) -> list[str]:
+    if options.table is None:
+        return [*HOST_TABLES, "loopback"]
+    if options.table == "hosts" and not options.json:  # a file holds one table
+        return list(HOST_TABLES)
+    return [options.table]
+
+
+def _between_hosts(table: str, options: argparse.Namespace, here: dict[str, Any]) -> Results | None:
+    mtu, works, targets = HOST_TABLES[table]
+    with switched(3, mtu) as network:
+        results = Results(network.about, targets, machine=here)
+        path = options.json or (RESULTS if options.whole and network != LOOPBACK else LOCAL) / f"{table}.json"
         systems = builds.systems(network, options.plain, options.baseline) + _host_systems(network)
-        return _measure(options, HOST_WORKS, systems, options.sizes or BETWEEN_HOSTS, path, results)
+        return _measure(options, works, systems, options.sizes or BETWEEN_HOSTS, path, results)
 
 
 def _on_loopback(options: argparse.Namespace, here: dict[str, Any]) -> Results | None:
@@ -105,7 +121,7 @@ def _measure(
 
 def _options() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description="Measures our nodes beside stock Erlang nodes and other rivals.")
-    parser.add_argument("--table", choices=["hosts", "loopback"], help="only this one; hosts takes some five minutes")
+    parser.add_argument("--table", choices=[*HOST_TABLES, "loopback"], help="only this one; hosts includes jumbo")
     parser.add_argument("--quick", action="store_true", help="a tenth of the work, once: does everything run?")
     parser.add_argument("--tiny", action="store_true", help="next to nothing, once: do the programs run?")
     parser.add_argument("--only", default="*", help="rows or works by comma, with wildcards: call_*,pingpong")

@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from typing import Final
 
 MTU: Final = 1500  # of Ethernet. On loopback our nodes use packets of 64,000 bytes
+JUMBO_MTU: Final = 9000  # of many data centres
 
 
 @dataclass(frozen=True, slots=True)
@@ -30,7 +31,7 @@ LOOPBACK: Final = Network("on loopback", (HERE,) * 3)
 
 
 @contextmanager
-def switched(count: int) -> Iterator[Network]:
+def switched(count: int, mtu: int = MTU) -> Iterator[Network]:
     """Hosts on one switch. Without namespaces, which need root, all of them are loopback."""
     switch = f"barrel-bench-{os.getpid()}"
     with ExitStack() as stack:
@@ -41,8 +42,8 @@ def switched(count: int) -> Iterator[Network]:
             network = Network(LOOPBACK.about, (HERE,) * count)
         else:
             _ip(f"-n {switch} link add switch up type bridge")
-            hosts = tuple(_add_host(stack, switch, number) for number in range(1, count + 1))
-            network = Network(f"between network namespaces, MTU {MTU:,}", hosts)
+            hosts = tuple(_add_host(stack, switch, number, mtu) for number in range(1, count + 1))
+            network = Network(f"between network namespaces, MTU {mtu:,}", hosts)
         yield network
 
 
@@ -51,11 +52,11 @@ def free_tcp_ports(count: int) -> list[int]:
         return [stack.enter_context(socket.create_server((HERE.address, 0))).getsockname()[1] for _ in range(count)]
 
 
-def _add_host(stack: ExitStack, switch: str, number: int) -> Host:
+def _add_host(stack: ExitStack, switch: str, number: int, mtu: int) -> Host:
     name, address = f"{switch}-{number}", f"10.88.0.{number}"
     _add_namespace(stack, name)
-    _ip(f"-n {name} link add uplink mtu {MTU} type veth peer name port{number} netns {switch}")
-    _ip(f"-n {switch} link set port{number} master switch up")
+    _ip(f"-n {name} link add uplink mtu {mtu} type veth peer name port{number} netns {switch}")
+    _ip(f"-n {switch} link set port{number} mtu {mtu} master switch up")
     _ip(f"-n {name} address add {address}/24 dev uplink")
     for device in ("lo", "uplink"):
         _ip(f"-n {name} link set dev {device} up")

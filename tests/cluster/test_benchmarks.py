@@ -57,6 +57,13 @@ def test_the_table_between_hosts_names_its_network_and_its_erlang(tmp_path: Path
 
 
 @pytest.mark.tools
+def test_large_messages_are_also_measured_with_jumbo_frames(tmp_path: Path) -> None:
+    document = measured("messages", "--tiny", "--table", "jumbo", "--systems", "ours_quic", into=tmp_path / "big.json")
+    assert ("loopback" if why_no_namespaces() else "MTU 9,000") in document["network"]
+    assert [row["work"] for row in document["rows"]] == ["message_16kib_mb_s", "message_1mib_mb_s"]
+
+
+@pytest.mark.tools
 def test_durable_calls_have_five_rows_for_each_system(tmp_path: Path) -> None:
     needs.program("initdb")
     document = measured("durable", "--tiny", into=tmp_path / "durable.json")
