@@ -15,6 +15,7 @@ import secrets
 import threading
 import weakref
 from collections.abc import Callable, Coroutine
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any, Final, TypeVar
 
 from barrel_p2p import ConfigError, Node, spawn
@@ -137,7 +138,7 @@ class Layer:
         await self._run(Exchange.flush)
 
     async def close(self) -> None:
-        await asyncio.to_thread(self._stop)
+        await self._in_own_thread(self._stop)
         self._joined.pop(os.getpid(), None)
 
     def _stop(self) -> None:
@@ -162,7 +163,15 @@ class Layer:
         return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(work(exchange), exchange.loop))
 
     async def _exchange(self) -> Exchange:
-        return self._joined.get(os.getpid()) or await asyncio.to_thread(self._start)
+        return self._joined.get(os.getpid()) or await self._in_own_thread(self._start)
+
+    async def _in_own_thread(self, work: Callable[[], Result]) -> Result:
+        """The site's own jobs may occupy all threads of asyncio."""
+        executor = ThreadPoolExecutor(1, "barrel_p2p-layer")
+        try:
+            return await asyncio.get_running_loop().run_in_executor(executor, work)
+        finally:
+            executor.shutdown(wait=False)
 
     def _start(self) -> Exchange:
         node = self._client.node

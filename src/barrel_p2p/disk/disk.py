@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+import asyncio
+from concurrent.futures import Future
 from pathlib import Path
 from typing import Protocol
 
 from barrel_p2p.disk.checkpoints import Checkpoints
 from barrel_p2p.disk.formats import Format
 from barrel_p2p.disk.store import Store, delete_files, files_set_aside
-from barrel_p2p.disk.threads import in_thread
+from barrel_p2p.disk.threads import SerialExecutor
 from barrel_p2p.disk.worker import LocalWorker, Worker
 from barrel_p2p.support.threads import make_way
 
@@ -49,6 +51,8 @@ class LocalDisk:
     def __init__(self, directory: Path) -> None:
         self._directory = directory
         self._checkpoints = Checkpoints()
+        self._flusher = SerialExecutor("barrel_p2p-flush")
+        self._flushes: dict[Path, Future[None]] = {}  # the latest of each store
 
     def open(self, name: str, kind: Format) -> Store:
         return Store.open(self._directory / name, kind, self._checkpoints)
@@ -69,9 +73,13 @@ class LocalDisk:
         return delete_files(self._directory / name)
 
     async def flush(self, store: Store) -> None:
-        flushed = in_thread(store.sync)
-        make_way(flushed.done)
-        await flushed
+        """Callers share a flush that has not begun, so each waits for at most two flushes of its store."""
+        flush = self._flushes.get(store.path)
+        if flush is None or flush.running() or flush.done():
+            flush = self._flusher.submit(store.sync)
+            self._flushes[store.path] = flush
+            make_way(flush.done)
+        await asyncio.shield(asyncio.wrap_future(flush))
 
     def worker(self) -> Worker:
         return LocalWorker()

@@ -1,6 +1,7 @@
-"""Threads for blocking I/O that also work after the main thread has ended.
+"""The library's own threads for blocking I/O.
 
-A node in another thread may outlive the main thread. From then on, each ``ThreadPoolExecutor`` refuses work.
+asyncio's threads belong to the program, whose jobs may occupy them all for minutes. Nor does a ``ThreadPoolExecutor``
+of our own help: it refuses work once the main thread has ended, which a node in another thread may outlive.
 """
 
 from __future__ import annotations
@@ -19,15 +20,9 @@ Result = TypeVar("Result")
 
 
 def in_thread(work: Callable[..., Result], *args: Any) -> asyncio.Future[Result]:
-    """Like ``asyncio.to_thread``, but the work starts at once."""
-    loop = asyncio.get_running_loop()
+    """Like ``asyncio.to_thread``, but the work starts at once, in a new thread. The caller bounds their number."""
     call = partial(copy_context().run, work, *args)
-    try:
-        return loop.run_in_executor(None, call)
-    except RuntimeError as error:
-        if "shutdown" not in str(error):  # An executor that can't start a thread has queued the work.
-            raise
-        return loop.run_in_executor(SerialExecutor("barrel_p2p-io"), call)
+    return asyncio.get_running_loop().run_in_executor(SerialExecutor("barrel_p2p-io"), call)
 
 
 class SerialExecutor(Executor):

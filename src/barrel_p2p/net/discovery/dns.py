@@ -31,7 +31,7 @@ class HostResolver:
     """Resolves host names as the system does (hosts file, then DNS). IPv4 first, as in the Erlang library.
 
     Each lookup has a thread of its own. The event loop has only a few, so lookups that wait for a dead name server
-    would hold up each other, and the writes to the disk.
+    would hold up each other, and the program's jobs.
 
     Example: ``addresses = await HostResolver()("db.shop.example")``
     """

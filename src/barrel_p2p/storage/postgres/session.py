@@ -17,10 +17,11 @@ from typing import Any, Final
 from msgspec import Struct
 
 from barrel_p2p.errors import ConfigError
+from barrel_p2p.net.discovery.dns import HostResolver
 from barrel_p2p.storage.contract import ONE_PLACE
 from barrel_p2p.storage.postgres import sql
 from barrel_p2p.storage.postgres.address import Address
-from barrel_p2p.support.threads import make_way
+from barrel_p2p.storage.postgres.resolving import ResolvingLoop
 
 log = logging.getLogger("barrel_p2p.storage")
 
@@ -70,6 +71,7 @@ class Session:
             raise ConfigError("the URL of the PostgreSQL store has the parameter service, which needs a newer asyncpg")
         self._driver = asyncpg
         self._address = address
+        self._resolver = HostResolver()
         self._name = f"barrel_p2p {secrets.token_hex(8)}"
         self._connection: Any = None
         self._is_pooled = False
@@ -86,12 +88,12 @@ class Session:
         if self._connection is not None and not self._connection.is_closed():
             return None
         self._statements.clear()
-        ended, limit = asyncio.Event(), self._address.connect_timeout or CONNECT_S
-        make_way(ended.is_set)  # asyncio resolves a host name in a thread
+        limit = self._address.connect_timeout or CONNECT_S
         try:
             async with asyncio.timeout(limit):
                 self._connection = await self._driver.connect(
                     self._address.url(),
+                    loop=ResolvingLoop(self._resolver),
                     target_session_attrs="read-write",  # a replica would answer with old states
                     statement_cache_size=0,
                     timeout=None,
@@ -109,8 +111,6 @@ class Session:
                 return await self.open()
             self._address.rotate()
             return self._give_up(self._address.describe(error))
-        finally:
-            ended.set()
         return None
 
     async def fetch(self, statement: str, arguments: Iterable[object]) -> list[Any] | Outage | Refusal:

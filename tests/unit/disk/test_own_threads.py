@@ -1,0 +1,55 @@
+"""The library's own I/O never waits for the program's threads."""
+
+import asyncio
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, contextmanager
+
+from barrel_p2p.disk.disk import LocalDisk
+from barrel_p2p.disk.formats import Format
+from barrel_p2p.disk.threads import in_thread
+from barrel_p2p.net.discovery.dns import HostResolver
+from barrel_p2p.storage.postgres.resolving import ResolvingLoop
+
+
+@contextmanager
+def full_thread_pool():
+    loop = asyncio.get_running_loop()
+    loop.set_default_executor(ThreadPoolExecutor(1))
+    finished = threading.Event()
+    loop.run_in_executor(None, finished.wait)
+    try:
+        yield
+    finally:
+        finished.set()
+
+
+async def test_files_and_host_names_need_no_thread_of_asyncio():
+    async with await asyncio.start_server(lambda _, writer: writer.close(), "127.0.0.1", 0) as server:
+        _, port = server.sockets[0].getsockname()
+        with full_thread_pool():
+            assert await in_thread(abs, -1) == 1
+            transport, _ = await ResolvingLoop(HostResolver()).create_connection(asyncio.Protocol, "localhost", port)
+            transport.close()
+
+
+async def test_writers_share_the_next_flush_and_never_a_running_one(tmp_path, monkeypatch):
+    has_begun = threading.Event()
+    may_end = threading.Event()
+    flushes = []
+
+    def slow_flush(path):
+        has_begun.set()
+        flushes.append(may_end.wait(30))
+
+    with closing(LocalDisk(tmp_path)) as disk, closing(disk.open("a.db", Format("maps", version=1))) as store:
+        with full_thread_pool(), monkeypatch.context() as patch:
+            patch.setattr("barrel_p2p.disk.store.flush_path", slow_flush)
+            first = asyncio.create_task(disk.flush(store))
+            await in_thread(has_begun.wait, 30)
+            cancelled, *later = [asyncio.create_task(disk.flush(store)) for _ in range(50)]
+            await asyncio.sleep(0)
+            cancelled.cancel()
+            may_end.set()
+            await asyncio.gather(first, *later)
+        assert flushes == [True, True]
