@@ -16,6 +16,7 @@ from collections.abc import Callable, Hashable, Iterable, Sequence
 from contextlib import closing
 from typing import Any, Final
 
+from barrel_p2p.cluster.reminders.begun import BegunReminders
 from barrel_p2p.cluster.reminders.file import FILE, REMINDER_FORMAT, ReminderFile
 from barrel_p2p.cluster.reminders.kinds import ENTITY, check, token
 from barrel_p2p.distribution.announcement import Feature
@@ -68,6 +69,7 @@ class Copy(NodeService):
     """The map of reminders. ``load`` comes first, then ``attach``, and then ``replicate`` if the node needs it.
 
     Attributes:
+        begun: The reminders that this node has lately begun to run.
         caught_up: Whether this copy has been equal to that of a neighbour since the start.
         former_members: The nodes that had other copies when this node ran last.
     """
@@ -87,6 +89,7 @@ class Copy(NodeService):
         )
         self._state.agreed = self._agreed
         self._timers = Timers(context)
+        self.begun = BegunReminders(self._timers)
         self._file: ReminderFile | None = None
         self._refused = False  # the disk can't hold the file, which was logged
         self._unsaved: list[Entry] = []  # in memory only, until the next turn of the event loop
@@ -213,11 +216,22 @@ class Copy(NodeService):
 
     def set_again(self, entry: Entry) -> None:
         """Bring back a reminder that has fired. It needs a new stamp, because other nodes have seen the old one."""
+        self.begun.discard(entry)
         try:
             self._commit(self._state.prepare(Put(entry.key, entry.value), self.context.wall_ms()))
         except (MapFull, MessageTooLarge) as error:
             log.error("a reminder that its subscriber has not read is lost: %s", error)
         self._confirm_soon()
+
+    def undo_retry(self, old: Entry, retry: Entry) -> None:
+        """Restore the entry that a retried write has replaced, unless the key has changed again."""
+        entry = self.find(retry.index)
+        if self._is_closed or entry is None or token(entry) != token(retry):
+            return
+        if old.live:
+            self.set_again(old)
+        else:
+            self.remove_fired(entry)
 
     def _commit(self, entry: Entry) -> None:
         """Write to memory. The writes of one turn of the event loop share a transaction and a broadcast."""

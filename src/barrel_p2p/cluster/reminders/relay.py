@@ -2,7 +2,7 @@
 
 The member stamps the write as its own, so clients stay out of the version vectors. A request that arrives late could
 therefore undo a later write of its client. So each request has a deadline, and the client doesn't ask the next member
-before that has passed. A repetition has the same token.
+before that has passed. A retry has the same token, by which ``begun`` recognises it.
 """
 
 from __future__ import annotations

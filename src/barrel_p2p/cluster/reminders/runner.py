@@ -205,7 +205,11 @@ class Runner(Driver):
     def changed(self, changes: Sequence[Change]) -> None:
         """Follow the changes of the map."""
         for old, new in changes:
-            if new is not None and (old is None or not old.live):  # a fired reminder was cancelled or replaced
+            if new is None:
+                continue
+            if old is not None and self._copy.begun.is_retry(old, new):
+                self._context.call_soon(self._copy.undo_retry, old, new)
+            elif old is None or not old.live:  # a fired reminder was cancelled or replaced
                 self.delivery.forget(new.index)
         self.progress.changed(changes)
         self._update_soon(entry for old, new in changes if (entry := new or old) is not None)

@@ -131,6 +131,7 @@ class Delivery(Work):
             self._sent = self._sent_among(message for mailbox in self._watched.values() for message in mailbox)
         self._sent[entry.index] = (message, entry)
         self.subscribers.tell(message)
+        self._copy.begun.add(entry)
         self._copy.remove_fired(entry)
 
     # --- reminders that nobody has read -------------------------------------------------------------------------------

@@ -94,6 +94,7 @@ class Handler(Work):
         codec = self._context.codec
         key, payload = codec.decode(codec.encode((entry.key, payload)))  # the function may change its copy
         function = partial(self._function, key, payload, token(entry))
+        self._copy.begun.add(entry)
         return Call(f"the reminder {shown(key, 200)}", function, partial(self._copy.remove_done, key, token(entry)))
 
 
