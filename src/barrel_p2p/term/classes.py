@@ -25,6 +25,7 @@ from barrel_p2p.term.types import STRUCT, Atom
 log = logging.getLogger("barrel_p2p.term")
 
 MAX_COMBINATIONS: Final = 4096  # of the flags of a class that are made for peers; not measured
+_DROPS_UNKNOWN_BITS: Final = vars(enum.Flag)["_boundary_"] is enum.CONFORM
 NAME, VALUE = Atom("name"), Atom("value")
 
 Dump = Callable[[Any], Mapping[str, Any]]
@@ -188,7 +189,12 @@ def _flag(kind: Any, value: int) -> Any:
     """A combination of flags. Python keeps each that was ever made."""
     if value not in kind._value2member_map_ and len(kind._value2member_map_) >= MAX_COMBINATIONS:
         raise ValueError(f"more than {MAX_COMBINATIONS} combinations of its flags")
-    return kind(value)
+    flag = kind(value)
+    # Early releases of Python 3.11 drop unknown bits in silence, and accept any value for a class without members.
+    has_lost_bits = _DROPS_UNKNOWN_BITS and isinstance(flag, kind) and value >= 0 and flag.value != value
+    if has_lost_bits or not kind.__members__:
+        raise ValueError(f"{kind.__qualname__} has no such combination of flags")
+    return flag
 
 
 def _only(attributes: dict[str, Any], name: str) -> tuple[Any]:

@@ -177,7 +177,7 @@ class LocalCluster:
 
         Raises:
             ValueError: A node is in both groups, or was never part of this cluster.
-            NotSupported: The operating system is not Linux.
+            NotSupported: The operating system is not Linux, or its kernel lets only root filter TCP sockets.
         """
         here, there = self._names_of(some), self._names_of(others)
         if both := here & there:

@@ -82,6 +82,8 @@ class Outages(LocalEnvironment):
     def cut(self, some: Iterable[Atom], others: Collection[Atom]) -> None:
         if sys.platform != "linux":
             raise NotSupported("a partition needs the socket filters of Linux")
+        if any(isinstance(carrier, _Tcp) for carrier in self._carriers.values()):
+            _check_tcp_filters()
         self._cuts.update(frozenset((one, other)) for one in some for other in others)
         self.has_broken = True
         self.healed.clear()
@@ -161,6 +163,17 @@ class _Tcp(_Breakable, TcpCarrier):
         if self.outages.is_cut(self._name, name):  # since the dial began, when the transport had no socket to show
             self.outages.set_filters()
         return connection
+
+
+def _check_tcp_filters() -> None:
+    with socket.socket() as probe:
+        try:
+            _drop_from((), probe)
+        except PermissionError:
+            raise NotSupported(
+                "a partition over TCP needs a socket filter, which this kernel allows only with CAP_NET_ADMIN. "
+                "Run the test as root, or with the default proto_dist"
+            ) from None
 
 
 def _drop_from(ports: Iterable[int], receiver: socket.socket) -> None:

@@ -8,7 +8,17 @@ from typing import Any
 
 import pytest
 
-from barrel_p2p import CallTimeout, GenServer, NodeDown, NotConnected, call, entity, process_flag, self_pid
+from barrel_p2p import (
+    CallTimeout,
+    GenServer,
+    NodeDown,
+    NotConnected,
+    NotSupported,
+    call,
+    entity,
+    process_flag,
+    self_pid,
+)
 from barrel_p2p.testing import LocalCluster
 from harness.erlang.nodes import Epmd
 from harness.waiting import until
@@ -128,8 +138,13 @@ async def test_a_restarted_node_stays_on_its_side() -> None:
 async def test_the_same_faults_over_tcp(epmd: Epmd) -> None:
     async with LocalCluster(2, proto_dist="inet_tcp", epmd_port=epmd.port) as cluster:
         alice, bob = cluster.nodes
-        cluster.partition(alice, bob)
-        assert not await alice.ping(bob.name, 0.2)
+        try:
+            cluster.partition(alice, bob)
+        except NotSupported as error:
+            assert "CAP_NET_ADMIN" in str(error)
+            assert await alice.ping(bob.name), "a refused partition changes nothing"
+        else:
+            assert not await alice.ping(bob.name, 0.2)
         cluster.heal()
         await until(lambda: alice.ping(bob.name))
         await cluster.kill(bob)
