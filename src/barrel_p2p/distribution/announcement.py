@@ -37,7 +37,6 @@ class Feature(StrEnum):
     GRANTS = "barrel_p2p_grants"
     GROUPS = "barrel_p2p_groups"
     HEARTBEATS = "barrel_p2p_news"
-    HELD_REMINDERS = "barrel_p2p_held_reminders"
     HOLDERS = "barrel_p2p_holders"
     IDLE_CLOSE = "barrel_p2p_channels"
     KEY_ADMIN = "barrel_p2p_key_admin"

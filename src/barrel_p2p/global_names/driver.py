@@ -218,8 +218,9 @@ class GlobalDriver(Driver, PeerListener):
         self._end_with(channel.name)
 
     def _is_member(self, peer: Atom) -> bool:
-        channel = self._kernel.channel(peer)
-        if channel is None:  # it is about to close for idleness
+        """A channel that is about to close for idleness counts too, because it may stay open after all."""
+        channel = self._kernel.find_channel(peer)
+        if channel is None:
             return peer in self._members
         return channel.understands(Feature.GLOBAL_NAMES) and self._has_lease(peer, channel.creation)
 

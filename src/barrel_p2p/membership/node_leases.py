@@ -28,7 +28,8 @@ Departures from ``erlang_leases``:
   its own continues above it. Nodes that remember it as dead tell it that number. So a restart with an earlier clock
   causes no delay.
 - A pause of this node doesn't count, because it heard nobody then. Its process was stopped, its event loop was blocked,
-  or its host slept. A ``Tick`` counts for half a lease at most.
+  or its host slept. A ``Tick`` counts for half a lease at most. A late tick ends only the leases that had run out when
+  it was due, because the heartbeats of the others may be waiting to be read.
 - A dead node's number is remembered for ``REMEMBER_MS``. Otherwise late copies and broadcasts would revive the node.
   Clients are many, and own nothing. So they are forgotten as soon as all copies of their leases have ended.
 """
@@ -60,12 +61,14 @@ Heartbeat = tuple[int, int, int]
 class Tick(Struct, frozen=True):
     """``elapsed_ms`` have passed since the last tick.
 
-    ``beat`` renews our own lease. ``broadcast`` also broadcasts that, and what neighbours told.
+    ``beat`` renews our own lease. ``broadcast`` also broadcasts that, and what neighbours told. ``late_ms`` is the
+    part of the time in which the tick was overdue, because the event loop was blocked.
     """
 
     elapsed_ms: int
     beat: bool
     broadcast: bool = False
+    late_ms: int = 0
 
 
 class Heard(Struct, frozen=True):
@@ -201,7 +204,9 @@ class NodeLeases(LeaseTable):
         return self._merge({node: heartbeat}, wall_ms, self._to_broadcast)
 
     def _tick(self, tick: Tick, wall_ms: int) -> Applied:
-        applied = Applied(changes=self._pass(min(tick.elapsed_ms, self.max_tick_ms)))
+        elapsed_ms = min(tick.elapsed_ms, self.max_tick_ms)
+        listened_ms = max(tick.elapsed_ms - tick.late_ms, 1)
+        applied = Applied(changes=self._pass(elapsed_ms, listened_ms))
         if tick.beat:
             beat = self._beat(wall_ms)
             self._renewed[self._node] = None
@@ -222,13 +227,17 @@ class NodeLeases(LeaseTable):
         return {node: beat for node, beat in heartbeats.items() if self._leases[node].told_by != peer}
 
     def _heartbeats_of(self, nodes: Iterable[Atom]) -> dict[Atom, Heartbeat]:
-        known = ((node, self._leases[node]) for node in nodes if node in self._leases)
-        own = self._own
-        passed = self._passed_ms()
-        return {
-            node: (lease.number, own.left_ms if lease is own else max(lease.left_ms - passed, 0), lease.creation)
-            for node, lease in known
-        }
+        passed_ms = self._passed_ms()
+        heartbeats: dict[Atom, Heartbeat] = {}
+        for node in nodes:
+            lease = self._leases.get(node)
+            if lease is None:
+                continue
+            left_ms = max(lease.left_ms, 0)
+            if left_ms and lease is not self._own:
+                left_ms = max(left_ms - passed_ms, 1)  # 0 would be a goodbye
+            heartbeats[node] = (lease.number, left_ms, lease.creation)
+        return heartbeats
 
     def _passed_ms(self) -> int:
         """Return the time that a tick would count now."""
@@ -238,11 +247,14 @@ class NodeLeases(LeaseTable):
         self._own.number = max(self._own.number + 1, wall_ms)
         return self._heartbeats_of([self._node])
 
-    def _pass(self, elapsed_ms: int) -> list[Any]:
+    def _pass(self, elapsed_ms: int, listened_ms: int) -> list[Any]:
         changes: list[Any] = []
         forgotten = []
         for node, lease in self._leases.items():
             if lease is self._own:
+                continue
+            if lease.left_ms > listened_ms:
+                lease.left_ms = max(lease.left_ms - elapsed_ms, 1)
                 continue
             alive = lease.left_ms > 0
             lease.left_ms -= elapsed_ms
@@ -308,7 +320,12 @@ class NodeLeases(LeaseTable):
         if creation != former or 2 * max(known.left_ms - passed_ms, 0) < lease_ms:
             self.urgent = True
         known.number = number
-        known.left_ms = lease_ms + passed_ms if lease_ms else 0
+        if not lease_ms:
+            known.left_ms = 0
+        elif creation == former:  # A busy relay may have held this heartbeat for longer than the one before.
+            known.left_ms = max(known.left_ms, lease_ms + passed_ms)
+        else:
+            known.left_ms = lease_ms + passed_ms
         known.creation = creation
         known.told_by = peer
         known.has_stopped = not lease_ms

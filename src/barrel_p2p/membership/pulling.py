@@ -46,7 +46,7 @@ async def _pull(membership: Membership, replica: ReplicaDriver, node: Atom, chan
         return "failed"
     outcome = await replica.pull(node, relay=relay)
     if outcome == "failed":
-        membership.detour_failed(node, relay)
+        membership.relays.failed(node, relay)
     return outcome
 
 
@@ -55,4 +55,4 @@ def _relay_to(membership: Membership, node: Atom) -> Atom | None:
     peer = membership.table[node]
     if not peer.is_alive or peer.runs_erlang or peer.dial_failure == "refuses" or membership.is_late(node):
         return None
-    return membership.detour(node)
+    return membership.relays.choose(node)

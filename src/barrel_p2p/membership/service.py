@@ -11,7 +11,6 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from typing import Any, Final, Unpack
 
-from barrel_p2p.distribution.announcement import Feature
 from barrel_p2p.distribution.channel import Channel, Urgency
 from barrel_p2p.distribution.connect.arbiter_events import DownReason
 from barrel_p2p.distribution.connect.connections import PeerListener
@@ -27,9 +26,10 @@ from barrel_p2p.membership.link_checks import LinkChecks
 from barrel_p2p.membership.node_leases import Goodbye, Heard, NodeLeases, Tick, Vouched
 from barrel_p2p.membership.owned_map import EntryChanged, OwnedMap, PythonTable, TableOptions
 from barrel_p2p.membership.peer import DialFailure, Link, OnLease, Peer, PeerChanged, State, Watcher
+from barrel_p2p.membership.relays import Relays
+from barrel_p2p.membership.repairs import OverlayRepairs
 from barrel_p2p.membership.table import MembershipTable
 from barrel_p2p.overlay.hyparview.events import Notification, PeerReturned, PeerUp
-from barrel_p2p.overlay.hyparview.links import CLIENT_LINKS
 from barrel_p2p.overlay.service import Overlay
 from barrel_p2p.replication.driver import ReplicaDriver
 from barrel_p2p.replication.service import Replication
@@ -69,6 +69,7 @@ class Membership(PeerListener, NodeService):
     Attributes:
         table: The record of each node.
         links: A service tells it for whom it waits, so that the record shows a silent link.
+        relays: Chooses the way around a silent link.
     """
 
     def __init__(self, context: Kernel, overlay: Overlay, replication: Replication) -> None:
@@ -83,7 +84,6 @@ class Membership(PeerListener, NodeService):
         self._heard_at: dict[Atom, float] = {}  # when each Python neighbour last sent heartbeats or answered a check
         self._changes: deque[NodeAlive | NodeDead | NodeRestarted] = deque()  # of leases, not yet in the records
         self._untold: deque[PeerChanged] = deque()  # of records
-        self._failed_relays: dict[Atom, list[Atom]] = {}  # by the node behind them, the latest failure last
         self._is_telling = False
         self._reporting = False
         self._node_leases = NodeLeases(
@@ -98,6 +98,8 @@ class Membership(PeerListener, NodeService):
             self.table, self._node_leases, self._erlang_leases, self._untold.append, context.now()
         )
         self.links: Final = LinkChecks(context, self._probed)
+        self.relays: Final = Relays(context, overlay, self.table)
+        self._repairs = OverlayRepairs(overlay, self.table, self.is_late, context.rng)
         self._clock_watch = ClockWatch(context.name, replication.clock)
         self._instance = replication.open(NODE_LEASES, self._node_leases, notify=self._changed)
         self._erlang_instance = replication.open(ERLANG_LEASES, self._erlang_leases, notify=self._changed)
@@ -108,8 +110,11 @@ class Membership(PeerListener, NodeService):
         context.listen(self)
         overlay.listen(self._view_changed)
         self._next_urgent = self._next_sweep = context.now()
+        self._period = round(context.now() / self._tick_s) // 2  # of the last tick. Each period has one heartbeat.
         self._timers = Timers(context)
-        self._each("tick", self._tick_s, self._tick)
+        self._is_busy = False  # The last tick came late.
+        self._tick_due = self._aligned(self._tick_s)
+        self._timers.start_at("tick", self._tick_due, self._tick)
 
     def start(self) -> None:
         self._context.listen(_LastListener(self._tell_watchers))
@@ -131,25 +136,6 @@ class Membership(PeerListener, NodeService):
     def unwatch(self, watcher: Watcher) -> None:
         """Stop calling ``watcher``. A watcher may do this while it is called."""
         self._watchers = [other for other in self._watchers if other != watcher]
-
-    def detour(self, node: Atom) -> Atom | None:
-        """Choose a neighbour that can pass messages on to a node whose link is silent. Each call may choose another."""
-        channels = [self._context.channel(peer) for peer in self._overlay.active if peer != node]
-        able = [channel.name for channel in channels if channel is not None and channel.understands(Feature.DETOURS)]
-        if not able:
-            return None
-        failed = self._failed_relays.get(node, [])
-        untried = [relay for relay in able if relay not in failed]
-        if untried:
-            return self._context.rng.choice(untried)
-        return min(able, key=failed.index)
-
-    def detour_failed(self, node: Atom, relay: Atom) -> None:
-        """Make a relay the last choice for a node. Its own link to that node may be broken too."""
-        if self.table[node].is_alive:
-            earlier = self._failed_relays.get(node, [])
-            others = [other for other in earlier if other != relay and other in self._overlay.active]
-            self._failed_relays[node] = [*others, relay]
 
     # Heartbeats change too often to be part of a record.
 
@@ -228,24 +214,36 @@ class Membership(PeerListener, NodeService):
 
     # --- heartbeats ---------------------------------------------------------------------------------------------------
 
-    def _each(self, timer: str, seconds: float, callback: Callable[[], None]) -> None:
-        self._timers.start_at(timer, next_beat(self._context.now() + seconds / 2, seconds), callback)
+    def _aligned(self, period_s: float) -> float:
+        return next_beat(self._context.now() + period_s / 2, period_s)
+
+    def _next_tick(self, *, begins_period: bool) -> float:
+        if not self._is_close:
+            # Nodes that tick at the same time would pass on news a whole tick later, not half a tick on average.
+            return self._context.now() + self._tick_s
+        # The nodes of a host renew their leases at the same time, and do nothing in between.
+        is_idle = begins_period and not self.table.mixed and not self._node_leases.awaits_heartbeats
+        return self._aligned(2 * self._tick_s if is_idle else self._tick_s)
+
+    def _late_ms(self) -> int:
+        """By how much a blocked event loop has delayed the tick. Timers are always a little late."""
+        late_s = self._context.now() - self._tick_due
+        return round(late_s * 1000) if late_s > self._tick_s / 10 else 0
 
     def _tick(self) -> None:
-        beat = round(self._context.now() / self._tick_s) % 2 == 0
-        if self._is_close:
-            # The nodes of a host renew their leases at the same time, and do nothing in between.
-            idle = beat and not self.table.mixed and not self._node_leases.awaits_heartbeats
-            self._each("tick", self._tick_s * (2 if idle else 1), self._tick)
-        else:
-            # Nodes that tick at the same time would pass on news a whole tick later, not half a tick on average.
-            self._timers.start("tick", self._tick_s, self._tick)
+        period, half = divmod(round(self._context.now() / self._tick_s), 2)
+        late_ms = self._late_ms()
+        self._is_busy = late_ms > 0
+        beat = period != self._period or self._is_busy  # The next job may delay the next tick too.
+        self._period = period
+        self._tick_due = self._next_tick(begins_period=half == 0)
+        self._timers.start_at("tick", self._tick_due, self._tick)
         self._clock_watch.look(monotonic_s=self._context.now(), wall_ms=self._context.wall_ms())
         self._vouch()
         self._check_neighbours()
         if self._context.is_client and not self._overlay.active:
-            self._gather_clients()
-        self._write_tick(beat=beat, broadcast=self._replication.mixed)
+            self._repairs.attach_client()
+        self._write_tick(beat=beat, broadcast=self._replication.mixed, late_ms=late_ms)
         if self._context.now() >= self._next_sweep:
             self._next_sweep = self._context.now() + SWEEP_S
             self._evidence.sweep(self._context.now())
@@ -266,30 +264,7 @@ class Membership(PeerListener, NodeService):
                 self._erlang_leases.vouch(peer, wall_ms)
         has_silent = any(self.table[peer].link is Link.SILENT for peer in self._replication.neighbours)
         if late or has_silent:
-            self._bypass(may_dial=has_silent)
-
-    def _bypass(self, *, may_dial: bool) -> None:
-        """Heartbeats of a member may have come through a neighbour that is silent now. Get them directly.
-
-        In a young cluster one node can be the only neighbour of all others. Its loss must not end their leases.
-        """
-        active = self._overlay.active
-        if len(active) >= self._context.options.active_size:
-            return
-        others = [self.table[node] for node in self.table.python_members() if node not in active]
-        late = [peer for peer in others if peer.is_responsive and self.is_late(peer.name)]
-        candidates = [peer for peer in late if peer.is_connected]
-        if may_dial and not candidates:
-            candidates = late
-        if candidates:
-            self._overlay.link(self._context.rng.choice(candidates).name)
-
-    def _gather_clients(self) -> None:
-        """Keep the clients together while no member answers. All choose the same few, so they form one overlay."""
-        peers = [peer for peer in self.table if peer.is_alive and peer.is_responsive]
-        if all(peer.is_client for peer in peers):
-            for name in sorted(peer.name for peer in peers)[:CLIENT_LINKS]:
-                self._overlay.link(name)
+            self._repairs.bypass(may_dial=has_silent)
 
     def _view_changed(self, what: Notification) -> None:
         """Behind a new neighbour may be many nodes that haven't heard of us for long."""
@@ -299,14 +274,14 @@ class Membership(PeerListener, NodeService):
                 self._heard_at[Atom(what.peer)] = self._context.now()
 
     def _greet_neighbour(self) -> None:
-        self._write_tick(beat=True, broadcast=self._replication.mixed or self.table.mixed)
+        self._write_tick(beat=True, broadcast=self._replication.mixed or self.table.mixed, late_ms=self._late_ms())
         self._tell_erlang()
 
     def _tell_erlang(self) -> None:
         """Renew the leases that Erlang nodes know of, now and for as long as one of them is a neighbour."""
         self._timers.cancel("erlang")
         if self._replication.mixed:
-            self._each("erlang", HEARTBEAT_MS / 1000, self._tell_erlang)
+            self._timers.start_at("erlang", self._aligned(HEARTBEAT_MS / 1000), self._tell_erlang)
             self._erlang_instance.write(Heartbeat())
 
     def _owners(self) -> list[Atom]:
@@ -318,10 +293,10 @@ class Membership(PeerListener, NodeService):
     def _since_tick_ms(self) -> int:
         return self._evidence.since_tick_ms(self._context.now())
 
-    def _write_tick(self, *, beat: bool, broadcast: bool) -> None:
+    def _write_tick(self, *, beat: bool, broadcast: bool, late_ms: int) -> None:
         elapsed_ms = self._since_tick_ms()
         self._evidence.ticked(self._context.now(), self._tick_s)
-        self._instance.write(Tick(elapsed_ms, beat and bool(self._replication.neighbours), broadcast))
+        self._instance.write(Tick(elapsed_ms, beat and bool(self._replication.neighbours), broadcast, late_ms))
         if beat or not self._is_close:
             self._send_heartbeats()
         self._changed([NodeDead(node) for node in self._evidence.expired()])
@@ -354,9 +329,16 @@ class Membership(PeerListener, NodeService):
         self._instance.write(Heard(heartbeats, channel.name))
         self._heard_at[channel.name] = self._context.now()
         self.links.heard(channel.name)
+        if self._is_busy and not self._context.is_client:
+            self._timers.ensure("relay", 0, self._relay_backlog)
         self._pass_on_urgent()
         for watcher in self._heartbeat_watchers:
             watcher()
+
+    def _relay_backlog(self) -> None:
+        """Pass on the heartbeats that arrived during a job, and were read after the late tick."""
+        self._is_busy = False
+        self._send_heartbeats()
 
     def _pass_on_urgent(self) -> None:
         if self._node_leases.urgent and "urgent" not in self._timers:
@@ -399,9 +381,7 @@ class Membership(PeerListener, NodeService):
             self._is_telling = False
 
     def _tell(self, change: PeerChanged) -> None:
-        if change.after.is_responsive or not change.after.is_alive:
-            self._failed_relays.pop(change.node, None)
-        for watcher in (_log_lease, self._tell_lower_layers, *self._watchers):
+        for watcher in (_log_lease, self.relays.peer_changed, self._tell_lower_layers, *self._watchers):
             try:
                 watcher(change)
             except Exception:  # the others must hear of it

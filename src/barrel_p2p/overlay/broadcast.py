@@ -6,6 +6,8 @@ import logging
 from collections.abc import Callable
 from typing import Any
 
+from msgspec.structs import replace
+
 from barrel_p2p.distribution.channel import Channel, Urgency
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.distribution.peer_driver import PeerDriver
@@ -44,6 +46,7 @@ class BroadcastDriver(PeerDriver):
 
     Attributes:
         urgent_tags: Their broadcasts never wait behind other messages.
+        trimmers: By tag. ``trim(payload, client)`` returns the part of a broadcast that a client gets.
     """
 
     def __init__(self, context: ServiceContext, membership: PeerDriver, is_silent: Callable[[str], bool]) -> None:
@@ -56,6 +59,7 @@ class BroadcastDriver(PeerDriver):
         self._handlers: dict[str, Handler] = {}
         self._logged_at: dict[str, float] = {}  # by the reason of a loss
         self.urgent_tags: set[str] = set()
+        self.trimmers: dict[str, Callable[[Any, Atom], Any]] = {}
         self._unrepaired_tags: set[str] = set()
         self._answered_tags: set[str] = set()
         self.subscribers: dict[str, Subscribers] = {}
@@ -133,6 +137,9 @@ class BroadcastDriver(PeerDriver):
             channel = self._context.channel(peer)
             if channel is not None and channel.gate.closed and not self._queues(channel, message):
                 message = events.IHave(message.id)  # the peer requests it when it has caught up
+            elif channel is not None and channel.is_client and message.tag in self.trimmers:
+                part = self.trimmers[message.tag](self.wire.payload_of(message), peer)
+                message = replace(message, payload=part, packed=None)
         match message:
             case events.Gossip():
                 self._context.telemetry.count(GOSSIP_SENT)

@@ -91,7 +91,7 @@ class Overlay(PeerDriver, PeerListener, NodeService):
 
     def link_changed(self, peer: Atom, *, answers: bool) -> None:
         """A channel has fallen silent, or answers again."""
-        self.tell(events.LinkChanged(peer, answers))
+        self.tell(events.LinkChanged(peer, answers, reserve_s=self._context.options.lease_ms / 1000))
         if not answers:
             self.broadcasts.release_senders(peer)
 
@@ -142,6 +142,11 @@ class Overlay(PeerDriver, PeerListener, NodeService):
     def active(self) -> list[Atom]:
         """The active view: the responsive members among the neighbours."""
         return [Atom(peer) for peer in self._machine.active]
+
+    @property
+    def has_room(self) -> bool:
+        """Whether the active view has a place that is neither taken nor reserved."""
+        return self._machine.has_room
 
     @property
     def linked(self) -> list[Atom]:

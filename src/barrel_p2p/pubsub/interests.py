@@ -7,7 +7,8 @@ Channels lose nothing, so nothing has to be repeated, and a cluster without subs
 A node with more than ``FEW_TOPICS`` tells only what has changed, so a login costs the same with any number of topics.
 ``known_topics.py`` puts the changes together.
 
-A node is *absent* once its lease has ended. Its interest is not passed on, and is forgotten after a while.
+A node is *absent* once its lease has ended. Its interest is not passed on, and is forgotten after a while,
+unless the node is still connected.
 If the node comes back before, its interest is flooded again, because others may lack it by now.
 A neighbour that hangs returns without a new link, so it tells nothing again. Until then, this node keeps the interests
 of all absent nodes, which may lie behind that neighbour.
@@ -35,7 +36,7 @@ from barrel_p2p.term.types import Atom
 
 PAUSE_S: Final = 0.02  # between two floods of one node, so that many changes share one; not measured
 BROADCAST_PAUSE_S: Final = 0.1  # the same for broadcasts, which cost more
-FORGET_S: Final = 60.0  # after which an absent node is forgotten: twice as long as publishers keep messages for it
+FORGET_S: Final = 60.0  # after which an absent node without a connection is forgotten, with its messages
 MESSAGE_BYTES: Final = 3 * (MAX_TOPICS * KEY_BYTES + 400)  # of the interests in one message: below any ``max_message``
 INTEREST_BYTES: Final = 400  # without the keys, at most
 FEW_TOPICS: Final = 64  # which take about as many bytes as the rest of a message
@@ -116,6 +117,7 @@ class Interests(TableMachine[Event, Action]):
 
     Args:
         is_present: Whether that run of a node has a lease, or is about to get its first one.
+        is_connected: Whether that run has a channel to this node.
 
     Attributes:
         needed: The first version of our own interest that has all topics of this node.
@@ -123,9 +125,10 @@ class Interests(TableMachine[Event, Action]):
         topics: Its topics, while it has a ``Change``.
     """
 
-    def __init__(self, run: Run, is_present: Callable[[Run], bool]) -> None:
+    def __init__(self, run: Run, is_present: Callable[[Run], bool], is_connected: Callable[[Run], bool]) -> None:
         super().__init__()
         self._is_present = is_present
+        self._is_connected = is_connected
         self.own = Interest(run, 0, 0.0, b"")
         self._keys: dict[int, int] = {}  # how many of our topics have each key
         self.topics: TopicSet | None = None
@@ -313,12 +316,14 @@ class Interests(TableMachine[Event, Action]):
     def _expire(self) -> None:
         expired = [run for run, since in self._absent.items() if self._now >= since + FORGET_S]
         for run in expired:
-            if self._hung:
-                del self._absent[run]
-                self._absent[run] = self._now
-                self._out.append(Forgotten(run))  # publishers keep nothing for it
-            else:
+            is_connected = self._is_connected(run)
+            if not (is_connected or self._hung):
                 self._forget(run)
+                continue
+            del self._absent[run]
+            self._absent[run] = self._now
+            if not is_connected:
+                self._out.append(Forgotten(run))  # publishers keep nothing for it
         if self._absent:
             self._wake_at("forget", min(self._absent.values()) + FORGET_S, relaxed=True)
 

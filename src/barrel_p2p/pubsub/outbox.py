@@ -7,9 +7,11 @@ frame takes, or whether a connection is lost in between.
 
 Frames go over the channel to the reader, which is dialled if necessary. There are two exceptions, in which a frame is a
 broadcast that names its readers: a topic with more than ``MAX_DIRECT`` readers, and a reader whose link is silent.
+A silent reader may only be busy. So it gets data that way only after it has answered a probe there.
 
 A new interest puts the matching chunks of the ``History`` into the queue. The reader sorts out those from before its
-subscription. An absent reader slows nobody, and its queue is only as long as the history.
+subscription. An absent reader slows nobody. Its queue keeps a third of the memory, and all that the history has. When
+it returns, that *backlog* doesn't count as congestion, or it would stall the other readers.
 
 Readers of different topics share no chunks, so their queues together could fill the memory although each is short. If
 they take half of it, each reader gets an equal share of another quarter. Publishers that wait therefore lose nothing.
@@ -40,6 +42,7 @@ TREE_PAUSE_S: Final = 0.02  # in which the requests of many readers are collecte
 MAX_ROUTES: Final = 4096  # topics whose readers are cached
 
 Way = Literal["direct", "unconnected", "silent"]
+Detour = Literal["untried", "probed", "works"]
 Reason = Literal["overflow", "absent", "too_large"]
 _END: Final = attrgetter("end")
 
@@ -106,6 +109,8 @@ class _Reader(Struct, eq=False):
     waiting: deque[Held] = field(default_factory=deque)
     in_flight_bytes: int = 0
     bytes: int = 0  # of both
+    backlog: int = 0  # of these bytes, those that no publisher waits for
+    detour: Detour = "untried"  # the way through the tree, since the link last changed
     cursor: int = 0
     round: int = 0
     after: int = 0
@@ -121,16 +126,21 @@ class Outbox(TableMachine[Event, Action]):
         window: Bytes under way to one reader. Its publishers wait if twice as many are queued.
         max_bytes: Of all messages. Then the oldest of the longest queue are dropped.
         way_to: The state of the direct link to a node.
+        is_connected: Whether a reader has a channel to this node.
 
     Attributes:
         progress: Grows with each acknowledged chunk.
     """
 
-    def __init__(self, *, window: int, max_bytes: int, way_to: Callable[[Atom], Way]) -> None:
+    def __init__(
+        self, *, window: int, max_bytes: int, way_to: Callable[[Atom], Way], is_connected: Callable[[Run], bool]
+    ) -> None:
         super().__init__()
         self._window = window
         self._max_bytes = max_bytes
+        self._max_lag = max_bytes // 3
         self._way_to = way_to
+        self._is_connected = is_connected
         self.history = History()
         self.progress = 0
         self._awaited = 0  # bytes of the chunks that present readers hold
@@ -143,8 +153,8 @@ class Outbox(TableMachine[Event, Action]):
         return not any(reader.bytes and reader.present for reader in self._readers.values())
 
     def undelivered(self) -> dict[Atom, int]:
-        """How many messages each present node has not acknowledged."""
-        readers = (reader for reader in self._readers.values() if reader.present)
+        """How many messages each present or connected node has not acknowledged."""
+        readers = (reader for run, reader in self._readers.items() if reader.present or self._is_connected(run))
         counts = {reader.topics.run[0]: _messages((*reader.in_flight, *reader.waiting)) for reader in readers}
         return {name: count for name, count in counts.items() if count}
 
@@ -173,9 +183,10 @@ class Outbox(TableMachine[Event, Action]):
     def _on_wanted(self, event: Wanted) -> None:
         topics, added = event.topics, event.added
         reader = self._readers.get(topics.run)
+        is_known = reader is not None
         if reader is None:
-            if not event.present:  # it may not exist. If it arrives, the history serves it
-                return
+            if not event.present and not self._is_connected(topics.run):
+                return  # it may not exist. If it arrives, the history serves it
             reader, added = _Reader(topics), None
             self._readers[topics.run] = reader
         old, reader.topics = reader.topics, topics
@@ -187,6 +198,7 @@ class Outbox(TableMachine[Event, Action]):
             for held in (*reader.in_flight, *reader.waiting):
                 self._await(held, 1 if reader.present else -1)
             reader.stalled = 0
+            reader.backlog = reader.bytes if is_known else 0
             self._rewind(reader)
         if reader.congested:
             self._out.append(Congested(topics.run, topics))
@@ -215,11 +227,14 @@ class Outbox(TableMachine[Event, Action]):
         if reader is None:
             return
         reader.cursor = max(reader.cursor, event.cursor)
+        reader.detour = "works"
         for queue in (reader.in_flight, reader.waiting):
             while queue and queue[0].end <= event.cursor:
                 held = queue.popleft()
                 self._release(reader, held)
                 reader.bytes -= held.size
+                # Publishers may refill half of the room, so they go on while the reader catches up.
+                reader.backlog = max(min(reader.backlog - held.size // 2, reader.bytes), 0)
                 if queue is reader.in_flight:
                     reader.in_flight_bytes -= held.size
                 reader.stalled, reader.has_lost = 0, False
@@ -231,7 +246,9 @@ class Outbox(TableMachine[Event, Action]):
     def _on_link_changed(self, event: LinkChanged) -> None:
         reader = self._readers.get(event.run)
         if reader is not None:
-            self._probe([reader])  # the former way may have lost frames
+            reader.detour = "untried"
+            if reader.in_flight:
+                self._probe([reader])  # the former way may have lost frames
             self._serve_soon(reader)
 
     def _on_refused(self, event: Refused) -> None:
@@ -254,8 +271,7 @@ class Outbox(TableMachine[Event, Action]):
         busy = [reader for reader in self._readers.values() if reader.bytes]
         for reader in busy:
             if not reader.present:
-                while reader.waiting and reader.waiting[0].end <= self.history.start:
-                    self._drop_oldest(reader, "absent")
+                self._limit_lag(reader)
                 continue
             reader.stalled += 1
             if reader.stalled % PROBE_TICKS == STALLED_TICKS:
@@ -264,7 +280,7 @@ class Outbox(TableMachine[Event, Action]):
                 self._out.append(CheckLink(reader.topics.run[0]))
             self._serve(reader)
         self._probe(overdue)
-        if busy or self.history:
+        if self.history or not self.is_delivered:
             self._wake_at("tick", self._now + TICK_S)
 
     # --- sending ------------------------------------------------------------------------------------------------------
@@ -275,9 +291,12 @@ class Outbox(TableMachine[Event, Action]):
     def _probe(self, readers: list[_Reader]) -> None:
         far: list[Addressee] = []
         for reader in readers:
-            if not reader.in_flight:
+            way = self._way(reader)
+            if not reader.in_flight and way != "silent":
                 continue
-            if self._way(reader) == "direct":
+            if reader.detour == "untried":
+                reader.detour = "probed"
+            if way == "direct":
                 self._out.append(Send([_address(reader)], [], broadcast=False))
             else:
                 far.append(_address(reader))
@@ -311,6 +330,7 @@ class Outbox(TableMachine[Event, Action]):
             else:
                 self._find_way(reader)
         limit = self._window if reader.congested else 2 * self._window
+        limit += reader.backlog
         if self._awaited > self._max_bytes // 2 and self._readers:
             limit = min(limit, self._max_bytes // (4 * len(self._readers)))
         if reader.congested != (reader.present and reader.bytes > limit):
@@ -322,8 +342,13 @@ class Outbox(TableMachine[Event, Action]):
         wide = len(self._readers_of(held.key)) > MAX_DIRECT and held.size <= MAX_IN_TREE
         if not wide:
             self._out.append(CheckLink(reader.topics.run[0]))
-        if wide or self._way(reader) == "silent":
+        if self._way(reader) != "silent":
+            if wide:
+                self._in_tree[reader] = None
+        elif reader.detour == "works":
             self._in_tree[reader] = None
+        elif reader.detour == "untried":
+            self._probe([reader])
 
     def _fits_tree(self, reader: _Reader) -> bool:
         """A larger chunk burdens all nodes, so it takes the tree only if there is no other way."""
@@ -374,6 +399,14 @@ class Outbox(TableMachine[Event, Action]):
         held.present_holders += change
 
     # --- dropping -----------------------------------------------------------------------------------------------------
+
+    def _limit_lag(self, reader: _Reader) -> None:
+        """Drop the oldest chunks of an absent reader. To drop one that the history holds would free nothing."""
+        while reader.waiting:
+            oldest = reader.waiting[0]
+            if reader.bytes - oldest.size < self._max_lag or oldest.end > self.history.start:
+                return
+            self._drop_oldest(reader, "absent")
 
     def _shed(self) -> bool:
         """Give up one chunk, and return whether there was one. The newest stays, however large it is."""

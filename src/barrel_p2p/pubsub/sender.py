@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+from collections.abc import Callable
 from typing import Final
 
 from barrel_p2p.distribution.context import ServiceContext
@@ -28,7 +29,7 @@ PATIENCE_POLLS: Final = 500  # without any: five seconds, as for other messages 
 
 _WHY: Final = {
     "overflow": "send_hard_limit is reached. Use `await publish`, which waits for slow nodes",
-    "absent": "it is down or cut off",
+    "absent": "it is down or cut off, or it hangs and lags by more than a quarter of send_hard_limit",
     "too_large": "a message is above its max_message",
     "stopped": "this node stops, and has waited in vain for an acknowledgement",
 }
@@ -49,10 +50,16 @@ class Sender(Driver):
         flushed_at: When the last message went into the ``Outbox``.
     """
 
-    def __init__(self, context: ServiceContext, broadcasts: BroadcastDriver, membership: Membership) -> None:
+    def __init__(
+        self,
+        context: ServiceContext,
+        broadcasts: BroadcastDriver,
+        membership: Membership,
+        is_connected: Callable[[Run], bool],
+    ) -> None:
         max_bytes = context.options.send_hard_limit * 3 // 4  # the rest is for frames in channels, and the allocator
         window = min(context.options.send_high_water, max_bytes // 4 + 1)
-        self.outbox = outbox.Outbox(window=window, max_bytes=max_bytes, way_to=self._way_to)
+        self.outbox = outbox.Outbox(window=window, max_bytes=max_bytes, way_to=self._way_to, is_connected=is_connected)
         super().__init__(self.outbox, context)
         self._context = context
         self._broadcasts = broadcasts

@@ -34,6 +34,7 @@ from barrel_p2p.pubsub.receiver import Receiver
 from barrel_p2p.pubsub.sender import Sender, epoch_ms
 from barrel_p2p.pubsub.subscribers import Subscribers
 from barrel_p2p.pubsub.topics_driver import TopicsDriver
+from barrel_p2p.pubsub.trimmer import Trimmer
 from barrel_p2p.support.shown import Shown
 from barrel_p2p.support.waiting import wait_until
 from barrel_p2p.term.types import Atom
@@ -49,7 +50,7 @@ PER_TURN: Final = 250  # messages after which ``publish`` lets other tasks run: 
 class PubSubService(PeerDriver, NodeService):
     def __init__(self, kernel: Kernel, overlay: Overlay, membership: Membership) -> None:
         self._run = (kernel.name, kernel.creation)
-        self._interests = interests.Interests(self._run, self._is_present)
+        self._interests = interests.Interests(self._run, self._is_present, self._is_connected)
         super().__init__(self._interests, kernel, wire.NAME)
         self._kernel = kernel
         self._overlay = overlay
@@ -67,6 +68,9 @@ class PubSubService(PeerDriver, NodeService):
         self._may_be_lonely = kernel.is_client  # until the first message that needs a cluster
         overlay.listen(self._view_changed)
         overlay.broadcasts.handle(wire.NAME, self._broadcast_received, repairs=False, answers=True)
+        self._trimmer = Trimmer()
+        if not kernel.is_client:  # the clients behind a client need all that it has got
+            overlay.broadcasts.trimmers[wire.NAME] = self._trimmer.trim
         membership.watch(self._peer_changed)
 
     async def drain(self) -> None:
@@ -148,7 +152,7 @@ class PubSubService(PeerDriver, NodeService):
         return sender.gates(topic) if sender is not None and sender.congested else []
 
     def _start_sender(self) -> Sender:
-        sender = self._sender = Sender(self._kernel, self._overlay.broadcasts, self._membership)
+        sender = self._sender = Sender(self._kernel, self._overlay.broadcasts, self._membership, self._is_connected)
         for known in self._topics.machine.all():
             sender.tell(known)
         self._topics.tell(Publishing())
@@ -166,6 +170,10 @@ class PubSubService(PeerDriver, NodeService):
         if peer.state is State.UNKNOWN:  # its first heartbeat may be under way
             return peer.is_connected and peer.is_responsive
         return peer.is_alive and peer.link is not Link.CLOSED
+
+    def _is_connected(self, run: Run) -> bool:
+        name, creation = run
+        return self._membership.table[name].run(creation).is_connected
 
     def _view_changed(self, what: Notification) -> None:
         match what:
@@ -208,6 +216,7 @@ class PubSubService(PeerDriver, NodeService):
                     self._take_frame(peer, fields, channel)
                 case (Atom() as kind, rows) if kind == wire.ACKS and channel is not None:
                     for ack in wire.acks_in(rows):
+                        self._trimmer.answered(ack.reader[0], peer, is_client=channel.is_client)
                         if ack.publisher[0] != self._kernel.name:
                             self._receiver.pass_on(ack)
                         elif ack.publisher == self._run and self._sender and ack.cursor <= self._published:

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from barrel_p2p import Atom, GenServer, NoProc, NotConnected, call, receive, spawn, stop, via
 from barrel_p2p.maps.holders import partners
-from barrel_p2p.membership.service import Membership
+from barrel_p2p.membership.relays import Relays
 from harness.stories import story
 
 LARGE = dict.fromkeys(range(3000), "x" * 100)
@@ -112,7 +112,7 @@ async def test_a_node_is_ready_when_the_maps_of_its_start_have_caught_up(world):
 
 @story
 async def test_the_wait_for_a_map_is_bounded_and_logged(world, monkeypatch):
-    monkeypatch.setattr(Membership, "detour", lambda *_: None)  # as among neighbours of 0.4.0
+    monkeypatch.setattr(Relays, "choose", lambda *_: None)  # as among Erlang neighbours
     contact, holder = await world.cluster(2)
     await opened(holder, {"apples": 3})
     world.cut(holder, world.host("new"))

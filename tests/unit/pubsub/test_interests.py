@@ -18,7 +18,7 @@ PRICES = key_of(b"prices").to_bytes(4, "big")
 class Alice:
     def __init__(self) -> None:
         self.absent: set[Atom] = set()
-        self.machine = Interests((ALICE, 1), lambda run: run[0] not in self.absent)
+        self.machine = Interests((ALICE, 1), lambda run: run[0] not in self.absent, lambda run: False)
         self.now = 0.0
         self.timers: dict[str, float] = {}
 

@@ -20,8 +20,8 @@ later, and the two nodes settle it by the resolve function::
     {register, Name, Pid, Method, Replace}  ->  true | false
     {clash, Key, Yours, Mine, Method}       ->  whether Yours had the name
 
-``Losers`` has the pid of each process that loses the name, and ``{Pid, Stamp}`` for the registration that is meant. A
-node that hung may pass a wave on much later, when the same process has the name again. 0.4.0 reads only the pids.
+``Losers`` has ``{Pid, Stamp}`` for each registration that loses the name, or only the pid if the stamp is unknown. A
+node that hung may pass a wave on much later, when the same process has the name again.
 """
 
 from __future__ import annotations
@@ -41,9 +41,9 @@ from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.errors import CallError, CallTimeout
 from barrel_p2p.global_names.driver import GlobalDriver
 from barrel_p2p.global_names.events import ChangeAsked, NameChanged
-from barrel_p2p.global_names.members.requests import CHECKSUM, Requests
+from barrel_p2p.global_names.members.requests import CHECKSUM, RETRY, Requests
 from barrel_p2p.global_names.members.table import Holder, NameTable, digest
-from barrel_p2p.global_names.members.waves import RETRY, WAVE_S, Waves
+from barrel_p2p.global_names.members.waves import WAVE_S, Waves
 from barrel_p2p.global_names.wire import is_name, is_node
 from barrel_p2p.membership.joining.service import JoiningService
 from barrel_p2p.membership.owned_map import EntryChanged
@@ -317,7 +317,7 @@ class MemberNames(PeerListener):
         return done
 
     async def _publish(self, key: bytes, stamps: dict[Pid, int | None], turn: AsyncExitStack) -> None:
-        losers = [*stamps, *(item for item in stamps.items() if item[1] is not None)]
+        losers = [pid if stamp is None else (pid, stamp) for pid, stamp in stamps.items()]
         owners = [pid.node for pid in stamps if pid.node != self._context.name and self._nodes.alive(pid.node)]
         async with turn:
             answers = await self._waves.ask_all((UPDATE, key, [self._table.delta(key)], losers), owners)

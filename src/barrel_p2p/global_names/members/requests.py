@@ -30,6 +30,7 @@ from barrel_p2p.membership.lease_table import NodeDead
 from barrel_p2p.membership.peer import Link, PeerChanged
 from barrel_p2p.membership.service import Membership
 from barrel_p2p.process.reasons import SHUTDOWN
+from barrel_p2p.support.backoff import Backoff
 from barrel_p2p.support.futures import set_result
 from barrel_p2p.support.tables import remove_inner
 from barrel_p2p.support.tasks import Tasks, cancel_and_wait
@@ -40,6 +41,7 @@ log = logging.getLogger("barrel_p2p.global")
 NAME: Final = Atom(Feature.GLOBAL_NAMES.value)
 CHECKSUM: Final = Atom("checksum")
 VIA: Final = Atom("via")
+RETRY: Final = Backoff(0.02, 1.0)
 MAX_TASKS: Final = 10_000  # requests in progress, some 30 MB. Further ones fail, and their senders retry
 
 T = TypeVar("T")
@@ -67,9 +69,18 @@ class Requests(PeerListener):
 
     def ask_directly(self, peer: Atom, request: Any, *, is_patient: bool = False) -> asyncio.Future[Any]:
         """Return the future of a reply. It is None if the peer is lost or silent. The peer is dialled if necessary."""
+        is_usable = self._membership.table[peer].link is Link.ANSWERS
+        return self._ask(peer, request, is_usable=is_usable, is_patient=is_patient)
+
+    def ask_despite_silence(self, peer: Atom, request: Any) -> asyncio.Future[Any]:
+        """Ask a peer that may only be busy. The reply is None once the peer has no lease or no channel."""
+        record = self._membership.table[peer]
+        return self._ask(peer, request, is_usable=record.is_alive and record.is_connected, is_patient=True)
+
+    def _ask(self, peer: Atom, request: Any, *, is_usable: bool, is_patient: bool) -> asyncio.Future[Any]:
         self.check_running()
         reply = self._context.runtime.loop.create_future()
-        if self._membership.table[peer].link is not Link.ANSWERS:
+        if not is_usable:
             self._membership.links.check(peer)
             reply.set_result(None)
             return reply
@@ -92,13 +103,29 @@ class Requests(PeerListener):
         """
         if await self.ask_directly(node, CHECKSUM) is not None:
             return await self.ask_directly(node, request, is_patient=True)
-        relay = self._membership.detour(node)
+        late = self.ask_despite_silence(node, CHECKSUM)
+        try:
+            pause = 0.0
+            while (relay := await self._try_relay(node)) is None and not late.done():
+                pause = RETRY.after(pause)
+                await self._context.sleep(pause)
+        finally:
+            late.cancel()
+        if relay is not None:
+            return await self.ask_directly(relay, (VIA, node, request), is_patient=True)
+        if late.result() is None:
+            return None
+        return await self.ask_despite_silence(node, request)
+
+    async def _try_relay(self, node: Atom) -> Atom | None:
+        """Choose a relay, and return it if the node answers through it."""
+        relay = self._membership.relays.choose(node)
         if relay is None or self._membership.table.is_gone(self._membership.table[node]):
             return None
         if await self.ask_directly(relay, (VIA, node, CHECKSUM)) is None:
-            self._membership.detour_failed(node, relay)
+            self._membership.relays.failed(node, relay)
             return None
-        return await self.ask_directly(relay, (VIA, node, request), is_patient=True)
+        return relay
 
     def start(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
         """Run ``work`` until it ends or the node stops."""

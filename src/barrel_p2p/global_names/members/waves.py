@@ -14,6 +14,9 @@ waves, and these must answer too. If the waves of two nodes pass any common node
 of the earlier one.
 
 A wave leaves out each link that is silent, and so reaches the node behind it by other ways.
+
+All links of a busy node are silent, and it may answer no wave in time. So beside its retries, the origin sends one
+*patient* wave at a time, which waits for silent links too. A negative number marks it.
 """
 
 from __future__ import annotations
@@ -25,18 +28,16 @@ from itertools import count
 from typing import Any, Final
 
 from barrel_p2p.distribution.context import ServiceContext
-from barrel_p2p.global_names.members.requests import Requests
+from barrel_p2p.global_names.members.requests import RETRY, Requests
 from barrel_p2p.global_names.wire import is_node
 from barrel_p2p.membership.peer import PeerChanged
 from barrel_p2p.membership.service import Membership
-from barrel_p2p.support.backoff import Backoff
 from barrel_p2p.support.clock import Timers
 from barrel_p2p.term.types import Atom
 
 WAVE_S: Final = 30.0  # How long a node waits for a living neighbour, and remembers a wave: three default leases.
 MAX_SEEN: Final = 100_000  # waves that are remembered, some 15 MB. A forgotten wave is only answered once more
 MAX_DIALS: Final = 4  # missing nodes that a wave goes to directly. They pass it on to the others
-RETRY: Final = Backoff(0.02, 1.0)
 
 Answers = dict[Atom, Any]
 Echo = tuple[Answers, dict[Atom, int]]
@@ -63,7 +64,7 @@ class Waves:
         self._requests = requests
         self._neighbours = neighbours
         self._answer = answer
-        self._numbers = count()
+        self._numbers = count(1)
         self._seen: dict[tuple[Atom, int, int], float] = {}
         self._origins: dict[Atom, int] = {}  # of these waves, with their creations
         self._timers = Timers(self._context)
@@ -75,27 +76,44 @@ class Waves:
 
         Unless it ``insists``, it leaves out the nodes that two waves have missed, and whose links are silent.
         """
-        context = self._context
         answers: Answers = {}
         missing: list[Atom] = []
+        patient: asyncio.Task[Echo] | None = None
         pause = 0.0
-        while True:
-            self._requests.check_running()
-            wave = (context.name, context.creation, next(self._numbers))
-            self._remember(wave)
-            # Most nodes that one wave has missed were only behind a link that has changed, and need no dial.
-            direct = context.rng.sample(missing, min(len(missing), MAX_DIALS)) if pause > RETRY.first else []
-            heard, origins = await self._spread(wave, question, direct)
-            # The first echo fixes the members to wait for, so that steady joins can't keep this from ending.
-            awaited = set(missing) if len(answers) > 1 else None
-            answers |= heard
-            missing = self.missed = self._missing(answers, awaited, also, origins)
-            if pause and not insists:
-                missing = [node for node in missing if self._table[node].is_responsive]
-            if not missing:
-                return answers
-            pause = RETRY.after(pause)
-            await context.sleep(pause)
+        try:
+            while True:
+                self._requests.check_running()
+                # Most nodes that one wave has missed were only behind a link that has changed, and need no dial.
+                is_overdue = pause > RETRY.first
+                if patient is not None and patient.done():
+                    heard, origins = patient.result()
+                    patient = None
+                else:
+                    if is_overdue and insists and patient is None:
+                        patient = self._requests.start(self._send(question, missing, is_patient=True))
+                    heard, origins = await self._send(question, missing if is_overdue else [])
+                # The first echo fixes the members to wait for, so that steady joins can't keep this from ending.
+                awaited = set(missing) if len(answers) > 1 else None
+                answers |= heard
+                missing = self.missed = self._missing(answers, awaited, also, origins)
+                if pause and not insists:
+                    missing = [node for node in missing if self._table[node].is_responsive]
+                if not missing:
+                    return answers
+                pause = RETRY.after(pause)
+                await self._context.sleep(pause)
+        finally:
+            if patient is not None:
+                patient.cancel()
+
+    async def _send(self, question: Any, missing: list[Atom], *, is_patient: bool = False) -> Echo:
+        """Begin a wave, which also goes directly to some of the missing nodes."""
+        context = self._context
+        number = next(self._numbers)
+        wave = (context.name, context.creation, -number if is_patient else number)
+        self._remember(wave)
+        direct = context.rng.sample(missing, min(len(missing), MAX_DIALS))
+        return await self._spread(wave, question, direct)
 
     def received(self, wave: tuple[Atom, int, int], question: Any) -> Any:
         """Return the reply to a wave of a peer, or a coroutine for it."""
@@ -137,7 +155,9 @@ class Waves:
         origins = {node: creation for node, creation in self._origins.items() if not self.is_gone(node, creation)}
         peers = dict.fromkeys([*(peer for peer in self._neighbours() if not self.is_gone(peer)), *direct])
         request = (Atom("wave"), *wave, question)
-        replies = [self._requests.ask_directly(peer, request) for peer in peers if peer != wave[0]]
+        origin, _, number = wave
+        ask = self._requests.ask_despite_silence if number < 0 else self._requests.ask_directly
+        replies = [ask(peer, request) for peer in peers if peer != origin]
         try:
             if replies:
                 with suppress(TimeoutError):

@@ -15,7 +15,7 @@ from barrel_p2p.support.machine import StartTimer, StopTimer, TimerFired
 Kind = Literal["python", "erlang"]
 """The library that a peer runs. A Python node says so in the handshake."""
 
-Timer = Literal["shuffle", "contact", "fill", "pending"]
+Timer = Literal["reserved", "shuffle", "contact", "fill", "pending"]
 """The timers of the machine, at most one of each."""
 
 DownReason = Literal["graceful", "dropped", "nodedown"]
@@ -117,10 +117,11 @@ class PeerLost(Struct, frozen=True):
 
 
 class LinkChanged(Struct, frozen=True):
-    """The channel to ``peer`` has fallen silent, or answers again."""
+    """The channel to ``peer`` has fallen silent, or answers again. A silent peer keeps its place for ``reserve_s``."""
 
     peer: str
     answers: bool
+    reserve_s: float = 0.0
 
 
 class PeerLeft(Struct, frozen=True):

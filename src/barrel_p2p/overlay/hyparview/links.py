@@ -93,6 +93,7 @@ class Links(TableMachine[Event, Action]):
         self._channels: dict[str, Channel] = {}
         self._active: dict[str, Kind] = {}
         self._leaves: dict[str, Kind] = {}
+        self._reserved: dict[str, float] = {}  # until when silent members among the leaves keep their places
         self._passive = PassiveView(config, rng)
         self._pending: dict[str, _Pending] = {}
         self._lingering: dict[str, None] = {}
@@ -204,7 +205,7 @@ class Links(TableMachine[Event, Action]):
 
         If ``desperate``, ask even peers that refused just now.
         """
-        free = self._wanted - len(self._active)
+        free = self._wanted - self._taken
         if free <= 0 or not self._running or (self._active and self._refusals > free) or not self._may_dial():
             return
         free -= sum(pending.purpose in ("promote", "join") for pending in self._pending.values())
@@ -226,13 +227,39 @@ class Links(TableMachine[Event, Action]):
     # --- the active view ----------------------------------------------------------------------------------------------
 
     @property
-    def _has_room(self) -> bool:
-        return len(self._active) < self.config.active_size
+    def _taken(self) -> int:
+        """The places in use. Reserved places count only while most neighbours answer, or the node could be cut off."""
+        answering = len(self._active)
+        reserved = len(self._reserved)
+        return answering + reserved if answering > reserved else answering
+
+    @property
+    def has_room(self) -> bool:
+        return self._taken < self.config.active_size
+
+    @property
+    def _is_full(self) -> bool:
+        return len(self._active) >= self.config.active_size
+
+    def _reserve(self, peer: str, seconds: float) -> None:
+        if seconds > 0:
+            self._reserved[peer] = self._now + seconds
+            self._wake_at("reserved", self._now + seconds)
+
+    def _end_reservations(self) -> None:
+        self._wakes.pop("reserved", None)
+        lasting = {peer: until for peer, until in self._reserved.items() if until > self._now}
+        if lasting:
+            self._wake_at("reserved", min(lasting.values()))
+        if lasting != self._reserved:
+            self._reserved = lasting
+            self._refusals = 0  # the other neighbours of a sick node have room now
+            self._fill()
 
     def _has_room_for(self, peer: str) -> bool:
         if self._channels[peer].is_client:
             return len(self._leaves) < MAX_LEAVES
-        return self._has_room
+        return self.has_room
 
     def _add(self, peer: str, *, joins: bool = False) -> None:
         """Make a connected peer a neighbour."""
@@ -256,7 +283,7 @@ class Links(TableMachine[Event, Action]):
 
     def _place(self, peer: str, *, evicts_youngest: bool) -> None:
         """Put a member into the active view. A full view drops the youngest or a random one of those that yield."""
-        if not self._has_room:
+        if self._is_full:
             members = self._yielding()
             self._evict(members[-1] if evicts_youngest else one_of(members, self._rng))
         self._active[peer] = self._channels[peer].kind
@@ -306,6 +333,7 @@ class Links(TableMachine[Event, Action]):
         self._out.append(Notify(PeerDown(peer, reason)))
         if peer in self._leaves:
             del self._leaves[peer]
+            self._reserved.pop(peer, None)
         else:
             self._vacate(peer)
 

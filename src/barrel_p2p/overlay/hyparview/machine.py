@@ -35,8 +35,9 @@ Differences from the paper, between Python nodes:
   forgets both, so a split network would never heal.
 
 Leaves. A client asks for two members, and each accepts it without dropping anybody. A member whose link falls silent
-gives up its place, so that another one can carry the heartbeats before leases end. It isn't told, and its messages stay
-queued. So a node that was only busy loses nothing, and takes its place back when it answers.
+becomes a leaf. It isn't told, and its messages stay queued. It may only be busy, so its place is *reserved* for a
+lease, and it takes the place back when it answers. If half of the neighbours are silent, their places are free at once,
+so that other members can carry the heartbeats before leases end.
 
 Members that want all places. Five names that ask again and again could be the only neighbours of a node. So peers can
 take two places of a full view from others, and each peer one in ten seconds. The node keeps its contacts, the latest
@@ -170,6 +171,7 @@ class HyParView(Links):
                 self._out.append(Release(peer))
         self._active.clear()
         self._leaves.clear()
+        self._reserved.clear()
         self._passive.clear()
         self._lingering.clear()
         self._pending.clear()
@@ -217,10 +219,13 @@ class HyParView(Links):
         if channel.is_silent and peer in self._active:
             self._leaves[peer] = channel.kind
             self._vacate(peer)
-            self._refusals = 0  # the other neighbours of a sick node have room now
+            self._reserve(peer, event.reserve_s)
+            if self.has_room:
+                self._refusals = 0  # the other neighbours of a sick node have room now
             self._fill()
         elif event.answers and peer in self._leaves and not channel.is_client:
-            if self._has_room or self._may_insist(peer):
+            self._reserved.pop(peer, None)
+            if not self._is_full or self._may_insist(peer):
                 del self._leaves[peer]
                 self._place(peer, evicts_youngest=True)
             else:
@@ -243,7 +248,7 @@ class HyParView(Links):
         channel = self._channels.get(peer)
         if channel is None or channel.kind == "python" or peer in self._active or peer in self._pending:
             return
-        if self._running and self._has_room and self._now - channel.hinted_at >= self._pace.period:  # rule 8
+        if self._running and self.has_room and self._now - channel.hinted_at >= self._pace.period:  # rule 8
             channel.hinted_at = self._now
             self._attempt(peer, "promote")
 
@@ -284,7 +289,7 @@ class HyParView(Links):
 
     def _forward_join(self, peer: str, message: ForwardJoin) -> None:
         joiner, ttl = message.joiner, min(message.ttl, self.config.arwl)  # rule 9
-        if joiner == self.name or joiner in self._leaves or is_visitor(joiner):  # 0.4.0 sends walks for clients
+        if joiner == self.name or joiner in self._leaves or is_visitor(joiner):  # Erlang sends walks for clients
             return
         if joiner not in self._active:
             if ttl <= 0 or len(self._active) <= 1:
@@ -292,7 +297,7 @@ class HyParView(Links):
                 return
             if ttl == self.config.prwl:
                 self._passive.add(joiner, self._now)
-                if self._has_room:
+                if self.has_room:
                     self._out.append(StartTimer("fill", self._now + FILL_DELAY))
         elif ttl <= 0:
             return
@@ -357,7 +362,7 @@ class HyParView(Links):
         if self._channels[peer].kind == "python":
             self._send(peer, Disconnect())
             self._release(peer)
-        elif self._has_room:
+        elif self.has_room:
             self._add(peer)
         else:
             self._linger(peer)
@@ -398,7 +403,7 @@ class HyParView(Links):
         for name in names:
             if name != self.name and not self._is_linked(name):
                 self._passive.add(name, self._now, sent, hearsay=name != origin and not self._is_client)
-        if self._has_room:
+        if self.has_room:
             self._fill()
 
     # --- timers -------------------------------------------------------------------------------------------------------
@@ -412,6 +417,8 @@ class HyParView(Links):
             self._pending_tick()
         elif event.timer == "contact":
             self._contact_tick()
+        elif event.timer == "reserved":
+            self._end_reservations()
         else:
             self._fill(desperate=not self._active)
 
@@ -427,7 +434,7 @@ class HyParView(Links):
         if silent and knew_all and not self._is_client:
             # In a small cluster all hear of each other, so this one has stopped, or the cluster has split.
             self._attempt(one_of(silent, self._rng), "rejoin")
-        if finds_none or not self._has_room:
+        if finds_none or not self.has_room:
             self._renew()
         lost = self._lost.due(self._now)
         if lost is not None:

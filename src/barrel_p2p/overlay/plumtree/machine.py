@@ -342,8 +342,13 @@ class Plumtree(TableMachine[Event, Action]):
             self._owned[peer] = owned + 1
             entry = self._missing[id] = _Missing(self._now, peer)
             self._graft_after(id, self._lateness.wait)
-        if len(entry.announcers) < self.config.max_announcers and peer not in entry.announcers:
+        if peer in entry.announcers:
+            return
+        if peer not in self._clients and self._clients.issuperset(entry.announcers):
+            entry.announcers.insert(0, peer)  # a client may have only its own part of the payload
+        else:
             entry.announcers.append(peer)
+        del entry.announcers[self.config.max_announcers :]
 
     def _graft(self, peer: str, message: Graft) -> None:
         if self._is_leaf:

@@ -39,16 +39,20 @@ class PlumtreeWire:
 
     def encode(self, message: Message) -> tuple[Any, ...]:
         match message:
-            case Gossip(id, tag, payload, _, packed):
-                if payload is None and packed is not None:
-                    payload = self._codec.decode(packed)
-                return (TAG, (Atom("gossip"), id, Atom(tag), payload, self._name))
+            case Gossip(id, tag):
+                return (TAG, (Atom("gossip"), id, Atom(tag), self.payload_of(message), self._name))
             case IHave(id):
                 return (TAG, (Atom("ihave"), id, self._name))
             case Graft(id):
                 return (TAG, (Atom("graft"), id, self._name))
             case Prune():
                 return self._prune
+
+    def payload_of(self, message: Gossip) -> Any:
+        """Return the payload, also of a broadcast from the cache."""
+        if message.payload is None and message.packed is not None:
+            return self._codec.decode(message.packed)
+        return message.payload
 
     def decode(self, term: Any, peer: str) -> Message | None:
         """Return the message in a term that ``peer`` sent, or None if it was dropped."""

@@ -1,0 +1,93 @@
+"""The rules for nodes that work hard, one at a time. ``tests/workloads`` has whole clusters."""
+
+import asyncio
+
+import pytest
+
+from barrel_p2p import receive, spawn
+from barrel_p2p.membership.peer import State
+from barrel_p2p.membership.service import Membership
+from harness.logs import warnings_of
+from harness.stories import story
+
+
+async def run_jobs(host, job_s, count):
+    for _ in range(count):
+        host.block(job_s)
+        await asyncio.sleep(job_s + 0.01)
+
+
+@story
+async def test_a_pause_keeps_its_place_in_a_view_and_a_hang_loses_it(world):
+    *others, busy = await world.cluster(9, active_size=4)
+    await asyncio.sleep(40)
+
+    def views():
+        return [set(host.node.active_view()) - {busy.name} for host in others]
+
+    before = views()
+    busy.block(7)
+    await asyncio.sleep(6.9)
+    assert views() == before
+    await asyncio.sleep(10)
+    assert views() == before
+    busy.block(100)
+    await world.until(lambda: views() != before, 60)
+
+
+@pytest.mark.parametrize("pause_at", [4, 5, 6])
+@story
+async def test_the_pauses_of_two_nodes_do_not_add_up(world, pause_at):
+    alice, bob = await world.cluster(2)
+    bob.block(7.5)
+    await asyncio.sleep(pause_at)
+    alice.block(4)
+    await asyncio.sleep(15)
+    assert not warnings_of(world)
+
+
+@story
+async def test_a_busy_node_still_notices_a_death(world):
+    alice, bob = await world.cluster(2)
+    bob.power_off()
+    await run_jobs(alice, 3, 6)
+    assert alice.node.members() == [alice.name]
+
+
+@story
+async def test_a_process_of_a_busy_node_gets_a_global_name(world):
+    alice, bob, _ = await world.cluster(3)
+    pid = await bob.run(spawn, receive)
+    jobs = asyncio.create_task(run_jobs(bob, 4, 100))
+    assert await alice.run(alice.node.global_.register_name, "scheduler", pid, timeout=60)
+    jobs.cancel()
+
+
+@story
+async def test_global_sync_ends_if_a_lease_arrives_during_an_idle_close_that_is_called_off(world, monkeypatch):
+    alice, _ = await world.cluster(2)
+    carol = await world.start("carol")
+    await alice.run(alice.node.connect, carol.name)
+    kernel = alice.node._kernel
+    channel_of = type(kernel).channel
+
+    def closing(self, peer):
+        return None if self is kernel and peer == carol.name else channel_of(self, peer)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(type(kernel), "channel", closing)
+        await carol.run(carol.node.join, world.host("n2").name)
+        await world.until(lambda: alice.node._service(Membership).table[carol.name].state is State.ALIVE)
+    await asyncio.sleep(3)
+    await alice.run(alice.node.global_.sync, timeout=5)
+
+
+@story
+async def test_a_client_whose_contact_was_replaced_attaches_to_another_member(world):
+    old = await world.start("old")
+    client = await world.client(contact_nodes=(old.name,))
+    await asyncio.sleep(1)
+    new = await world.start("new", contact_nodes=(old.name,))
+    await asyncio.sleep(2)
+    await old.stop()
+    await world.until(lambda: client.node.active_view() == [new.name], 3)
