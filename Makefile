@@ -66,6 +66,9 @@ test-upgrade: releases erlang  ## Build the releases from the history; check the
 test-released: releases postgres  ## The last release's own tests of its public API, on today's code
 	@$(BIN)/python tests/upgrade/released.py $(call workers,4)
 
+test-as-user: setup programs  ## The Python tests of `make test` for a user without root, on the system's own Python (root only)
+	.ci/as-user /usr/bin/python3 -m "not long" $(call workers,6)
+
 test-tools: setup programs  ## The slow tests of the benchmark's programs and of the models. Run them when you change these
 	@$(PYTEST) -m tools $(call workers,3)
 
@@ -103,6 +106,9 @@ sim-long: setup  ## The long forms, for a release: 200 whole nodes, a day beside
 
 sim-sick: setup  ## Each feature beside a sick node, and after random faults (SEEDS=200: some twenty minutes of CPU time)
 	TEST_SEEDS=$(or $(SEEDS),200) $(PYTEST) -n auto tests/simulation/membership/test_sick_node.py
+
+workloads: setup  ## Clusters that work hard and have no faults, with their counts and budgets (SEEDS=1; as root, on real nodes too)
+	TEST_SEEDS=$(or $(SEEDS),1) $(PYTEST) -rP --show-capture=stdout $(call workers,auto) tests/workloads
 
 sim-states: setup  ## Saved states on simulated hosts with random faults (SEEDS=2000: some 90 minutes of CPU time)
 	TEST_SEEDS=$(or $(SEEDS),2000) $(BIN)/python -m pytest -n auto tests/simulation/storage/test_histories.py

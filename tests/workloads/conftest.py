@@ -1,0 +1,3 @@
+from guarantees.conftest import site
+
+__all__ = ["site"]
