@@ -101,6 +101,7 @@ nav:
           - Observe a cluster: how-to/observe.md
           - Troubleshoot: how-to/troubleshoot.md
           - Upgrade: how-to/upgrade.md
+          - Upgrade from older releases: how-to/older-releases.md
           - Change keys and certificates: how-to/rotate-keys.md
   - Concepts:
       - Processes: concepts/processes.md

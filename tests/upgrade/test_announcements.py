@@ -18,7 +18,7 @@ from barrel_p2p.distribution.announcement import OURS, Feature
 from harness.cluster import Cluster, run
 from harness.logs import apart_from_pauses
 from harness.waiting import until
-from upgrade.releases import V0_1_0, V0_2_0, V0_3_0, Release, built
+from upgrade.releases import V0_1_0, V0_2_0, V0_3_0, V0_4_0, Release, built
 
 BILLING = Atom("billing@127.0.0.1")
 
@@ -93,7 +93,9 @@ def test_a_node_of_the_last_release_serves_what_it_announces(
     run(story, tmp_path)
 
 
-@pytest.mark.parametrize(("commit", "version"), [(V0_1_0, "0.1.0"), (V0_2_0, "0.2.0"), (V0_3_0, "0.3.0")])
+@pytest.mark.parametrize(
+    ("commit", "version"), [(V0_1_0, "0.1.0"), (V0_2_0, "0.2.0"), (V0_3_0, "0.3.0"), (V0_4_0, "0.4.0")]
+)
 def test_an_earlier_release_is_refused_and_named_once(
     tmp_path: Path, caplog: pytest.LogCaptureFixture, options: dict[str, Any], commit: str, version: str
 ) -> None:

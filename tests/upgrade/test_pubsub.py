@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import asyncio
 import json
+from contextlib import ExitStack
 from pathlib import Path
 
 from barrel_p2p import receive
+from barrel_p2p.pubsub.outbox import MAX_DIRECT
 from harness.cluster import Cluster, run
 from harness.waiting import until
-from upgrade.releases import Release
+from upgrade.releases import TODAY, Release
+from upgrade.running import Program, addresses
 
 OLD = "billing@127.0.0.1"
 
@@ -56,3 +59,42 @@ def test_messages_pass_between_releases_once(tmp_path: Path, last_release: Relea
                 await program.wait()
 
     run(story, tmp_path)
+
+
+def test_a_cluster_with_subscribing_clients_is_upgraded_under_load(tmp_path: Path, last_release: Release) -> None:
+    names = [f"chat-{number}@127.0.0.1" for number in range(3)]
+    peers = addresses(names)
+
+    def start(release, name):
+        port = {"listen_port": peers[name][1]} if name in peers else {}
+        program = Program(release, "chat.py", tmp_path, name, peers=peers, contact_nodes=names, **port)
+        started.append(stack.enter_context(program))
+        return program
+
+    started = []
+    with ExitStack() as stack:
+        members = [start(last_release, name) for name in names]
+        clients = [start(last_release, f"web-{number}") for number in range(MAX_DIRECT)]  # so frames take the tree
+        for program in started:
+            program.ask("meet", names)
+        first_lines = dict.fromkeys(started, 0)
+        talker = clients[0]
+        talker.ask("talk")
+
+        def check(program, count):
+            lines = program.ask("lines", count)
+            assert lines[0] <= first_lines.pop(program), program
+            assert lines == list(range(lines[0], lines[-1] + 1)), program
+
+        for old in [clients[1], *members, clients[2]]:
+            check(old, talker.ask("go_on", 25))
+            old.stop()
+            new = start(TODAY, old.name)
+            new.ask("meet", names)
+            first_lines[new] = talker.ask("go_on", 1)
+        talker.ask("go_on", 25)
+        count = talker.ask("rest")
+        for program in list(first_lines):
+            check(program, count)
+        complaints = [line for program in started for line in program.complaints()]
+        assert not [line for line in complaints if "counts as dead" in line or line.startswith("ERROR")]
