@@ -134,9 +134,8 @@ class Registry:
         for attempt in range(retries + 1):
             if attempt:
                 await self._context.sleep(RETRY.nth(attempt - 1) * self._context.rng.uniform(1.0, 1.5))
-            asked = None if self._service.lookup(name) else await self._service.search.find(name)
-            # This node knows best what it offers itself.
-            if asked is not None and asked[0] != self._context.name and not self._service.is_outdated(asked[1]):
+            asked = None if self._service.lookup(name) else await self._service.ask_others(name)
+            if asked is not None:
                 node, pid = asked
                 found = Service(name, pid, node, {})
                 return self._copy_of(found) or found

@@ -18,11 +18,13 @@ Departures from the Erlang library, which its nodes can't notice:
 from __future__ import annotations
 
 from collections.abc import Callable, Hashable, Sequence
+from math import inf
 from random import Random
 from typing import Any, Final, Literal
 
 from msgspec import Struct, field
 
+from barrel_p2p.support.bounded import put_newest
 from barrel_p2p.support.machine import StartTimer, StopTimer, TableMachine, TimerFired
 from barrel_p2p.term.keys import term_key
 from barrel_p2p.term.size import fits
@@ -55,11 +57,15 @@ class Request(Struct, frozen=True):
 
 
 class Sought(Struct, frozen=True):
-    """A user looks for a service. ``Found`` will carry ``token``."""
+    """A user looks for a service. ``Found`` will carry ``token``.
+
+    Of the frugal searches for a name, only one in ``WAIT_S`` goes beyond the neighbours.
+    """
 
     token: Hashable
     name: Any
     neighbours: Sequence[Atom]
+    is_frugal: bool = False
 
 
 class Abandoned(Struct, frozen=True):
@@ -154,14 +160,23 @@ class Search(TableMachine[Event, Action]):
         self._searches: dict[Hashable, _Search] = {}  # by the key of the name, and the origin
         self.asks: dict[Hashable, _Search] = {}
         self.serving = 0
+        self._went_far_at: dict[Hashable, float] = {}  # of frugal searches, by the key of the name
 
     def _on_sought(self, event: Sought) -> None:
-        key = (term_key(event.name), self._name)
+        name_key = term_key(event.name)
+        key: Hashable = (name_key, self._name)
+        ttl = TTL - 1
+        if event.is_frugal and key not in self._searches:
+            if self._now < self._went_far_at.get(name_key, -inf) + WAIT_S:
+                key = (name_key, "near")  # so that no search that must go far joins this one
+                ttl = 1
+            else:
+                put_newest(self._went_far_at, name_key, self._now, MAX_SEARCHES)
         search = self._searches.get(key)
         if search is not None:
             search.tokens[event.token] = None
             return
-        request = Request(event.name, TTL - 1, self._name, (self._name,))
+        request = Request(event.name, ttl, self._name, (self._name,))
         self._begin(_Search(key, request, sorted(event.neighbours), tokens={event.token: None}), WAIT_S)
 
     def _on_requested(self, event: Requested) -> None:

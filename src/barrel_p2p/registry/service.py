@@ -24,7 +24,7 @@ from barrel_p2p.process.signals import Monitor
 from barrel_p2p.registry.metadata import Metadata
 from barrel_p2p.registry.meters import Meters
 from barrel_p2p.registry.proxies import Proxies
-from barrel_p2p.registry.search import PeerLost
+from barrel_p2p.registry.search import PeerLost, Where
 from barrel_p2p.registry.search_driver import SearchDriver
 from barrel_p2p.registry.state import (
     NODEDOWN,
@@ -180,6 +180,14 @@ class RegistryService(PeerListener, NodeService):
         if found and get_ident() == self._runtime.thread:  # in another thread it may be outdated by now
             self.found[name_key(name)] = found
         return found.copy()
+
+    async def ask_others(self, name: Any, *, is_frugal: bool = False) -> Where | None:
+        """Search the overlay for a service. This node knows best what it offers itself."""
+        found = await self.search.find(name, is_frugal=is_frugal)
+        if found is None:
+            return None
+        node, pid = found
+        return None if node == self._context.name or self.is_outdated(pid) else found
 
     def is_outdated(self, pid: Pid) -> bool:
         """Whether the node of a service has restarted, though its entry is still there."""
