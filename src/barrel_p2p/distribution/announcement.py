@@ -46,6 +46,7 @@ class Feature(StrEnum):
     LINK_CHECKS = "barrel_p2p_links"
     MAILBOXES = "barrel_p2p_mailboxes"
     MIGRATION = "barrel_p2p_paths"
+    PACKED_HEARTBEATS = "barrel_p2p_beats"
     POOL_QUEUES = "barrel_p2p_pool_queues"
     REFUSAL_CLASSES = "barrel_p2p_refusals"
     REMINDER_WRITES = "barrel_p2p_reminder_writes"

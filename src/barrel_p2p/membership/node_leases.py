@@ -5,7 +5,7 @@ the lease from then on. A lease of 0 says that the node stops. Another creation 
 method is that of Gray and Cheriton, "Leases", SOSP 1989, without a server.
 
 Each node renews its lease a few times per lease. With every tick it sends its neighbours the heartbeats that are new
-to it and didn't come from them, with the time that each lease has left. This takes one small message per neighbour,
+to it, with the time that each lease has left (``packing``). This takes one small message per neighbour,
 however many nodes there are. The method is that of R. van Renesse, Y. Minsky, M. Hayden, "A Gossip-Style Failure
 Detection Service", Middleware 1998. Broadcasting each heartbeat would cost some messages per second for *every* node.
 Many broadcasts that cross would also keep Plumtree's tree from settling.
@@ -48,6 +48,10 @@ from barrel_p2p.term.types import Atom
 
 MAX_LEASE_MS: Final = 3_600_000  # Longer leases are capped at this hour.
 MAX_AHEAD_MS: Final = 86_400_000  # A heartbeat is refused if its number is more than a day ahead of our clock.
+#: An older heartbeat introduces no node. It comes from a host that has slept, and would bring back a past member, whose
+#: removed entries nobody remembers after this time.
+MAX_AGE_MS: Final = 86_400_000
+MAX_INTEGER: Final = (1 << 64) - 1  # of a field that is kept as it came
 REMEMBER_MS: Final = 300_000  # How long a dead node is remembered. Plumtree keeps messages equally long.
 REMEMBER_CLIENT_MS: Final = 30_000  # How long a dead client is remembered: three default leases.
 #: A creation has 32 bits. This bit above them marks the heartbeats of a ``barrel`` command whose name doesn't show
@@ -282,7 +286,9 @@ class NodeLeases(LeaseTable):
         refused: dict[str, int] = {}
         passed = self._passed_ms()
         for node, heartbeat in delta.items():
-            reason = _fault(node, heartbeat, wall_ms) or self._take(node, heartbeat, passed, changes, renewed, peer)
+            reason = _fault(node, heartbeat, wall_ms)
+            if reason is None and (node in self._leases or heartbeat[0] >= wall_ms - MAX_AGE_MS):
+                reason = self._take(node, heartbeat, passed, changes, renewed, peer)
             if reason is not None:
                 refused[reason] = refused.get(reason, 0) + 1
         return Applied(changes=changes, refused=refused)
@@ -349,12 +355,18 @@ class NodeLeases(LeaseTable):
         return Applied()
 
 
+def is_heartbeat(term: object) -> bool:
+    if type(term) is not tuple or len(term) != 3:
+        return False
+    number, lease_ms, creation = term
+    if not (type(number) is type(lease_ms) is type(creation) is int):
+        return False
+    return bool(number >= 0 and lease_ms >= 0 and 0 <= creation <= MAX_INTEGER)
+
+
 def _fault(node: Any, heartbeat: Any, wall_ms: int) -> str | None:
     if node.__class__ is not Atom:
         return "bad_key"
-    if heartbeat.__class__ is not tuple or len(heartbeat) != 3:
+    if not is_heartbeat(heartbeat):
         return "invalid_value"
-    number, lease_ms, creation = heartbeat
-    if not (number.__class__ is lease_ms.__class__ is creation.__class__ is int) or min(heartbeat) < 0:
-        return "invalid_value"
-    return "future" if number > wall_ms + MAX_AHEAD_MS else None
+    return "future" if heartbeat[0] > wall_ms + MAX_AHEAD_MS else None

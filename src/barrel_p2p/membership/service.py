@@ -9,7 +9,7 @@ from __future__ import annotations
 import logging
 from collections import deque
 from collections.abc import Callable, Sequence
-from typing import Any, Final, Unpack
+from typing import Final, Unpack
 
 from barrel_p2p.distribution.channel import Channel, Urgency
 from barrel_p2p.distribution.connect.arbiter_events import DownReason
@@ -21,6 +21,7 @@ from barrel_p2p.membership.arrivals import Arrivals
 from barrel_p2p.membership.clock_watch import ClockWatch
 from barrel_p2p.membership.erlang_leases import HEARTBEAT_MS, ErlangLeases, Heartbeat
 from barrel_p2p.membership.evidence import Evidence
+from barrel_p2p.membership.heartbeats import HeartbeatExchange
 from barrel_p2p.membership.lease_table import NodeAlive, NodeDead, NodeRestarted
 from barrel_p2p.membership.link_checks import LinkChecks
 from barrel_p2p.membership.node_leases import Goodbye, Heard, NodeLeases, Tick, Vouched
@@ -45,7 +46,6 @@ OLD_LOG: Final = DeprecatedLogger("barrel_p2p.lives", log)
 
 NODE_LEASES: Final = Atom("barrel_p2p_leases")  # the replicated instances
 ERLANG_LEASES: Final = Atom("barrel_p2p_members_replica")
-HEARTBEATS: Final = Atom("barrel_p2p_news")  # the name that Python neighbours send heartbeats to
 TICKS: Final = 10  # The ticks per lease. Every second tick sends a heartbeat, so a lease spans five of them.
 NEIGHBOUR_DELAY_S: Final = 0.05  # The delay of the heartbeat that greets the nodes behind a new neighbour.
 URGENT_PAUSE_S: Final = 0.05  # The interval between urgent heartbeats, so that joins share one; not measured.
@@ -106,7 +106,7 @@ class Membership(PeerListener, NodeService):
         self._arrivals = Arrivals(patience_s=context.options.net_ticktime_ms / 1000)
         self._urgent_tags = overlay.broadcasts.urgent_tags
         self._urgent_tags.update((NODE_LEASES, ERLANG_LEASES))
-        context.serve(HEARTBEATS, self._received)
+        self._heartbeats = HeartbeatExchange(context, self._node_leases, self.table, self._received)
         context.listen(self)
         overlay.listen(self._view_changed)
         self._next_urgent = self._next_sweep = context.now()
@@ -184,6 +184,7 @@ class Membership(PeerListener, NodeService):
     def peer_down(self, channel: Channel, reason: DownReason, *, lost: bool) -> None:
         self.links.forget(channel.name)
         self._heard_at.pop(channel.name, None)
+        self._heartbeats.forget(channel)
         is_closed = channel.close_kind == "unreachable"
         self._evidence.disconnected(channel.name, self._context.now(), is_lost=lost, at_closed_port=is_closed)
 
@@ -317,15 +318,9 @@ class Membership(PeerListener, NodeService):
         return others <= 2 * len(self._overlay.active)
 
     def _send_heartbeats(self, urgency: Urgency = Urgency.ALWAYS) -> None:
-        heartbeats = self._node_leases.heartbeats()
-        if not heartbeats:
-            return
-        for peer in self._replication.python_neighbours:
-            news = self._node_leases.news_for(peer, heartbeats)
-            if news and self._context.channel(peer) is not None:
-                self._context.send(peer, HEARTBEATS, news, urgency=urgency)
+        self._heartbeats.send(self._replication.python_neighbours, urgency)
 
-    def _received(self, channel: Channel, heartbeats: Any) -> None:
+    def _received(self, channel: Channel, heartbeats: object) -> None:
         self._instance.write(Heard(heartbeats, channel.name))
         self._heard_at[channel.name] = self._context.now()
         self.links.heard(channel.name)

@@ -324,11 +324,13 @@ class MapState:
         return refused
 
     def tidy(self, wall_ms: int) -> Applied:
-        """Collect tombstones, and forget past clients."""
+        """Collect tombstones, and forget past writers."""
         self._advance(wall_ms)
         hard = self._hard_horizon(wall_ms)
         if self._writer is None:
             self._forget_clients(pack(wall_ms), hard)
+        else:
+            self._forget_owners(hard)
         if not self.map.tombstones:
             return Applied()
         everyone = self.seen.stable(hard)
@@ -353,6 +355,15 @@ class MapState:
 
     def _hard_horizon(self, wall_ms: int) -> int:
         return pack(max(wall_ms - HARD_HORIZONS * self._ttl, 0))
+
+    def _forget_owners(self, hard: int) -> None:
+        """Where each key has one writer, entries show only while it has a lease. So its span may go with it."""
+        for node, _, heard in list(self.seen.items()):
+            if self._is_past(node, heard, hard):
+                self.seen.discard(node)
+
+    def _is_past(self, node: Atom, heard: int, hard: int) -> bool:
+        return heard < hard and not self.map.has_values_of(node)
 
     def _forget_clients(self, now: int, hard: int) -> None:
         """The span of a client keeps its removed values away. It is kept up to the hard horizon, and for as long
@@ -442,10 +453,13 @@ class MapState:
 
     def believe(self, vector: Any, wall_ms: int) -> None:
         hard = self._hard_horizon(wall_ms)
+        is_owned = self._writer is not None
         for node, span, heard in _read_vector(vector, wall_ms + self._rules.max_ahead_ms):
             if node == self.node:  # see ``heed``
                 continue
-            if is_visitor(node) and (self._writer is not None or (heard < hard and not self.map.has_values_of(node))):
+            if is_owned and is_visitor(node):
+                continue
+            if (is_owned or is_visitor(node)) and self._is_past(node, heard, hard):
                 continue
             self.seen.advance(node, *span)
             self.seen.meet(node, heard)

@@ -19,7 +19,8 @@ from barrel_p2p.cluster.reminders.subscribers import LISTENERS
 from barrel_p2p.distribution.control import Op
 from barrel_p2p.entities.wire import ENTITIES
 from barrel_p2p.errors import DecodeError, EncodeError
-from barrel_p2p.membership.service import ERLANG_LEASES, HEARTBEATS, NODE_LEASES
+from barrel_p2p.membership.heartbeats import HEARTBEATS
+from barrel_p2p.membership.service import ERLANG_LEASES, NODE_LEASES
 from barrel_p2p.overlay.hyparview import events as view
 from barrel_p2p.overlay.hyparview import wire as hyparview_wire
 from barrel_p2p.overlay.idle_channels import NAME as CHANNELS

@@ -16,9 +16,10 @@ import pytest
 from barrel_p2p import Atom, Node, call, self_pid, send
 from barrel_p2p.distribution.channel import CALLS_AT_ONCE
 from barrel_p2p.distribution.remote.signals_in import MAX_BATCH_S
+from barrel_p2p.membership.heartbeats import HEARTBEATS
 from barrel_p2p.membership.lease_table import NodeAlive, NodeDead
 from barrel_p2p.membership.peer import OnLease
-from barrel_p2p.membership.service import HEARTBEATS, Membership
+from barrel_p2p.membership.service import Membership
 from barrel_p2p.net import inbox
 from barrel_p2p.net.inbox import SLICE
 from barrel_p2p.replication.driver import REPLICA
@@ -163,9 +164,10 @@ async def test_the_event_loop_turns_while_thousands_of_nodes_appear_and_vanish(c
 
     alice._service(Membership).watch(OnLease(watch))
     names = [Atom(f"n{number}@nowhere") for number in range(200)]
-    send((HEARTBEATS, alice.name), dict.fromkeys(names, (1, 60000, 1)))
+    number = alice._kernel.wall_ms()
+    send((HEARTBEATS, alice.name), dict.fromkeys(names, (number, 60000, 1)))
     assert await turns.until(lambda: len(alive) == 200) < 10
-    send((HEARTBEATS, alice.name), dict.fromkeys(names, (2, 0, 1)))
+    send((HEARTBEATS, alice.name), dict.fromkeys(names, (number + 1, 0, 1)))
     await until(lambda: not alive)
 
 

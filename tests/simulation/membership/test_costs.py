@@ -1,0 +1,92 @@
+"""A cluster pays for its living nodes, in a few bytes each."""
+
+import asyncio
+
+import pytest
+
+from barrel_p2p import Atom, GenServer, via
+from barrel_p2p.membership.heartbeats import PACKED
+from harness.logs import warnings_of
+from harness.stories import story
+
+
+class Shop(GenServer):
+    pass
+
+
+async def serve(node):
+    await Shop.start(name=via("registry", "shop"))
+
+
+async def pass_two_days(world):
+    for _ in range(4):
+        for host in world.hosts.values():
+            host.jump_clock(12 * 3600)
+        await asyncio.sleep(100)
+
+
+@story
+async def test_heartbeats_name_no_node_that_the_neighbour_knows(world):
+    alice, *_ = await world.cluster(3)
+    client = await world.client(contact_nodes=(alice.name,))
+    await asyncio.sleep(5)
+    messages = []
+    world.links.tap = lambda sender, _, data: sender == alice.name and PACKED.encode() in data and messages.append(data)
+    await asyncio.sleep(20)
+    assert messages and not any(client.name.encode() in message for message in messages)
+    assert not warnings_of(world)
+
+
+@story
+async def test_malformed_heartbeats_close_only_their_channel(world):
+    alice, bob, carol = await world.cluster(3)
+    await asyncio.sleep(3)
+    channels = dict(alice.node._kernel.channels)
+    await bob.run(bob.node._kernel.send, alice.name, PACKED, (Atom("beats"), [], b"\xff" * 6))
+    await asyncio.sleep(30)
+    assert alice.node._kernel.channel(bob.name) is not channels[bob.name]
+    assert alice.node._kernel.channel(carol.name) is channels[carol.name]
+    assert not [line for line in world.log if "counts as dead" in line.text]
+
+
+@pytest.mark.long
+@story
+async def test_after_a_split_all_far_leases_end_and_no_near_one(world):
+    hosts = await world.cluster(12)
+    await asyncio.sleep(20)
+    halves = [hosts[::2], hosts[1::2]]
+    world.partition(*halves)
+    await asyncio.sleep(12.1)
+    for half in halves:
+        names = {host.name for host in half}
+        assert all(set(host.node.members()) == names for host in half)
+    assert len([line for line in world.log if "counts as dead" in line.text]) == 12 * 6
+
+
+@story
+async def test_a_past_member_is_forgotten_and_a_sleeper_does_not_bring_it_back(world):
+    alice, sleeper = await world.cluster(2)
+    newcomer = world.host("new")
+    pod = await world.start("pod-7d9f", serve, contact_nodes=(alice.name,))
+    await asyncio.sleep(40)
+    sleeper.unplug()
+    sleeper.freeze(430)
+    await pod.stop()
+    await pass_two_days(world)
+
+    messages = []
+    world.links.tap = lambda sender, receiver, data: messages.append(data)
+    await newcomer.start(contact_nodes=(alice.name,))
+    await asyncio.sleep(5)
+    # Reminders outlive their node. Passive views forget by the monotonic clock, which has not jumped.
+    mentions = [message for message in messages if b"pod-7d9f" in message]
+    assert all(b"reminder_replica" in message or b"hyparview" in message for message in mentions)
+
+    sleeper.plug_in()
+    sleeper.run(sleeper.node.join, newcomer.name)  # as soon as it wakes, with its old leases
+    for _ in range(1500):
+        await asyncio.sleep(0.05)
+        assert not alice.node.registry.lookup("shop")
+        assert not newcomer.node.registry.lookup("shop")
+    assert sleeper.name in alice.node.members()
+    assert not sleeper.node.registry.lookup("shop")
