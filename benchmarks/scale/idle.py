@@ -15,9 +15,12 @@ from pathlib import Path
 from typing import Final
 
 from barrel_p2p import __version__
+from barrel_p2p.membership.heartbeats import PACKED
+from barrel_p2p.support.waiting import wait_until
 from barrel_p2p.testing.world import World
 from benchmarks.support.publishing import Record, has_defaults
 
+POLL_S: Final = 0.5
 SETTLE_S: Final = 12.0
 COUNT_S: Final = 10.0
 
@@ -27,16 +30,24 @@ async def measure(world: World, size: int) -> dict[str, float]:
     hosts = [contact]
     for number in range(2, size + 1):
         hosts.append(await world.start(f"n{number}", contact_nodes=(contact.name,)))
-    await world.until(lambda: all(host.node.ready and len(host.node.members()) == size for host in hosts))
+    await wait_until(lambda: all(host.node.ready and len(host.node.members()) == size for host in hosts), POLL_S)
     await asyncio.sleep(SETTLE_S)
     lengths: list[int] = []
-    world.links.tap = lambda sender, receiver, data: lengths.append(len(data))
+    heartbeats: list[int] = []
+
+    def count(sender: str, receiver: str, data: bytes) -> None:
+        lengths.append(len(data))
+        if PACKED.encode() in data:
+            heartbeats.append(len(data))
+
+    world.links.tap = count
     await asyncio.sleep(COUNT_S)
     return {
         "nodes": size,
         "connections": statistics.median(len(host.node.nodes()) for host in hosts),
         "messages_s": round(len(lengths) / size / COUNT_S, 1),
         "kb_s": round(sum(lengths) / size / COUNT_S / 1000, 1),
+        "heartbeats_kb_s": round(sum(heartbeats) / size / COUNT_S / 1000, 1),
     }
 
 
