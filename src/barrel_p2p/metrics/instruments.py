@@ -132,6 +132,9 @@ PROCESSES = _gauge("process.count", "{process}", "Processes on this node")
 MAILBOXES = _gauge("process.mailbox.messages", "{message}", "Messages in all mailboxes")
 LONGEST_MAILBOX = _gauge("process.mailbox.longest", "{message}", "Messages in the longest mailbox")
 RESTARTS = _counter("supervisor.restarts", "{restart}", "Restarts of children", "supervisor")
+POOL_INSTANCES = _gauge("pool.instances", "{process}", "Instances of a pool that this node calls or serves", "service")
+POOL_ABANDONED = _counter("pool.abandoned", "{call}", "Handlers that returned after their callers had left", "service")
+POOL_STUCK = _gauge("pool.stuck", "{call}", "Handlers that still run 30 s after their callers have left", "service")
 SERVICE_INSTANCES = _gauge("service.instances", "{process}", "Instances in the cluster that this node knows", "service")
 SERVICE_CALLS = _counter(
     "service.calls",
@@ -144,7 +147,7 @@ SERVICE_DURATION = _seconds("service.call.duration", "Time in a handler, without
 SERVICE_FAILURES = _counter(
     "service.unanswered",
     "{call}",
-    "Calls of this node that got no answer: `no_instance`, `timeout` or `nodedown`",
+    "Calls of this node that got no answer: `no_instance`, `timeout`, `nodedown` or `cancelled`",
     "service",
     "reason",
 )

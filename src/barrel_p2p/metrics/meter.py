@@ -16,9 +16,14 @@ Outcome = Literal["ok", "refused", "crashed", "interrupted", "dropped"]
 
 
 class Meter:
-    """The counts of one service on this node. They outlive its process."""
+    """The counts of one service on this node. They outlive its process.
 
-    __slots__ = ("_telemetry", "clock", "durations", "label", "outcomes")
+    Attributes:
+        running: When each running handler began, by its process or task.
+        abandoned: The handlers of a pooled server that have returned after their callers had left.
+    """
+
+    __slots__ = ("_telemetry", "abandoned", "clock", "durations", "label", "outcomes", "running")
 
     def __init__(self, telemetry: Telemetry, label: str, clock: Callable[[], float]) -> None:
         self._telemetry = telemetry
@@ -26,6 +31,13 @@ class Meter:
         self.clock: Final = clock
         self.durations: Final = telemetry.buckets(SERVICE_DURATION, label)
         self.outcomes: Final[dict[Outcome, int]] = dict.fromkeys(get_args(Outcome), 0)
+        self.running: Final[dict[object, float]] = {}
+        self.abandoned = 0
+
+    def busy_seconds(self) -> float:
+        """The time in all handlers, including those that still run."""
+        now = self.clock()
+        return self.durations.total + sum(now - began for began in self.running.values())
 
     def record(self, outcome: Outcome, began: float) -> None:
         """A request has ended. ``began`` is a time of ``clock``."""

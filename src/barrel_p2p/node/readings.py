@@ -52,7 +52,7 @@ class Readings(PeerListener, NodeService):
                 yield (instance, reason), count
 
         def mailboxes() -> list[int]:
-            return [len(process.mailbox) for process in processes.values()]
+            return [process.queued for process in processes.values()]
 
         observe = kernel.telemetry.observe
         observe(i.STRANGERS, lambda: _one(carrier.strangers()))

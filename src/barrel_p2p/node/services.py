@@ -134,7 +134,7 @@ async def assemble(
     add(Registry(kernel, registry, add(global_.api)))
     pools = add(PoolsService(kernel, membership, registry, joining, maps))
     groups = add(GroupsService(kernel, replication, membership))
-    withdrawal = add(Withdrawal(kernel, [registry, groups]))
+    withdrawal = add(Withdrawal(kernel, [registry, groups], pools.serving))
     pubsub = add(PubSubService(kernel, overlay, membership))
     add(PubSub(kernel, pubsub, add(Groups(kernel, groups))))
     placement = add(PlacementService(kernel.runtime, membership))

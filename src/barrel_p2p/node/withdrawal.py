@@ -1,16 +1,19 @@
-"""Makes the callers of a stopping node choose other nodes, and lets the calls finish that have arrived."""
+"""Makes the callers of a stopping node choose other nodes, and finishes the calls and pool casts that have arrived."""
 
 from __future__ import annotations
 
 import asyncio
 import logging
+from collections import Counter
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import Final, Protocol
 
 from barrel_p2p.distribution.context import NodeService
 from barrel_p2p.distribution.kernel import Kernel
+from barrel_p2p.pools.serving import Serving
 from barrel_p2p.process.call import accepted_calls, finish_calls
+from barrel_p2p.process.process import Process
 from barrel_p2p.support.shown import printable
 from barrel_p2p.term.types import Atom
 
@@ -31,9 +34,10 @@ class Directory(Protocol):
 
 
 class Withdrawal(NodeService):
-    def __init__(self, kernel: Kernel, directories: Sequence[Directory]) -> None:
+    def __init__(self, kernel: Kernel, directories: Sequence[Directory], pools: Serving) -> None:
         self._kernel = kernel
         self._directories = directories
+        self._pools = pools
 
     async def drain(self) -> None:
         try:
@@ -42,18 +46,19 @@ class Withdrawal(NodeService):
                     await self._finish_calls_of_peers()
                     self._kernel.connections.refuse_newcomers()
                 await finish_calls(self._kernel.runtime)
+                await self._pools.finish_casts()
         except TimeoutError:
-            self._warn_of_cut_calls()
+            calls = accepted_calls(self._kernel.runtime)
+            self._warn("unanswered calls", Counter(call.target for call in calls if call.target is not None))
+            self._warn("unfinished casts", Counter({each.process: each.open_casts() for each in self._pools.servers()}))
 
-    def _warn_of_cut_calls(self) -> None:
-        calls = accepted_calls(self._kernel.runtime)
-        if not calls:
+    def _warn(self, what: str, counts: Counter[Process]) -> None:
+        servers = sorted({printable(server.title) for server, count in counts.items() if count})
+        if not servers:
             return
-        servers = sorted({printable(call.target.title) for call in calls if call.target is not None})
-        text = "%s stops with unanswered calls (%d, of %s), because drain_timeout_ms=%d has passed: raise that option"
-        log.warning(
-            text, self._kernel.name, len(calls), ", ".join(servers[:MAX_NAMED]), self._kernel.options.drain_timeout_ms
-        )
+        text = "%s stops with %s (%d, of %s), because drain_timeout_ms=%d has passed: raise that option"
+        named = ", ".join(servers[:MAX_NAMED])
+        log.warning(text, self._kernel.name, what, counts.total(), named, self._kernel.options.drain_timeout_ms)
 
     async def _finish_calls_of_peers(self) -> None:
         """Tell each peer of the withdrawal, and finish the calls that it has sent before it knew."""

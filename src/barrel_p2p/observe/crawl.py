@@ -154,6 +154,10 @@ def _are_counts(value: Any) -> bool:
     return isinstance(value, dict) and len(value) <= MAX_PEERS and all(_fits(one, (Atom, int)) for one in value.items())
 
 
+def _is_instance(value: Any) -> bool:
+    return _fits(value, _INSTANCE) and _fits(value.get("busy_seconds", 0), _NUMBER)
+
+
 def _is_schedule(value: Any) -> bool:
     return _fits(value, _SCHEDULE) and ("at" not in value or _fits(value, {"at": _TEXT, "wait": _NUMBER}))
 
@@ -180,7 +184,7 @@ _INSTANCE: Final = {
     "name": _TEXT, "calls": int, "errors": int, "rejected": int, "seconds": _NUMBER,
     "buckets": _ListOf(int, MAX_BUCKETS), "mailbox": int,
 }  # fmt: skip
-_INSTANCES: Final = _ListOf(_INSTANCE, MAX_METERS)
+_INSTANCES: Final = _ListOf(_is_instance, MAX_METERS)
 _SNAPSHOT: Final = {
     "node": Atom, "version": _TEXT, "carrier": Atom, "seconds": _NUMBER, "up": _NUMBER, "processes": int,
     "waiting": int, "longest": int, "lag_ms": _NUMBER, "missing": int, "dropped": int, "idle_closed": int,

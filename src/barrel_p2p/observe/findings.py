@@ -19,6 +19,7 @@ from barrel_p2p.metrics.instruments import CALL_DURATION, CALLS, DAMAGED_ROWS
 from barrel_p2p.metrics.telemetry import Distribution, Metric
 from barrel_p2p.node.losses import Losses
 from barrel_p2p.node.node import Node
+from barrel_p2p.pools.service import PoolsService
 from barrel_p2p.process.incidents import KEEP_S
 from barrel_p2p.registry.service import RegistryService, name_key
 from barrel_p2p.storage.embedded.service import EmbeddedStore
@@ -118,6 +119,12 @@ def _of_processes(node: Node) -> Iterator[Finding]:
     now = node._kernel.now()
     for loss in node._service(Losses).recent():
         yield Finding(loss.what, name, loss.detail, subject=loss.subject, age=now - loss.since)
+    for server in node._service(PoolsService).serving.servers():
+        if stuck := server.stuck.listed():
+            oldest = min(stuck, key=lambda each: each.since)
+            place = oldest.stack[-1].rpartition("/")[2]
+            detail = f"waits at {place}; handlers without a caller: {len(stuck)}; mailbox: {server.process.queued}"
+            yield Finding("stuck", name, detail, subject=server.stuck.subject, age=now - oldest.since)
     for each in node._runtime.incidents.recent():
         age = now - each.since
         yield Finding(
@@ -192,8 +199,9 @@ def services_of(node: Node) -> list[dict[Atom, Any]]:
                 Atom("errors"): calls - meter.outcomes["ok"] - meter.outcomes["refused"],
                 Atom("rejected"): meter.outcomes["dropped"],
                 Atom("seconds"): meter.durations.total,
+                Atom("busy_seconds"): meter.busy_seconds(),
                 Atom("buckets"): list(meter.durations.counts),
-                Atom("mailbox"): len(process.mailbox),
+                Atom("mailbox"): process.queued,
             }
         )
     return nlargest(MAX_METERS, instances, key=itemgetter(Atom("calls")))

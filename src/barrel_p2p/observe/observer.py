@@ -119,9 +119,9 @@ class Observer:
         overlay = node._service(Overlay)
         metrics = node.telemetry.metrics()
         processes = node._runtime.processes
-        lengths = [len(process.mailbox) for process in processes.values()]
+        lengths = [process.queued for process in processes.values()]
         others = (one for one in processes.values() if one is not without)
-        busiest = nlargest(MAX_PROCESSES, others, key=lambda one: (not _is_ours(one), len(one.mailbox), one.wakes))
+        busiest = nlargest(MAX_PROCESSES, others, key=lambda one: (not _is_ours(one), one.queued, one.wakes))
         running = {kind: node.entities.running(kind) for (kind,) in metrics[ENTITIES.name].series}
         schedules = sorted(node._service(RemindersService).runner.schedules(), key=_soonest)
         return _atoms(
@@ -197,7 +197,7 @@ def _process(process: Process) -> dict[Atom, Any]:
     return _atoms(
         pid=process.pid,
         name=_called(process)[:MAX_TEXT],
-        mailbox=len(process.mailbox),
+        mailbox=process.queued,
         wakes=process.wakes,
         state=Atom(state),
         ours=_is_ours(process),

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Any, Final
 
 from msgspec import Struct
 
@@ -19,6 +19,7 @@ class _Instance(Struct, frozen=True):
     mailbox: int | None = None
     span: Span | None = None
     calls: int = 0  # since the start of its node
+    busy: float = 0.0  # the share of the span that it has spent in handlers
 
 
 def rows(now: Cluster, before: Cluster) -> list[Row]:
@@ -53,11 +54,18 @@ def _instances(now: Cluster, before: Cluster) -> dict[str, dict[str, _Instance]]
         seconds = seconds_between(snapshot, earlier)
         for work in snapshot.get("services", ()):
             span = None
+            busy = 0.0
             if work["name"] in past and 0.001 < seconds <= snapshot["up"]:
                 span = (seconds, increase(work, past[work["name"]]))
+                busy = max(0.0, _busy_seconds(work) - _busy_seconds(past[work["name"]])) / seconds
             instances = services.setdefault(safe_text(work["name"]), {})
-            instances[str(node)] = _Instance(work["mailbox"], span, work["calls"])
+            instances[str(node)] = _Instance(work["mailbox"], span, work["calls"], busy)
     return services
+
+
+def _busy_seconds(work: dict[str, Any]) -> float:
+    """A node of 0.5.0 reports only the handlers that have ended."""
+    return float(work.get("busy_seconds", work["seconds"]))
 
 
 def _figures(instances: list[_Instance]) -> Row:
@@ -68,5 +76,5 @@ def _figures(instances: list[_Instance]) -> Row:
         return "-", "-", "-", "-", "-", mailbox
     load = load_of(spans)
     calls, errors, _, mean, p99 = load_texts((load,))
-    busy = (load.calls - load.rejected) * (load.mean_ms or 0.0) / 1000 / len(spans)
+    busy = sum(instance.busy for instance in instances) / len(spans)
     return calls, errors, mean, p99, f"{busy:.0%}", mailbox

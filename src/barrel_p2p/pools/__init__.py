@@ -1,9 +1,15 @@
 """``via("pool", name)``: any instance of a service. The instances are those of the registry.
 
-picker   chooses the instance for a call
-calls    makes the calls of this node, and probes instances
-offers   offers the servers of this node when they can serve
-service  the resolver of the address
+calls       makes the calls of this node
+directory   follows the instances, and probes those that are suspect
+unleased    tells a node that computes from a node that is gone
+picker      chooses the instance for a call
+open_calls  asks instances about slow calls, and moves those that wait
+moves       chooses the call that moves, and its new instance
+wire        the messages for that
+serving     answers them for the servers of this node
+offers      offers those servers when they can serve
+service     the resolver of the address
 
 ``servers/pooled.py`` runs such a server.
 """

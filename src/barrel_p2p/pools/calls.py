@@ -1,9 +1,5 @@
 """The calls of this node to pools.
 
-An instance is suspect after a call that it has not answered, or when its node is lost or silent. It stays so until it
-answers a probe. A probe is a request of OTP's ``sys``. It waits in the mailbox like a call, and the loop of any Python
-or Erlang server answers it. Only the use of a pool starts probes, so an idle pool sends nothing.
-
 A request that is queued for a node can't be taken back. So a call first waits until the channel is there and has room,
 and picks again if the link falls silent. Only that call waits: the other calls of its process go to other instances.
 """
@@ -11,50 +7,44 @@ and picks again if the link falls silent. Only that call waits: the other calls 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Hashable, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
-from contextvars import Context
-from typing import Any, Final
+from typing import Any
 
-from msgspec import Struct, field
+from msgspec import Struct
 
 from barrel_p2p.distribution.context import ServiceContext
-from barrel_p2p.errors import BarrelError, CallError, CallTimeout, ExitReason
+from barrel_p2p.errors import CallError, CallTimeout, ExitReason, Refused
 from barrel_p2p.membership.joining.service import JoiningService
-from barrel_p2p.membership.peer import Link, PeerChanged
 from barrel_p2p.membership.service import Membership
+from barrel_p2p.pools.directory import Directory, Pool
 from barrel_p2p.pools.offers import Offers
+from barrel_p2p.pools.open_calls import OpenCalls
 from barrel_p2p.pools.picker import ABANDONED, Instance, Picker
-from barrel_p2p.process.call import SYSTEM, Failure, NamedCall, gen_call
+from barrel_p2p.process.call import Failure, NamedCall
 from barrel_p2p.process.current import current
 from barrel_p2p.process.deadlines import EXPIRED
-from barrel_p2p.process.process import Gate
 from barrel_p2p.process.reasons import TIMEOUT
-from barrel_p2p.process.system import PROBE
-from barrel_p2p.registry.service import RegistryService, copied, name_key
-from barrel_p2p.registry.state import ServiceChange, ServiceRegistered
+from barrel_p2p.process.signals import Down
+from barrel_p2p.registry.service import RegistryService
 from barrel_p2p.support.reason_text import reason_text
-from barrel_p2p.support.tasks import Tasks
-from barrel_p2p.support.waiting import wait_until
 from barrel_p2p.term.types import Atom, Pid
 
-PROBE_TIMEOUT_S: Final = 30.0  # Long, because a new probe would begin at the end of the mailbox again.
-PROBE_PAUSE_S: Final = 1.0  # After a failed probe, so that an unreachable node is not dialled for each call.
 
+class _Retry(Struct, frozen=True):
+    """A request that has certainly not been handled, and goes to another instance."""
 
-class Pool(Struct):
-    """A service that this node has called, for as long as it has instances."""
+    failure: Failure
+    missed: tuple[Pid, ...]  # The instances that can't handle it.
+    target: Instance | None = None  # The free instance that it moves to.
 
-    picker: Picker
-    unprobed: dict[Instance, None] = field(default_factory=dict)  # The suspects that the next call probes.
-
-    def suspect(self, instance: Instance) -> None:
-        if self.picker.suspect(instance):
-            self.unprobed[instance] = None
-
-    def has_rival(self, picked: Instance) -> bool:
-        """Whether a call would go elsewhere if the instance that it has picked fell silent."""
-        return not picked.is_suspect and len(self.picker.instances) > 1
+    def pick(self, call: NamedCall, pool: Pool) -> Instance:
+        if self.target is not None and self.target.is_healthy:
+            return self.target
+        instance = pool.picker.pick(self.missed)
+        if instance is None:
+            raise call.error(self.failure)
+        return instance
 
 
 class PoolCalls:
@@ -65,128 +55,93 @@ class PoolCalls:
         joining: JoiningService,
         registry: RegistryService,
         offers: Offers,
+        open_calls: OpenCalls,
     ) -> None:
         self._context = context
         self._membership = membership
         self._joining = joining
-        self._gates = {context.name: Gate()}  # of the connected nodes
-        self._links_changed = asyncio.Event()
-        self._registry = registry
+        self._meters = registry.meters
         self._offers = offers
+        self._open_calls = open_calls
+        self._directory = Directory(context, membership, registry, open_calls)
         self._first_instance = context.runtime.name_resolvers["registry"]
-        self._pools: dict[Hashable, Pool] = {}
-        self._probes = Tasks(context.runtime.loop)
-        self._is_stopped = False
-        registry.watch(self._services_changed)
-        membership.watch(self._peer_changed)
 
     def stop(self) -> None:
-        self._is_stopped = True
-        self._links_changed.set()
-        self._probes.cancel()
+        self._directory.stop()
+        self._open_calls.stop()
 
-    # --- calling ------------------------------------------------------------------------------------------------------
+    def pick(self, name: Any) -> Pid | None:
+        """The instance for a message that opens no call."""
+        pool = self._directory.use(name)
+        return None if pool is None else pool.picker.best().pid
 
     async def call(self, call: NamedCall) -> Any:
-        name = call.to.name
         timeout = call.timeout
-        missed: tuple[Pid, ...] = ()
-        answer = None
+        retry: _Retry | None = None
         try:
             caller = current.get()
             if caller is not None and caller.gates:
                 await call.pass_gates_in_time()
                 timeout = call.time_left()
             while True:
-                pool = self._use(name)
+                pool = self._directory.use(call.to.name)
                 if pool is None:
-                    pool = await self._search(call, missed)
+                    pool = await self._search(call, retry.missed if retry else ())
                     timeout = call.time_left()
-                instance = pool.picker.pick(missed)
-                if instance is None:
-                    assert answer is not None
-                    raise call.error(answer)
-                pool.picker.shift(instance, 1)
+                instance = pool.picker.best() if retry is None else retry.pick(call, pool)
+                gate = call.gate = self._directory.gates.get(instance.node)
+                if (gate is None and pool.has_rival(instance)) or (gate is not None and gate.closed):
+                    await self._wait_for_channel(call, pool, instance)
+                    timeout = call.time_left()
+                    continue
+                self._open_calls.begin(call, pool.picker, instance)
                 try:
-                    gate = call.gate = self._gates.get(instance.node)
-                    if (gate is None and pool.has_rival(instance)) or (gate is not None and gate.closed):
-                        await self._wait_for_channel(call, pool, instance)
-                        timeout = call.time_left()
-                        continue
                     answer = await call.attempt(instance.pid, call.request, timeout)
                 except asyncio.CancelledError:  # The timeout of a stream, or one of the program, looks like this.
-                    if pool.picker.suspect(instance, ABANDONED) and not self._is_stopped:
-                        self._probes.start(self._probe(pool, instance), Context())
+                    self._directory.doubt(pool, instance, ABANDONED)
                     raise
                 finally:
-                    pool.picker.shift(instance, -1)
+                    target = self._open_calls.end(call, pool.picker, instance)
                 if type(answer) is not Failure:
+                    if instance.failures:
+                        self._directory.forgive(pool, instance)
                     return answer
-                if answer.is_missed or answer.answer is EXPIRED:
-                    pool.suspect(instance)
+                self._judge(pool, instance, answer, is_moving=target is not None)
+                retry = _next_try(call, instance, answer, retry, target)
                 timeout = call.time_left()
-                if not answer.is_missed or timeout == 0:
-                    raise _error(call, answer, instance.pid.node)
-                missed = (*missed, instance.pid)
         except CallError as error:
-            self._registry.meters.call_failed(name, "pool", error)
+            self._meters.call_failed(call.to.name, "pool", error)
             raise
+        except asyncio.CancelledError:
+            self._meters.call_cancelled(call, "pool")
+            raise
+
+    def _judge(self, pool: Pool, instance: Instance, failure: Failure, *, is_moving: bool) -> None:
+        if failure.is_missed and is_moving:  # It now has one open call less, but its handler may hang.
+            self._directory.doubt(pool, instance, ABANDONED)
+        elif failure.is_missed or failure.answer is EXPIRED:
+            self._directory.doubt(pool, instance)
+        elif type(failure.answer) is Down:
+            self._directory.count_failure(pool, instance)
 
     async def _wait_for_channel(self, call: NamedCall, pool: Pool, instance: Instance) -> None:
         """Return when the channel of an instance takes a request, or the instance has become suspect."""
+        pool.picker.shift(instance, 1)
         try:
             with self._membership.links.waiting_for(instance.node):
                 async with self._context.timeout(call.time_left()):
                     if call.gate is None:
-                        await self._connect(pool, instance)
+                        await self._directory.connect(pool, instance)
                     else:
                         await call.gate.future()
         except TimeoutError:
-            pool.suspect(instance)
-            raise _error(call, Failure(EXPIRED, instance.pid, is_missed=True), instance.node) from None
-
-    async def _connect(self, pool: Pool, instance: Instance) -> None:
-        node = instance.node
-
-        def is_decided() -> bool:
-            return node in self._gates or not self._membership.table[node].is_responsive or self._is_stopped
-
-        self._membership.links.check(node)  # dials
-        await wait_until(is_decided, self._links_changed)
-        if node not in self._gates:
-            pool.suspect(instance)
-
-    def pick(self, name: Any) -> Pid | None:
-        """The instance for a message that opens no call."""
-        pool = self._use(name)
-        if pool is None:
-            return None
-        instance = pool.picker.pick()
-        return None if instance is None else instance.pid
-
-    def _use(self, name: Any) -> Pool | None:
-        pool = self._pools.get(name_key(name))
-        if pool is None:
-            return self._open(name)
-        while pool.unprobed and not self._is_stopped:
-            instance, _ = pool.unprobed.popitem()
-            self._probes.start(self._probe(pool, instance), Context())
-        return pool
-
-    def _open(self, name: Any) -> Pool | None:
-        services = self._registry.lookup(name)
-        if not services:
-            return None
-        self._registry.meters.track(copied(name), "pool")
-        pool = self._pools[name_key(name)] = Pool(Picker(self._context.rng))
-        for service in services:
-            self._add(pool, service.node, service.pid)
-        return pool
-
-    def _add(self, pool: Pool, node: Atom, pid: Pid) -> None:
-        pool.picker.add(node, pid)
-        if self._membership.table[node].link is not Link.ANSWERS:
-            pool.suspect(pool.picker.instances[node])
+            self._directory.doubt(pool, instance)
+            raise _timed_out(call, instance.node) from None
+        except asyncio.CancelledError:
+            self._directory.doubt(pool, instance, ABANDONED)
+            raise
+        finally:
+            pool.picker.shift(instance, -1)
 
     async def _search(self, call: NamedCall, missed: Sequence[Pid]) -> Pool:
         """This node knows no instance. It may be joining, others may know a new one, or its own may soon be offered."""
@@ -199,75 +154,42 @@ class PoolCalls:
             pid = await self._first_instance.find_name(name, (), call.time_left())
         if pid is None:
             await self._offers.wait_for(name, call.time_left())
-        pool = self._use(name)
+        pool = self._directory.use(name)
         if pool is None:
             if pid is None or pid in missed:
                 raise call.unknown()
-            pool = Pool(Picker(self._context.rng))  # for this call only, because no event would ever remove it
+            pool = Pool(name, Picker(self._context.rng))  # for this call only, because no event would ever remove it
             pool.picker.add(pid.node, pid)
         return pool
 
-    async def _probe(self, pool: Pool, instance: Instance) -> None:
-        try:
-            await gen_call(SYSTEM, instance.pid, PROBE, PROBE_TIMEOUT_S, self._context.runtime)
-        except BarrelError:
-            pool.picker.suspect(instance)
-            await self._context.sleep(PROBE_PAUSE_S)
-            if not instance.is_removed:
-                pool.unprobed[instance] = None
-        else:
-            pool.picker.trust(instance)
 
-    # --- instances that come and go -----------------------------------------------------------------------------------
+def _next_try(
+    call: NamedCall, instance: Instance, failure: Failure, last: _Retry | None, target: Instance | None
+) -> _Retry:
+    """Raise the error of a call, unless its request has certainly not been handled and there is time left."""
+    assert call.monitor is not None
+    # The text of a refusal proves nothing, because a handler may pass on the refusal of another server.
+    lacks_method = isinstance(failure.answer, Refused) and call.monitor.missed
+    call.monitor = None
+    missed = () if last is None else last.missed
+    has_time = call.time_left() != 0
+    if failure.is_missed and target is not None:
+        if not has_time:
+            raise _timed_out(call, instance.node)
+        return _Retry(failure, missed, target)
+    if (failure.is_missed or lacks_method) and has_time:
+        return _Retry(failure, (*missed, instance.pid))
+    raise _error(call, failure, instance.node)
 
-    def _services_changed(self, changes: Sequence[ServiceChange]) -> None:
-        if not self._pools:
-            return
-        for change in changes:
-            key = name_key(change.name)
-            pool = self._pools.get(key)
-            if pool is None:
-                continue
-            former = pool.picker.instances.get(change.node)
-            service = self._registry.state.lookup_on(change.node, change.name)
-            if isinstance(change, ServiceRegistered) and service is not None:
-                self._add(pool, change.node, service.pid)
-            else:
-                pool.picker.remove(change.node)
-            if former is not None and former.is_removed:
-                pool.unprobed.pop(former, None)
-                self._release_senders(change.node)
-            if not pool.picker.instances:
-                del self._pools[key]
 
-    def _peer_changed(self, change: PeerChanged) -> None:
-        peer = change.after
-        self._links_changed.set()
-        channel = None
-        if peer.is_connected:
-            channel = self._context.find_channel(peer.name)
-        if channel is None:
-            self._gates.pop(peer.name, None)
-        else:
-            self._gates[peer.name] = channel.gate
-        if peer.link is not Link.ANSWERS or peer.lost_at > change.before.lost_at:
-            for pool in self._pools.values():
-                if peer.name in pool.picker.instances:
-                    pool.suspect(pool.picker.instances[peer.name])
-                    self._release_senders(peer.name)
-
-    def _release_senders(self, node: Atom) -> None:
-        """Let those who wait for a node pick again. The next message to it closes its gate again."""
-        if node in self._gates:
-            self._gates[node].open()
+def _timed_out(call: NamedCall, node: Atom) -> CallTimeout:
+    return CallTimeout(TIMEOUT, f"no answer from {call.to!r} on {node} within {call.timeout} s", call=call.location())
 
 
 def _error(call: NamedCall, failure: Failure, node: Atom) -> ExitReason:
     """The error names the instance. It doesn't say that the server has ended, because it may go on."""
     if failure.answer is EXPIRED:
-        return CallTimeout(
-            TIMEOUT, f"no answer from {call.to!r} on {node} within {call.timeout} s", call=call.location()
-        )
+        return _timed_out(call, node)
     error = call.error(failure)
     if type(error) is CallError:
         return CallError(error.reason, f"{call.to!r} failed on {node}: {reason_text(error.reason)}", call=error.call)

@@ -3,6 +3,9 @@
 A call goes to the instance with the fewest open calls, as in gRPC's proposal A48. Ties are broken at random. A
 *suspect* instance comes after all others. Instances of equal rank share a list, so a call costs the same with any
 number of instances.
+
+A failed call goes on counting as open until the instance is forgiven. Otherwise an instance that fails at once would
+always have the fewest open calls.
 """
 
 from __future__ import annotations
@@ -21,19 +24,24 @@ SILENT: Final = 1 << 29  # A call has timed out, or the node doesn't answer.
 class Instance:
     """One process of a pool. Only its ``Picker`` changes it."""
 
-    __slots__ = ("is_removed", "node", "penalty", "pid", "position", "rank")
+    __slots__ = ("failures", "is_removed", "node", "penalty", "pid", "position", "rank")
 
     def __init__(self, pid: Pid) -> None:
         self.pid: Final = pid
         self.node: Final = pid.node
         self.penalty = 0
-        self.rank = 0  # its open calls, plus its penalty
+        self.failures = 0
+        self.rank = 0  # its open calls and failures, plus its penalty
         self.position = 0  # in the list of its rank
         self.is_removed = False
 
     @property
     def is_suspect(self) -> bool:
         return self.penalty > 0
+
+    @property
+    def is_healthy(self) -> bool:
+        return not (self.penalty or self.failures or self.is_removed)
 
 
 class Picker:
@@ -71,15 +79,18 @@ class Picker:
         instance.is_removed = True
         self._lowest = min(self._ranks, default=0)
 
+    def best(self) -> Instance:
+        """The picker must not be empty."""
+        equals = self._ranks[self._lowest]
+        return equals[int(self._random() * len(equals))]
+
     def pick(self, missed: Collection[Pid] = ()) -> Instance | None:
-        """The best instance that is not in ``missed``. The picker must not be empty."""
-        best = self._ranks[self._lowest]
-        instance = best[int(self._random() * len(best))]
+        """The best instance that is not in ``missed``."""
+        instance = self.best()
         if instance.pid not in missed:
             return instance
-        # Missed instances are suspect. So this search is needed only if all instances are.
         others = [each for each in self.instances.values() if each.pid not in missed]
-        return min(others, key=lambda each: each.rank, default=None)
+        return min(others, key=lambda each: each.rank + self._random(), default=None)
 
     def suspect(self, instance: Instance, penalty: int = SILENT) -> bool:
         """Put an instance behind all with a smaller penalty. Return whether it was trusted until now."""
@@ -95,6 +106,14 @@ class Picker:
         if instance.is_suspect:
             self.shift(instance, -instance.penalty)
             instance.penalty = 0
+
+    def count_failure(self, instance: Instance) -> None:
+        instance.failures += 1
+        self.shift(instance, 1)
+
+    def forgive(self, instance: Instance) -> None:
+        self.shift(instance, -instance.failures)
+        instance.failures = 0
 
     def shift(self, instance: Instance, by: int) -> None:
         """Change the rank of an instance. This is one function, because each call runs it twice."""

@@ -2,16 +2,22 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable
+from collections import Counter
+from collections.abc import Awaitable, Iterable
 from typing import Any, Final
 
 from barrel_p2p.distribution.context import NodeService, ServiceContext
-from barrel_p2p.errors import NoProc
+from barrel_p2p.errors import CallTimeout, NoProc
 from barrel_p2p.maps.service import MapsService
 from barrel_p2p.membership.joining.service import JoiningService
 from barrel_p2p.membership.service import Membership
+from barrel_p2p.metrics.instruments import POOL_STUCK
+from barrel_p2p.metrics.telemetry import Values
 from barrel_p2p.pools.calls import PoolCalls
 from barrel_p2p.pools.offers import Offers
+from barrel_p2p.pools.open_calls import OpenCalls
+from barrel_p2p.pools.serving import Serving
+from barrel_p2p.pools.wire import Wire
 from barrel_p2p.process.call import GEN_CAST, NamedCall
 from barrel_p2p.process.names import Resolver, via
 from barrel_p2p.process.process import Process
@@ -36,7 +42,10 @@ class PoolsService(NodeService, Resolver):
         self._runtime = context.runtime
         self._meters = registry.meters
         self.offers: Final = Offers(context, registry, joining, maps)
-        self._calls = PoolCalls(context, membership, joining, registry, self.offers)
+        self._wire = Wire(context)
+        self.serving: Final = Serving(context, self._wire)
+        self._calls = PoolCalls(context, membership, joining, registry, self.offers, OpenCalls(context, self._wire))
+        context.telemetry.observe(POOL_STUCK, self._stuck_handlers)
         context.runtime.name_resolvers[POOL] = self
 
     def is_ready(self) -> bool:
@@ -47,12 +56,23 @@ class PoolsService(NodeService, Resolver):
 
     def stop(self) -> None:
         self._calls.stop()
+        self._wire.stop()
         self.offers.stop()
+
+    def _stuck_handlers(self) -> Iterable[tuple[Values, float]]:
+        counts: Counter[Values] = Counter()
+        for server in self.serving.servers():
+            if server.process.meter is not None:
+                counts[server.process.meter.label,] += len(server.stuck.listed())
+        return counts.items()
 
     # --- for callers --------------------------------------------------------------------------------------------------
 
     def call(self, call: NamedCall) -> Awaitable[Any]:
         return self._calls.call(call)
+
+    def stream_unanswered(self, name: Any, timeout: CallTimeout | None) -> None:
+        self._meters.stream_unanswered(name, "pool", timeout)
 
     def whereis_name(self, name: Any) -> Pid | None:
         return self._calls.pick(name)

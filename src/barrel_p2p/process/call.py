@@ -146,8 +146,10 @@ async def gen_call(
     try:
         if monitor is None:
             monitor = _begin_call(runtime, caller, kind, target, request, timeout, names)
-        if attempt_of is not None and attempt_of.gate is not None and attempt_of.gate.closed:
-            _release_caller(runtime, attempt_of.gate)
+        if attempt_of is not None:
+            attempt_of.monitor = monitor
+            if attempt_of.gate is not None and attempt_of.gate.closed:
+                _release_caller(runtime, attempt_of.gate)
         await monitor.sink
     finally:
         if monitor is not None and not fast.end_call(runtime, monitor):
@@ -193,7 +195,7 @@ class Failure(Struct, frozen=True):
         return timed_out(runtime, to, timeout, location)
 
 
-class NamedCall(Struct):
+class NamedCall(Struct, eq=False):
     """A call of a name in a registry. ``Resolver.call`` decides which processes it tries, until its one deadline."""
 
     kind: Atom
@@ -204,6 +206,7 @@ class NamedCall(Struct):
     names: tuple[str, ...]
     deadline: float  # by the clock of the event loop
     gate: Gate | None = None  # The resolver waits at this gate before each attempt, so it needn't hold the process.
+    monitor: Monitor | None = None  # of the latest attempt
 
     def time_left(self) -> float | None:
         """The timeout for the next step. It is rounded, because calls with equal timeouts share a timer."""

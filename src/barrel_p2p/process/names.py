@@ -66,6 +66,10 @@ class Resolver(ABC):
         """A call has timed out. Return a better error that begins with ``text``, if the registry knows the cause."""
         return None
 
+    def stream_unanswered(self, name: Any, timeout: CallTimeout | None) -> None:
+        """A reader has stopped waiting for an item. ``timeout`` is None if the read was cancelled."""
+        return None
+
     def send_name(self, name: Any, sender: Process | None, message: Any) -> None:
         """Send to the process of a name as soon as it runs."""
         raise NotImplementedError

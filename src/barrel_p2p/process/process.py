@@ -69,6 +69,7 @@ class Process(StepRunner):
     reductions: int = REDUCTIONS
     wakes: int = 0  # how often receive() had to wait: the observer's measure of activity
     taken: int = 0  # counts removed messages, so that a waiting selective receive can correct its position
+    held: int = 0  # calls that a server has taken from its mailbox, and that wait for their turn
     bounded: bool = False  # whether it is a ``BoundedProcess``; each ``send`` asks
     attention: bool = False  # suspended or exiting, so the next step takes the slow path in ``Steps``
     status: int = RUNNING
@@ -128,6 +129,24 @@ class Process(StepRunner):
     def put_signal(self, message: Any) -> None:
         """Append the message of a signal (EXIT, DOWN). Signals ignore the bound of the mailbox."""
         Process.put(self, message)
+
+    def put_first(self, message: Any) -> None:
+        """Make a message the next one. It ignores the bound of the mailbox."""
+        Process.put(self, message)
+        self.mailbox.rotate(1)
+
+    @property
+    def queued(self) -> int:
+        """The length of the mailbox, as its bound and the metrics count it."""
+        return len(self.mailbox) + self.held
+
+    def hold(self, call: Any) -> bool:
+        """Count a call that has left the mailbox as waiting, until ``end_hold``. False: the bound turns it away."""
+        self.held += 1
+        return True
+
+    def end_hold(self, call: Any) -> None:
+        self.held -= 1
 
     def discard(self, match: Callable[[Any], bool]) -> None:
         """Remove the first message that matches, if there is one."""
@@ -267,6 +286,7 @@ class BoundedProcess(Process):
         "_backlog_bytes",
         "_burst",
         "_dropped",
+        "_held_bytes",
         "_is_runnable",
         "_is_shedding",
         "_next_warning",
@@ -302,6 +322,7 @@ class BoundedProcess(Process):
         self._overflow_gate: Final = Gate(self)
         self._backlog: deque[int] | None = None  # the sizes of its messages, oldest first
         self._backlog_bytes = 0
+        self._held_bytes = 0  # of the held calls of other nodes
         self._is_shedding = False
         self._stall_timer: asyncio.TimerHandle | None = None
         self._is_runnable = False  # it takes a message as soon as it gets its turn
@@ -312,7 +333,7 @@ class BoundedProcess(Process):
     @property
     def full(self) -> bool:  # type: ignore[override]
         return (
-            (len(self.mailbox) >= self.limit or self.foreign_bytes >= MAX_BYTES)
+            (len(self.mailbox) + self.held >= self.limit or self.foreign_bytes >= MAX_BYTES)
             and not self.selective
             and self.when_full == "wait"
             and self.status == RUNNING
@@ -334,7 +355,7 @@ class BoundedProcess(Process):
                     return None
         if self.waiter is not None:
             self._is_runnable = True
-        if len(self.mailbox) >= self.limit and not self.selective and self.when_full != "wait":
+        if len(self.mailbox) + self.held >= self.limit and not self.selective and self.when_full != "wait":
             if self._burst is None and self._is_runnable:
                 self._burst = Burst()
                 self.runtime.loop.call_soon(self._check_burst, self._burst)
@@ -356,9 +377,25 @@ class BoundedProcess(Process):
             return self._overflow_gate if self.overflows else None
         return self.gate if self.full else None
 
+    def hold(self, call: Any) -> bool:
+        if self.held >= self.limit and self.when_full != "wait":  # It has got in as a part of a burst.
+            self._turn_away(call, None)
+            return False
+        self._held_bytes += self._foreign_weight(call)
+        self.foreign_bytes = max(self.foreign_bytes, self._held_bytes)
+        return super().hold(call)
+
+    def end_hold(self, call: Any) -> None:
+        self._held_bytes -= self._foreign_weight(call)
+        super().end_hold(call)
+
+    def _foreign_weight(self, call: Any) -> int:
+        _, (caller, _), _ = call
+        return 0 if caller.node == self.pid.node else _weight(call)
+
     def _check_burst(self, burst: Burst) -> None:
         """Apply the policy to the rest of a burst. The process has had a turn since the last check."""
-        burst.keep_newest(len(self.mailbox) - self.limit)
+        burst.keep_newest(self.queued - self.limit)
         if not burst.bytes or self.selective or self.status != RUNNING:
             self._burst = None
         elif self._is_runnable:
@@ -366,7 +403,7 @@ class BoundedProcess(Process):
             self.runtime.loop.call_soon(self._check_burst, burst)
         else:
             self._burst = None
-            for message, on_drop in burst.remove_from(self.mailbox, self.limit):
+            for message, on_drop in burst.remove_from(self.mailbox, self.limit - self.held):
                 self._turn_away(message, on_drop)
 
     def _turn_away(self, message: Any, on_drop: OnDrop | None) -> None:
@@ -433,10 +470,10 @@ class BoundedProcess(Process):
     def release_senders(self) -> None:
         self._is_runnable = False
         if not self.mailbox:
-            self.foreign_bytes = 0
-        has_room = len(self.mailbox) <= self.limit // 2 and self.foreign_bytes < MAX_BYTES
+            self.foreign_bytes = self._held_bytes
+        has_room = len(self.mailbox) + self.held <= self.limit // 2 and self.foreign_bytes < MAX_BYTES
         if self._backlog:
-            self._trim_backlog(self._backlog, 0 if has_room else len(self.mailbox))
+            self._trim_backlog(self._backlog, 0 if has_room else self.queued)
         if self.selective or has_room or self.status != RUNNING:
             if self.gate.closed:
                 self.gate.open()

@@ -75,7 +75,7 @@ class Steps:
         if isinstance(self.process.label, Subject):
             self.process.label.blocked(function, where, seconds)
             return
-        text = "%s%s of %s has blocked the event loop for %.1f s: run slow code by `await offload(...)`"
+        text = "%s%s of %s has blocked the event loop for %.1f s: run slow code by `asyncio.to_thread` or `offload`"
         logger.warning(text, getattr(function, "__qualname__", function), where, self.process, seconds)
 
     # --- exit signals -----------------------------------------------------------------------------------------------

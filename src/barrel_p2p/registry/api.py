@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import asyncio
 import re
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final
 
 from barrel_p2p.distribution.context import ServiceContext
-from barrel_p2p.errors import CallError, NameTaken, NoProc
+from barrel_p2p.errors import CallError, CallTimeout, NameTaken, NoProc
 from barrel_p2p.global_names.api import Global
 from barrel_p2p.process.call import NamedCall
 from barrel_p2p.process.current import current_process
@@ -265,6 +266,12 @@ class _Names(Resolver):
         except CallError as error:
             self._service.meters.call_failed(call.to.name, "registry", error)
             raise
+        except asyncio.CancelledError:
+            self._service.meters.call_cancelled(call, "registry")
+            raise
+
+    def stream_unanswered(self, name: Any, timeout: CallTimeout | None) -> None:
+        self._service.meters.stream_unanswered(name, "registry", timeout)
 
     async def find_name(self, name: Any, missed: Sequence[Pid], timeout: float | None) -> Pid | None:
         if missed:

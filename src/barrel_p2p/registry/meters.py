@@ -12,17 +12,26 @@ from typing import Any, Final, Literal, get_args
 
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.errors import CallError, CallTimeout, NodeDown, NoProc
-from barrel_p2p.metrics.instruments import SERVICE_CALLS, SERVICE_FAILURES, SERVICE_INSTANCES
+from barrel_p2p.metrics.instruments import (
+    POOL_ABANDONED,
+    POOL_INSTANCES,
+    SERVICE_CALLS,
+    SERVICE_FAILURES,
+    SERVICE_INSTANCES,
+)
 from barrel_p2p.metrics.meter import MAX_NAMES, Meter
 from barrel_p2p.metrics.telemetry import OTHER, Values
+from barrel_p2p.process.call import NamedCall
+from barrel_p2p.process.reasons import is_signal
 from barrel_p2p.registry.state import Service, is_internal
+from barrel_p2p.servers.streamed import STREAM
 from barrel_p2p.support.clock import precise_clock
 from barrel_p2p.support.shown import name_text
 from barrel_p2p.term.types import Pid
 
 MAX_LABEL: Final = 80  # characters
 
-Reason = Literal["no_instance", "timeout", "nodedown"]
+Reason = Literal["no_instance", "timeout", "nodedown", "cancelled"]
 #: Pools have a budget of their own, so that a service for each user can't crowd them out.
 Budget = Literal["pool", "registry"]
 
@@ -42,20 +51,24 @@ class Meters:
         self._used: Counter[Budget] = Counter()
         self.names: Final[dict[str, Any]] = {}
         self.offered: Final[dict[str, Meter]] = {}
+        self._pools: dict[str, None] = {}  # The labels of the names that this node uses as pools.
+        self._telemetry.observe(POOL_INSTANCES, self._pool_instances)
+        self._telemetry.observe(POOL_ABANDONED, self._abandoned)
         self._telemetry.observe(SERVICE_INSTANCES, self._instances)
         self._telemetry.observe(SERVICE_CALLS, self._calls)
 
     def track(self, name: Any, budget: Budget) -> str:
         """Begin the series of a name if there is room, and return its label."""
         label = str(name_text(name, MAX_LABEL))
-        if label in self.names:
-            return label
-        if self._used[budget] >= MAX_NAMES:
-            return OTHER
-        self._used[budget] += 1
-        self.names[label] = name
-        for reason in get_args(Reason):  # Prometheus sees no increase in a series that begins with 1.
-            self._telemetry.count(SERVICE_FAILURES, label, reason, by=0)
+        if label not in self.names:
+            if self._used[budget] >= MAX_NAMES:
+                return OTHER
+            self._used[budget] += 1
+            self.names[label] = name
+            for reason in get_args(Reason):  # Prometheus sees no increase in a series that begins with 1.
+                self._telemetry.count(SERVICE_FAILURES, label, reason, by=0)
+        if budget == "pool":
+            self._pools[label] = None
         return label
 
     def attach(self, name: Any, pid: Pid) -> None:
@@ -84,6 +97,30 @@ class Meters:
         label = self.track(name, budget)
         self._telemetry.count(SERVICE_FAILURES, label, reason)
         self._runtime.incidents.add("rejected" if reason == "no_instance" else "calls fail", label, str(error))
+
+    def call_cancelled(self, call: NamedCall, budget: Budget) -> None:
+        """The call of a stream is also cancelled when its reader has read enough, so only the reader can count it."""
+        if not is_signal(call.request, STREAM, 3):
+            self._count_cancelled(call.to.name, budget)
+
+    def stream_unanswered(self, name: Any, budget: Budget, timeout: CallTimeout | None) -> None:
+        if timeout is None:
+            self._count_cancelled(name, budget)
+        else:
+            self.call_failed(name, budget, timeout)
+
+    def _count_cancelled(self, name: Any, budget: Budget) -> None:
+        """This is no incident, because the program may have a reason of its own."""
+        self._telemetry.count(SERVICE_FAILURES, self.track(name, budget), "cancelled")
+
+    def _pool_instances(self) -> Iterator[tuple[Values, float]]:
+        for label in self._pools:
+            yield (label,), len(self._lookup(self.names[label]))
+
+    def _abandoned(self) -> Iterator[tuple[Values, float]]:
+        for label, meter in self.offered.items():
+            if label in self._pools or meter.abandoned:
+                yield (label,), meter.abandoned
 
     def _instances(self) -> Iterator[tuple[Values, float]]:
         for label, name in self.names.items():

@@ -11,12 +11,13 @@ from typing import TYPE_CHECKING, Any, Final
 from barrel_p2p.errors import Refused
 from barrel_p2p.metrics.meter import Meter
 from barrel_p2p.process.call import SYSTEM, names_in, reply_address
-from barrel_p2p.process.process import RUNNING
+from barrel_p2p.process.process import RUNNING, Process, alias_in
 from barrel_p2p.process.reasons import is_signal, user_traceback
 from barrel_p2p.process.signals import Genuine
 from barrel_p2p.process.subject import fields_of
-from barrel_p2p.servers.methods import KEYWORDS, Method, Work
-from barrel_p2p.servers.results import NOREPLY, Stop, outcome_of
+from barrel_p2p.servers.callers import forget_caller, has_left, on_leaving
+from barrel_p2p.servers.methods import KEYWORDS, MAX_RUNNING, Method, Work, methods_of
+from barrel_p2p.servers.results import CALLER_LEFT, NOREPLY, Stop, outcome_of
 from barrel_p2p.servers.streamed import CANCELLED, STREAM, write_stream
 from barrel_p2p.support.shown import shown
 from barrel_p2p.support.tasks import start_task
@@ -28,7 +29,7 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger("barrel_p2p.process")
 
-MAX_RUNNING: Final = 10_000  # concurrent calls and streams of one server; each takes a few kilobytes
+ABANDONED_IN_A_ROW: Final = 20  # calls of a concurrent method that cause a warning. Fewer may be a hiccup.
 
 
 class MethodCalls:
@@ -38,11 +39,12 @@ class MethodCalls:
         running: The tasks of concurrent calls and streams, each with the ``from_`` of its call.
     """
 
-    __slots__ = ("_is_closed", "_methods", "running")
+    __slots__ = ("_abandoned", "_is_closed", "_methods", "running")
 
     def __init__(self, methods: dict[str, Method]) -> None:
         self._methods: Final = methods
         self._is_closed = False
+        self._abandoned: dict[Method, int] | None = None  # The calls in a row that have ended without their callers.
         self.running: Final[dict[asyncio.Task[Any], Any]] = {}
 
     def resolve(self, loop: ServerLoop, request: Any, from_: Any) -> tuple[Callable[..., Any], tuple[Any, ...]]:
@@ -86,11 +88,15 @@ class MethodCalls:
         bare = partial(method.function, loop.server, *arguments, **accepted)
         work: Work = bare if relay is None else partial(_stream, loop, relay, bare)
         work = method.guard(work, parts, keywords)
+        if method.cancellable:
+            work = partial(_while_awaited, loop.process, from_, work)
         if method.concurrent:
             if len(self.running) >= MAX_RUNNING:
                 raise Refused(f"{title} was not run, because {MAX_RUNNING} calls are running: try again later")
             return self._run_beside, (loop, method, work, inner, from_)
         if relay is not None:
+            return self._stream_alone, (loop, work, from_)
+        if method.cancellable:
             return self._run_alone, (loop, work, from_)
         return (work, ()) if accepted or work is not bare else (method.function, (loop.server, *arguments))
 
@@ -102,17 +108,21 @@ class MethodCalls:
         task.add_done_callback(self.running.pop)
         return task
 
-    async def _run_alone(self, loop: ServerLoop, work: Work, from_: Any) -> Any:
-        """Run a stream while other messages wait. It needs a task, because its reader can cancel it."""
-        task = self._start(loop, work, from_)
+    async def _stream_alone(self, loop: ServerLoop, work: Work, from_: Any) -> Any:
         loop.process.begin_selective_receive()  # a full mailbox would hold up the reader
+        try:
+            return await self._run_alone(loop, work, from_)
+        finally:
+            loop.process.end_selective_receive()
+
+    async def _run_alone(self, loop: ServerLoop, work: Work, from_: Any) -> Any:
+        """Run a call while other messages wait. It needs a task, because its caller can cancel it."""
+        task = self._start(loop, work, from_)
         try:
             await asyncio.wait([task])
         except BaseException:
             task.add_done_callback(partial(_log_late_error, loop))
             raise
-        finally:
-            loop.process.end_selective_receive()
         return _outcome(task)
 
     async def _run_beside(self, loop: ServerLoop, method: Method, work: Work, request: Any, from_: Any) -> Any:
@@ -120,8 +130,11 @@ class MethodCalls:
         loop._runs_beside(task)
         meter = loop.process.meter
         if meter is not None:
-            task.add_done_callback(partial(_record, meter, meter.clock()))
+            meter.running[task] = meter.clock()
+            task.add_done_callback(partial(_record, meter))
         task.add_done_callback(partial(self._finish, loop, method, request, from_))
+        if method.max_concurrency is not None and loop.waiting is not None:
+            loop.waiting.runs_beside(task)
         await asyncio.sleep(0)  # the method begins before the next message is handled
         return NOREPLY
 
@@ -133,6 +146,8 @@ class MethodCalls:
         if self._is_closed or loop.process.status != RUNNING:
             _log_late_error(loop, task)
             return  # the caller gets the exit reason, because a result after the cancellation may be incomplete
+        if not (method.max_concurrency or method.cancellable or method.streams):
+            self._count_abandoned(loop, method, from_)
         try:
             try:
                 result = _outcome(task)
@@ -151,6 +166,24 @@ class MethodCalls:
         except Stop as stop:
             _stop_soon(loop, stop.reason)
 
+    def _count_abandoned(self, loop: ServerLoop, method: Method, from_: Any) -> None:
+        """Warn once of a method that keeps working for nobody."""
+        count = self._abandoned.get(method, 0) if self._abandoned else 0
+        if count == ABANDONED_IN_A_ROW:
+            return
+        if not has_left(loop.process, from_):
+            if self._abandoned:
+                self._abandoned.pop(method, None)
+            return
+        self._abandoned = self._abandoned or {}
+        self._abandoned[method] = count + 1
+        if count + 1 == ABANDONED_IN_A_ROW:
+            text = (
+                "%d calls of %s in a row have ended after their callers had left. If it runs too many at once, use "
+                "@method(max_concurrency=N). With cancellable=True, a call ends when its caller leaves"
+            )
+            logger.warning(text, ABANDONED_IN_A_ROW, method.title, extra=fields_of(loop.process.label))
+
     def cancel(self) -> None:
         """Cancel all tasks, because the server ends."""
         if not self._is_closed:
@@ -166,6 +199,24 @@ class MethodCalls:
         for task in list(self.running):
             logger.error("a concurrent call or stream of %s ignores its cancellation: %r", loop.process, task)
             task.cancel()
+
+
+def name_in(request: Any) -> str:
+    """The name of the method that a request may ask for. It is empty if the request begins with no word."""
+    name = request[0] if type(request) is tuple and request else request
+    if isinstance(name, str) and name in (STREAM, KEYWORDS):
+        _, inner, _ = _unwrap(request)
+        name = inner[0] if type(inner) is tuple and inner else inner
+    return name if isinstance(name, str) else ""
+
+
+def lacks_method(server: GenServer, request: Any) -> bool:
+    """Whether no code of the program gets a request."""
+    if name_in(request) in methods_of(type(server)):
+        return False
+    _, inner, _ = _unwrap(request)
+    has_own_handler = sum("handle_call" in vars(each) for each in (server, *type(server).__mro__)) > 1
+    return inner is not request or not has_own_handler
 
 
 def no_such_method(server: GenServer, request: Any) -> Refused:
@@ -188,6 +239,26 @@ async def _run(work: Work) -> Any:
     return await work()
 
 
+async def _while_awaited(process: Process, from_: Any, work: Work) -> Any:
+    """Run a cancellable method. The current task is cancelled when the caller leaves."""
+    alias = alias_in(from_[1])
+    if alias is None:
+        return await work()
+    if has_left(process, from_):
+        return CALLER_LEFT
+    task = asyncio.current_task()
+    assert task is not None
+    on_leaving(process, alias, task.cancel)
+    try:
+        return await work()
+    except asyncio.CancelledError:
+        if has_left(process, from_):
+            return CALLER_LEFT
+        raise
+    finally:
+        forget_caller(process, alias)
+
+
 async def _stream(loop: ServerLoop, relay: Pid, generator: Callable[[], Any]) -> Any:
     return await write_stream(loop.process, relay, generator())
 
@@ -197,7 +268,8 @@ def _outcome(task: asyncio.Task[Any]) -> Any:
     return Refused(CANCELLED) if task.cancelled() and task.cancelling() else task.result()
 
 
-def _record(meter: Meter, began: float, task: asyncio.Task[Any]) -> None:
+def _record(meter: Meter, task: asyncio.Task[Any]) -> None:
+    began = meter.running.pop(task)
     if task.cancelled():
         meter.record("interrupted", began)
     elif task.exception() is None:
@@ -218,6 +290,7 @@ def _log_late_error(loop: ServerLoop, task: asyncio.Task[Any]) -> None:
 def _stop_soon(loop: ServerLoop, reason: Any) -> None:
     """Let the server stop before it handles another message, because its state may be broken."""
     process = loop.process
-    process.put_signal(Genuine((SYSTEM, (process.runtime.pid, None), (Atom("terminate"), reason))))
-    process.mailbox.rotate(1)
+    if loop.waiting is not None:
+        loop.waiting.close()
+    process.put_first(Genuine((SYSTEM, (process.runtime.pid, None), (Atom("terminate"), reason))))
     process.taken += len(process.mailbox)  # a selective receive starts its search again

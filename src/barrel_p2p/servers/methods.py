@@ -13,6 +13,8 @@ from functools import cached_property, lru_cache, partial
 from inspect import getattr_static, isasyncgenfunction, iscoroutinefunction, isfunction
 from typing import Any, Final, TypeVar, get_args, overload
 
+from msgspec import Struct
+
 from barrel_p2p.errors import Refused
 from barrel_p2p.servers.decorated import guarded, with_check
 from barrel_p2p.servers.parameters import Arguments, Parameters, positional_names, signature_of
@@ -21,16 +23,35 @@ from barrel_p2p.term.types import Atom
 
 KEYWORDS: Final = Atom("$keywords")
 _MARK: Final = "_barrel_p2p_method"  # an attribute of the function, so that ``functools.wraps`` passes it on
+MAX_RUNNING: Final = 10_000  # concurrent calls and streams of one server; each takes a few kilobytes
 
 Work = Callable[[], Awaitable[Any]]
 Function = TypeVar("Function", bound=Callable[..., Awaitable[Any] | AsyncIterator[Any]])
 
 
+class _Mark(Struct, frozen=True):
+    concurrent: bool
+    streams: bool
+    atomic: bool
+    max_concurrency: int | None
+    cancellable: bool
+
+
 @overload
 def method(function: Function, /) -> Function: ...
 @overload
-def method(*, concurrent: bool = False, atomic: bool = False) -> Callable[[Function], Function]: ...
-def method(function: Any = None, /, *, concurrent: bool = False, atomic: bool = False) -> Any:
+def method(
+    *, concurrent: bool = False, max_concurrency: int | None = None, cancellable: bool = False, atomic: bool = False
+) -> Callable[[Function], Function]: ...
+def method(
+    function: Any = None,
+    /,
+    *,
+    concurrent: bool = False,
+    max_concurrency: int | None = None,
+    cancellable: bool = False,
+    atomic: bool = False,
+) -> Any:
     """Let other processes call a method of a ``GenServer``, from any node.
 
     >>> class Counter(GenServer):
@@ -46,12 +67,22 @@ def method(function: Any = None, /, *, concurrent: bool = False, atomic: bool = 
 
     Args:
         concurrent: the server takes further messages while the method waits. Its state can change at each ``await``.
+        max_concurrency: makes the method concurrent, and limits the calls and streams of it that one server runs at
+            once. Further calls wait while other methods go on. A call is skipped if its caller leaves meanwhile.
+        cancellable: the method gets ``CancelledError`` when its caller stops waiting. Streams always do.
         atomic: a call of an entity takes effect once. What the method saves is stored with its reply when it returns,
-            and its handle repeats the call through failures. It can be neither concurrent nor a stream.
+            and its handle repeats the call through failures. It can't be concurrent, cancellable or a stream.
 
     Raises:
-        TypeError: the function is no ``async def``, its name begins with ``_``, or it can't be atomic.
+        TypeError: the function is no ``async def``, its name begins with ``_``, it can't be atomic, or an option has
+            the wrong type.
+        ValueError: ``max_concurrency`` is not from 1 to 10,000.
     """
+    if not isinstance(cancellable, bool):
+        raise TypeError(f"cancellable must be True or False, not {cancellable!r}")
+    if max_concurrency is not None:
+        _check_limit(max_concurrency)
+        concurrent = True
 
     def mark(function: Any) -> Any:
         streams = isasyncgenfunction(function)
@@ -61,10 +92,20 @@ def method(function: Any = None, /, *, concurrent: bool = False, atomic: bool = 
             raise TypeError(f"@method makes {function.__qualname__} public, so its name must not begin with _")
         if atomic and (concurrent or streams):
             raise TypeError(f"{function.__qualname__} is atomic, so it can be neither concurrent nor a stream")
-        setattr(function, _MARK, (bool(concurrent), streams, bool(atomic)))
+        if atomic and cancellable:
+            raise TypeError(f"{function.__qualname__} is atomic, so it can't be cancellable")
+        setattr(function, _MARK, _Mark(bool(concurrent), streams, bool(atomic), max_concurrency, cancellable))
         return function
 
     return mark if function is None else mark(function)
+
+
+def _check_limit(limit: object) -> None:
+    text = f"max_concurrency must be a whole number from 1 to {MAX_RUNNING}, not {limit!r}"
+    if not isinstance(limit, int) or isinstance(limit, bool):
+        raise TypeError(text)
+    if not 1 <= limit <= MAX_RUNNING:
+        raise ValueError(text)
 
 
 class Method:
@@ -74,12 +115,18 @@ class Method:
         self.name: Final = Atom(name)
         self.title: Final = f"{server.__name__}.{name}"
         self.parameters: Final = Parameters(function)
-        self.concurrent, self.streams, self.atomic = getattr(function, _MARK)
+        mark: _Mark = getattr(function, _MARK)
+        self.concurrent: Final = mark.concurrent
+        self.streams: Final = mark.streams
+        self.atomic: Final = mark.atomic
+        self.max_concurrency: Final = mark.max_concurrency
+        self.cancellable: Final = mark.cancellable and not mark.streams  # The relay of a stream cancels it.
         checked = with_check(function, self._check)
         self.function: Final = checked or function
         self._wrapper: Final = None if checked is None else signature_of(function, follow_wrapped=False)
         self._wrapper_names: Final = () if self._wrapper is None else positional_names(self._wrapper)
-        self.direct: Final = frozenset() if self.concurrent or self.streams or checked else self.parameters.shapes
+        needs_task = self.concurrent or self.streams or self.cancellable
+        self.direct: Final = frozenset() if needs_task or checked else self.parameters.shapes
 
     def request(self, arguments: tuple[Any, ...], keywords: dict[str, Any]) -> Any:
         """The request for a call. Only the server judges the arguments."""
@@ -152,4 +199,9 @@ def _find_methods(server: type) -> dict[str, Method]:
     }
 
 
+def _find_limits(server: type) -> dict[str, int]:
+    return {name: each.max_concurrency for name, each in methods_of(server).items() if each.max_concurrency}
+
+
+limits_of: Callable[[type], dict[str, int]] = lru_cache(maxsize=1024)(_find_limits)
 methods_of: Callable[[type], dict[str, Method]] = lru_cache(maxsize=1024)(_find_methods)

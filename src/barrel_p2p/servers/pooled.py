@@ -4,6 +4,7 @@
 - It skips a call that nobody waits for. A caller that times out removes its monitor, also on Erlang nodes.
 - An exception fails only its own request. The caller's monitor fires with the reason, which any caller understands.
 - When it ends, the callers in its mailbox learn that their requests weren't handled. They try other instances.
+- Callers can take back calls that wait, and tell their deadlines: see ``pools/serving.py``.
 """
 
 from __future__ import annotations
@@ -14,14 +15,18 @@ from traceback import walk_tb
 from typing import TYPE_CHECKING, Any, Final, Protocol, cast
 
 from barrel_p2p.errors import Exit, Refused
-from barrel_p2p.process.call import GEN_CALL, RemoteCall, is_awaited
+from barrel_p2p.process.call import GEN_CAST, RemoteCall, is_awaited
 from barrel_p2p.process.incidents import MAX_SUBJECT
 from barrel_p2p.process.names import ServerName
-from barrel_p2p.process.process import Process, alias_in
+from barrel_p2p.process.process import Process
 from barrel_p2p.process.reasons import is_orderly, user_traceback
 from barrel_p2p.process.runtime import Runtime
-from barrel_p2p.servers.results import Stop
+from barrel_p2p.servers.callers import alias_of_call, is_open, monitor_of
+from barrel_p2p.servers.method_calls import lacks_method
+from barrel_p2p.servers.results import NOREPLY, Stop
 from barrel_p2p.servers.server_loop import ALREADY_STARTED, REQUESTS, ServerLoop, StartFailure
+from barrel_p2p.servers.stuck import StuckHandlers
+from barrel_p2p.servers.waiting import WaitingCalls
 from barrel_p2p.support.reason_text import reason_text
 from barrel_p2p.support.repeat_log import RepeatLog
 from barrel_p2p.support.shown import name_text, shown
@@ -53,20 +58,60 @@ class Offering(Protocol):
     def withdraw(self, name: Any) -> None: ...
 
 
+class Servers(Protocol):
+    """The pooled servers of a node."""
+
+    def add(self, server: PooledLoop) -> None: ...
+
+    def remove(self, server: PooledLoop) -> None: ...
+
+    def tell_unhandled(self, server: PooledLoop, alias: Reference) -> None:
+        """The server is about to refuse a call, because it lacks the method. Another instance may have it."""
+
+
 class _PoolResolver(Protocol):
     offers: Offering
+    serving: Servers
 
 
 class PooledLoop(ServerLoop):
-    __slots__ = ("_errors", "_offering", "_service", "_slice_end", "_wakes")
+    __slots__ = ("_casts", "_errors", "_offering", "_servers", "_service", "_slice_end", "_wakes", "calls", "stuck")
+
+    calls: WaitingCalls
+    stuck: StuckHandlers
 
     def __init__(self, server: GenServer, name: ServerName, parent: Process | None, runtime: Runtime) -> None:
         super().__init__(server, name, parent, screens=True)
-        self._offering: Final = cast("_PoolResolver", name.resolver(runtime)).offers
+        resolver = cast("_PoolResolver", name.resolver(runtime))
+        self._offering: Final = resolver.offers
+        self._servers: Final = resolver.serving
         self._service: Final = name.name
         self._errors: Final = RepeatLog(logger, logging.ERROR, runtime.loop)
         self._slice_end = 0.0
         self._wakes = 0
+        self._casts = 0  # that have begun
+
+    def use_queue(self) -> None:
+        self.waiting = self.calls
+
+    def bypass_queue(self) -> None:
+        """Spare quick calls the cost of the queue. It must be empty."""
+        if not self.calls.limits:
+            self.waiting = None
+
+    def finished_casts(self) -> int:
+        return self._casts - _is_cast(self.message)
+
+    def open_casts(self) -> int:
+        return sum(map(_is_cast, (self.message, *self.process.mailbox)))
+
+    def _enter(self) -> None:
+        self.calls = self.waiting or WaitingCalls(self)
+        self.stuck = StuckHandlers(self, self._subject())
+        self._servers.add(self)
+
+    def _subject(self) -> str:
+        return f"{name_text(self._service, MAX_SUBJECT)} ({self.server._title})"
 
     async def _take_name(self, name: ServerName) -> None:
         holder = self._offering.reserve(self._service, self.process.pid)
@@ -79,38 +124,50 @@ class PooledLoop(ServerLoop):
         super()._finish_start(outcome)
 
     def _admits(self, message: Any) -> bool:
-        now = self.process.runtime.loop.time()
-        if self.process.wakes != self._wakes:  # It has waited for this message.
-            self._wakes = self.process.wakes
+        process = self.process
+        now = process.runtime.loop.time()
+        if process.wakes != self._wakes:  # It has waited for this message.
+            self._wakes = process.wakes
             self._slice_end = now + SLICE_S
-        return now < self._slice_end and not self._is_abandoned(message)
+        elif now >= self._slice_end:
+            return False
+        alias = message[1][1].tail if type(message) is RemoteCall else alias_of_call(message)
+        if alias is None:
+            self._casts += _is_cast(message)
+            return True
+        if self.stuck.timer is None:
+            self.stuck.watch()
+        return is_awaited(process, message[1], alias._etf)
 
     async def _admits_later(self, message: Any) -> bool:
+        """The slice has ended, or the caller has left."""
         clock = self.process.runtime.loop.time
-        if clock() >= self._slice_end:
-            try:
-                for _ in range(TURNS):
-                    await asyncio.sleep(0)
-            except asyncio.CancelledError:
-                self.process.put_signal(message)  # ``_leave`` hands it back
-                raise
-            self._slice_end = clock() + SLICE_S
-        if not self._is_abandoned(message):
-            return True
         self.timeout = self.last_timeout  # no callback has run that could set it again
-        if self.process.meter is not None:
-            self.process.meter.outcomes["dropped"] += 1
+        if clock() < self._slice_end:
+            self.calls.queue.deadlines.pop(alias_of_call(message), None)
+            self._count_dropped(self._method_name(message[2]))
+            return False
+        self.process.put_first(message)  # Its caller can take it back meanwhile.
+        self.message = None
+        for _ in range(TURNS):
+            await asyncio.sleep(0)
+        self._wakes = -1  # The next message begins a slice.
         return False
 
-    def _is_abandoned(self, message: Any) -> bool:
-        alias = _alias_of_call(message)
-        return alias is not None and not is_awaited(self.process, message[1], alias._etf)
+    def _answer(self, request: Any, address: Any, tag: Any, result: Any) -> None:
+        if result is not NOREPLY and type(address) is Reference:
+            meter = self.process.meter
+            if type(result) is Refused and lacks_method(self.server, request):
+                self._servers.tell_unhandled(self, address)
+            elif meter is not None and not isinstance(result, Refused) and not is_open(self.process, address):
+                meter.abandoned += 1
+        super()._answer(request, address, tag, result)
 
     def _request_failed(self, address: Any, tag: Any, reason: Any) -> None:
         if address is None:
             return
         monitors = self.process.monitored_by or {}
-        monitor = next((each for each in monitors if each.ref == address), None)
+        monitor = monitor_of(self.process, address)
         if monitor is None:  # The caller has left, or it monitors a proxy.
             refusal = Refused(f"the call failed: {reason_text(reason)}")
             self.process.runtime.send_here(self.process, address, (tag, refusal))
@@ -128,8 +185,7 @@ class PooledLoop(ServerLoop):
         self._report_crash(detail)
 
     def _report_crash(self, detail: str) -> None:
-        subject = f"{name_text(self._service, MAX_SUBJECT)} ({self.server._title})"
-        self.process.runtime.incidents.add("crashing", subject, detail)
+        self.process.runtime.incidents.add("crashing", self._subject(), detail)
 
     async def _terminate(self, reason: Any) -> None:
         """The cleanup may take long. After a crash the name stays, so that its end tells subscribers the reason."""
@@ -141,17 +197,21 @@ class PooledLoop(ServerLoop):
     def _leave(self) -> None:
         self._hand_back_calls()
         self._errors.close()
+        self._servers.remove(self)
+        self.calls.close()
+        self.stuck.close()
+        del self.calls, self.stuck  # They refer to this loop.
 
     def _hand_back_calls(self) -> None:
         process = self.process
-        queued = {_alias_of_call(message) for message in process.mailbox}
+        queued = {alias_of_call(message) for message in process.mailbox}
         for monitor in list(process.monitored_by or ()):
             if monitor.ref in queued:
                 process.runtime.turn_away(monitor)
         for _ in range(len(process.mailbox)):  # ``terminate`` must not receive a call that another instance handles
             message = process.mailbox.popleft()
             process.taken += 1
-            if _alias_of_call(message) is None:
+            if alias_of_call(message) is None:
                 process.mailbox.append(message)
 
 
@@ -161,12 +221,5 @@ def _cause_of(error: BaseException) -> tuple[object, ...]:
     return type(error), places or shown(error)
 
 
-def _alias_of_call(message: Any) -> Reference | None:
-    """The alias of a call is also the reference of its caller's monitor. Other messages have none."""
-    if type(message) is RemoteCall:
-        alias: Reference = message[1][1].tail
-        return alias
-    match message:
-        case (Atom() as kind, (Pid(), tag), _) if kind == GEN_CALL:
-            return alias_in(tag)
-    return None
+def _is_cast(message: Any) -> bool:
+    return isinstance(message, tuple) and len(message) == 2 and type(message[0]) is Atom and message[0] == GEN_CAST

@@ -25,6 +25,8 @@ class Marker:
 NOREPLY: Final = Marker("NOREPLY")
 #: A result of ``init``: don't start the server. ``start`` raises ``StartError`` with reason ``ignore``.
 IGNORE: Final = Marker("IGNORE")
+#: The result of a cancellable method whose caller has left. Nobody receives it.
+CALLER_LEFT: Final = Refused("the caller has left")
 
 
 class Reply:
@@ -59,7 +61,7 @@ class Stop(Exception):
 def outcome_of(result: object) -> Outcome:
     """How the metrics of a service count the result of a callback."""
     if isinstance(result, Refused):
-        return "refused"
+        return "interrupted" if result is CALLER_LEFT else "refused"
     if isinstance(result, Stop) and not is_orderly(result.reason):
         return "crashed"
     return "ok"

@@ -29,10 +29,11 @@ from barrel_p2p.process.signals import Genuine, Monitor
 from barrel_p2p.process.steps import cancels_of, is_unwinding
 from barrel_p2p.process.subject import fields_of
 from barrel_p2p.process.traced import Traced
-from barrel_p2p.servers.method_calls import MethodCalls
-from barrel_p2p.servers.methods import methods_of
-from barrel_p2p.servers.results import IGNORE, NOREPLY, Reply, Stop, outcome_of
+from barrel_p2p.servers.method_calls import MethodCalls, name_in
+from barrel_p2p.servers.methods import limits_of, methods_of
+from barrel_p2p.servers.results import IGNORE, NOREPLY, Marker, Reply, Stop, outcome_of
 from barrel_p2p.servers.system import forget_suspender, handle_system
+from barrel_p2p.servers.waiting import WaitingCalls
 from barrel_p2p.support import fast
 from barrel_p2p.support.futures import set_result
 from barrel_p2p.support.reason_text import ReasonText, reason_text
@@ -50,6 +51,7 @@ ALREADY_STARTED: Final = Atom("already_started")
 #: Results that are no reply themselves. The hot path tests them by ``issubclass``, as a failing ``isinstance`` is slow.
 _ORDERS: Final = (Reply, Stop)
 REPLY_NOT_SENT: Final = "the request was handled, but the reply was not sent"  # Atomic callers look for this text.
+_RECEIVING: Final = Marker("RECEIVING")
 REQUESTS: Final = ("handle_call", "handle_cast")
 _NO_VALUES: Final = (*_ORDERS, Refused)  # the form of a refusal depends on the peer
 
@@ -69,6 +71,8 @@ class ServerLoop:
     name: ServerName | None
     parent: Process | None
     methods: MethodCalls | None = None
+    waiting: WaitingCalls | None = None  # only while calls may have to wait outside the mailbox
+    message: Any = None  # what the loop handles
     process: Process = field(init=False)
     started: asyncio.Future[StartFailure | None] = field(init=False)
     continues: deque[Any] | None = None  # even an empty deque takes 700 bytes
@@ -85,6 +89,8 @@ class ServerLoop:
 
     async def run(self, args: tuple[Any, ...], options: dict[str, Any]) -> None:
         self.process = current_process()
+        if limits_of(type(self.server)):
+            self.waiting = WaitingCalls(self)
         self._enter()
         try:
             await self._init(args, options)
@@ -95,6 +101,8 @@ class ServerLoop:
             except (Stop, asyncio.CancelledError) as end:
                 if (reason := self._stop_reason(end)) is NOREPLY:
                     raise
+            finally:
+                self._stop_receiving()
             await self._before_terminate()
             await self._terminate(reason)
         finally:
@@ -103,8 +111,14 @@ class ServerLoop:
             del self.server  # it refers to this loop, and the cycle would keep its state in memory
             forget_suspender(self)
             self._leave()
+            self.waiting = None  # It refers to this loop too.
             if self.name is not None:
                 await self._unregister(self.name)
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether the loop waits at an empty mailbox. Concurrent calls may run."""
+        return self.message is _RECEIVING and not self.process.mailbox
 
     def continue_(self, argument: Any) -> None:
         if self.continues is None:
@@ -157,6 +171,11 @@ class ServerLoop:
         self._finish_start(StartFailure(reason, error))
         raise Exit(NORMAL if is_word(reason, "ignore") else reason)
 
+    def _stop_receiving(self) -> None:
+        self.message = None
+        if self.waiting is not None:
+            self.waiting.close()
+
     # Entities and pools override the hooks below. Coroutines around ``run`` would stay in memory for each key.
 
     async def _take_name(self, name: ServerName) -> None:
@@ -188,6 +207,16 @@ class ServerLoop:
     async def _admits_later(self, message: Any) -> bool:
         """Wait until a message may be handled. False: it is skipped."""
         return True
+
+    def _method_name(self, request: Any) -> str:
+        """The marked method that a request calls. It is empty if there is none."""
+        name = name_in(request)
+        return name if name in methods_of(type(self.server)) else ""
+
+    def _count_dropped(self, method: str) -> None:
+        """A call is skipped, because its caller has left."""
+        if self.process.meter is not None:
+            self.process.meter.outcomes["dropped"] += 1
 
     def _runs_beside(self, task: asyncio.Task[Any]) -> None:
         """The call of a concurrent method goes on in a task."""
@@ -234,11 +263,18 @@ class ServerLoop:
         tag: Any
         while True:
             if self.continues and not self.suspended:
+                self.message = None
                 await self._run("handle_continue", self.continues.popleft())
                 continue
             message = from_ = request = tag = result = None  # a server that waits keeps no message in memory
-            message = await self._next()
+            self.message = _RECEIVING
+            if self.waiting is not None:
+                self.waiting.before_receive()
+            message = self.message = await self._next()
             if self.screens and not self._admits(message) and not await self._admits_later(message):
+                continue
+            if self.waiting is not None and not self.waiting.admits(message):
+                self.timeout = self.last_timeout  # no callback has run that could set it again
                 continue
             if type(message) is RemoteCall:
                 _, from_, request = message
@@ -363,29 +399,34 @@ class ServerLoop:
         given = arguments
         process = self.process
         meter = process.meter
-        if meter is not None:
-            began = meter.clock()
+        if meter is not None and callback in REQUESTS:
+            began = meter.running[process] = meter.clock()
+        else:
+            meter = None
         cancels = 0 if (task := process.task) is None else task.cancelling()  # ``cancels_of``, without its call
         try:
             if self.methods is not None and callback == "handle_call":
                 function, given = self.methods.resolve(self, arguments[0], arguments[1])
             if process.coro is not None:
                 process.enter(function)
-            if meter is None or callback not in REQUESTS:
+            if meter is None:
                 return await function(*given)
             answer = await function(*given)
         except (Stop, Refused) as result:
-            if meter is not None and callback in REQUESTS:
+            if meter is not None:
                 meter.record(outcome_of(result), began)
             return result
         except BaseException as raised:
             is_interrupted = is_unwinding(raised, process, cancels)
-            if meter is not None and callback in REQUESTS:
+            if meter is not None:
                 meter.record("interrupted" if is_interrupted else "crashed", began)
             if is_interrupted:
                 raise
             self.fail(callback, function, arguments, raised)
             return NOREPLY
+        finally:
+            if meter is not None:
+                del meter.running[process]
         if issubclass(type(answer), _NO_VALUES):
             meter.record(outcome_of(answer), began)
         elif answer is not NOREPLY or self.methods is None or not self.methods.goes_on(function):

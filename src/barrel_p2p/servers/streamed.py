@@ -21,7 +21,7 @@ from typing import Any, Final
 
 from msgspec import Struct
 
-from barrel_p2p.errors import CallError, EncodeError, MessageTooLarge, Refused
+from barrel_p2p.errors import CallError, CallTimeout, EncodeError, MessageTooLarge, Refused
 from barrel_p2p.process.api import monitor, receive
 from barrel_p2p.process.call import GEN_CALL, address_text, gen_call, isolated, timed_out
 from barrel_p2p.process.current import caller_in, current_process, running_task, runtime_of
@@ -108,6 +108,7 @@ class _Reader:
         self._watch: Monitor | None = None  # of the relay
         self._count = 0
         self._deadline: float | None = None  # for the next item. A cancelled read doesn't postpone it
+        self._lacks_item = False  # a read waits, or was cancelled
         self._is_over = False  # the program has got the end, or has closed the stream
 
     async def read(self, asker: asyncio.Task[Any] | None) -> Any:
@@ -129,6 +130,7 @@ class _Reader:
             raise
         finally:
             self._presence.end_read(is_cancelled)
+        self._lacks_item = False
         if type(message) is _End:
             self.close()
             raise message.error or self._end_of(message.reply)
@@ -151,6 +153,7 @@ class _Reader:
 
     async def _wait(self) -> Any:
         to, runtime = self._to, self._node
+        self._lacks_item = True
         if self._deadline is None and self._timeout is not None:
             self._deadline = runtime.loop.time() + self._timeout
         try:
@@ -161,8 +164,14 @@ class _Reader:
                 await asyncio.sleep(0)
             if not self._arrived.empty():
                 return self._arrived.get_nowait()
+            self._report_unanswered(timed_out(runtime, to, self._timeout, what="item"))
             self._cut(TIMEOUT, "an earlier read has timed out")  # a handler of TimeoutError may read again
             raise timed_out(runtime, to, self._timeout, what="item") from None
+
+    def _report_unanswered(self, timeout: CallTimeout | None) -> None:
+        self._lacks_item = False
+        if isinstance(self._to, ServerName):
+            self._to.resolver(self._node).stream_unanswered(self._to.name, timeout)
 
     def _end_of(self, reply: Any) -> Exception:
         if is_signal(reply, STREAM, 2) and reply[1] == self._count:
@@ -191,6 +200,8 @@ class _Reader:
     def _cut(self, reason: Any, why: str) -> None:
         """Cancel the generator. The error queues behind what has arrived, so a complete stream still ends normally."""
         self._presence.stop()
+        if self._lacks_item and self._arrived.empty():
+            self._report_unanswered(None)
         self._arrived.put_nowait(
             _End(error=CallError(reason, f"the stream of {address_text(self._to)} is cut, because {why}"))
         )

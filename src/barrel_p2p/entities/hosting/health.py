@@ -29,7 +29,7 @@ from barrel_p2p.process.stacks import waits_at
 from barrel_p2p.process.subject import Subject
 from barrel_p2p.process.traced import Span
 from barrel_p2p.servers.methods import Method, methods_of
-from barrel_p2p.servers.results import Stop
+from barrel_p2p.servers.results import CALLER_LEFT, Stop
 from barrel_p2p.servers.server_loop import ServerLoop
 from barrel_p2p.support.clock import Timers, precise_clock
 from barrel_p2p.support.reason_text import reason_text
@@ -80,7 +80,7 @@ class Activity(Subject):
 
     def blocked(self, function: Any, where: str, seconds: float) -> None:
         method = INIT if self.method is self.health.starting else getattr(function, "__name__", self.method.name)
-        text = "has blocked the event loop for %.1f s in %s%s: run slow code by `await offload(...)`"
+        text = "has blocked the event loop for %.1f s in %s%s: run slow code by `asyncio.to_thread` or `offload`"
         line = Line(logging.WARNING, text, (seconds, getattr(function, "__qualname__", method), where))
         self.health.report("blocking", self.key, method, f"blocked the event loop for {seconds:.1f} s", line)
 
@@ -232,7 +232,7 @@ class Health:
         method = _method_name(entity, name)
         self._telemetry.count(instruments.CALLS, self.kind, method, outcome)
         if outcome == "shed":
-            waiting = len(entity.process.mailbox)
+            waiting = entity.process.queued
             self._problems.note("overloaded", key, method, f"rejects calls; mailbox: {waiting}")
 
     def message_lost(self, key: Key, message: Any) -> None:
@@ -356,7 +356,7 @@ class Health:
         ahead = self._context.now() - self._clock()
         stuck = []
         for activity, entity in self._stuck():
-            detail = f"waits at {_waits_at(entity)[-1].rpartition('/')[2]}; mailbox: {len(entity.process.mailbox)}"
+            detail = f"waits at {_waits_at(entity)[-1].rpartition('/')[2]}; mailbox: {entity.process.queued}"
             stuck.append(Problem("stuck", activity.key, activity.method.name, detail, activity.began + ahead, now))
             if len(stuck) == MAX_STUCK:
                 break
@@ -403,7 +403,7 @@ class Health:
                 text = "is stuck in %s for %.0f s (mailbox: %d). `barrel entities restart` ends it. It waits at"
                 method = activity.method.name
                 stack = "\n".join(_waits_at(entity))
-                arguments = (method, now - activity.began, len(entity.process.mailbox), stack)
+                arguments = (method, now - activity.began, entity.process.queued, stack)
                 self._problems.log("stuck", activity.key, method, Line(logging.WARNING, text + "\n%s", arguments))
 
 
@@ -414,7 +414,7 @@ def _method_name(entity: ServerLoop, name: str) -> str:
 
 def _outcome_of(result: Any) -> str:
     if isinstance(result, Refused):
-        return "refused"
+        return "interrupted" if result is CALLER_LEFT else "refused"
     return "crashed" if isinstance(result, Stop) and not is_orderly(result.reason) else "ok"
 
 

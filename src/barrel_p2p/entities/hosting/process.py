@@ -381,6 +381,13 @@ class EntityLoop(ServerLoop):
             return True
         return False
 
+    def _method_name(self, request: Any) -> str:
+        call = read_call(request)
+        return super()._method_name(call.request) if call.atomic is None else ""
+
+    def _count_dropped(self, method: str) -> None:
+        self.host.health.turned_away(self, self.key, method, "dropped")
+
     def _runs_beside(self, task: asyncio.Task[Any]) -> None:
         self.host.health.runs_beside(self.activity, task)
 

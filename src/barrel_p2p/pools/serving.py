@@ -1,0 +1,172 @@
+"""The instances on this node, and their side of the protocol in ``wire``."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Hashable
+from typing import Any, Final
+
+from barrel_p2p.distribution.context import ServiceContext
+from barrel_p2p.pools.wire import ASK, BEGUN, CANCEL, FREE, LACKS, WAITS, WANT, WITHDRAW, Wire
+from barrel_p2p.process.call import FINISH_STEP
+from barrel_p2p.process.current import caller_in
+from barrel_p2p.servers.callers import alias_of_call, monitor_of
+from barrel_p2p.servers.method_calls import lacks_method
+from barrel_p2p.servers.pooled import PooledLoop
+from barrel_p2p.support.bounded import put_newest
+from barrel_p2p.support.clock import Timers
+from barrel_p2p.support.waiting import wait_until
+from barrel_p2p.term.types import Atom, Pid, Reference
+
+#: An instance waits this long for a call before it tells the next caller that it is free. Telling all callers at once
+#: would make them stampede.
+OFFER_S: Final = 0.02
+MAX_WANTS: Final = 4096  # of one instance: a few methods for each of a thousand callers
+MAX_SEARCHED: Final = 100  # A longer mailbox isn't searched for each ``ask``. Nearly all open calls wait then.
+
+
+class Serving:
+    def __init__(self, context: ServiceContext, wire: Wire) -> None:
+        self._context = context
+        self._wire = wire
+        self._queues: dict[Pid, _SharedQueue] = {}
+        wire.listen(self._received, ASK, WANT, CANCEL, WITHDRAW)
+
+    def servers(self) -> list[PooledLoop]:
+        return [queue.server for queue in self._queues.values()]
+
+    def add(self, server: PooledLoop) -> None:
+        self._queues[server.process.pid] = _SharedQueue(self._context, self._wire, server)
+
+    def remove(self, server: PooledLoop) -> None:
+        self._queues.pop(server.process.pid).close()
+
+    def tell_unhandled(self, server: PooledLoop, alias: Reference) -> None:
+        if alias.node != self._context.name:
+            self._wire.send(alias.node, LACKS, server.process.pid, alias)
+        elif (monitor := monitor_of(server.process, alias)) is not None:
+            monitor.missed = True
+
+    async def finish_casts(self) -> None:
+        """Wait for the casts that have arrived. Later ones don't count, because a server may keep casting to itself."""
+        stopper = caller_in(self._context.runtime)
+        goals = {each: each.finished_casts() + each.open_casts() for each in self.servers() if each.process != stopper}
+
+        def is_done(server: PooledLoop) -> bool:
+            return server.is_idle or server.finished_casts() >= goals.get(server, 0)
+
+        await wait_until(lambda: all(map(is_done, self.servers())), FINISH_STEP)
+
+    def _received(self, node: Atom, what: Atom, instance: Pid, body: Any) -> None:
+        queue = self._queues.get(instance)
+        if queue is None:
+            return
+        match body:
+            case list() if what == ASK:
+                queue.ask(node, _times_left(node, body))
+            case Atom() if what == WANT:
+                queue.want(node, body)
+            case Atom() if what == CANCEL:
+                queue.cancel(node, body)
+            case Reference() if what == WITHDRAW and body.node == node:
+                queue.withdraw(body)
+
+
+class _SharedQueue:
+    """Opens the queue of one instance to its callers. The server bypasses its queue while no caller is interested."""
+
+    def __init__(self, context: ServiceContext, wire: Wire, server: PooledLoop) -> None:
+        self._context = context
+        self._wire = wire
+        self.server: Final = server
+        self._process = server.process
+        self._queue = server.calls.queue
+        self._timers = Timers(context)
+        self._wants: dict[tuple[Atom, Atom], None] = {}  # nodes and methods, oldest first
+        self._begun: defaultdict[Atom, list[Reference]] = defaultdict(list)  # not yet told, by node
+        server.calls.listener = self
+
+    def close(self) -> None:
+        self._timers.close()
+
+    # --- callers whose calls wait here --------------------------------------------------------------------------------
+
+    def ask(self, node: Atom, times_left: dict[Reference, float]) -> None:
+        waiting = list(times_left)
+        if len(self._process.mailbox) <= MAX_SEARCHED:
+            in_mailbox = set(map(alias_of_call, self._process.mailbox))
+            waiting = [ref for ref in waiting if ref in in_mailbox or ref in self._queue.calls]
+        if not waiting:
+            return
+        self._forget_ended_calls()
+        now = self._context.now()
+        for ref in waiting:
+            self._queue.deadlines[ref] = now + times_left[ref]
+        self.server.use_queue()
+        self._wire.send(node, WAITS, self._process.pid, waiting)
+
+    def withdraw(self, ref: Reference) -> None:
+        monitor = monitor_of(self._process, ref) if ref in self._queue.deadlines else None
+        if monitor is not None and self.server.calls.take_out(ref):
+            self._context.runtime.turn_away(monitor)
+        else:
+            self._wire.send(ref.node, BEGUN, self._process.pid, [ref])
+
+    def will_begin(self, key: Hashable) -> None:
+        self._timers.cancel("offer")
+        if isinstance(key, Reference) and key in self._queue.deadlines:
+            if not self._begun:
+                self._context.call_soon(self._tell_begun)
+            self._begun[key.node].append(key)
+
+    def _tell_begun(self) -> None:
+        while self._begun:
+            node, refs = self._begun.popitem()
+            self._wire.send_list(node, BEGUN, self._process.pid, refs)
+
+    def _forget_ended_calls(self) -> None:
+        """Keep the deadlines in proportion to the open calls, however a call has left the mailbox."""
+        monitors = self._process.monitored_by or {}
+        deadlines = self._queue.deadlines
+        if len(deadlines) > 2 * len(monitors):
+            for key in deadlines.keys() - {monitor.ref for monitor in monitors}:
+                del deadlines[key]
+
+    # --- callers whose calls wait elsewhere ---------------------------------------------------------------------------
+
+    def want(self, node: Atom, method: Atom) -> None:
+        if method and lacks_method(self.server.server, method):
+            return
+        put_newest(self._wants, (node, method), None, MAX_WANTS)
+        self.server.use_queue()
+        self.server.calls.wake()
+
+    def cancel(self, node: Atom, method: Atom) -> None:
+        self._wants.pop((node, method), None)
+
+    def became_idle(self) -> None:
+        if "offer" not in self._timers:
+            self._offer()
+        if not self._wants and not self._queue.calls:
+            self._queue.deadlines.clear()
+            self.server.bypass_queue()
+
+    def _offer(self) -> None:
+        for node, method in list(self._wants):
+            if method in self.server.calls.limits and not self._queue.has_room(method):
+                continue
+            del self._wants[node, method]
+            if self._wire.reaches(node):
+                self._wire.send(node, FREE, self._process.pid, method)
+                self._timers.start("offer", OFFER_S, self.server.calls.wake)
+                return
+
+
+def _times_left(node: Atom, items: list[Any]) -> dict[Reference, float]:
+    """Read an ``ask``. A node speaks only for its own calls."""
+    times = {}
+    for item in items:
+        match item:
+            case (Reference() as ref, float(seconds)) if ref.node == node:
+                times[ref] = seconds
+    return times

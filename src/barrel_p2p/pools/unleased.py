@@ -1,0 +1,65 @@
+"""Tells a node that computes from a node that is gone. Neither renews its lease.
+
+The transport answers without the event loop. So it still answers while a handler blocks that loop.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterator
+from contextvars import Context
+from typing import Final
+
+from barrel_p2p.distribution.context import ServiceContext
+from barrel_p2p.membership.peer import Peer, State
+from barrel_p2p.support.tasks import Tasks
+from barrel_p2p.term.types import Atom
+
+PING_TIMEOUT_S: Final = 3.0  # Time for several retransmissions.
+PING_INTERVAL_S: Final = 1.0
+
+
+def is_unleased(peer: Peer) -> bool:
+    return peer.state is State.DEAD and peer.is_connected
+
+
+class UnleasedNodes:
+    """The connected nodes whose leases have ended. ``on_gone`` gets each whose transport has failed to answer."""
+
+    def __init__(self, context: ServiceContext, on_gone: Callable[[Atom], None]) -> None:
+        self._context = context
+        self._on_gone = on_gone
+        self._tasks = Tasks(context.runtime.loop)
+        self._watches: dict[Atom, asyncio.Task[None] | None] = {}
+
+    def __iter__(self) -> Iterator[Atom]:
+        return iter(self._watches)
+
+    def stop(self) -> None:
+        self._tasks.cancel()
+
+    def update(self, peer: Peer) -> None:
+        if is_unleased(peer):
+            self._watches.setdefault(peer.name, None)
+        elif (watch := self._watches.pop(peer.name, None)) is not None:
+            watch.cancel()
+
+    def may_compute(self, peer: Peer) -> bool:
+        """Whether a node lacks only its lease. It is pinged from now on, because somebody relies on the answer."""
+        return is_unleased(peer) and not self.watch(peer.name).done()
+
+    def watch(self, node: Atom) -> asyncio.Task[None]:
+        """The task that pings a node until it is gone."""
+        task = self._watches.get(node)
+        if task is None:
+            task = self._watches[node] = self._tasks.start(self._watch(node), Context())
+        return task
+
+    async def _watch(self, node: Atom) -> None:
+        while await self._answers(node):
+            await self._context.sleep(PING_INTERVAL_S)
+        self._on_gone(node)
+
+    async def _answers(self, node: Atom) -> bool:
+        channel = self._context.find_channel(node)
+        return channel is not None and await channel.connection.probe(PING_TIMEOUT_S)

@@ -1,0 +1,157 @@
+"""Holds the calls that a server has taken from its mailbox, but can't begin yet. A ``CallQueue`` orders them.
+
+A call returns to the front of the mailbox when its turn has come. So it begins like any other message: between two
+handlers, not during a suspension, and only while an entity has its lease.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Hashable
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final, Protocol
+
+from barrel_p2p.process.call import note_call, reply_address
+from barrel_p2p.process.process import RUNNING
+from barrel_p2p.servers.call_queue import Call, CallQueue, Run
+from barrel_p2p.servers.callers import alias_of_call, forget_caller, has_left, is_call, on_leaving
+from barrel_p2p.servers.methods import limits_of
+from barrel_p2p.term.types import Reference
+
+if TYPE_CHECKING:
+    from barrel_p2p.servers.server_loop import ServerLoop
+
+
+class QueueListener(Protocol):
+    def will_begin(self, key: Hashable) -> None: ...
+
+    def became_idle(self) -> None:
+        """The mailbox is empty, and no waiting call can begin."""
+
+
+class WaitingCalls:
+    """The loop of a server calls ``before_receive`` before each message, and ``admits`` after it."""
+
+    __slots__ = ("_chosen", "_is_closed", "_loop", "_now", "_process", "_run", "limits", "listener", "queue")
+
+    def __init__(self, loop: ServerLoop) -> None:
+        self._loop: Final = loop
+        self._process: Final = loop.process
+        self._now: Final = loop.process.runtime.loop.time
+        self.limits: Final = limits_of(type(loop.server))
+        self.queue: Final = CallQueue(self.limits)
+        self.listener: QueueListener | None = None
+        self._chosen: Call | None = None  # It has returned to the mailbox.
+        self._run: Run | None = None  # The call that the loop itself handles.
+        self._is_closed = False
+
+    def admits(self, message: Any) -> bool:
+        """Whether the loop may handle a message now. Otherwise the call waits here, or its caller has left."""
+        if not is_call(message):
+            return True
+        call = Call(alias_of_call(message) or object(), self._loop._method_name(message[2]), message)
+        is_chosen = self._is_chosen(message)
+        self._chosen = None
+        if call.method in self.limits and not self._is_awaited(call):
+            self._drop(call)
+            return False
+        now = self._now()
+        if not is_chosen and not self.queue.may_begin(call, now):
+            self._hold(call)
+            return False
+        if self.listener is not None:
+            self.listener.will_begin(call.key)
+        self._run = self.queue.begin(call, now)
+        return True
+
+    def runs_beside(self, task: asyncio.Task[Any]) -> None:
+        """The admitted call counts towards its limit until ``task`` has ended."""
+        assert self._run is not None
+        task.add_done_callback(partial(self._task_ended, self._run))
+        self._run = None
+
+    def before_receive(self) -> None:
+        if self._run is not None:
+            self.queue.end(self._run, self._now())
+            self._run = None
+        mailbox = self._process.mailbox
+        if not mailbox or (self.queue.calls and not self._is_chosen(mailbox[0])):
+            self._choose()
+
+    def wake(self) -> None:
+        """Look at the queue again, unless the loop is about to do that."""
+        if self._loop.is_idle:
+            self._choose()
+
+    def take_out(self, alias: Reference) -> bool:
+        """Remove a call from the queue or the mailbox. False: it has begun."""
+        process = self._process
+        before = process.queued
+        self.queue.deadlines.pop(alias, None)
+        if alias in self.queue.calls:
+            self._release(self.queue.calls[alias])
+        else:
+            process.discard(lambda message: alias_of_call(message) == alias)
+        was_waiting = process.queued < before
+        process.release_senders()
+        self.wake()
+        return was_waiting
+
+    def close(self) -> None:
+        """The server ends. The waiting calls share the fate of those in its mailbox."""
+        self._is_closed = True
+        self.listener = None
+        for call in reversed(list(self.queue.calls.values())):
+            self._release(call)
+            self._process.put_first(call.message)
+
+    def _choose(self) -> None:
+        process = self._process
+        if self._is_closed or self._loop.suspended or process.status != RUNNING:
+            return
+        for call in self.queue.abandoned(self._is_awaited):
+            self._caller_left(call.key)
+        self._chosen = self.queue.next_call(self._now(), has_mail=bool(process.mailbox))
+        if self._chosen is not None:
+            self._release(self._chosen)
+            process.put_first(self._chosen.message)
+        elif self.listener is not None and not process.mailbox:
+            self.listener.became_idle()
+
+    def _hold(self, call: Call) -> None:
+        if call.key in self.queue.calls:  # A hand-made call has used its alias twice.
+            call.key = object()
+        if not self._process.hold(call.message):
+            return
+        self.queue.add(call)
+        from_ = call.message[1]
+        note_call(self._process.runtime, from_, reply_address(*from_))  # A node that stops waits for it.
+        if call.method in self.limits and isinstance(call.key, Reference):  # The running calls may never end.
+            on_leaving(self._process, call.key, partial(self._caller_left, call.key))
+
+    def _release(self, call: Call) -> None:
+        self.queue.remove(call)
+        self._process.end_hold(call.message)
+        if isinstance(call.key, Reference):
+            forget_caller(self._process, call.key)
+
+    def _caller_left(self, key: Hashable) -> None:
+        call = self.queue.calls.get(key)
+        if call is not None:
+            self._release(call)
+            self._drop(call)
+            self._process.release_senders()
+
+    def _drop(self, call: Call) -> None:
+        self.queue.deadlines.pop(call.key, None)
+        self._loop._count_dropped(call.method)
+
+    def _task_ended(self, run: Run, task: asyncio.Task[Any]) -> None:
+        self.queue.end(run, self._now())
+        self.wake()
+
+    def _is_chosen(self, message: Any) -> bool:
+        return self._chosen is not None and self._chosen.message is message
+
+    def _is_awaited(self, call: Call) -> bool:
+        return not has_left(self._process, call.message[1])
