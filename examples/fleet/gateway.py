@@ -4,7 +4,7 @@ from contextlib import asynccontextmanager
 
 from fastapi import FastAPI
 from fastapi.responses import JSONResponse
-from worker import PRICES, Prices
+from prices import PRICES, Prices
 
 from barrel_p2p import CallError, CallTimeout, Node, NodeDown, NoProc, Refused, export_observer, web
 from barrel_p2p.node.config import load

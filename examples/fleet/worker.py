@@ -4,24 +4,24 @@ import asyncio
 import os
 
 import uvicorn
+from prices import PRICES, Prices
 
-from barrel_p2p import ChildSpec, GenServer, Refused, Supervisor, export_observer, method, via, web
-
-PRICES = via("pool", "prices")
+from barrel_p2p import ChildSpec, Refused, Supervisor, export_observer, method, web
 
 
-class Prices(GenServer):
+class Worker(Prices):
     async def init(self, node):
         self.home = str(node.name)
         self.flags = node.maps.open("flags")
         await asyncio.sleep(1)  # stands for loading a model; no call arrives meanwhile
         self.cents = {"tea": 400, "coffee": 700}
 
-    @method
+    # Four calls run at once, and further ones wait. A query that hangs ends when its caller times out.
+    @method(max_concurrency=4, cancellable=True)
     async def quote(self, item: str, people: int) -> dict:
         if item not in self.cents:
             raise Refused(f"we don't sell {item}")
-        await asyncio.sleep(0.05)  # stands for the work: one worker answers 20 calls per second
+        await asyncio.sleep(0.05)  # stands for a query: one worker answers 80 calls per second
         total = self.cents[item]
         if self.flags.get("sale", False):
             total //= 2
@@ -41,5 +41,5 @@ async def main(node):
     with node.hold_readiness():
         config = await asyncio.to_thread(web_config, node, port)
         serving = asyncio.create_task(uvicorn.Server(config).serve())  # first, so that /healthz answers during init
-        await Supervisor.start_link([ChildSpec("prices", (Prices, (node,)), name=PRICES)], name="worker")
+        await Supervisor.start_link([ChildSpec("prices", (Worker, (node,)), name=PRICES)], name="worker")
     await serving

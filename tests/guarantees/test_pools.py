@@ -1,11 +1,13 @@
 """The guarantees of ``docs/reference/pools.md``, on simulated nodes."""
 
 import asyncio
+import re
 from collections import Counter
 
 import pytest
 
-from barrel_p2p import CallError, CallTimeout, GenServer, NodeDown, call, cast, spawn
+from barrel_p2p import CallError, CallTimeout, GenServer, NodeDown, NoProc, call, cast, spawn
+from barrel_p2p.observe.findings import problems_of
 from guarantees.promises import promise
 from harness.pools import POOL, Worker, failures, fleet, pid_on, series, traffic
 from harness.stories import story
@@ -38,7 +40,7 @@ async def test_a_silent_instance_costs_one_call_and_returns_after_a_probe(world,
         sick.block(45)
     else:
         world.cut(caller, sick)
-    assert len(await failures(await traffic(caller, 5, 40))) == 1
+    assert len(await failures(await traffic(caller, 5, 40))) == (0 if fault == "handler" else 1)  # That call moves.
     world.heal()
     assert sick.name in await asyncio.gather(*await traffic(caller, 2, 60))
     assert {request for _, request in log} <= {0.1, 45}  # no probe
@@ -152,3 +154,109 @@ async def test_a_rolling_restart_with_a_slow_init_loses_no_call(world):
         await world.until(lambda worker=worker: worker.node.ready)
     assert not calls.done()
     assert not await failures(await calls) and len(log) == 8 * 35
+
+
+@promise("pools", "calls-move")
+@pytest.mark.parametrize("name", ["alone", "limited"])
+@story
+async def test_added_workers_share_a_backlog(world, name):
+    caller, _, log = await fleet(world, 1)
+    calls = [caller.run(getattr(Worker.at(POOL, timeout=None), name), 1) for _ in range(60)]
+    for added in "ab":
+        await world.start(added, lambda node: Worker.start(node, log, name=POOL), contact_nodes=[caller.name])
+    shares = Counter(await asyncio.gather(*calls))
+    assert len(shares) == 3 and min(shares.values()) >= 17 and len(log) == 60
+
+
+@promise("pools", "late-calls")
+@pytest.mark.parametrize("name", ["alone", "limited"])
+@story
+async def test_an_overloaded_pool_answers_at_its_capacity(world, name):
+    caller, _, _ = await fleet(world, 2)
+    patient = []
+    calls = []
+    for number in range(12 * 40):  # The capacity is four calls per second.
+        calls.append(caller.run(getattr(Worker.at(POOL), name), 0.5))
+        if number % 100 == 0:
+            patient.append(caller.run(getattr(Worker.at(POOL, timeout=10), name), 0))
+        await asyncio.sleep(1 / 12)
+    assert len(calls) - len(await failures(calls)) >= 0.95 * 4 * 40
+    assert not await failures(patient)
+
+
+@promise("pools", "failures")
+@story
+async def test_an_instance_that_fails_at_once_gets_few_calls_until_it_recovers(world):
+    class Broken(Worker):
+        async def handle_call(self, request, from_):
+            return await super().handle_call("raise" if is_broken else request, from_)
+
+    is_broken = True
+    caller, _, log = await fleet(world, 2)
+    await caller.run(Broken.start, caller.node, log, name=POOL)
+    assert 0 < len(await failures(await traffic(caller, 15, 10))) <= 6
+    is_broken = False
+    await asyncio.sleep(5)
+    assert (await asyncio.gather(*(caller.run(call, POOL, 0.1) for _ in range(30)))).count(caller.name) == 10
+
+
+@promise("pools", "failures")
+@story
+async def test_the_batch_after_a_timeout_uses_all_instances(world):
+    caller, _, _ = await fleet(world, 2)
+    assert await failures([caller.run(call, POOL, 6)])
+    await asyncio.sleep(2)
+    answers = await asyncio.gather(*(caller.run(Worker.at(POOL).beside, 1) for _ in range(20)))
+    assert list(Counter(answers).values()) == [10, 10]
+
+
+@promise("pools", "without-lease")
+@pytest.mark.parametrize("was_called", [False, True])
+@story
+async def test_an_instance_without_a_lease_is_called_while_its_transport_answers(world, was_called):
+    caller, (worker,), _ = await fleet(world, 1)
+    if was_called:
+        await caller.run(call, POOL, 0)
+    worker.block(25)
+    await world.until(lambda: worker.name not in caller.node.members())
+    assert await caller.run(call, POOL, 0, 60) == worker.name
+
+    running = caller.run(call, POOL, 100, 22)
+    await asyncio.sleep(3)
+    worker.power_off()
+    with pytest.raises(NodeDown):
+        await running
+    with pytest.raises(NoProc):
+        await caller.run(call, POOL, 0)
+
+
+@promise("pools", "visible")
+@pytest.mark.parametrize("name", ["alone", "beside"])
+@story
+async def test_a_handler_that_outlives_its_caller_is_reported_until_it_ends(world, name):
+    caller, (worker,), _ = await fleet(world, 1)
+
+    async def stuck_rows():
+        problems = await worker.run(problems_of, worker.node, worker.node.telemetry.metrics())
+        return [each["subject"] for each in problems if each["what"] == "stuck"]
+
+    assert await failures([caller.run(getattr(Worker.at(POOL, timeout=40), name), 100)])
+    await asyncio.sleep(29)
+    assert not await stuck_rows()
+    await asyncio.sleep(6)
+    assert await stuck_rows() == ["work (Worker)"] and series(worker, "pool.stuck") == {("work",): 1}
+    await asyncio.sleep(30)
+    assert not await stuck_rows() and series(worker, "pool.abandoned") == {("work",): 1}
+    (warning,) = [line.text for line in world.log if "is stuck" in line.text]
+    assert "cancellable=True" in warning and "in Worker.handle_call" in warning
+
+
+@promise("pools", "casts")
+@pytest.mark.parametrize(("count", "begun", "warnings"), [(2, 2, []), (7, 3, ["(5, of Worker)"])])
+@story
+async def test_a_graceful_stop_finishes_casts_and_counts_the_rest(world, count, begun, warnings):
+    caller, (worker,), log = await fleet(world, 1)
+    await caller.run(lambda: [cast(POOL, 2) for _ in range(count)])
+    await worker.stop()
+    assert len(log) == begun
+    assert re.findall(r"unfinished casts (\(.*?\))", str(world.log)) == warnings

@@ -34,6 +34,14 @@ class Worker(GenServer):
 
     handle_info = handle_cast
 
+    @method
+    async def alone(self, request):
+        return await self.handle_call(request, None)
+
+    @method(max_concurrency=1)
+    async def limited(self, request):
+        return await self.handle_call(request, None)
+
     @method(concurrent=True)
     async def beside(self, request):
         return await self.handle_call(request, None)

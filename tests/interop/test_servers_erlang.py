@@ -106,7 +106,7 @@ async def test_a_gen_server_over_there_is_an_instance_of_a_pool_and_answers_prob
     node.registry.register("work", await node.rpc(erlang.name, "erlang", "whereis", [Atom("counter")]))
     with pytest.raises(CallTimeout):
         await call(POOL, Atom("never"), timeout=0.05)
-    (instance,) = node._service(PoolsService)._calls._pools[b"work"].picker.instances.values()
+    (instance,) = node._service(PoolsService)._calls._directory._pools[b"work"].picker.instances.values()
     assert instance.is_suspect and await call(POOL, Atom("inc")) == 11
     await until(lambda: not instance.is_suspect)
     assert await call(POOL, Atom("inc")) == 12, "a probe would crash any of its handlers"
@@ -117,6 +117,28 @@ async def test_an_exception_in_a_pooled_server_fails_one_call_from_over_there(no
     with pytest.raises(RemoteError, match="ValueError"):
         await node.rpc(erlang.name, "gen_server", "call", [pid, Atom("raise")])
     assert await node.rpc(erlang.name, "gen_server", "call", [pid, 0]) == node.name
+
+
+async def test_a_caller_over_there_frees_a_limited_method_when_it_times_out(node: Node, erlang: Erlang) -> None:
+    class Limited(GenServer):
+        running = 0
+
+        @method(max_concurrency=1, cancellable=True)
+        async def work(self, seconds: float) -> int:
+            self.running += 1
+            try:
+                await asyncio.sleep(seconds)
+                return self.running
+            finally:
+                self.running -= 1
+
+    async def work(seconds: float, timeout_ms: int) -> Any:
+        return await node.rpc(erlang.name, "gen_server", "call", [pid, (Atom("work"), seconds), timeout_ms], 60)
+
+    pid = await Limited.start()
+    with pytest.raises(RemoteError, match="timeout"):
+        await work(1000.0, 100)
+    assert await asyncio.gather(*(work(0.02, 30_000) for _ in range(3))) == [1, 1, 1]
 
 
 async def test_one_request_to_many_nodes_over_there(node: Node, erlang: Erlang, epmd: Epmd) -> None:

@@ -37,3 +37,17 @@ def test_an_old_caller_gets_the_exception_of_a_server_that_goes_on(programs):
     new.ask("offer", "pool")
     assert "ValueError" in old.ask("call", "registry", "no number")
     assert old.ask("call", "registry", 0) == new.name
+
+
+def test_limits_and_cancellation_work_for_an_old_caller(programs):
+    old, new = programs
+    new.ask("offer_limited")
+    assert old.ask("leave_hung_calls") == 1
+
+
+def test_calls_that_wait_are_answered_in_a_mixed_pool(programs):
+    for program in programs:
+        program.ask("offer", "pool")
+    for program in programs:
+        assert program.ask("rush") == sorted(NAMES)
+    assert not [line for program in programs for line in program.complaints() if line.startswith("ERROR")]

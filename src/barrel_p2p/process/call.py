@@ -522,7 +522,7 @@ def accepted_calls(runtime: Runtime) -> list[Monitor]:
 
 
 def is_awaited(process: Process, from_: Any, ref: bytes) -> bool:
-    """Whether the caller of a call still waits."""
+    """Whether the caller of a call still waits. Its alias may stand for its pid in ``from_``."""
     runtime = process.runtime
     if ref in runtime.aliases:
         return True

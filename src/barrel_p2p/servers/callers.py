@@ -36,10 +36,6 @@ def has_left(process: Process, from_: Any) -> bool:
     return alias is not None and not is_awaited(process, from_, alias._etf)
 
 
-def is_open(process: Process, alias: Reference) -> bool:
-    return is_awaited(process, (alias,), alias._etf)  # The alias names the node of the caller, as its pid does.
-
-
 def monitor_of(process: Process, alias: Reference) -> Monitor | None:
     """None if the caller has left, or monitors a proxy."""
     return next((each for each in process.monitored_by or () if each.ref == alias), None)

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections import Counter
 from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from barrel_p2p.errors import Refused
 from barrel_p2p.metrics.meter import Meter
-from barrel_p2p.process.call import SYSTEM, names_in, reply_address
+from barrel_p2p.process.call import SYSTEM, is_awaited, names_in, reply_address
 from barrel_p2p.process.process import RUNNING, Process, alias_in
 from barrel_p2p.process.reasons import is_signal, user_traceback
 from barrel_p2p.process.signals import Genuine
@@ -21,7 +22,7 @@ from barrel_p2p.servers.results import CALLER_LEFT, NOREPLY, Stop, outcome_of
 from barrel_p2p.servers.streamed import CANCELLED, STREAM, write_stream
 from barrel_p2p.support.shown import shown
 from barrel_p2p.support.tasks import start_task
-from barrel_p2p.term.types import Atom, ImproperList, Pid
+from barrel_p2p.term.types import Atom, ImproperList, Pid, Reference
 
 if TYPE_CHECKING:
     from barrel_p2p.servers.gen_server import GenServer
@@ -44,7 +45,7 @@ class MethodCalls:
     def __init__(self, methods: dict[str, Method]) -> None:
         self._methods: Final = methods
         self._is_closed = False
-        self._abandoned: dict[Method, int] | None = None  # The calls in a row that have ended without their callers.
+        self._abandoned: Counter[Method] | None = None  # The calls in a row that have ended without their callers.
         self.running: Final[dict[asyncio.Task[Any], Any]] = {}
 
     def resolve(self, loop: ServerLoop, request: Any, from_: Any) -> tuple[Callable[..., Any], tuple[Any, ...]]:
@@ -146,8 +147,10 @@ class MethodCalls:
         if self._is_closed or loop.process.status != RUNNING:
             _log_late_error(loop, task)
             return  # the caller gets the exit reason, because a result after the cancellation may be incomplete
-        if not (method.max_concurrency or method.cancellable or method.streams):
-            self._count_abandoned(loop, method, from_)
+        address = reply_address(*from_)
+        is_abandoned = type(address) is Reference and not is_awaited(loop.process, from_, address._etf)
+        if is_abandoned or self._abandoned:
+            self._count_abandoned(loop, method, is_abandoned=is_abandoned)
         try:
             try:
                 result = _outcome(task)
@@ -162,22 +165,20 @@ class MethodCalls:
             except BaseException as error:
                 loop.fail("handle_call", method.function, (request, from_), error)
                 return
-            loop._answer(request, reply_address(*from_), from_[1], result)
+            loop._answer(request, address, from_[1], result)
         except Stop as stop:
             _stop_soon(loop, stop.reason)
 
-    def _count_abandoned(self, loop: ServerLoop, method: Method, from_: Any) -> None:
-        """Warn once of a method that keeps working for nobody."""
-        count = self._abandoned.get(method, 0) if self._abandoned else 0
-        if count == ABANDONED_IN_A_ROW:
+    def _count_abandoned(self, loop: ServerLoop, method: Method, *, is_abandoned: bool) -> None:
+        """Warn once of an unlimited method that keeps working for nobody."""
+        if method.max_concurrency or method.cancellable or method.streams:
             return
-        if not has_left(loop.process, from_):
-            if self._abandoned:
-                self._abandoned.pop(method, None)
-            return
-        self._abandoned = self._abandoned or {}
-        self._abandoned[method] = count + 1
-        if count + 1 == ABANDONED_IN_A_ROW:
+        counts = self._abandoned = self._abandoned or Counter()
+        if is_abandoned:
+            counts[method] += 1
+        elif counts[method] < ABANDONED_IN_A_ROW:
+            del counts[method]
+        if is_abandoned and counts[method] == ABANDONED_IN_A_ROW:
             text = (
                 "%d calls of %s in a row have ended after their callers had left. If it runs too many at once, use "
                 "@method(max_concurrency=N). With cancellable=True, a call ends when its caller leaves"

@@ -21,7 +21,7 @@ from barrel_p2p.process.names import ServerName
 from barrel_p2p.process.process import Process
 from barrel_p2p.process.reasons import is_orderly, user_traceback
 from barrel_p2p.process.runtime import Runtime
-from barrel_p2p.servers.callers import alias_of_call, is_open, monitor_of
+from barrel_p2p.servers.callers import alias_of_call, monitor_of
 from barrel_p2p.servers.method_calls import lacks_method
 from barrel_p2p.servers.results import NOREPLY, Stop
 from barrel_p2p.servers.server_loop import ALREADY_STARTED, REQUESTS, ServerLoop, StartFailure
@@ -156,11 +156,12 @@ class PooledLoop(ServerLoop):
 
     def _answer(self, request: Any, address: Any, tag: Any, result: Any) -> None:
         if result is not NOREPLY and type(address) is Reference:
-            meter = self.process.meter
-            if type(result) is Refused and lacks_method(self.server, request):
-                self._servers.tell_unhandled(self, address)
-            elif meter is not None and not isinstance(result, Refused) and not is_open(self.process, address):
-                meter.abandoned += 1
+            process = self.process
+            if issubclass(type(result), Refused):
+                if lacks_method(self.server, request):
+                    self._servers.tell_unhandled(self, address)
+            elif process.meter is not None and not is_awaited(process, (address, tag), address._etf):
+                process.meter.abandoned += 1
         super()._answer(request, address, tag, result)
 
     def _request_failed(self, address: Any, tag: Any, reason: Any) -> None:

@@ -47,7 +47,7 @@ class WaitingCalls:
 
     def admits(self, message: Any) -> bool:
         """Whether the loop may handle a message now. Otherwise the call waits here, or its caller has left."""
-        if not is_call(message):
+        if self._is_ordinary(message) or not is_call(message):
             return True
         call = Call(alias_of_call(message) or object(), self._loop._method_name(message[2]), message)
         is_chosen = self._is_chosen(message)
@@ -149,6 +149,12 @@ class WaitingCalls:
     def _task_ended(self, run: Run, task: asyncio.Task[Any]) -> None:
         self.queue.end(run, self._now())
         self.wake()
+
+    def _is_ordinary(self, message: Any) -> bool:
+        """A shortcut for a flood of quick calls. Only a limit or a deadline can make a call wait."""
+        if self.limits or not self._process.mailbox:  # The listener must hear of the call that ends an idle time.
+            return False
+        return not self.queue.deadlines or alias_of_call(message) not in self.queue.deadlines
 
     def _is_chosen(self, message: Any) -> bool:
         return self._chosen is not None and self._chosen.message is message

@@ -171,6 +171,7 @@ async def test_a_service_has_metrics(world, registry):
         ("work", "timeout"): 1,
         ("work", "no_instance"): 1,
         ("work", "nodedown"): 0,
+        ("work", "cancelled"): 0,
     }
 
 
@@ -220,7 +221,7 @@ async def test_losses_and_crashes_are_problems_but_graceful_stops_are_not(world)
 
 @story
 async def test_a_cancelled_call_sends_no_calls_to_a_silent_instance(world):
-    caller, (sick, _), _ = await fleet(world, 2)
+    caller, (sick, _), _ = await fleet(world, 2, via("registry", "work"))  # Calls don't move between these.
     await sick.run(cast, pid_on(sick), 1000)
     assert len(await failures([caller.run(call, POOL, 0) for _ in range(2)])) == 1
     assert await failures([caller.run(lambda: asyncio.wait_for(call(POOL, 1), 0.1))])

@@ -5,7 +5,7 @@ from contextlib import suppress
 
 from commands import PATIENCE, obey, settings, until
 
-from barrel_p2p import CallError, CallTimeout, GenServer, Node, call, self_pid, via
+from barrel_p2p import CallError, CallTimeout, GenServer, Node, call, method, self_pid, via
 
 
 class Worker(GenServer):
@@ -27,6 +27,32 @@ class Fleet:
             return await call(via(registry, "work"), request, PATIENCE)
         except CallError as error:
             return str(error)
+
+    async def offer_limited(self):
+        class Limited(GenServer):
+            running = 0
+
+            @method(max_concurrency=1, cancellable=True)
+            async def work(self, seconds):
+                self.running += 1
+                try:
+                    await asyncio.sleep(seconds)
+                    return self.running
+                finally:
+                    self.running -= 1
+
+        await Limited.start(name=via("pool", "work"))
+
+    async def leave_hung_calls(self):
+        """Return the most calls that run at once afterwards."""
+        await self.call("pool", ("work", 0))
+        with suppress(CallTimeout):
+            await call(via("pool", "work"), ("work", 1000), 0.2)
+        return max(await asyncio.gather(*(self.call("pool", ("work", 0.05)) for _ in range(3))))
+
+    async def rush(self):
+        await until(lambda: len(self.node.registry.lookup("work")) == 2, "both instances are known")
+        return sorted(set(await asyncio.gather(*(self.call("pool", 0.05) for _ in range(10)))))
 
     async def time_out(self):
         with suppress(CallTimeout):

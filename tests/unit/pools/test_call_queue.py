@@ -1,0 +1,80 @@
+"""The order of waiting calls, and the choice of the call that moves."""
+
+from random import Random
+
+from barrel_p2p import Atom, Pid
+from barrel_p2p.pools.moves import WANTS_PER_CALL, Moves
+from barrel_p2p.pools.picker import Picker
+from barrel_p2p.servers.call_queue import Call, CallQueue
+
+
+def queue_after_a_handler_of_one_second(deadline):
+    queue = CallQueue({})
+    queue.deadlines["first"] = deadline
+    queue.end(queue.begin(Call("first", "work", None), now=0), now=1)
+    queue.deadlines.update({"late": 2, "less late": 2.5, "timely": 9})
+    for key in "late", "less late", "no deadline", "timely":
+        queue.add(Call(key, "work", None))
+    return queue
+
+
+def order(queue, has_mail=False):
+    keys = []
+    while call := queue.next_call(1, has_mail=has_mail):
+        queue.remove(call)
+        keys.append(call.key)
+    return keys
+
+
+def test_calls_keep_their_order_while_handlers_meet_their_deadlines():
+    assert order(queue_after_a_handler_of_one_second(deadline=5)) == ["late", "less late", "no deadline", "timely"]
+
+
+def test_late_calls_go_last_until_the_queue_is_empty():
+    queue = queue_after_a_handler_of_one_second(deadline=0.5)
+    assert order(queue, has_mail=True) == ["no deadline", "timely"]
+    assert [call.key for call in queue.abandoned(lambda call: call.key != "late")] == ["late"]
+    assert not queue.may_begin(Call("late", "work", None), 1)
+    assert queue.may_begin(Call("late", "another method", None), 1)
+    assert order(queue) == ["less late", "late"]
+    assert queue.may_begin(Call("late", "work", None), 1)
+
+
+def test_a_new_call_does_not_pass_one_that_waits_for_the_limit():
+    queue = CallQueue({"work": 1})
+    run = queue.begin(Call(1, "work", None), 0)
+    queue.add(Call(2, "work", None))
+    assert order(queue) == []
+    queue.end(run, 1)
+    assert not queue.may_begin(Call(3, "work", None), 1)
+    assert order(queue) == [2]
+
+
+def moves_among(count):
+    picker = Picker(Random(1))
+    for number in range(count):
+        node = Atom(f"n{number}@host")
+        picker.add(node, Pid(node, 1, 0, 1))
+    return Moves(picker, Random(1)), list(picker.instances.values())
+
+
+def test_the_oldest_call_moves_and_a_blocked_source_holds_up_no_other():
+    moves, (blocked, busy, free) = moves_among(3)
+    moves.add("newest", busy, 3)
+    moves.add("oldest", blocked, 1)
+    moves.add("older", blocked, 2)
+    for expected in "oldest", "newest":
+        assert moves.update_wants(lambda each: each is free) == ([free], [])
+        assert moves.move_to(free).ref == expected
+    assert moves.update_wants(lambda each: each is free) == ([], [])
+    assert moves.remove("oldest", blocked) is free
+
+
+def test_a_call_asks_few_instances_and_only_while_it_waits():
+    moves, (busy, *_) = moves_among(100)
+    moves.add("call", busy, 0)
+    wanted, _ = moves.update_wants(lambda _: True)
+    assert len(wanted) == WANTS_PER_CALL and busy not in wanted
+    assert moves.remove("call", busy) is None
+    assert moves.update_wants(lambda _: True) == ([], wanted)
+    assert moves.is_empty
