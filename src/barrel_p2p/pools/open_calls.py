@@ -28,7 +28,7 @@ from barrel_p2p.term.types import Atom, Pid, Reference
 TICK_S: Final = 0.02  # Many round trips in a data centre, so a move is cheap beside the wait that it ends.
 #: The calls that become slow in one tick. Thousands of quick calls at once also wait, but asking about each would cost
 #: as much as handling it.
-ASKS_PER_TICK: Final = 32
+ASKS_PER_TICK: Final = 16
 URGENT_FRACTION: Final = 0.5  # With less of its timeout left, a call becomes slow regardless of that limit.
 NO_TIMEOUT_S: Final = 1e9  # Erlang's floats have no infinity.
 NO_METHOD: Final = Atom("")

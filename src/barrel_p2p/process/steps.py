@@ -27,7 +27,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final
 from barrel_p2p.errors import Exit
 from barrel_p2p.process.process import DEAD, EXITING, RUNNING
 from barrel_p2p.process.reasons import KILLED, NORMAL, UNWINDING, reason_of, user_traceback
-from barrel_p2p.process.subject import Subject, fields_of
+from barrel_p2p.process.subject import BLOCKING_ADVICE, Subject, fields_of
 from barrel_p2p.support.reason_text import ReasonText
 from barrel_p2p.support.shown import shown
 
@@ -75,8 +75,8 @@ class Steps:
         if isinstance(self.process.label, Subject):
             self.process.label.blocked(function, where, seconds)
             return
-        text = "%s%s of %s has blocked the event loop for %.1f s: run slow code by `asyncio.to_thread` or `offload`"
-        logger.warning(text, getattr(function, "__qualname__", function), where, self.process, seconds)
+        text = "%s%s of %s has blocked the event loop for %.1f s: %s"
+        logger.warning(text, getattr(function, "__qualname__", function), where, self.process, seconds, BLOCKING_ADVICE)
 
     # --- exit signals -----------------------------------------------------------------------------------------------
 

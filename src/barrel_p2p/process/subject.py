@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from typing import Any
+from typing import Any, Final
+
+BLOCKING_ADVICE: Final = "run a model or blocking I/O by `asyncio.to_thread`, and pure Python by `await offload(...)`"
 
 
 class Subject(ABC):

@@ -137,7 +137,8 @@ class PooledLoop(ServerLoop):
             return True
         if self.stuck.timer is None:
             self.stuck.watch()
-        return is_awaited(process, message[1], alias._etf)
+        peer = process.runtime.peers.get(alias.node)  # The usual case of ``is_awaited``, without the cost of its call.
+        return (peer is not None and alias._etf in peer.watched) or is_awaited(process, message[1], alias._etf)
 
     async def _admits_later(self, message: Any) -> bool:
         """The slice has ended, or the caller has left."""

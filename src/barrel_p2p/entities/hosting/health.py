@@ -26,7 +26,7 @@ from barrel_p2p.metrics import instruments
 from barrel_p2p.metrics.telemetry import Buckets, Values
 from barrel_p2p.process.reasons import is_orderly, user_traceback
 from barrel_p2p.process.stacks import waits_at
-from barrel_p2p.process.subject import Subject
+from barrel_p2p.process.subject import BLOCKING_ADVICE, Subject
 from barrel_p2p.process.traced import Span
 from barrel_p2p.servers.methods import Method, methods_of
 from barrel_p2p.servers.results import CALLER_LEFT, Stop
@@ -80,8 +80,8 @@ class Activity(Subject):
 
     def blocked(self, function: Any, where: str, seconds: float) -> None:
         method = INIT if self.method is self.health.starting else getattr(function, "__name__", self.method.name)
-        text = "has blocked the event loop for %.1f s in %s%s: run slow code by `asyncio.to_thread` or `offload`"
-        line = Line(logging.WARNING, text, (seconds, getattr(function, "__qualname__", method), where))
+        text = "has blocked the event loop for %.1f s in %s%s: %s"
+        line = Line(logging.WARNING, text, (seconds, getattr(function, "__qualname__", method), where, BLOCKING_ADVICE))
         self.health.report("blocking", self.key, method, f"blocked the event loop for {seconds:.1f} s", line)
 
 
