@@ -9,6 +9,8 @@ Its awkward habits are on purpose:
 - It disconnects nodes by the age of the channel, even if the channel is busy. An open byte stream prevents that.
 - It never dials a node a second time. Nothing here dials at all, only a test does.
 - It keeps the services of a dead node until somebody removes them, unless the node was its neighbour.
+- It never writes an entry again that another node has removed with a tombstone.
+- It drops a random neighbour for a JOIN if its view is full, even for that of a client.
 - It has the same pids in each run, and doesn't remove the services of its former run.
 - Its ``global:sync()`` waits for each node that has not said ``in_sync``.
 """
@@ -77,6 +79,7 @@ class Library:
     Attributes:
         acceptors: The process that gets the byte streams of each tag.
         received: The bytes of each accepted byte stream, by tag, in the order in which the acceptor got them.
+        beats: Whether it renews its lease.
         work: Who leads, and which reminders fired here.
     """
 
@@ -87,6 +90,7 @@ class Library:
         self._tasks: list[asyncio.Task[None]] = []
         self._timers: dict[Any, asyncio.TimerHandle] = {}
         self._member = False
+        self.beats = True
         self._membership = ErlangMembership(node.name, Random(0))
         self._broadcast = ErlangBroadcast(node.name)
         self._registry = ErlangReplica(node.name)
@@ -165,6 +169,7 @@ class Library:
                 ("barrel_p2p_streams", "list_acceptors"): self._list,
                 ("barrel_p2p_streams", "register_acceptor"): self._register,
                 ("barrel_p2p", "active_view"): lambda: [Atom(peer) for peer in self.neighbours],
+                ("barrel_p2p", "members"): self.work.members,
                 ("barrel_p2p_hlc", "update"): self._update_clock,
                 ("barrel_p2p_registry", "get_all_local"): lambda: [value for _, value in self._offered.live()],
                 ("sys", "get_state"): lambda _: (Atom("state"), self.work.campaigns, {}, {}, {}, {}),
@@ -193,6 +198,14 @@ class Library:
         match control[3], message:
             case "global_name_server", ("$gen_cast", ("in_sync", node, _)):
                 self.global_synced.add(node)
+            case "barrel_p2p_registry", ("$gen_cast", ("remove_node", node)):
+                self._remove_services(node)
+            case "barrel_p2p_registry", ("$gen_cast", ("merge_remote", delta)):
+                self._registry.merge(delta)
+            case "barrel_p2p_leader", ("$gen_cast", ("remove_node", node)):
+                self.work.remove_node(node)
+            case "barrel_p2p_leader", ("$gen_cast", ("merge_remote", delta)):
+                self.work.received(work.LEADERS, ("delta", link.peer, delta))
             case "net_kernel", ("$gen_call", (_, tag), ("is_auth", _)) if self._maps:
                 self._send(link.peer, tag.tail, (tag, Atom("yes")))
             case name, _ if name in self._maps:
@@ -250,6 +263,10 @@ class Library:
         """The name and the node of each service that this node knows."""
         return [key for key, _ in self._registry.live()]
 
+    def _remove_services(self, node: str) -> None:
+        entries = self._registry.entries
+        self._registry.entries = {index: entry for index, entry in entries.items() if entry[0][1] != node}
+
     def offer(self, name: Any, pid: Pid) -> None:
         """``barrel_p2p:register_service/3``."""
         node = self._node.name
@@ -275,7 +292,8 @@ class Library:
             wall = time.time_ns() // 1_000_000
             dot = {(self._node.name, (TIMESTAMP, wall, 0)): True}
             delta = {self._node.name: (VALUE, (Atom("alive"), wall), dot)}
-            self._publish(work.MEMBERS, (Atom("delta"), self._node.name, delta))
+            if self.beats:
+                self._publish(work.MEMBERS, (Atom("delta"), self._node.name, delta))
             await asyncio.sleep(HEARTBEAT)
 
     async def _remind(self) -> None:
@@ -309,9 +327,8 @@ class Library:
                 case membership.Notify(what):
                     self._tell_broadcast(what)
                     if isinstance(what, membership.PeerDown):
-                        entries = self._registry.entries
-                        self._registry.entries = {k: e for k, e in entries.items() if e[0][1] != what.peer}
-                        self.work.neighbour_down(what.peer)
+                        self._remove_services(what.peer)
+                        self.work.remove_node(what.peer)
                 case membership.StartTimer(name, at):
                     self._start(name, at, self._tell_membership, membership.TimerFired(name))
 

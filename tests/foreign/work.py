@@ -77,7 +77,7 @@ class Work:
             return None
         return self._candidates.snapshot(), {}
 
-    def neighbour_down(self, node: str) -> None:
+    def remove_node(self, node: str) -> None:
         entries = self._candidates.entries
         self._candidates.entries = {index: entry for index, entry in entries.items() if entry[0][1] != node}
 

@@ -222,8 +222,6 @@ async def test_erlang_nodes_that_are_no_neighbours_follow_each_other_while_they_
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The leader stands before it has a neighbour, so it tells nobody. Then it is killed, and the other isn't told."""
-    monkeypatch.setattr(REAP_AFTER, (0.1, 0.2))
-    monkeypatch.setattr("barrel_p2p.membership.reaper.ERLANG_AFTER_S", 0.1)
     monkeypatch.setattr("barrel_p2p.membership.erlang_leases.TTL_MS", 3000)
 
     alice = await cluster.node("alice", lease_ms=1000)
@@ -238,3 +236,30 @@ async def test_erlang_nodes_that_are_no_neighbours_follow_each_other_while_they_
         await until(lambda: len(alice.placement.members()) == 3)
         await leader.kill()
         await until(lambda: erl.library.work.leader("job") == alice.name)
+
+
+@pytest.mark.long
+async def test_an_erlang_node_is_chosen_only_while_it_has_a_lease_and_loses_no_entry(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("barrel_p2p.membership.erlang_leases.TTL_MS", 3000)
+
+    alice = await cluster.node("alice", lease_ms=1000)
+    async with ForeignNode(ERL, cookie=COOKIE) as erl, ForeignNode(ERL2, cookie=COOKIE) as owner:
+        for node in (erl, owner):
+            node.library.join()
+            await connect(alice, node)
+            await alice.join(node.name)
+        owner.library.work.lead("job", owner.pid(), 1)
+        owner.library.offer(Atom("db"), owner.pid())
+
+        def chosen() -> tuple[object, object]:
+            return erl.library.work.leader("job"), erl.library.services()
+
+        await until(lambda: chosen() == (ERL2, [("db", ERL2)]) and ERL2 in erl.library.work.members())
+        owner.library.beats = False
+        await until(lambda: chosen() == (None, []))
+        assert ERL2 not in erl.library.work.members(), "the shorter lease on the Python node doesn't decide"
+        assert owner.library.work.leader("job") == ERL2
+        owner.library.beats = True
+        await until(lambda: chosen() == (ERL2, [("db", ERL2)]))

@@ -17,7 +17,7 @@ node has ``GRACE_MS`` to get one. Otherwise the node probably died before this o
 
 Erlang nodes keep the entries of a dead node for good. So they get our entries and those of living nodes only. If there
 are Erlang nodes, one Python node also *reaps* the entries of a dead Python node: it removes them everywhere. If the
-node is alive after all, it hears of that and writes its entries again.
+node is alive after all, it hears of that and writes its entries again. ``erlang_entries`` treats dead Erlang nodes.
 
 An Erlang node doesn't remove the entries of its former run. Python nodes do that for it, by its ``Inventory``.
 """

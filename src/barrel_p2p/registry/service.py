@@ -14,6 +14,7 @@ from barrel_p2p.distribution.channel import Channel
 from barrel_p2p.distribution.connect.arbiter_events import DownReason
 from barrel_p2p.distribution.connect.connections import PeerListener
 from barrel_p2p.distribution.context import NodeService, ServiceContext
+from barrel_p2p.membership.erlang_entries import ErlangEntries
 from barrel_p2p.membership.erlang_runs import ErlangRuns
 from barrel_p2p.membership.peer import PeerChanged
 from barrel_p2p.membership.reaper import Reaper
@@ -47,6 +48,7 @@ from barrel_p2p.term.keys import term_key
 from barrel_p2p.term.types import Atom, Pid
 
 REGISTRY: Final = Atom("barrel_p2p_registry_replica")  # the replicated instance, shared with Erlang nodes
+ERLANG_SERVER: Final = Atom("barrel_p2p_registry")  # has the services on an Erlang node
 EVENT: Final = Atom("barrel_p2p_service_event")
 KIND: Final = {
     ServiceRegistered: Atom("service_registered"),
@@ -92,6 +94,7 @@ class RegistryService(PeerListener, NodeService):
         )
         membership.watch(self._peer_changed)
         self._reaper = Reaper(context, self.state.entries, self._replica.write, membership)
+        self._erlang_entries = ErlangEntries(context, self.state.entries, membership, ERLANG_SERVER)
         context.listen(self)
 
     # --- offering -----------------------------------------------------------------------------------------------------
@@ -261,6 +264,7 @@ class RegistryService(PeerListener, NodeService):
         self._reaper.stop()
         self._tellings.close()
         await self._runs.stop()
+        await self._erlang_entries.stop()
 
 
 class _Provider:

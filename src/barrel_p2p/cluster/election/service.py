@@ -16,6 +16,7 @@ from barrel_p2p.distribution.channel import Channel, Urgency
 from barrel_p2p.distribution.context import NodeService, ServiceContext
 from barrel_p2p.distribution.peer_driver import PeerDriver
 from barrel_p2p.errors import NameTaken
+from barrel_p2p.membership.erlang_entries import ErlangEntries
 from barrel_p2p.membership.erlang_runs import ErlangRuns
 from barrel_p2p.membership.peer import OnLease
 from barrel_p2p.membership.reaper import Reaper
@@ -33,6 +34,7 @@ from barrel_p2p.term.types import Atom, Pid
 log = logging.getLogger("barrel_p2p.election")
 
 CANDIDATES: Final = Atom("barrel_p2p_leader_replica")  # the replicated instance, shared with Erlang nodes
+ERLANG_SERVER: Final = Atom("barrel_p2p_leader")  # has the candidates on an Erlang node
 VOTES: Final = Atom("barrel_p2p_votes")  # the name that nodes of this library send votes to
 EVENT: Final = Atom("barrel_p2p_leader")
 ELECTED: Final = Atom("elected")
@@ -72,7 +74,8 @@ class ElectionService(NodeService):
         )
         self._votes = VotesDriver(context, overlay, replication, membership, self)
         self._runs = ErlangRuns(context, self.state.entries, self._replica.write, membership, _erlang_candidates)
-        self._reaper = Reaper(context, self.state.entries, self._replica.write, membership, erlang=True)
+        self._reaper = Reaper(context, self.state.entries, self._replica.write, membership)
+        self._erlang_entries = ErlangEntries(context, self.state.entries, membership, ERLANG_SERVER)
 
     def start_candidacy(self, name: Any, process: Process, priority: int, quorum: int | None) -> None:
         key = self._unused_key(name)
@@ -206,6 +209,7 @@ class ElectionService(NodeService):
         self._reaper.stop()
         self._votes.stop()
         await self._runs.stop()
+        await self._erlang_entries.stop()
         await self.tokens.close()
 
     @property
@@ -215,7 +219,7 @@ class ElectionService(NodeService):
 
 async def _erlang_candidates(context: ServiceContext, node: Atom) -> list[tuple[Any, Pid]] | None:
     """Read the state of the node's server. Its functions also list the candidates that other nodes have sent back."""
-    match await context.rpc(node, "sys", "get_state", [Atom("barrel_p2p_leader")], None):
+    match await context.rpc(node, "sys", "get_state", [ERLANG_SERVER], None):
         case ("state", Mapping() as local, _, _, _, _):
             campaigns = local.items()
         case _:
