@@ -187,6 +187,33 @@ async def test_only_an_abandoned_hold_ends_after_a_day_in_which_nobody_uses_its_
 
 
 @story
+async def test_aging_does_not_outweigh_the_saves_on_the_other_side_of_a_partition(world):
+    async def work(self):
+        await book()
+        raise RuntimeError
+
+    def app(node):
+        for kind in Ledger, type("Job", (Job,), {"work": work}):
+            node.entities.register(kind, on_partition="serve")
+
+    hosts = await world.cluster(2, app)
+    with pytest.raises(CallError):
+        await hosts[0].run(Job.ref(1, request_id="once", timeout=30).now)
+    await asyncio.sleep(10)
+    world.cut(*hosts)
+    await asyncio.sleep(40)
+    await hosts[0].run(Ledger.ref("shop", timeout=30).book)
+    for _ in range(4):
+        for host in hosts:
+            host.jump_clock(HOUR)
+        await asyncio.sleep(16)
+    world.heal()
+    await world.until(lambda: len(hosts[0].node.members()) == 2)
+    await asyncio.sleep(30)
+    assert await booked(world, hosts[1]) == 2
+
+
+@story
 async def test_a_call_that_may_be_a_retry_is_refused_only_after_a_write_of_its_process(world, monkeypatch):
     """Until then, any store may still complete the write of an earlier attempt."""
 
