@@ -277,6 +277,12 @@ class Overlay(PeerDriver, PeerListener, NodeService):
                 for listener in self._listeners:
                     listener(what)
                 self._notify(what)
+            case events.WarnOfFullView(peer):
+                text = (
+                    "the Erlang node %s has no room for another neighbour. This client works without a place, but that "
+                    "node won't notice its end. Add a Python member to the cluster, and list it in contact_nodes"
+                )
+                log.warning(text, peer, extra={"peer": peer})
             case events.Connect(peer):
                 self._context.dial(Atom(peer), PROCESS)
             case events.Release(peer, close=True):

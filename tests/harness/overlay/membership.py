@@ -17,8 +17,8 @@ class Node:
     Time passes in ``later`` and ``fire`` only.
     """
 
-    def __init__(self, *, seed: int = 1, **settings: Any) -> None:
-        self.machine = HyParView("me@host", MembershipOptions(**settings), rng=Random(seed))
+    def __init__(self, *, seed: int = 1, is_client: bool = False, **settings: Any) -> None:
+        self.machine = HyParView("me@host", MembershipOptions(**settings), rng=Random(seed), is_client=is_client)
         self.now = 100.0
         self.timers: dict[view.Timer, float] = {}
         self.actions: list[view.Action] = []  # after the last event

@@ -231,4 +231,10 @@ class Notify(Struct, frozen=True):
     event: Notification
 
 
-Action = Connect | Send | Release | StartTimer | StopTimer | Notify
+class WarnOfFullView(Struct, frozen=True):
+    """This client follows an Erlang node that has no place for it."""
+
+    peer: str
+
+
+Action = Connect | Send | Release | WarnOfFullView | StartTimer | StopTimer | Notify

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Container
 from random import Random
 from typing import Final, Literal
 
@@ -27,6 +28,7 @@ from barrel_p2p.overlay.hyparview.events import (
     Send,
     Shuffle,
     ShuffleReply,
+    WarnOfFullView,
 )
 from barrel_p2p.overlay.hyparview.pace import Pace
 from barrel_p2p.overlay.hyparview.passive import MAX_BACKOFF, LostNeighbours, PassiveView, one_of, some_of
@@ -40,6 +42,7 @@ Purpose = Literal["join", "promote", "accept", "rejoin", "renew"]
 NEIGHBOR_TIMEOUT: Final = 5.0  # for the reply of a connected peer: many round trips
 NAME_ROUNDS: Final = 3  # how often a full Erlang contact is asked for names; it knows more than fit into one reply
 NAME_ROUND: Final = 2.0  # for connecting to the names of one reply
+PYTHON_FIRST: Final = 1.0  # for which a client tries its other contacts before it asks an Erlang contact
 FILL_DELAY: Final = 1.0  # until names are tried that random walks left behind: the walks are over by then
 CONTACT_AT_START: Final = 0.05  # until a new node tries a contact; others may start in the same moment
 FIRST_CONTACT: Final = 1.0  # from the loss of the last neighbour until a contact is tried; the Erlang library's value
@@ -77,6 +80,7 @@ class _Pending(Struct):
     deadline: float
     rounds: int = 0  # how often it was asked for names (rule 1)
     names: tuple[str, ...] = ()  # its replies
+    is_deferred: bool = False  # it has not been asked yet (rule 11)
 
 
 class Links(TableMachine[Event, Action]):
@@ -148,13 +152,43 @@ class Links(TableMachine[Event, Action]):
                 self._add(peer)
                 return
             self._send(peer, Neighbor(high=pending.purpose in ("rejoin", "renew") or not self._active))
+        elif self._spares_erlang and pending.purpose in ("promote", "renew", "accept"):
+            self._keep_for_later(peer)
+            return
+        elif self._is_client and self._round and not self._active and not pending.is_deferred:
+            self._defer(pending)
+            return
         else:
+            pending.is_deferred = False
             self._send(peer, Neighbor(high=False))  # rules 1, 2 and 5
             if peer in self._lingering:
                 self._add(peer)
                 return
         pending.deadline = self._now + NEIGHBOR_TIMEOUT
         self._wake_at("pending", pending.deadline)
+
+    @property
+    def _spares_erlang(self) -> bool:
+        """Whether this node is a client that needs no place in the view of an Erlang node (rule 11)."""
+        return self._is_client and "python" in self._active.values()
+
+    def _defer(self, pending: _Pending) -> None:
+        """Try the next contact first, which may be a Python node."""
+        pending.is_deferred = True
+        pending.deadline = self._now + PYTHON_FIRST
+        self._wake_at("pending", pending.deadline)
+        self._next_contact()
+
+    def _end_deferral(self, peer: str) -> None:
+        if self._active:
+            self._keep_for_later(peer)
+        else:
+            self._ask(peer)
+
+    def _keep_for_later(self, peer: str) -> None:
+        del self._pending[peer]
+        self._passive.add(peer, self._now)
+        self._release(peer)
 
     def _refused(self, peer: str, why: str) -> None:
         """Handle a peer that refused or didn't reply."""
@@ -171,6 +205,9 @@ class Links(TableMachine[Event, Action]):
             pending.deadline = self._now + NAME_ROUND
             self._wake_at("pending", pending.deadline)
             self._ask_for_names(peer)
+        elif self._is_client:  # rule 11
+            self._out.append(WarnOfFullView(peer))
+            self._add(peer)
         elif not channel.joined:
             channel.joined = True
             self._send(peer, Join())
@@ -192,7 +229,9 @@ class Links(TableMachine[Event, Action]):
     def _pending_tick(self) -> None:
         self._wakes.pop("pending", None)
         for peer in self.overdue(self._now):
-            if peer in self._channels:
+            if self._pending[peer].is_deferred:
+                self._end_deferral(peer)
+            elif peer in self._channels:
                 self._refused(peer, "it does not answer")
             else:
                 self._attempt_failed(peer, "it could not be reached in time")
@@ -210,11 +249,16 @@ class Links(TableMachine[Event, Action]):
             return
         free -= sum(pending.purpose in ("promote", "join") for pending in self._pending.values())
         while free > 0:
-            peer = self._passive.candidate(self._now, self._pending, desperate=desperate)
+            peer = self._passive.candidate(self._now, self._not_to_ask(), desperate=desperate)
             if peer is None:
                 return
             self._attempt(peer, "promote")
             free -= 1
+
+    def _not_to_ask(self) -> Container[str]:
+        if not self._spares_erlang:
+            return self._pending
+        return self._pending.keys() | {peer for peer, channel in self._channels.items() if channel.kind == "erlang"}
 
     def _dial_failed(self) -> None:
         self._failures = max(self._failures - FORGIVEN * (self._now - self._failed_at), 0.0) + 1

@@ -63,6 +63,8 @@ So we never give it a reason to, and don't rely on its views. Comments and tests
 10. Tell it no name but our own, and send it no walks. If it knows a replacement, it crashes when a neighbour dies. If
     two Erlang nodes dial each other at the same moment, one of them hangs for good. A shuffle that repeats our name
     gets as many names in return.
+11. It takes a client for a member. So a client asks for a place only if it finds no Python member, and never sends
+    JOIN. If its contact is full, the link stays one-sided: an Erlang node sends its broadcasts to anybody who asks.
 """
 
 from __future__ import annotations
@@ -401,7 +403,7 @@ class HyParView(Links):
     def _merge(self, names: tuple[str, ...], sent: list[str], origin: str | None = None) -> None:
         """No walk reaches a client, so it takes the word of members as a sign of life."""
         for name in names:
-            if name != self.name and not self._is_linked(name):
+            if name != self.name and not self._is_linked(name) and not is_visitor(name):  # Erlang nodes name clients
                 self._passive.add(name, self._now, sent, hearsay=name != origin and not self._is_client)
         if self.has_room:
             self._fill()

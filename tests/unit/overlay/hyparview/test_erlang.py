@@ -1,6 +1,8 @@
-"""The ten rules for Erlang nodes, which are in the docstring of ``hyparview.machine``."""
+"""The rules for Erlang nodes, which are in the docstring of ``hyparview.machine``."""
 
 from __future__ import annotations
+
+import pytest
 
 from barrel_p2p.overlay.hyparview.events import (
     Disconnect,
@@ -17,6 +19,7 @@ from barrel_p2p.overlay.hyparview.events import (
     Shuffle,
     ShuffleReply,
     TrafficSeen,
+    WarnOfFullView,
 )
 from harness.overlay.membership import Node, full
 
@@ -344,3 +347,41 @@ def test_10_names_from_an_erlang_node_are_forwarded_to_python_nodes_only(node: N
     node.neighbor("a")
     node.receive("x", Shuffle(3, names("q")))
     assert {peer for peer, _ in node.all_sent} == {"x", "a"}
+
+
+# --- 11. clients ------------------------------------------------------------------------------------------------------
+
+
+def test_11_a_client_sends_no_join_to_a_full_contact() -> None:
+    node = joining(is_client=True)
+    node.no("c")
+    while not node.active:
+        node.fire("pending")
+        assert Join() not in node.sent("c")
+    assert WarnOfFullView(full("c")) in node.actions
+
+
+@pytest.mark.parametrize("has_python", [True, False])
+def test_11_a_client_asks_an_erlang_contact_only_if_no_python_contact_answers(has_python: bool) -> None:
+    node = Node(is_client=True, contact_nodes=names("a", "b"))
+    node.fire("contact")
+    [erlang] = node.connects
+    node.connected(erlang, "erlang")
+    assert node.all_sent == []
+    [python] = node.connects
+    if has_python:
+        node.connected(python)
+    node.fire("pending")
+    assert node.sent(erlang) == ([] if has_python else [LOW])
+
+
+def test_11_a_client_asks_an_erlang_member_only_after_its_last_python_neighbour() -> None:
+    node = Node(is_client=True)
+    node.neighbor("p")
+    node.receive("p", ShuffleReply(names("e")))
+    node.connected("e", "erlang")
+    assert node.all_sent == []
+    node.fire("shuffle")
+    assert node.sent("e") == []
+    node.lost("p")
+    assert node.sent("e") == [LOW]
