@@ -80,7 +80,22 @@ def pool(document: Document) -> str:
                 [titles[callers], BALANCERS[system], f"{POOL_TARGETS[system]:g}", f"{ratio:.2f}, {verdict}"]
             )
     figures = _by_system("calls per second", document["rows"], "callers", titles, BALANCERS)
-    return f"{figures}\n\n{markdown(['calls', 'the pool beside', 'target ratio', 'result'], verdicts)}"
+    tables = [figures, markdown(["calls", "the pool beside", "target ratio", "result"], verdicts)]
+    if "load" in document:
+        tables.append(_pool_load(document["load"]))
+    return "\n\n".join(tables)
+
+
+def _pool_load(rows: list[Document]) -> str:
+    names = BALANCERS | {"grpc limited": "gRPC with a limit", "nats limited": "NATS with a limit"}
+    titles = {
+        "goodput": "goodput at three times the capacity, in % (target: 90)",
+        "p99": "p99 with 20 callers at 80 % load, in ms",
+    }
+    values = {(row["figure"], row["system"]): row["value"] for row in rows}
+    systems = dict.fromkeys(row["system"] for row in rows)
+    lines = [[title, *(f"{values[figure, each]:,.0f}" for each in systems)] for figure, title in titles.items()]
+    return markdown(["jobs of 100 ms", *(names[each] for each in systems)], lines)
 
 
 def paths(document: Document) -> str:

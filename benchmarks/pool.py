@@ -28,7 +28,7 @@ from typing import Any, Final
 
 import uvloop
 
-from barrel_p2p import CallError, GenServer, Node, call, via
+from barrel_p2p import CallError, GenServer, Node, call, client, via
 from barrel_p2p.support.waiting import wait_until
 from benchmarks import page
 from benchmarks.pool_load import CLIENTS, JOB_S, JOB_TIMEOUT_S, LIMIT, WORKERS, Clients, goodput_percent, p99_ms
@@ -37,6 +37,8 @@ from benchmarks.support.figures import rounded, summary
 from benchmarks.support.hosts import free_tcp_ports
 from benchmarks.support.publishing import Record, has_defaults, our_version
 
+COOKIE: Final = "a benchmark"
+CONTACTS: Final = ("caller@127.0.0.1",)
 PAYLOAD: Final = bytes(100)
 CALLERS: Final = (1, 50)
 POOL: Final = via("pool", "echo")
@@ -63,11 +65,16 @@ class Jobs(GenServer):
 def new_node(name: str, directory: str) -> Node:
     return Node(
         f"{name}@127.0.0.1",
-        cookie="a benchmark",
-        contact_nodes=["caller@127.0.0.1"],
+        cookie=COOKIE,
+        contact_nodes=CONTACTS,
         data_dir=f"{directory}/{name}",
         discovery_dir=f"{directory}/discovery",
     )
+
+
+def new_client(directory: str) -> Node:
+    """All callers share one event loop, so none of them may poll."""
+    return client(cookie=COOKIE, contact_nodes=CONTACTS, discovery_dir=f"{directory}/discovery", busy_wait_us=0)
 
 
 # --- the workers ------------------------------------------------------------------------------------------------------
@@ -155,7 +162,7 @@ async def start_ours(stack: AsyncExitStack, loads: Loads) -> dict[str, Ask]:
         raise TimeoutError("the workers of the pool have not joined")
 
     async def clients() -> Clients:
-        nodes = [await stack.enter_async_context(new_node(f"web{number}", directory)) for number in range(CLIENTS)]
+        nodes = [await stack.enter_async_context(new_client(directory)) for _ in range(CLIENTS)]
         if not await wait_until(lambda: all(len(n.registry.lookup("jobs")) == WORKERS for n in nodes), 0.05, START_S):
             raise TimeoutError("the callers of the pool have not joined")
         return Clients([partial(call, JOBS, PAYLOAD, JOB_TIMEOUT_S, node=each) for each in nodes], CallError)
@@ -239,12 +246,14 @@ async def rate(ask: Ask, callers: int, seconds: float) -> float:
 
 async def under_load(loads: Loads, seconds: float) -> list[dict[str, Any]]:
     """The overload comes last, because some systems don't recover from it in time."""
-    systems = {name: await connect() for name, connect in loads.items()}
     rows = []
-    for figure, measure in ("p99", p99_ms), ("goodput", goodput_percent):
-        values = await asyncio.gather(*(measure(clients, seconds) for clients in systems.values()))
-        for name, value in zip(systems, values, strict=True):
-            rows.append({"figure": figure, "system": name, "value": rounded(value)})
+    for name, connect in loads.items():
+        clients = await connect()
+        await p99_ms(clients, seconds / 10)  # opens the connections
+        p99 = await p99_ms(clients, seconds)
+        goodput = await goodput_percent(clients, seconds / 2)
+        rows.append({"figure": "p99", "system": name, "value": rounded(p99)})
+        rows.append({"figure": "goodput", "system": name, "value": rounded(goodput)})
     return rows
 
 

@@ -1,7 +1,7 @@
 """The rows of ``pool`` for workers under load. A worker does one job at a time, and jobs arrive at random.
 
 Each job comes from one of many callers, which have connections of their own and know nothing of each other. Jobs only
-sleep, so all systems can run at the same time, with the same arrivals.
+sleep, so the number of cores doesn't matter. All systems get the same arrivals.
 """
 
 from __future__ import annotations
@@ -66,7 +66,9 @@ async def _offer(clients: Clients, per_s: float, seconds: float) -> list[Outcome
     requests = []
     arrival = 0.0
     while arrival < seconds:
-        await asyncio.sleep(began + arrival - time.monotonic())
+        pause = began + arrival - time.monotonic()
+        if pause > 0:  # A slow event loop must not lower the load.
+            await asyncio.sleep(pause)
         requests.append(asyncio.create_task(request(rng.choice(clients.jobs), arrival)))
         arrival += rng.expovariate(per_s)
     return await asyncio.gather(*requests)

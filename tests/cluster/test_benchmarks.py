@@ -94,5 +94,7 @@ def test_every_channel_layer_delivers_to_both_groups(tmp_path: Path) -> None:
 
 
 def test_a_pool_is_measured_with_one_caller_and_with_fifty(tmp_path: Path) -> None:
-    rows = measured("pool", "--seconds", "0.05", "--rounds", "1", into=tmp_path / "pool.json")["rows"]
+    figures = measured("pool", "--seconds", "0.05", "--rounds", "1", into=tmp_path / "pool.json")
+    assert [row["figure"] for row in figures["load"] if row["system"] == "pool"] == ["p99", "goodput"]
+    rows = figures["rows"]
     assert [row["callers"] for row in rows if row["system"] == "pool" and row["median"] > 0] == [1, 50]

@@ -5,12 +5,16 @@ results       special results of their callbacks
 start         starts a server
 server_loop   runs a server
 pooled        runs a server that is an instance of a pool
+stuck         reports its handlers that outlive their callers
 system        answers the requests of OTP's sys
 
 methods       @method, and the form of its requests
 parameters    checks the arguments of a call
 decorated     does so below a decorator
 method_calls  finds and runs the method of a request
+waiting       holds the calls that can't begin yet
+call_queue    decides their order
+callers       notices a caller that has left
 handles       the caller's side of methods
 streamed      streamed replies
 reader_watch  notices a reader that has left its stream
