@@ -132,7 +132,6 @@ class MethodCalls:
         meter = loop.process.meter
         if meter is not None:
             meter.running[task] = meter.clock()
-            task.add_done_callback(partial(_record, meter))
         task.add_done_callback(partial(self._finish, loop, method, request, from_))
         if method.max_concurrency is not None and loop.waiting is not None:
             loop.waiting.runs_beside(task)
@@ -144,6 +143,9 @@ class MethodCalls:
         return function == self._run_beside
 
     def _finish(self, loop: ServerLoop, method: Method, request: Any, from_: Any, task: asyncio.Task[Any]) -> None:
+        meter = loop.process.meter
+        if meter is not None and task in meter.running:  # The server may have become a service during the call.
+            _record(meter, task)
         if self._is_closed or loop.process.status != RUNNING:
             _log_late_error(loop, task)
             return  # the caller gets the exit reason, because a result after the cancellation may be incomplete
