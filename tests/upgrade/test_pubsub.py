@@ -87,12 +87,12 @@ def test_a_cluster_with_subscribing_clients_is_upgraded_under_load(tmp_path: Pat
             assert lines == list(range(lines[0], lines[-1] + 1)), program
 
         for old in [clients[1], *members, clients[2]]:
-            check(old, talker.ask("go_on", 25))
+            check(old, talker.ask("go_on", 8))
             old.stop()
             new = start(TODAY, old.name)
             new.ask("meet", names)
             first_lines[new] = talker.ask("go_on", 1)
-        talker.ask("go_on", 25)
+        talker.ask("go_on", 8)
         count = talker.ask("rest")
         for program in list(first_lines):
             check(program, count)

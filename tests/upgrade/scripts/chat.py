@@ -38,7 +38,7 @@ class Chat:
         while not self.rests:
             await self.node.pubsub.publish("lobby", await call(POOL, self.said, PATIENCE))
             self.said += 1
-            await asyncio.sleep(0.1)
+            await asyncio.sleep(0.3)
 
     async def go_on(self, count):
         goal = self.said + count
