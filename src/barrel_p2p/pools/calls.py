@@ -64,7 +64,7 @@ class PoolCalls:
         self._offers = offers
         self._open_calls = open_calls
         self._directory = Directory(context, membership, registry, open_calls)
-        self._first_instance = context.runtime.name_resolvers["registry"]
+        self._registry = registry
 
     def stop(self) -> None:
         self._directory.stop()
@@ -146,12 +146,12 @@ class PoolCalls:
     async def _search(self, call: NamedCall, missed: Sequence[Pid]) -> Pool:
         """This node knows no instance. It may be joining, others may know a new one, or its own may soon be offered."""
         name = call.to.name
-        pid = await self._first_instance.find_name(name, (), call.time_left())
+        pid = await self._ask_others(call)
         if pid is None and not self._joining.ready:
             with suppress(TimeoutError):
                 async with self._context.timeout(call.time_left()):
                     await self._joining.met_cluster()
-            pid = await self._first_instance.find_name(name, (), call.time_left())
+            pid = await self._ask_others(call)
         if pid is None:
             await self._offers.wait_for(name, call.time_left())
         pool = self._directory.use(name)
@@ -161,6 +161,18 @@ class PoolCalls:
             pool = Pool(name, Picker(self._context.rng))  # for this call only, because no event would ever remove it
             pool.picker.add(pid.node, pid)
         return pool
+
+    async def _ask_others(self, call: NamedCall) -> Pid | None:
+        """The search is frugal, because all callers of a service that is down would flood the cluster."""
+        found = None
+        if not self._registry.lookup(call.to.name):
+            with suppress(TimeoutError):
+                async with self._context.timeout(call.time_left()):
+                    found = await self._registry.ask_others(call.to.name, is_frugal=True)
+        if found is None:  # Gossip may have overtaken the search.
+            return next((service.pid for service in self._registry.lookup(call.to.name)), None)
+        _, pid = found
+        return pid
 
 
 def _next_try(

@@ -4,9 +4,10 @@ import asyncio
 
 import pytest
 
-from barrel_p2p import Atom, GenServer, via
+from barrel_p2p import Atom, GenServer, NoProc, call, via
 from barrel_p2p.membership.heartbeats import PACKED
 from harness.logs import warnings_of
+from harness.pubsub import tap
 from harness.stories import story
 
 
@@ -90,3 +91,22 @@ async def test_a_past_member_is_forgotten_and_a_sleeper_does_not_bring_it_back(w
         assert not newcomer.node.registry.lookup("shop")
     assert sleeper.name in alice.node.members()
     assert not sleeper.node.registry.lookup("shop")
+
+
+@story
+async def test_repeated_calls_of_an_empty_pool_ask_only_the_neighbours(world):
+    *_, caller = await world.cluster(8, active_size=3)
+    await asyncio.sleep(5)
+
+    async def goes_far(address):
+        requests = tap(world, b"barrel_p2p_router")
+        with pytest.raises(NoProc):
+            await caller.run(call, via(address, "resize"), "hello")
+        assert requests
+        return any(sender != caller.name for sender, _ in requests)
+
+    assert await goes_far("pool")
+    assert not await goes_far("pool")
+    assert await goes_far("registry")
+    await asyncio.sleep(5)
+    assert await goes_far("pool")
