@@ -17,7 +17,6 @@ from barrel_p2p.distribution.kernel import Kernel
 from barrel_p2p.errors import NotConnected
 from barrel_p2p.maps.holders import HOLDERS, Holders
 from barrel_p2p.membership.joining.service import JoiningService
-from barrel_p2p.membership.peer import Link, State
 from barrel_p2p.membership.pulling import pull
 from barrel_p2p.membership.service import Membership
 from barrel_p2p.overlay.service import Overlay
@@ -81,7 +80,7 @@ class Syncing:
     def _is_gone(self, node: Atom, holders: list[Atom]) -> bool:
         """A dial to a wrong port must not make the copy of a living holder count as empty."""
         peer = self._table[node]
-        if peer.link is Link.DIALLED_CLOSED and node in holders:
+        if peer.may_have_wrong_address and node in holders:
             return False
         return self._table.is_gone(peer)
 
@@ -101,7 +100,8 @@ class Syncing:
             incomplete_from = replica.machine.incomplete_from
             missing = [node for node in self.sources(name) if node not in merged]
             if incomplete_from is not None and not missing:
-                if not (self._overlay.responsive or incomplete_from in merged or self._has_ended(incomplete_from)):
+                has_exited = self._table[incomplete_from].has_exited
+                if not (self._overlay.responsive or incomplete_from in merged or has_exited):
                     missing = [incomplete_from]  # this node may be the one that is cut off
             elif not self.has_joined:
                 if refusal := self._overlay.refusal():
@@ -136,10 +136,6 @@ class Syncing:
             lost += holders + self._holders.lost(name)
         if lost:
             log.warning("the map %s may lack entries, because the copy on %s is out of reach", name, lost[0])
-
-    def _has_ended(self, node: Atom) -> bool:
-        peer = self._table[node]
-        return peer.state is State.ENDED or peer.dial_failure == "closed"
 
     async def _pull_some(
         self, name: Atom, replica: ReplicaDriver, missing: list[Atom], merged: set[Atom], failed: list[Atom]

@@ -87,9 +87,32 @@ class Peer(Struct, frozen=True, gc=False):
         """Whether it makes sense to wait for a direct answer."""
         return self.link is Link.ANSWERS and self.state in (State.ALIVE, State.UNKNOWN)
 
+    # The next properties tell before its lease ends that a node is gone. They differ in what a wrong guess may cost.
+
+    @property
+    def was_killed(self) -> bool:
+        """Its channel has ended at a closed port. Use this where a wrong guess would drop messages or names."""
+        return self.link is Link.CLOSED
+
+    @property
+    def may_have_wrong_address(self) -> bool:
+        """Only a dial has found its port closed. Its data must not count as lost for that."""
+        return self.link is Link.DIALLED_CLOSED
+
     @property
     def has_closed_port(self) -> bool:
-        return self.link in (Link.CLOSED, Link.DIALLED_CLOSED)
+        """Use this where a wrong guess only moves work. The next heartbeat corrects it."""
+        return self.was_killed or self.may_have_wrong_address
+
+    @property
+    def is_not_listening(self) -> bool:
+        """The last dial has met a closed port. Unlike the others, this also applies without a lease, and over TCP."""
+        return self.dial_failure == "closed"
+
+    @property
+    def has_exited(self) -> bool:
+        """It has stopped, or doesn't listen. So it is not just cut off."""
+        return self.state is State.ENDED or self.is_not_listening
 
     def run(self, creation: int) -> Peer:
         """The record as it applies to one run of the node, such as that of a pid."""

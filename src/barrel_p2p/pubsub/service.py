@@ -15,7 +15,7 @@ from barrel_p2p.distribution.context import NodeService
 from barrel_p2p.distribution.kernel import Kernel
 from barrel_p2p.distribution.limits import ENVELOPE, own_limits
 from barrel_p2p.distribution.peer_driver import PeerDriver
-from barrel_p2p.membership.peer import Link, PeerChanged, State
+from barrel_p2p.membership.peer import PeerChanged, State
 from barrel_p2p.membership.service import Membership
 from barrel_p2p.metrics.instruments import PUBSUB_DROPPED
 from barrel_p2p.options import MIN_MESSAGE
@@ -169,7 +169,7 @@ class PubSubService(PeerDriver, NodeService):
         peer = self._membership.table[name].run(creation)
         if peer.state is State.UNKNOWN:  # its first heartbeat may be under way
             return peer.is_connected and peer.is_responsive
-        return peer.is_alive and peer.link is not Link.CLOSED
+        return peer.is_alive and not peer.was_killed
 
     def _is_connected(self, run: Run) -> bool:
         name, creation = run

@@ -120,9 +120,9 @@ class Absence:
 
     def _is_down(self, node: Atom) -> bool:
         """A missing address may be a fault of DNS. But no network lies between two nodes of one host."""
-        failure = self._table[node].dial_failure
+        peer = self._table[node]
         is_local = host_of(node) == host_of(self._kernel.name)
-        return failure == "closed" or (failure == "no_address" and is_local)
+        return peer.is_not_listening or (peer.dial_failure == "no_address" and is_local)
 
     # --- the members to remember --------------------------------------------------------------------------------------
 

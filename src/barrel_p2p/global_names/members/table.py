@@ -16,7 +16,6 @@ from barrel_p2p.distribution.announcement import Feature
 from barrel_p2p.global_names.core import MAX_BYTES, MAX_TOTAL
 from barrel_p2p.global_names.wire import is_name
 from barrel_p2p.membership.owned_map import EntryChanged
-from barrel_p2p.membership.peer import Link
 from barrel_p2p.membership.service import Membership
 from barrel_p2p.replication.wire import delta_term
 from barrel_p2p.term.keys import key_bytes, term_key
@@ -56,7 +55,7 @@ class NameTable:
 
     def _runs_elsewhere(self, pid: Pid) -> bool:
         peer = self._nodes[pid.node]
-        return pid.node != self._node and peer.creation in (None, pid.creation) and peer.link is not Link.CLOSED
+        return pid.node != self._node and peer.creation in (None, pid.creation) and not peer.was_killed
 
     def stamp(self, key: bytes, pid: Pid) -> int | None:
         """The stamp of the entry by which a process has a name, if this copy has that entry."""

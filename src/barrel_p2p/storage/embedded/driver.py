@@ -11,7 +11,6 @@ from typing import Any, Final
 
 from barrel_p2p.distribution.channel import Urgency
 from barrel_p2p.distribution.context import ServiceContext
-from barrel_p2p.membership.peer import Link
 from barrel_p2p.membership.table import MembershipTable
 from barrel_p2p.storage.embedded import wire
 from barrel_p2p.storage.embedded.file import StateFile
@@ -66,7 +65,7 @@ class RosterDriver(Driver):
             rng=context.rng,
             wall_ms=context.wall_ms,
             has_lease=lambda name: members.alive(Atom(name)),
-            has_ended=lambda name, creation: members[Atom(name)].run(creation).link is Link.CLOSED,
+            has_ended=lambda name, creation: members[Atom(name)].run(creation).was_killed,
         )
         super().__init__(self.machine, context)
         self.context = context
