@@ -27,6 +27,15 @@ spec:
     spec:
       terminationGracePeriodSeconds: 120
       securityContext: {runAsNonRoot: true, runAsUser: 1000, runAsGroup: 1000, fsGroup: 1000}
+      # The loss of one machine must not take a majority. Only pods of one revision count, so an update can't skew this.
+      topologySpreadConstraints:
+        - maxSkew: 1
+          topologyKey: kubernetes.io/hostname
+          whenUnsatisfiable: DoNotSchedule
+          nodeTaintsPolicy: Honor
+          matchLabelKeys: [pod-template-hash]
+          labelSelector:
+            matchLabels: {app: shop}
       containers:
         - name: shop
           image: shop
@@ -44,20 +53,17 @@ spec:
             - {name: barrel-p2p, containerPort: 4433, protocol: UDP}
           volumeMounts:
             - {name: secrets, mountPath: /run/secrets/shop, readOnly: true}
-          startupProbe:
-            exec: &probe {command: [sh, -c, 'test "$(find /tmp/ready -mmin -1)"']}
-            periodSeconds: 1
-            failureThreshold: 300
           livenessProbe:
             exec: {command: [sh, -c, 'test -z "$(find /tmp/ready -mmin +1)"']}
           readinessProbe:
-            exec: *probe
+            exec: {command: [sh, -c, 'test "$(find /tmp/ready -mmin -1)"']}
             periodSeconds: 2
       volumes:
         - name: secrets
           secret: {secretName: shop, defaultMode: 0440}
 ---
-# Only the nodes of the cluster reach each other's port.
+# Only the nodes and their clients reach the port. Give the pods of clients the label shop-client: "true".
+# All other ingress is denied, so add a rule for each port of your own, such as HTTP or metrics.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
@@ -70,5 +76,17 @@ spec:
     - from:
         - podSelector:
             matchLabels: {app: shop}
+        - podSelector:
+            matchLabels: {shop-client: "true"}
       ports:
         - {port: 4433, protocol: UDP}
+---
+# A drain evicts one pod at a time, and waits until its successor is ready.
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: shop
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels: {app: shop}

@@ -31,6 +31,14 @@ spec:
     spec:
       terminationGracePeriodSeconds: 120
       securityContext: {runAsNonRoot: true, runAsUser: 1000, runAsGroup: 1000, fsGroup: 1000}
+      # The loss of one machine must not take a majority.
+      topologySpreadConstraints:
+        - maxSkew: 1
+          topologyKey: kubernetes.io/hostname
+          whenUnsatisfiable: DoNotSchedule
+          nodeTaintsPolicy: Honor
+          labelSelector:
+            matchLabels: {app: shop}
       containers:
         - name: shop
           image: shop
@@ -52,14 +60,10 @@ spec:
           volumeMounts:
             - {name: secrets, mountPath: /run/secrets/shop, readOnly: true}
             - {name: data, mountPath: /srv/data}
-          startupProbe:
-            exec: &probe {command: [sh, -c, 'test "$(find /tmp/ready -mmin -1)"']}
-            periodSeconds: 1
-            failureThreshold: 300
           livenessProbe:
             exec: {command: [sh, -c, 'test -z "$(find /tmp/ready -mmin +1)"']}
           readinessProbe:
-            exec: *probe
+            exec: {command: [sh, -c, 'test "$(find /tmp/ready -mmin -1)"']}
             periodSeconds: 2
       volumes:
         - name: secrets
@@ -72,7 +76,8 @@ spec:
         resources:
           requests: {storage: 1Gi}
 ---
-# Only the nodes of the cluster reach each other's port.
+# Only the nodes and their clients reach the port. Give the pods of clients the label shop-client: "true".
+# All other ingress is denied, so add a rule for each port of your own, such as HTTP or metrics.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
@@ -85,5 +90,17 @@ spec:
     - from:
         - podSelector:
             matchLabels: {app: shop}
+        - podSelector:
+            matchLabels: {shop-client: "true"}
       ports:
         - {port: 4433, protocol: UDP}
+---
+# A drain evicts one pod at a time, and waits until its successor is ready.
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: shop
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels: {app: shop}

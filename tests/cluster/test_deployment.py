@@ -69,7 +69,7 @@ class Containers:
         self._stack = stack
         self._names = directory / "hosts"  # what the headless service would answer
         self._names.touch()
-        self._service, self._workload, _ = yaml.safe_load_all((EXAMPLE / self.manifest).read_text())
+        self._service, self._workload, *_ = yaml.safe_load_all((EXAMPLE / self.manifest).read_text())
         self._container = self._workload["spec"]["template"]["spec"]["containers"][0]
         self.running: dict[int, subprocess.Popen[str]] = {}
         for secret in ("cookie", "cluster-secret"):
@@ -298,7 +298,7 @@ def test_the_steps_apply_the_image_that_they_push(manifest: str) -> None:
     [pushed] = [step.removeprefix("docker push ") for step in steps if step.startswith("docker push ")]
     [edit] = [step.removesuffix("| kubectl apply -f -") for step in steps if manifest in step]
     environ = os.environ | {"REGISTRY": "images.test/team"}
-    _, workload, _ = yaml.safe_load_all(subprocess.check_output(["sh", "-c", edit], cwd=EXAMPLE, env=environ))
+    _, workload, *_ = yaml.safe_load_all(subprocess.check_output(["sh", "-c", edit], cwd=EXAMPLE, env=environ))
     [container] = workload["spec"]["template"]["spec"]["containers"]
     assert container["image"] == pushed.replace("$REGISTRY", environ["REGISTRY"])
     assert f"kubectl rollout status {workload['kind'].lower()}/{workload['metadata']['name']}" in steps
@@ -315,10 +315,15 @@ def test_secrets_stay_out_of_git_and_out_of_the_image() -> None:
 def test_the_files_are_what_compose_and_kubernetes_expect(manifest: str) -> None:
     compose: dict[str, Any] = yaml.safe_load((EXAMPLE / "compose.yaml").read_text())
     assert set(compose["services"]["shop"]["secrets"]) == set(compose["secrets"])
-    service, deployment, policy = yaml.safe_load_all((EXAMPLE / manifest).read_text())
+    service, deployment, policy, budget = yaml.safe_load_all((EXAMPLE / manifest).read_text())
     pod = deployment["spec"]["template"]
     selectors = [service["spec"]["selector"], deployment["spec"]["selector"]["matchLabels"]]
     selectors.append(policy["spec"]["podSelector"]["matchLabels"])
+    selectors.append(budget["spec"]["selector"]["matchLabels"])
+    [spread] = pod["spec"]["topologySpreadConstraints"]
+    selectors.append(spread["labelSelector"]["matchLabels"])
+    assert 2 * budget["spec"]["maxUnavailable"] < deployment["spec"]["replicas"], "a drain leaves a majority"
+    assert "startupProbe" not in pod["spec"]["containers"][0], "it would restart a node that is catching up"
     assert all(selector == pod["metadata"]["labels"] for selector in selectors)
     mounts = pod["spec"]["containers"][0]["volumeMounts"]
     claims = [claim["metadata"] for claim in deployment["spec"].get("volumeClaimTemplates", ())]
