@@ -170,6 +170,14 @@ bench-load: setup postgres  ## Three hosts at three times their capacity (some t
 
 ##@ A release
 
+release-check:  ## All checks of a release (root only, some hours)
+	.ci/run
+	.ci/run audit docs test-released test-as-user test-tools fuzz sim sim-long sim-sick chaos
+	$(MAKE) workloads SEEDS=50
+	for seed in 1 2 3 4 5; do $(MAKE) chaos-entities SEED=$$seed || exit; done
+	$(MAKE) optimized
+	for loop in asyncio uvloop; do TEST_LOOP=$$loop $(MAKE) test || exit; done
+
 lock: setup  ## Lock the versions of the development tools, after a change of pyproject.toml (UPGRADE=1 takes the newest)
 	@$(PIP) uv
 	$(BIN)/uv pip compile --quiet --universal --python-version 3.11 --no-annotate --custom-compile-command "make lock" \
@@ -234,6 +242,8 @@ c-libraries:  # the longest part of the build, which needs no Python package
 	@cargo build --profile quick --locked --quiet --manifest-path rust/Cargo.toml -p aws-lc-sys -p libsqlite3-sys
 
 $(VENV)/.packages: pyproject.toml $(LOCK)
+	@.ci/check-tools "$(PYTHON)"
+	@$(BIN)/python -c "import tomllib" 2> /dev/null || rm -rf $(VENV)  # one of an older Python would keep that Python
 	@echo "making $(VENV) and installing the Python packages into it"
 	@$(PYTHON) -m venv $(VENV)
 	@$(BIN)/python .ci/requirements.py dependencies dev > $(VENV)/requirements.txt
