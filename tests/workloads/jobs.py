@@ -5,6 +5,7 @@ import threading
 import time
 from pathlib import Path
 
+from barrel_p2p import GenServer, call
 from guarantees.program import report
 from workloads.program import counted_call
 
@@ -17,6 +18,16 @@ async def run_blocking_jobs(node, job_s, count):
     for _ in range(count):
         time.sleep(job_s - 0.01)  # noqa: ASYNC251
         await asyncio.sleep(0.01)
+
+
+class Renderer(GenServer):
+    async def handle_call(self, job_s, from_):
+        time.sleep(job_s)  # noqa: ASYNC251
+
+
+async def work_through_backlog(node, job_s, count):
+    renderer = await Renderer.start()
+    await asyncio.gather(*(call(renderer, job_s, timeout=None) for _ in range(count)))
 
 
 def fill_thread_pool(node):

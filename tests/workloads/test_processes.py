@@ -16,7 +16,9 @@ pytestmark = [pytest.mark.long, pytest.mark.machines(3)]
 async def test_workers_run_blocking_jobs(site):
     web, *workers = await site.cluster(3)
     async with beside_everyday_work(web, workers, Costs(kb_per_s=8, connections=2), seconds=20):
-        await asyncio.gather(workers[0].do(jobs.run_blocking_jobs, 2, 10), workers[1].do(jobs.run_blocking_jobs, 4, 5))
+        await asyncio.gather(
+            workers[0].do(jobs.run_blocking_jobs, 2, 10), workers[1].do(jobs.work_through_backlog, 1, 20)
+        )
 
 
 async def test_uploads_and_reminders_beside_full_thread_pools(site):

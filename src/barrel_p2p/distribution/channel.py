@@ -251,7 +251,7 @@ class Channel:
 
     @property
     def is_client(self) -> bool:
-        """The peer is a client or a ``barrel`` command. Only the name shows that for 0.4.0."""
+        """The peer is a client or a ``barrel`` command."""
         return is_visitor(self.name) or (self.announcement is not None and self.announcement.is_client)
 
     @property

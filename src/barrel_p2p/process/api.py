@@ -13,7 +13,7 @@ from barrel_p2p._native import Waiter
 from barrel_p2p.errors import Exit, ReceiveConflict
 from barrel_p2p.process.current import caller_in, current, current_process, running_task, runtime_anywhere
 from barrel_p2p.process.names import ServerName
-from barrel_p2p.process.process import RUNNING, Process
+from barrel_p2p.process.process import RUNNING, SLICE_S, Process
 from barrel_p2p.process.reasons import DOWN, KILLED, NORMAL, as_reason, is_signal
 from barrel_p2p.support import fast
 from barrel_p2p.term import types as _types
@@ -90,6 +90,8 @@ async def receive(match: Callable[[Any], Any] | None = None, timeout: float | No
     # Twin in Rust: `begin_wait` in rust/src/py/fast/processes.rs. Change both.
     process = _current() or current_process()
     mailbox = process.mailbox
+    if mailbox and process.runtime.now() >= process.slice_end:
+        process.end_slice()
     reductions = process.reductions
     if reductions > 0:
         process.reductions = reductions - 1
@@ -99,6 +101,7 @@ async def receive(match: Callable[[Any], Any] | None = None, timeout: float | No
                     await waiter
                 finally:
                     process.waiter = None
+                process.slice_end = process.runtime.now() + SLICE_S
                 mailbox = process.mailbox  # it is empty if another task of the process has taken the message
             if mailbox:
                 process.taken += 1
@@ -147,6 +150,7 @@ async def receive(match: Callable[[Any], Any] | None = None, timeout: float | No
         if timeout is not None and deadline is None:
             deadline = loop.time() + timeout
         timed_out = await _wait(process, waiter, deadline, match is not None)
+        process.slice_end = process.runtime.now() + SLICE_S
     process.taken += 1
     if process.bounded:
         process.release_senders()
@@ -192,6 +196,7 @@ async def _give_way(process: Process) -> None:
     await _pause()
     if process.gates:
         await process.wait_for_gates()
+    process.slice_end = process.runtime.now() + SLICE_S
     if process.status != RUNNING:
         raise asyncio.CancelledError(process.exit_reason)
 

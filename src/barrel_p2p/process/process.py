@@ -40,6 +40,8 @@ DEAD: Final = 2
 #: Messages that a process may receive before it yields to the others, like Erlang's reductions. The number is not
 #: measured.
 REDUCTIONS: Final = 500
+#: Seconds after which it yields in any case. Otherwise a backlog of blocking jobs would add up to one long pause.
+SLICE_S: Final = 0.1
 
 #: Bytes of other nodes' messages that fill a mailbox with a bound. Its backlog may take as much again. Not measured.
 MAX_BYTES: Final = 64 << 20
@@ -67,6 +69,7 @@ class Process(StepRunner):
     mailbox: deque[Any] = NO_MAILBOX
     waiter: Waiter | None = None  # set while receive() waits for a message
     reductions: int = REDUCTIONS
+    slice_end: float = 0.0  # from when receive() yields although it finds a message; 0 before its first use
     wakes: int = 0  # how often receive() had to wait: the observer's measure of activity
     taken: int = 0  # counts removed messages, so that a waiting selective receive can correct its position
     held: int = 0  # calls that a server has taken from its mailbox, and that wait for their turn
@@ -164,6 +167,12 @@ class Process(StepRunner):
 
     def end_selective_receive(self) -> None:
         """The bound of the mailbox holds again."""
+
+    def end_slice(self) -> None:
+        """Use up the reductions, unless this is the first ``receive``."""
+        if self.slice_end:
+            self.reductions = -REDUCTIONS
+        self.slice_end = self.runtime.now() + SLICE_S
 
     def should_yield(self) -> bool:
         """Whether the process must yield now that ``reductions`` is used up."""

@@ -28,7 +28,7 @@ from barrel_p2p.process.reasons import KILL, NOPROC, NORMAL, SHUTDOWN, reason_of
 from barrel_p2p.process.signals import Signals, is_answer, name_on_node
 from barrel_p2p.process.task import new_task
 from barrel_p2p.process.traced import Tracing
-from barrel_p2p.support.clock import Clock, LoopClock
+from barrel_p2p.support.clock import Clock, LoopClock, precise_clock
 from barrel_p2p.support.clock import Timer as Handle
 from barrel_p2p.support.reason_text import reason_text
 from barrel_p2p.support.shown import Shown
@@ -71,6 +71,7 @@ class Runtime(Signals):
         "aliases",
         "deadlines",
         "loop",
+        "now",
         "reference",
         "supervisors",
         "thread",
@@ -105,6 +106,7 @@ class Runtime(Signals):
         self.workers: Workers | None = None
         self.worker_count: int | None = None  # see the option ``offload_workers``
         self.loop: Final = asyncio.get_running_loop()
+        self.now: Final = precise_clock(self.loop)
         self.calendar: Clock = LoopClock(self.loop)  # the clock of ``own_timers``
         self.deadlines: Final = Deadlines(self.loop)
         self.incidents: Final = Incidents(self.loop.time)

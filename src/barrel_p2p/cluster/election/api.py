@@ -49,7 +49,7 @@ class Election:
 
         Args:
             name: As for ``lead``.
-            quorum: As for ``lead``: more than half of the Python nodes. The default suits three to five nodes.
+            quorum: As for ``lead``: more than half of the Python nodes. The default suits four or five nodes.
             timeout: Seconds to wait for the lock, or None to wait for ever. It doesn't limit the block.
 
         Raises:

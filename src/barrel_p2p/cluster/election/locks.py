@@ -163,5 +163,5 @@ class Locks(NodeService):
     def _lost(self, name: Any) -> LockLost:
         why = "the node has stopped"
         if not self._is_stopped:
-            why = "no quorum has renewed it in time. Check the network, and whether the event loop was blocked"
+            why = "no quorum has renewed it in time. Check for stopped nodes, network faults and a blocked event loop"
         return LockLost(f"{self._context.name} has lost the lock {Shown(name)}, because {why}")
