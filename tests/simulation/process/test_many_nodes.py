@@ -4,7 +4,18 @@ import asyncio
 
 import pytest
 
-from barrel_p2p import CallTimeout, EncodeError, NodeDown, RemoteError, abcast, multi_call, receive, self_pid, send
+from barrel_p2p import (
+    CallTimeout,
+    EncodeError,
+    MessageTooLarge,
+    NodeDown,
+    RemoteError,
+    abcast,
+    multi_call,
+    receive,
+    self_pid,
+    send,
+)
 from harness.stories import story
 
 
@@ -82,3 +93,16 @@ async def test_a_client_that_takes_its_peers_for_the_cluster_is_warned_once(worl
     assert await warnings_after(client.node.nodes()[:1]) == 0
     for _ in range(2):
         assert await warnings_after([client.name, *client.node.nodes()]) == 1
+
+
+@story
+async def test_a_node_with_a_lower_limit_costs_only_its_own_result(world):
+    def export(node):
+        node.export(len, module="test")
+
+    caller, other = await world.cluster(2, export)
+    small = await world.start("small", export, max_message=1 << 20)
+    await caller.run(caller.node.connect, small.name)
+    results = await caller.run(caller.node.rpc_multicall, [other.name, small.name], "test", "len", [bytes(2 << 20)])
+    assert results[other.name] == 2 << 20
+    assert isinstance(results[small.name], MessageTooLarge)

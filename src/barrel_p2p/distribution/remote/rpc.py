@@ -7,7 +7,7 @@ from typing import Any, Final
 
 from barrel_p2p.distribution.remote.exports import EXIT, RETURN, Outcome, outcome_of
 from barrel_p2p.distribution.remote.spawner import Spawner
-from barrel_p2p.errors import BarrelError, CallTimeout, EncodeError, NodeDown, Refused, RemoteError
+from barrel_p2p.errors import BarrelError, CallTimeout, EncodeError, MessageTooLarge, NodeDown, Refused, RemoteError
 from barrel_p2p.process.current import caller_in
 from barrel_p2p.process.names import Resolver
 from barrel_p2p.process.reasons import is_word
@@ -48,6 +48,8 @@ async def multicall(
     async def result_of(node: Atom) -> Any:
         try:
             return await rpc(spawner, node, module, function, args, timeout)
+        except MessageTooLarge as error:  # Each node has its own limit.
+            return error
         except EncodeError:  # This is the caller's fault, and no node's.
             raise
         except BarrelError as error:
