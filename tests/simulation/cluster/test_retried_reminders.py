@@ -42,3 +42,23 @@ async def test_a_retry_neither_fires_again_nor_replaces_the_next_reminder(world,
     await client.run(client.node.reminders.remind_after, KEY, 1, "first")
     await asyncio.sleep(45)
     assert fired == payloads
+
+
+@story
+async def test_a_function_runs_once_although_its_node_stops_before_the_retry(world):
+    runners = []
+
+    def app(node):
+        node.reminders.handle("invoice", lambda key, payload: runners.append(node.name))
+
+    members = await world.cluster(3, app)
+    client = await world.client(contact_nodes=tuple(member.name for member in members))
+    await asyncio.sleep(8)
+    for member in members:
+        member.disk.delay = 7
+    writing = client.run(client.node.reminders.remind_after, KEY, 1)
+    await world.until(lambda: runners)
+    await world.hosts[runners[0]].stop()
+    await writing
+    await asyncio.sleep(20)
+    assert len(runners) == 1

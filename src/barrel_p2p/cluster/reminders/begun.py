@@ -1,4 +1,4 @@
-"""Recognises a reminder that is written again after this node has begun to run it.
+"""Recognises a reminder that is written again after it has begun to run.
 
 A client retries a write that no member has confirmed in time, although the first attempt may have taken effect. The
 retry has the same token, but a later stamp. So it would win against the removal of the reminder.

@@ -69,7 +69,7 @@ class Copy(NodeService):
     """The map of reminders. ``load`` comes first, then ``attach``, and then ``replicate`` if the node needs it.
 
     Attributes:
-        begun: The reminders that this node has lately begun to run.
+        begun: The reminders that this node has lately begun to run, or whose functions it has seen finish.
         caught_up: Whether this copy has been equal to that of a neighbour since the start.
         former_members: The nodes that had other copies when this node ran last.
     """

@@ -24,7 +24,7 @@ from barrel_p2p.cluster.reminders import runs
 from barrel_p2p.cluster.reminders.absence import ALONE_S
 from barrel_p2p.cluster.reminders.copy import Copy
 from barrel_p2p.cluster.reminders.failures import Failures
-from barrel_p2p.cluster.reminders.kinds import MARK, OURS, SCHEDULE, YEAR_MS, due_ms, kind_of, parked
+from barrel_p2p.cluster.reminders.kinds import MARK, OURS, SCHEDULE, YEAR_MS, due_ms, is_parked, kind_of, parked
 from barrel_p2p.cluster.reminders.progress import Progress
 from barrel_p2p.cluster.reminders.subscribers import Delivery
 from barrel_p2p.cluster.reminders.work import Call, Schedule, Work
@@ -211,6 +211,9 @@ class Runner(Driver):
                 self._context.call_soon(self._copy.undo_retry, old, new)
             elif old is None or not old.live:  # a fired reminder was cancelled or replaced
                 self.delivery.forget(new.index)
+            elif not new.live and is_parked(old):
+                # Its node may stop before a retry comes. Only a subscriber's reminder may return with its token.
+                self._copy.begun.add(old)
         self.progress.changed(changes)
         self._update_soon(entry for old, new in changes if (entry := new or old) is not None)
 
