@@ -150,7 +150,7 @@ bench-one-core: optimized bench-rivals  ## The table of loopback on one core, to
 bench-quick: setup erlang  ## A short run beside the rivals that are installed, compared with the committed results as ratios
 	$(BIN)/python -m benchmarks messages --quick
 
-bench-pool: optimized bench-rivals  ## Calls to a pool of three workers beside gRPC and NATS (about a minute)
+bench-pool: optimized bench-rivals  ## Calls to a pool of three workers beside gRPC and NATS, also under load (some seven minutes)
 	$(BIN)/python -m benchmarks pool
 
 bench-paths: setup erlang  ## Slow and lossy paths, beside TCP with CUBIC and with BBR (root only, some fifteen minutes)

@@ -41,6 +41,7 @@ def text(results: Path = RESULTS) -> str:
         "durable": ("Durable calls", durable),
         "load": ("Overload", overload),
         "group_send": ("Django Channels", group_send),
+        "idle": ("An idle node", idle),
     }
     parts = [
         "# Results",
@@ -128,6 +129,19 @@ def overload(document: Document) -> str:
 def group_send(document: Document) -> str:
     titles = {row["channels"]: f"to a group of {row['channels']} channels" for row in document["rows"]}
     return _by_system("messages per second", document["rows"], "channels", titles, LAYERS)
+
+
+def idle(document: Document) -> str:
+    columns = {
+        "nodes": "nodes",
+        "connections": "connections, median",
+        "messages_s": "messages per second",
+        "kb_s": "traffic, kB/s",
+        "heartbeats_kb_s": "of which heartbeats",
+    }
+    lines = [[f"{row[column]:,g}" for column in columns] for row in document["rows"]]
+    about = "Each figure is for one simulated node, shortly after all have joined. The traffic doesn't include QUIC."
+    return f"{markdown(list(columns.values()), lines)}\n\n{about}"
 
 
 def _by_system(
