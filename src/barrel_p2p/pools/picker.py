@@ -5,7 +5,8 @@ A call goes to the instance with the fewest open calls, as in gRPC's proposal A4
 number of instances.
 
 A failed call goes on counting as open until the instance is forgiven. Otherwise an instance that fails at once would
-always have the fewest open calls.
+always have the fewest open calls. If no instance is healthy, failures also outweigh the penalty ``ABANDONED``, because
+such an instance may just be busy.
 """
 
 from __future__ import annotations
@@ -82,6 +83,16 @@ class Picker:
     def best(self) -> Instance:
         """The picker must not be empty."""
         equals = self._ranks[self._lowest]
+        instance = equals[int(self._random() * len(equals))]
+        return self._instead_of(instance) if instance.failures else instance
+
+    def _instead_of(self, failing: Instance) -> Instance:
+        """Weigh failures against the open calls of an abandoned instance. The abandoned call counts as one of them."""
+        rank = min((each for each in self._ranks if each >= ABANDONED), default=SILENT)
+        open_calls = rank - ABANDONED + 1
+        if failing.failures <= open_calls or any(each.is_healthy for each in self.instances.values()):
+            return failing
+        equals = self._ranks[rank]
         return equals[int(self._random() * len(equals))]
 
     def pick(self, missed: Collection[Pid] = ()) -> Instance | None:

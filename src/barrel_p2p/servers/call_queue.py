@@ -10,7 +10,7 @@ No call is rejected, so a wrong estimate only changes the order. A call without 
 from __future__ import annotations
 
 from collections import OrderedDict, defaultdict
-from collections.abc import Callable, Hashable, Mapping
+from collections.abc import Callable, Collection, Hashable, Mapping
 from math import inf
 from typing import Any, Final
 
@@ -83,11 +83,14 @@ class CallQueue:
         lane.timely.pop(call.key, None)
         lane.late.pop(call.key, None)
 
-    def next_call(self, now: float, *, has_mail: bool) -> Call | None:
-        """The call whose turn it is. ``has_mail``: the mailbox has messages, which go before late calls."""
+    def next_call(self, now: float, *, has_mail: bool, paused: Collection[str] = ()) -> Call | None:
+        """The call whose turn it is.
+
+        ``has_mail``: the mailbox has messages, which go before late calls. The methods in ``paused`` get no turn.
+        """
         last_choice = None
-        for lane in self._lanes.values():
-            if lane.running >= lane.limit:
+        for method, lane in self._lanes.items():
+            if lane.running >= lane.limit or method in paused:
                 continue
             while lane.timely:
                 call = next(iter(lane.timely.values()))

@@ -12,8 +12,9 @@ from barrel_p2p.process import requests as _requests
 from barrel_p2p.process.current import runtime_of
 from barrel_p2p.process.subject import fields_of
 from barrel_p2p.servers.handles import handle_class
-from barrel_p2p.servers.method_calls import no_such_method
+from barrel_p2p.servers.method_calls import lacks_method, name_in, no_such_method
 from barrel_p2p.servers.methods import methods_of, refuse_marks
+from barrel_p2p.servers.pooled import PooledLoop
 from barrel_p2p.servers.results import NOREPLY
 from barrel_p2p.servers.server_loop import ServerLoop
 from barrel_p2p.servers.start import start_server
@@ -101,6 +102,8 @@ class GenServer:
         """
         if methods_of(type(self)):
             raise no_such_method(self, request)
+        if isinstance(getattr(self, "_loop", None), PooledLoop) and lacks_method(self, request):
+            raise no_such_method(self, name_in(request) or request)  # Another instance may have it.
         raise RuntimeError(f"{self._title} has no handle_call, but was called with {shown(request)}")
 
     async def handle_cast(self, request: Any) -> Any:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import deque
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Collection
 from dataclasses import dataclass, field
 from inspect import iscoroutinefunction
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
@@ -212,6 +212,14 @@ class ServerLoop:
         """The marked method that a request calls. It is empty if there is none."""
         name = name_in(request)
         return name if name in methods_of(type(self.server)) else ""
+
+    def _take_deadline(self, message: Any) -> float | None:
+        """The call of a limited method has left the mailbox. Return its deadline, if the request tells it."""
+        return None
+
+    def _paused_methods(self) -> Collection[str]:
+        """The limited methods whose waiting calls must not begin."""
+        return ()
 
     def _count_dropped(self, method: str) -> None:
         """A call is skipped, because its caller has left."""

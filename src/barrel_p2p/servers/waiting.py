@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Hashable
 from functools import partial
+from math import inf
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from barrel_p2p.process.call import note_call, reply_address
@@ -52,9 +53,11 @@ class WaitingCalls:
         call = Call(alias_of_call(message) or object(), self._loop._method_name(message[2]), message)
         is_chosen = self._is_chosen(message)
         self._chosen = None
-        if call.method in self.limits and not self._is_awaited(call):
-            self._drop(call)
-            return False
+        if call.method in self.limits:
+            self._note_deadline(call)
+            if not self._is_awaited(call):
+                self._drop(call)
+                return False
         now = self._now()
         if not is_chosen and not self.queue.may_begin(call, now):
             self._hold(call)
@@ -111,17 +114,24 @@ class WaitingCalls:
             return
         for call in self.queue.abandoned(self._is_awaited):
             self._caller_left(call.key)
-        self._chosen = self.queue.next_call(self._now(), has_mail=bool(process.mailbox))
+        paused = self._loop._paused_methods()
+        self._chosen = self.queue.next_call(self._now(), has_mail=bool(process.mailbox), paused=paused)
         if self._chosen is not None:
             self._release(self._chosen)
             process.put_first(self._chosen.message)
         elif self.listener is not None and not process.mailbox:
             self.listener.became_idle()
 
+    def _note_deadline(self, call: Call) -> None:
+        deadline = self._loop._take_deadline(call.message)
+        if deadline is not None and isinstance(call.key, Reference):
+            self.queue.deadlines.setdefault(call.key, deadline)  # A call that has waited here has one already.
+
     def _hold(self, call: Call) -> None:
         if call.key in self.queue.calls:  # A hand-made call has used its alias twice.
             call.key = object()
         if not self._process.hold(call.message):
+            self.queue.deadlines.pop(call.key, None)
             return
         self.queue.add(call)
         from_ = call.message[1]
@@ -160,4 +170,5 @@ class WaitingCalls:
         return self._chosen is not None and self._chosen.message is message
 
     def _is_awaited(self, call: Call) -> bool:
-        return not has_left(self._process, call.message[1])
+        is_expired = self.queue.deadlines.get(call.key, inf) < self._now()
+        return not is_expired and not has_left(self._process, call.message[1])

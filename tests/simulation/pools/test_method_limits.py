@@ -134,15 +134,40 @@ async def test_a_graceful_stop_finishes_waiting_calls(world, where):
     assert not await failures(calls)
 
 
+@pytest.mark.parametrize(("name", "seconds"), [("limited", 1.5), ("both", 0.75), ("cancellable", 0.75)])
 @story
-async def test_waiting_calls_follow_an_entity_that_moves(world):
-    server = type("Server", (Jobs, Entity), {"kind": "jobs", "log": []})
-    hosts = await world.cluster(3, lambda node: node.entities.register(server))
+async def test_an_entity_at_double_load_stays_near_its_capacity(world, name, seconds):
+    caller, _, jobs, _ = await serve(world, "entity")
+    calls = []
+    for number in range(160):
+        calls.append(caller.run(getattr(jobs, name), number, seconds))
+        await asyncio.sleep(0.375)
+    await failures(calls)
+    assert len(await failures(calls[60:])) <= 57
+
+
+@pytest.mark.parametrize("needed", [0, 4])
+@story
+async def test_waiting_calls_follow_an_entity_that_moves_unless_an_open_call_needs_them(world, needed):
+    class Server(Jobs, Entity):
+        kind = "jobs"
+
+        @method(concurrent=True)
+        async def watch(self):
+            await world.until(lambda: len(self.log) >= needed)
+
+        async def handoff(self):
+            self.log.append("moves")
+
+    log = Server.log = []
+    hosts = await world.cluster(3, lambda node: node.entities.register(Server))
     caller = await world.client(contact_nodes=[host.name for host in hosts])
-    calls = [caller.run(server.ref("key", timeout=120).limited, number, 2) for number in range(20)]
-    await world.until(lambda: len(server.log) > 2)
+    jobs = Server.ref("key", timeout=120)
+    calls = [caller.run(jobs.watch), *(caller.run(jobs.limited, number, 4) for number in range(8))]
+    await world.until(lambda: len(log) == 2)
     await next(host for host in hosts if host.node.entities.running("jobs")).stop()
-    assert not await failures(calls) and sorted(server.log) == list(range(20))
+    assert not await failures(calls)
+    assert log.pop(max(2, needed)) == "moves" and sorted(log) == list(range(8))
 
 
 @story

@@ -163,6 +163,42 @@ async def test_a_call_of_a_new_method_finds_an_instance_that_has_it(world, is_lo
 
 
 @story
+async def test_an_instance_without_any_handler_passes_its_calls_on(world):
+    caller, new = await world.cluster(2)
+    await caller.run(GenServer.start, name=POOL)
+    plain = Numbered.at(POOL).plain
+    with pytest.raises(Refused, match="has no @method 'plain'"):
+        await caller.run(plain, 0, seconds=0)
+    await new.run(Numbered.start, Counter(), name=POOL)
+    await asyncio.sleep(2)
+    assert not await failures([caller.run(plain, number, 0.1) for number in range(10)])
+
+
+@story
+async def test_a_move_earns_a_failing_instance_no_traffic(world):
+    class Broken(GenServer):
+        async def handle_call(self, request, from_):
+            raise ConnectionError
+
+    async def keep_calling():
+        return sum([len(await failures([caller.run(call, POOL, 0.2)])) for _ in range(50)])
+
+    caller, _, _ = await fleet(world, 1)
+    await caller.run(Broken.start, name=POOL)
+    assert sum(await asyncio.gather(*(keep_calling() for _ in range(4)))) <= 40  # five in five seconds
+
+
+@story
+async def test_the_hung_source_of_a_move_stays_avoided_after_an_exception_elsewhere(world):
+    caller, (hung, _), _ = await fleet(world, 2)
+    await hung.run(cast, pid_on(hung), 1000)
+    assert not await failures([caller.run(call, POOL, 0.1) for _ in range(2)])
+    assert await failures([caller.run(call, POOL, "raise")])
+    assert not await failures([caller.run(call, POOL, 0.1) for _ in range(10)])
+    assert series(hung, "process.mailbox.longest") == {(): 1}  # the probe
+
+
+@story
 async def test_malformed_messages_change_nothing(world):
     caller, (worker,), log = await fleet(world, 1)
     calls = [caller.run(call, POOL, 1) for _ in range(3)]

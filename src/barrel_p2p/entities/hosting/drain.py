@@ -8,6 +8,8 @@ must not keep it from ending, so it leaves more and more calls to its successor:
 2. While those of step 1 are open, it takes no stream, and no call that has the name of an open one.
 3. Then it takes only calls that can't stay open: reminders, probes, and methods that are neither concurrent nor
    streams.
+
+Calls that wait for their ``max_concurrency`` are left to the successor too, unless a call of another name is open.
 """
 
 from __future__ import annotations
@@ -94,6 +96,10 @@ class Drain:
         if self._is_cut or not self._awaited:
             self._is_done = True
             raise Stop(SHUTDOWN)
+
+    def may_need(self, method: str) -> bool:
+        """Whether an open call may depend on the waiting calls of a limited method."""
+        return any(name != method for name in self._awaited.values())
 
     async def next_message(self, timeout: float | None) -> Any:
         slow = set(self._awaited.values())

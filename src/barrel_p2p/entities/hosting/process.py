@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Awaitable, Sequence
+from collections.abc import Awaitable, Collection, Sequence
 from contextlib import suppress
 from enum import Enum, auto
 from math import inf
@@ -41,8 +41,8 @@ from barrel_p2p.process.process import NO_MAILBOX, BoundedProcess
 from barrel_p2p.process.reasons import DOWN, EXIT, SHUTDOWN, is_orderly, is_word
 from barrel_p2p.process.signals import Monitor
 from barrel_p2p.servers.gen_server import GenServer
-from barrel_p2p.servers.methods import methods_of
-from barrel_p2p.servers.results import NOREPLY, Marker, Stop
+from barrel_p2p.servers.methods import limits_of, methods_of
+from barrel_p2p.servers.results import CALLER_LEFT, NOREPLY, Marker, Stop
 from barrel_p2p.servers.server_loop import ServerLoop, StartFailure
 from barrel_p2p.storage.contract import unavailable
 from barrel_p2p.term.types import Atom
@@ -337,6 +337,8 @@ class EntityLoop(ServerLoop):
             host.health.abort(self.activity, raised)
             raise
         host.health.end(self.activity, result)
+        if result is CALLER_LEFT and self._backlog is not None:
+            self._backlog.interrupted(host.context.now())
         if call is None or call.ref is None:
             return result
         return self._close(call.ref, result)
@@ -384,6 +386,19 @@ class EntityLoop(ServerLoop):
     def _method_name(self, request: Any) -> str:
         call = read_call(request)
         return super()._method_name(call.request) if call.atomic is None else ""
+
+    def _take_deadline(self, message: Any) -> float | None:
+        call = call_in(message)
+        if call is None or call.timeout is None:
+            return None
+        now = self.process.runtime.loop.time()
+        waited = 0.0 if self._backlog is None else self._backlog.end_wait(call, self.host.context.now())
+        return now + call.timeout - waited
+
+    def _paused_methods(self) -> Collection[str]:
+        if self.drain is None:
+            return ()
+        return [method for method in limits_of(type(self.server)) if not self.drain.may_need(method)]
 
     def _count_dropped(self, method: str) -> None:
         self.host.health.turned_away(self, self.key, method, "dropped")

@@ -4,6 +4,8 @@ The request of a call with a timeout is ``{'$within', Seconds, Request}``. The t
 sees the call in its mailbox, so a deadline is never too early, and no clocks are compared. A caller who times out also
 removes its monitor. A call is dropped if either shows that nobody waits, as Orleans drops expired messages.
 The call of a stream has no timeout, so only its monitor shows that.
+
+Calls that wait for their ``max_concurrency`` have left the mailbox. A ``CallQueue`` orders them by the same deadlines.
 """
 
 from __future__ import annotations
@@ -43,8 +45,10 @@ class Backlog:
         "_method",
         "_scanned_at",
         "_seen_at",
+        "_timeout",
         "_updated_arrivals",
         "_updated_at",
+        "_waited",
     )
 
     def __init__(self, now: float) -> None:
@@ -56,6 +60,8 @@ class Backlog:
         self._estimator = Estimator(now)
         self._is_serving = False
         self._method = ANY_METHOD  # of the call that has begun last
+        self._timeout = 0.0  # of that call
+        self._waited = 0.0  # by that call
         self._has_queue = True
 
     def update(self, process: Process, now: float) -> bool:
@@ -89,11 +95,9 @@ class Backlog:
     def take(self, call: Call, timeout: float, store: Pool, now: float, *, awaited: bool) -> Any:
         """A call leaves the mailbox. The result is that of ``verdict_on``."""
         estimator = self._estimator
-        waited = now - self._seen_at.pop(call.ref or b"", now)
+        waited = self.end_wait(call, now)
         if not awaited or waited > timeout:
-            unseen_s = estimator.service_time_s(self._method)  # It may have arrived during the last call.
-            if waited + unseen_s >= timeout * EVIDENCE_FRACTION:
-                estimator.missed(timeout, now)
+            self._caller_left(timeout, waited, now)
             return NOREPLY
         estimator.resume(now)
         is_late = self._has_queue and estimator.rejects(
@@ -103,4 +107,23 @@ class Backlog:
             return SHED
         self._is_serving = True
         self._method = call.method
+        self._timeout = timeout
+        self._waited = waited
         return None
+
+    def end_wait(self, call: Call, now: float) -> float:
+        """Forget a call, and return the seconds that it has spent in the mailbox."""
+        return now - self._seen_at.pop(call.ref or b"", now)
+
+    def interrupted(self, now: float) -> None:
+        """The running call was cancelled, because its caller has left."""
+        if self._is_serving:
+            self._is_serving = False
+            self._estimator.interrupted(now, self._method)
+            self._caller_left(self._timeout, self._waited, now)
+
+    def _caller_left(self, timeout: float, waited: float, now: float) -> None:
+        """That shows an overload only if the call has waited long."""
+        unseen_s = self._estimator.service_time_s(self._method)  # It may have arrived during the last call.
+        if waited + unseen_s >= timeout * EVIDENCE_FRACTION:
+            self._estimator.missed(timeout, now)

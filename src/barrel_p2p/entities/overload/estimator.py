@@ -89,6 +89,11 @@ class Estimator:
             for each in self._methods.values():
                 each.end_sample()
 
+    def interrupted(self, now: float, method: str) -> None:
+        """Note a request that was cut short. It would have taken longer, so it must not lower the service time."""
+        self._since = min(self._since, now - self.service_time_s(method))
+        self.served(now, method)
+
     def service_time_s(self, method: str = ANY_METHOD) -> float:
         """It is 0 while it is unknown."""
         return self._methods.get(method, _UNKNOWN).median_s
