@@ -40,7 +40,9 @@ FILES: dict[str, dict[str, str]] = {
     "simulation/entities/test_moving_entities.py": {},
     "simulation/entities/test_stop_reply.py": {},
     "simulation/maps/test_class_versions.py": {},
-    "simulation/pools/test_pool_addresses.py": {},
+    "simulation/pools/test_pool_addresses.py": {
+        "test_a_cancelled_call_sends_no_calls_to_a_silent_instance": "expects a wrong result: a needless timeout",
+    },
     "simulation/process/test_cancellation.py": {},
     "simulation/pubsub/test_pubsub.py": {},
     "simulation/storage/test_saved_states.py": {},

@@ -36,8 +36,11 @@ async def work(world, host, rhythm):
     ("size", "rhythm", "budget"),
     [
         *(pytest.param(4, rhythm, Costs(kb_per_s=6, connections=3), id=f"4 {rhythm}") for rhythm in RHYTHMS),
-        pytest.param(20, "now and then", Costs(40, 19, changed_neighbours=20), id="20 now and then", marks=LONG),
-        # Most neighbours are often silent here, so nodes look for others, and some of those handshakes time out.
+        # A handshake times out with two warnings if the pauses of both nodes fall into one of its steps.
+        pytest.param(
+            20, "now and then", Costs(40, 19, changed_neighbours=20, log_lines=6), id="20 now and then", marks=LONG
+        ),
+        # Most neighbours are often silent here, so nodes look for others.
         pytest.param(12, "random", Costs(30, 11, changed_neighbours=60, log_lines=30), id="12 random", marks=LONG),
     ],
 )

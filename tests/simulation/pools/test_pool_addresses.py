@@ -171,7 +171,6 @@ async def test_a_service_has_metrics(world, registry):
         ("work", "timeout"): 1,
         ("work", "no_instance"): 1,
         ("work", "nodedown"): 0,
-        ("work", "cancelled"): 0,
     }
 
 
