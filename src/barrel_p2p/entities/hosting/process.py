@@ -391,8 +391,8 @@ class EntityLoop(ServerLoop):
         call = call_in(message)
         if call is None or call.timeout is None:
             return None
-        now = self.process.runtime.loop.time()
-        waited = 0.0 if self._backlog is None else self._backlog.end_wait(call, self.host.context.now())
+        now = self.host.context.now()
+        waited = 0.0 if self._backlog is None else self._backlog.end_wait(call, now)
         return now + call.timeout - waited
 
     def _paused_methods(self) -> Collection[str]:
