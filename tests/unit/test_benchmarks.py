@@ -158,3 +158,22 @@ def test_both_sides_of_a_target_get_the_same_number_of_samples() -> None:
     program = "from benchmarks.messages.plan import repeated as r; print(*sorted(r('pingpong')), len(r('stream')))"
     done = subprocess.run([sys.executable, "-c", program], cwd=ROOT, capture_output=True, text=True, check=True)
     assert done.stdout == "otp_tls ours_baseline ours_plain ours_plain_uvloop ours_quic 0\n"
+
+
+@pytest.mark.parametrize(
+    ("title", "work", "best"),
+    [
+        ("round trip", "pingpong_p50_us", min),
+        ("calls per second, 50 callers", "call_50", max),
+        ("small messages per second", "oneway_1", max),
+        ("messages of 1 MiB", "message_1mib_mb_s", max),
+    ],
+)
+def test_the_readme_repeats_the_results_with_two_digits(title, work, best) -> None:
+    rows = json.loads((BENCHMARKS / "results" / "hosts.json").read_text())["rows"]
+    medians = {row["system"]: row["median"] for row in rows if row["work"] == work}
+    unencrypted = best(medians["otp_tcp"], medians["otp_tcp_delay"])
+    measured = [medians["ours_quic"], medians["ours_plain"], medians["otp_tls"], unencrypted]
+    [line] = [line for line in (ROOT / "README.md").read_text().splitlines() if line.startswith(f"| {title} |")]
+    shown = [float(cell.split()[0].replace(",", "")) for cell in line.split("|")[2:-1]]
+    assert shown == [float(f"{figure:.2g}") for figure in measured]
