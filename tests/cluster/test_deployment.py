@@ -181,6 +181,11 @@ class StatefulPods(Containers):
         hosts.write_text(f"{self._hosts[number].address} shop-{number}.{self._domain} shop-{number}\n")
         return {"/etc/hosts": hosts, "/etc/resolv.conf": self._directory / "resolv.conf"}
 
+    def wait_until_available(self, number: int) -> None:
+        """Kubernetes replaces the next pod only after this one has been ready for ``minReadySeconds``."""
+        self.wait(number)
+        time.sleep(self._workload["spec"]["minReadySeconds"])
+
     def volume(self, number: int) -> Path:
         [claim] = self._workload["spec"]["volumeClaimTemplates"]
         [mount] = [mount for mount in self._container["volumeMounts"] if mount["name"] == claim["metadata"]["name"]]
@@ -256,7 +261,7 @@ def test_the_pods_of_a_stateful_set_keep_their_volumes_and_lose_no_call(tmp_path
         for number in (2, 1, 0):  # a rolling update
             pods.stop(number)
             pods.start(number)
-            pods.wait(number)
+            pods.wait_until_available(number)
 
         answers, _ = calls.communicate("")
         assert calls.returncode == 0

@@ -287,7 +287,7 @@ async def test_a_process_that_returns_ends_like_one_that_exits(cluster: Cluster)
         send(process.pid, "end")
     await until(lambda: not node._runtime.find(rust.pid) and not node._runtime.find(python.pid))
     different = {slot for slot in Process.__slots__ if getattr(rust, slot) != getattr(python, slot)}
-    assert different == {"coro", "pid"}
+    assert different - {"slice_end"} == {"coro", "pid"}  # Each has read the clock.
 
 
 async def test_a_finalizer_may_end_a_monitor_in_the_middle_of_a_call(tmp_path: Path) -> None:
