@@ -276,7 +276,11 @@ def test_a_node_remembers_the_kinds_that_have_saved_elsewhere(commit, start, tmp
     assert warehouse.ask("read_states", KIND) == saved
 
 
-@pytest.mark.parametrize(("commit", "layout"), [(COMMITS[2], 1), *((commit, 2) for commit in COMMITS[2:])])
+#: Since 0.5.0, a key with a list of small numbers gives its kind records, and so the layout 3.
+BACKUPS = [(COMMITS[2], 1), *((commit, 2) for commit in COMMITS[2:5]), *((commit, 3) for commit in COMMITS[5:])]
+
+
+@pytest.mark.parametrize(("commit", "layout"), BACKUPS)
 def test_a_backup_is_restored_whole(commit, layout, start, tmp_path):
     shop, file = start(built(commit)), tmp_path / "states.backup"
     saved = saved_by(shop)

@@ -180,6 +180,16 @@ def deploy(stage: Stage) -> None:
     assert stage.visit("shop@127.0.0.1", ask) == "5 euros for cocoa, says shop@127.0.0.1"
 
 
+def fleet(stage: Stage) -> None:
+    port = reserve_port()
+    stage.environ |= {"BARREL_COOKIE": COOKIE, "BARREL_CONTACT_NODES": "gateway@127.0.0.1"}
+    stage.start("-m", "uvicorn", "gateway:app", "--port", str(port))
+    block_until(lambda: get(f"http://127.0.0.1:{port}/cluster/healthz"), 90)
+    stage.node("one@127.0.0.1", "worker:main")
+    stage.visit("gateway@127.0.0.1", lambda node: until(lambda: node.registry.lookup("prices"), 90))
+    assert json.loads(get(f"http://127.0.0.1:{port}/price/tea")) == {"cents_each": 400, "worker": "one@127.0.0.1"}
+
+
 def web(stage: Stage) -> None:
     line_with(stage.start("counter.py"), "counts")
     port = reserve_port()
@@ -223,6 +233,7 @@ STORIES: dict[str, Callable[[Stage], None]] = {
     "examples/chat": demo_with_exact_output,
     "examples/demo": demo,
     "examples/deploy": deploy,
+    "examples/fleet": fleet,
     "examples/orders": orders,
     "examples/phoenix": phoenix,
     "examples/pool": pool,
