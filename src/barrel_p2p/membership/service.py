@@ -387,6 +387,8 @@ class Membership(PeerListener, NodeService):
         peer = change.after
         if change.has_arrived:
             self._overlay.tell(PeerReturned(peer.name))
+            if change.before.lease_creation not in (None, peer.lease_creation):
+                self._context.carrier.node_restarted(peer.name)
         if peer.is_connected and change.before.is_connected and peer.link is not change.before.link:
             self._overlay.link_changed(peer.name, answers=peer.link is Link.ANSWERS)
             self._replication.link_changed(peer.name, answers=peer.link is Link.ANSWERS)

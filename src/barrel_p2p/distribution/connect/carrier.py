@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from barrel_p2p.auth.keys import NodeKeys
 from barrel_p2p.disk.directory import DataDir
 from barrel_p2p.distribution.announcement import OURS
+from barrel_p2p.distribution.connect.dials import Dials
 from barrel_p2p.distribution.connect.establish import (
     Accepting,
     Attempt,
@@ -67,6 +68,7 @@ class Carrier(ABC):
         self.is_client = is_visitor(name)
         self._name = name
         self._options = options
+        self._dials = Dials()
         self._data_dir = data_dir
         self._addresses = addresses
         self._counts = counts
@@ -93,6 +95,10 @@ class Carrier(ABC):
         with self._counts.connecting():
             connection = await self._connect(attempt.name)
         return self._dialing(connection, self._settings, attempt)
+
+    def node_restarted(self, name: Atom) -> None:
+        """Let a dial that waits for a node begin again, if the node has another address now."""
+        self._dials.check_address(name, self._lookup)
 
     async def ways_to(self, name: Atom, address: Address) -> list[Way]:
         """Ask the user's hook ``on_address`` how to reach ``name`` at ``address``. Each way has an IP address.
@@ -130,9 +136,16 @@ class Carrier(ABC):
     async def _connect_to(self, name: Atom, address: Address, way: Way) -> Connection: ...
 
     async def _connect(self, name: Atom) -> Connection:
+        while True:
+            found = await self._lookup(name)
+            connection = await self._dials.run(name, found, self._connect_to_any(name, found))
+            if connection is not None:
+                return connection
+
+    async def _connect_to_any(self, name: Atom, found: Found) -> Connection:
         """Connect to the first address that answers. If none does, raise the error of the last one."""
         failure = NotConnected(f"{name} has no address", "unknown_address")
-        addresses, doubt = await self._lookup(name)
+        addresses, doubt = found
         for address in addresses:
             try:
                 ways = await self.ways_to(name, address)
