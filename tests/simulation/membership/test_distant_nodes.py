@@ -211,7 +211,7 @@ async def test_a_waiting_candidate_needs_no_connection_to_the_voters(world):
 @story
 async def test_monitor_node_reports_a_lost_node_and_no_idle_connection(world, end):
     hosts = await world.cluster(7, active_size=3, dist_gc_min_age_ms=2000, dist_gc_sweep_period_ms=1000)
-    await asyncio.sleep(LEASE_S)
+    await asyncio.sleep(3 * LEASE_S)  # A view that is still filling may take the monitored node.
     here = hosts[-1]
     there = next(host for host in hosts if host.name not in here.node.nodes())
     await here.run(here.node.monitor_node, there.name)

@@ -8,7 +8,7 @@ from barrel_p2p.term.node_name import FINGERPRINT_DIGITS
 from barrel_p2p.testing.world import World
 from soak import load
 
-HOURS, STEP_S = 72, 20
+HOURS, STEP_S = 76, 20
 
 
 @pytest.mark.long
@@ -30,9 +30,10 @@ def test_nothing_grows_in_three_days():
             await visitor.stop()
             await asyncio.gather(*(host.run(load.log_in, host.node, f"{host.name} {hour}") for host in hosts))
             await asyncio.sleep(STEP_S)
-            if hour >= 40 and not hour % 4:
+            if hour >= 36 and not hour % 4:
                 samples.append(load.table_sizes(hosts[0].node))
-        return load.grown(samples[:2], samples[-2:], margin=5)  # an entry for each visitor would add 20
+        # Tombstones go when version vectors are exchanged, every 15 steps. The first samples span such a cycle.
+        return load.grown(samples[:4], samples[-2:], margin=5)  # an entry for each visitor would add 20
 
     grown = World().play(soak, limit=10_000)
     assert not grown, "\n".join(grown)
