@@ -455,7 +455,8 @@ class Replica(TableMachine[Event, Action]):
             if peer in self._peers:
                 self._peers[peer].has_replica = True
                 self._peers[peer].is_deferred = self.is_filling
-            if not self.is_filling:
+            # A round that we have joined must end, or the peer would begin no other one for ``ROUND_S``.
+            if not self.is_filling or kind == ("held", 5):
                 self._of_rounds[kind](self, peer, ours, *message[2:])
         else:
             self._refuse("unknown_message")
