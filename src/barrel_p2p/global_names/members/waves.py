@@ -78,6 +78,7 @@ class Waves:
         """
         answers: Answers = {}
         missing: list[Atom] = []
+        origins: dict[Atom, int] = {}
         patient: asyncio.Task[Echo] | None = None
         pause = 0.0
         try:
@@ -86,7 +87,8 @@ class Waves:
                 # Most nodes that one wave has missed were only behind a link that has changed, and need no dial.
                 is_overdue = pause > RETRY.first
                 if patient is not None and patient.done():
-                    heard, origins = patient.result()
+                    heard, earlier_origins = patient.result()
+                    origins = earlier_origins | origins  # The retries that have overtaken it know of later waves.
                     patient = None
                 else:
                     if is_overdue and insists and patient is None:
