@@ -7,6 +7,7 @@ import json
 import re
 import subprocess
 import sys
+import threading
 from contextlib import AsyncExitStack
 
 import pytest
@@ -218,6 +219,16 @@ async def test_a_new_worker_knows_the_others_at_its_first_use(layers):
     with pytest.raises(ChannelFull):
         await command.send(full, END)
     assert len(state(command).node.groups.which()) == 1000
+
+
+async def test_first_uses_share_one_start_although_one_of_them_is_cancelled(layers):
+    (layer,) = await layers(1, is_started=False)
+    first, *others = [asyncio.create_task(layer.new_channel()) for _ in range(200)]
+    await asyncio.sleep(0)
+    starters = [thread for thread in threading.enumerate() if thread.name.startswith("barrel_p2p-layer")]
+    first.cancel()
+    assert len(set(await asyncio.gather(*others))) == 199
+    assert len(starters) < 10
 
 
 def test_a_layer_whose_workers_would_each_be_alone_is_refused():

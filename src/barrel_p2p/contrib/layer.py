@@ -15,7 +15,7 @@ import secrets
 import threading
 import weakref
 from collections.abc import Callable, Coroutine
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor
 from typing import Any, Final, TypeVar
 
 from barrel_p2p import ConfigError, Node, spawn
@@ -60,6 +60,7 @@ class Layer:
         )
         self._latest: Exchange | None = None
         self._joined: dict[int, Exchange] = {}  # by OS process, because a forked child needs its own
+        self._starts: dict[int, Future[Exchange]] = {}  # under way, also by OS process
         self._unpaced: dict[str, int] = {}
         self._turns: weakref.WeakValueDictionary[str, asyncio.Lock] = weakref.WeakValueDictionary()
         self._may_be_alone = False  # It has readers of its own, or it has warned.
@@ -138,7 +139,7 @@ class Layer:
         await self._run(Exchange.flush)
 
     async def close(self) -> None:
-        await self._in_own_thread(self._stop)
+        await asyncio.wrap_future(_in_own_thread(self._stop))
         self._joined.pop(os.getpid(), None)
 
     def _stop(self) -> None:
@@ -163,15 +164,17 @@ class Layer:
         return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(work(exchange), exchange.loop))
 
     async def _exchange(self) -> Exchange:
-        return self._joined.get(os.getpid()) or await self._in_own_thread(self._start)
+        return self._joined.get(os.getpid()) or await asyncio.shield(asyncio.wrap_future(self._shared_start()))
 
-    async def _in_own_thread(self, work: Callable[[], Result]) -> Result:
-        """The site's own jobs may occupy all threads of asyncio."""
-        executor = ThreadPoolExecutor(1, "barrel_p2p-layer")
-        try:
-            return await asyncio.get_running_loop().run_in_executor(executor, work)
-        finally:
-            executor.shutdown(wait=False)
+    def _shared_start(self) -> Future[Exchange]:
+        """After a restart, thousands of sockets reconnect at once. They must not take a thread each."""
+        pid = os.getpid()
+        start = self._starts.get(pid)
+        if start is None:
+            start = _in_own_thread(self._start)
+            self._starts[pid] = start
+            start.add_done_callback(lambda _: self._starts.pop(pid, None))
+        return start
 
     def _start(self) -> Exchange:
         node = self._client.node
@@ -186,6 +189,14 @@ class Layer:
         exchange = self._latest
         await exchange.started.wait()
         return exchange
+
+
+def _in_own_thread(work: Callable[[], Result]) -> Future[Result]:
+    """The site's own jobs may occupy all threads of asyncio."""
+    executor = ThreadPoolExecutor(1, "barrel_p2p-layer")
+    result = executor.submit(work)
+    executor.shutdown(wait=False)
+    return result
 
 
 def _stop_all() -> None:
