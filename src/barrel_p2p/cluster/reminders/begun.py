@@ -14,6 +14,7 @@ from barrel_p2p.replication.entry import Entry
 from barrel_p2p.support.clock import Timers
 
 REMEMBER_S: Final = 60.0  # The least time for which a run is remembered. A client's last retry comes after 30 s.
+MAX_RECENT: Final = 250_000  # Some 40 MB. Above 8,000 runs per second, they are forgotten before the last retry.
 
 
 class BegunReminders:
@@ -23,6 +24,8 @@ class BegunReminders:
         self._older: set[tuple[Hashable, int]] = set()
 
     def add(self, entry: Entry) -> None:
+        if len(self._recent) >= MAX_RECENT:
+            self._age()
         self._recent.add(_identity(entry))
         self._timers.ensure("forget runs", REMEMBER_S, self._age)
 
