@@ -43,6 +43,7 @@ from msgspec import Struct
 
 from barrel_p2p.membership.lease_table import MAX_NODES, LeaseTable, NodeAlive, NodeDead, NodeRestarted
 from barrel_p2p.replication.crdt import Applied
+from barrel_p2p.replication.map_state import HARD_HORIZONS, TOMBSTONE_TTL_MS
 from barrel_p2p.term.node_name import is_node_name, is_visitor
 from barrel_p2p.term.types import Atom
 
@@ -50,7 +51,7 @@ MAX_LEASE_MS: Final = 3_600_000  # Longer leases are capped at this hour.
 MAX_AHEAD_MS: Final = 86_400_000  # A heartbeat is refused if its number is more than a day ahead of our clock.
 #: An older heartbeat introduces no node. It comes from a host that has slept, and would bring back a past member, whose
 #: removed entries nobody remembers after this time.
-MAX_AGE_MS: Final = 86_400_000
+MAX_AGE_MS: Final = HARD_HORIZONS * TOMBSTONE_TTL_MS
 MAX_INTEGER: Final = (1 << 64) - 1  # of a field that is kept as it came
 REMEMBER_MS: Final = 300_000  # How long a dead node is remembered. Plumtree keeps messages equally long.
 REMEMBER_CLIENT_MS: Final = 30_000  # How long a dead client is remembered: three default leases.

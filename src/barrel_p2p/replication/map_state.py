@@ -432,17 +432,29 @@ class MapState:
         return delta_parts(parts)
 
     def meet(self, node: Atom, wall_ms: int) -> None:
-        if node in self.seen or not is_visitor(node):
+        if node in self.seen or self._delays_all_tombstones(node):
             self.seen.meet(node, pack(wall_ms))
+
+    def _delays_all_tombstones(self, node: Atom) -> bool:
+        """A member may have a value for any key under way, unless each key has one writer.
+
+        Such a node is in the vector from its start. Any other node enters with its first value, if at all.
+        """
+        return self._writer is None and not is_visitor(node)
+
+    @property
+    def _has_own_row(self) -> bool:
+        if self._writer is not None and is_visitor(self.node):
+            return False
+        return self._has_put or self._delays_all_tombstones(self.node)
 
     def testimony(self, wall_ms: int) -> Any:
         """``#{Node => {Heard, From, To}}``, three timestamps. ``{Heard}`` is a writer whose writes were not seen."""
         self._advance(wall_ms)
-        is_writer = not is_visitor(self.node) or (self._has_put and self._writer is None)
         return {
             node: (to_term(heard),) if span == NOTHING else (to_term(heard), to_term(span[0]), to_term(span[1]))
             for node, span, heard in self.seen.items()
-            if is_writer or node != self.node
+            if node != self.node or self._has_own_row
         }
 
     def heed(self, vector: Any, wall_ms: int) -> Applied:
@@ -459,7 +471,7 @@ class MapState:
                 continue
             if is_owned and is_visitor(node):
                 continue
-            if (is_owned or is_visitor(node)) and self._is_past(node, heard, hard):
+            if not self._delays_all_tombstones(node) and self._is_past(node, heard, hard):
                 continue
             self.seen.advance(node, *span)
             self.seen.meet(node, heard)

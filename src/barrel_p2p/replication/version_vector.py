@@ -23,7 +23,7 @@ collected in any case, and nobody waits for a writer that was last heard of behi
 
 Clients come and go all day, and most never write. ``MapState`` therefore lets a client into the vector only with its
 first value. It takes the client out again when its last value is gone and the hard horizon has passed.
-The tables whose entries end with their node forget past members in the same way.
+The tables whose entries end with their node treat members in the same way.
 """
 
 from __future__ import annotations

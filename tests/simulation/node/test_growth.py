@@ -80,6 +80,17 @@ async def test_a_past_client_is_in_no_table_and_no_log(world, caplog):
 
 
 @story
+async def test_only_members_that_have_registered_are_in_the_vector_of_the_registry(world):
+    writer, *others = await world.cluster(3)
+    await writer.run(writer.node.registry.register, "resize")
+    others.append(await world.start("late", contact_nodes=[others[0].name]))
+    await asyncio.sleep(5)
+    for host in [writer, *others]:
+        registry = host.node._service(RegistryService).state.entries.state
+        assert set(registry.testimony(0)) == {writer.name}
+
+
+@story
 async def test_the_death_of_a_member_is_a_warning_and_its_exit_is_none(world, caplog):
     caplog.set_level(logging.INFO, "barrel_p2p")
     _, stopping, dying = await world.cluster(3)
