@@ -321,9 +321,9 @@ async def test_clusters_that_began_apart_merge_their_states(site):
     assert all("'both'" in text for text in discarded())
 
 
-@promise("entities", "broken-link")
+@promise("entities", "broken-path")
 @pytest.mark.machines(3)
-async def test_no_call_crosses_a_broken_link(site):
+async def test_no_call_crosses_a_broken_path(site):
     near, far = hosts = await site.cluster(2, host_entities)
     caller = await site.start(2)
     await all_host(hosts, caller)
@@ -337,9 +337,9 @@ async def test_no_call_crosses_a_broken_link(site):
 
 
 @pytest.mark.long
-@promise("entities", "broken-link")
+@promise("entities", "broken-path")
 @pytest.mark.machines(3)
-async def test_entities_leave_the_ends_of_a_broken_link_over_tcp(site):
+async def test_entities_leave_the_ends_of_a_broken_path_over_tcp(site):
     tick_s = 10
     with ExitStack() as epmds:
         for machine in site.switch.hosts:
@@ -431,9 +431,9 @@ async def test_saves_survive_power_failures_in_partitions_with_wrong_clocks(worl
         await asyncio.sleep(LEASE_S)
 
 
-@promise("entities", "broken-link")
+@promise("entities", "broken-path")
 @story
-async def test_entities_move_for_a_broken_link_only_to_a_host_without_one(world):
+async def test_entities_move_for_a_broken_path_only_to_a_host_without_one(world):
     one, other, third = await diaries(world, 3)
     caller = await world.start("caller", contact_nodes=(third.name,))
 

@@ -1,4 +1,4 @@
-"""A hang and a broken link on real machines. ``tests/simulation/membership/test_sick_node.py`` has all features."""
+"""A hang and a broken path on real machines. ``tests/simulation/membership/test_sick_node.py`` has all features."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ async def test_a_subscriber_at_a_breakpoint_stops_no_feature(site):
 
 
 @promise("membership", "silent")
-async def test_features_go_around_a_broken_link(site):
+async def test_features_go_around_a_broken_path(site):
     publisher, subscriber, _ = await site.cluster(3)
     await subscribe(publisher, subscriber)
     site.split([publisher], [subscriber])

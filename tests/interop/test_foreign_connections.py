@@ -159,7 +159,7 @@ async def test_a_connection_is_renewed_before_erlang_could_no_longer_read_it(
         alice.monitor_nodes()
         await connect(alice, erl)
         assert await receive(timeout=5) == ("nodeup", erl.name)
-        monkeypatch.setattr("barrel_p2p.distribution.link_probe.MAX_PACKETS", 10)
+        monkeypatch.setattr("barrel_p2p.distribution.erlang_keepalive.MAX_PACKETS", 10)
         assert await receive(timeout=5) == ("nodedown", erl.name)
         monkeypatch.undo()
         await alice.connect(erl.name)

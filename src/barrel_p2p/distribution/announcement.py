@@ -43,7 +43,7 @@ class Feature(StrEnum):
     KEY_ROTATION = "barrel_p2p_keys"
     LANES = "barrel_p2p_lanes"
     LEASES = "barrel_p2p_leases"
-    LINK_CHECKS = "barrel_p2p_links"
+    PATH_CHECKS = "barrel_p2p_links"
     MAILBOXES = "barrel_p2p_mailboxes"
     MIGRATION = "barrel_p2p_paths"
     PACKED_HEARTBEATS = "barrel_p2p_beats"

@@ -34,7 +34,7 @@ from barrel_p2p.net.quic import NO_MESSAGE
 from barrel_p2p.options import Options
 from barrel_p2p.process.process import BoundedProcess, Gate, Process
 from barrel_p2p.process.runtime import Runtime
-from barrel_p2p.term.node_name import is_visitor, matches_any
+from barrel_p2p.term.node_name import has_ephemeral_name, matches_any
 from barrel_p2p.term.types import Atom, Pid
 
 log = logging.getLogger("barrel_p2p.channel")
@@ -252,7 +252,7 @@ class Channel:
     @property
     def is_client(self) -> bool:
         """The peer is a client or a ``barrel`` command."""
-        return is_visitor(self.name) or (self.announcement is not None and self.announcement.is_client)
+        return has_ephemeral_name(self.name) or (self.announcement is not None and self.announcement.is_client)
 
     @property
     def is_c_node(self) -> bool:

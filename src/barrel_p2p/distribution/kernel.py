@@ -20,10 +20,10 @@ from barrel_p2p.distribution.connect.kept_peers import KeptPeers
 from barrel_p2p.distribution.connect.migration import NAME as MIGRATION
 from barrel_p2p.distribution.connect.migration import Migration, MigrationServer
 from barrel_p2p.distribution.environment import Environment
+from barrel_p2p.distribution.erlang_keepalive import ErlangKeepalive
 from barrel_p2p.distribution.key_rotation import KeyRotation
 from barrel_p2p.distribution.limited_channel import ALL_SIGNALS, LimitedChannel
 from barrel_p2p.distribution.limits import ENVELOPE, own_limits
-from barrel_p2p.distribution.link_probe import LinkProbe
 from barrel_p2p.distribution.node_monitors import NodeMonitors
 from barrel_p2p.distribution.remote import own_answers
 from barrel_p2p.distribution.remote.exports import Exports
@@ -161,7 +161,7 @@ class Kernel:
         channel = LimitedChannel(*parts, codec=self.options.codec()) if is_limited else Channel(*parts)
         if isinstance(connection, QuicConnection):
             connection.on_stream = lambda stream, tag: self.on_stream(channel, stream, tag)
-            LinkProbe(channel, self.runtime, self.options.net_ticktime_ms)
+            ErlangKeepalive(channel, self.runtime, self.options.net_ticktime_ms)
         return channel
 
     # --- the context of services ------------------------------------------------------------------------------------

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import logging
 
-from barrel_p2p.term.node_name import is_visitor
+from barrel_p2p.term.node_name import has_ephemeral_name
 
 
 def routine_level(peer: str) -> int:
     """Scripts and web workers come and go all day, and would drown the lines about members."""
-    return logging.DEBUG if is_visitor(peer) else logging.INFO
+    return logging.DEBUG if has_ephemeral_name(peer) else logging.INFO

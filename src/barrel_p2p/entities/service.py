@@ -210,7 +210,7 @@ class EntitiesService(PeerListener, NodeService):
             await host.close()
 
     async def _stop_probes(self) -> None:
-        for probe in (self.table.links, *(host.store_probe for host in self.hosts.values())):
+        for probe in (self.table.path_detector, *(host.store_probe for host in self.hosts.values())):
             await probe.stop()
 
     # --- who hosts what -----------------------------------------------------------------------------------------------

@@ -12,10 +12,10 @@ from msgspec.structs import replace
 
 from barrel_p2p.membership.erlang_leases import TTL_MS, ErlangLeases
 from barrel_p2p.membership.node_leases import REMEMBER_MS, NodeLeases
-from barrel_p2p.membership.peer import DialFailure, Link, Peer, PeerChanged, State, Watcher
+from barrel_p2p.membership.peer import DialFailure, PathState, Peer, PeerChanged, State, Watcher
 from barrel_p2p.membership.table import MembershipTable
 from barrel_p2p.support.bounded import put_newest
-from barrel_p2p.term.node_name import is_visitor
+from barrel_p2p.term.node_name import has_ephemeral_name
 from barrel_p2p.term.types import Atom
 
 #: The most records of nodes with neither a lease nor a channel. Peers can make us dial any name.
@@ -75,8 +75,8 @@ class Evidence:
             peer = replace(peer, library="erlang")
         if peer.is_alive != (state is State.ALIVE):
             peer = replace(peer, lost_at=0.0)
-        if state is State.ALIVE and not peer.is_alive and not peer.is_connected and peer.link is Link.SILENT:
-            peer = replace(peer, link=Link.ANSWERS)  # the absence of the node explains the failed dials
+        if state is State.ALIVE and not peer.is_alive and not peer.is_connected and peer.path is PathState.SILENT:
+            peer = replace(peer, path=PathState.ANSWERS)  # the absence of the node explains the failed dials
         self._put(replace(peer, state=state))
 
     def _with_heartbeat(self, peer: Peer) -> Peer:
@@ -84,7 +84,7 @@ class Evidence:
         if not peer.is_connected:
             peer = _of_run(peer, creation)
         if peer.creation == creation:
-            peer = replace(peer, is_client=is_visitor(peer.name) or self._node_leases.is_command(peer.name))
+            peer = replace(peer, is_client=has_ephemeral_name(peer.name) or self._node_leases.is_command(peer.name))
         return replace(peer, library="python", lease_creation=creation)
 
     def _state_by_lease(self, peer: Peer, now: float) -> State:
@@ -117,14 +117,16 @@ class Evidence:
         """Whether this node did not run for a while before ``now``, and has not ticked since."""
         return (now - self._ticked) * 1000 > self._node_leases.max_tick_ms
 
-    # --- links --------------------------------------------------------------------------------------------------------
+    # --- paths --------------------------------------------------------------------------------------------------------
 
     def connected(self, node: Atom, creation: int, *, is_client: bool) -> None:
         peer = self._table[node]
         self._closed_dials.pop(node, None)
         if creation != peer.lease_creation and not peer.is_alive:
             peer = replace(peer, state=State.UNKNOWN, is_client=is_client)
-        peer = replace(peer, creation=creation, link=Link.ANSWERS, is_connected=True, dial_failure=None, lost_at=0.0)
+        peer = replace(
+            peer, creation=creation, path=PathState.ANSWERS, is_connected=True, dial_failure=None, lost_at=0.0
+        )
         self._put(peer)
 
     def disconnected(self, node: Atom, now: float, *, is_lost: bool, at_closed_port: bool) -> None:
@@ -132,7 +134,7 @@ class Evidence:
         if is_lost:
             peer = replace(peer, lost_at=now)
         if at_closed_port:
-            peer = replace(peer, link=Link.CLOSED)
+            peer = replace(peer, path=PathState.CLOSED)
         if peer.is_alive and self._node_leases.knows(node):
             peer = self._with_heartbeat(peer)
         self._put(peer)
@@ -143,18 +145,18 @@ class Evidence:
         if peer.has_closed_port:
             self._put(peer)
             return
-        link = Link.SILENT
+        path = PathState.SILENT
         if failure == "closed" and trusts_ports and peer.is_member and peer.lease_creation is not None:
             earlier = self._closed_dials.get(node)
             if earlier is None or earlier.creation != peer.lease_creation:
                 self._closed_dials[node] = _ClosedDial(peer.lease_creation, self._node_leases.heartbeat(node))
-                link = Link.DIALLED_CLOSED
-        self._put(replace(peer, link=link))
+                path = PathState.DIALLED_CLOSED
+        self._put(replace(peer, path=path))
 
     def probed(self, node: Atom, answers: bool) -> None:
         peer = self._table[node]
         if not peer.has_closed_port:
-            self._put(replace(peer, link=Link.ANSWERS if answers else Link.SILENT))
+            self._put(replace(peer, path=PathState.ANSWERS if answers else PathState.SILENT))
 
     def _review_closed_dials(self) -> None:
         """A later heartbeat shows that a dial had the wrong address."""
@@ -164,8 +166,8 @@ class Evidence:
                 del self._closed_dials[node]
             elif self._node_leases.heartbeat(node) == dial.heartbeat:
                 continue
-            if peer.link is Link.DIALLED_CLOSED:
-                self._put(replace(peer, link=Link.SILENT))
+            if peer.path is PathState.DIALLED_CLOSED:
+                self._put(replace(peer, path=PathState.SILENT))
 
     # --- keeping and forgetting ---------------------------------------------------------------------------------------
 
@@ -199,7 +201,7 @@ class Evidence:
 
 
 def _of_run(peer: Peer, creation: int | None) -> Peer:
-    """The evidence about a link says nothing about the next run of its node."""
+    """The evidence about a path says nothing about the next run of its node."""
     if creation == peer.creation:
         return peer
-    return replace(peer, creation=creation, link=Link.ANSWERS, dial_failure=None)
+    return replace(peer, creation=creation, path=PathState.ANSWERS, dial_failure=None)

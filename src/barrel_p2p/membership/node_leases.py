@@ -43,7 +43,7 @@ from msgspec import Struct
 
 from barrel_p2p.membership.lease_table import MAX_NODES, LeaseTable, NodeAlive, NodeDead, NodeRestarted
 from barrel_p2p.replication.crdt import Applied
-from barrel_p2p.term.node_name import is_node_name, is_visitor
+from barrel_p2p.term.node_name import has_ephemeral_name, is_node_name
 from barrel_p2p.term.types import Atom
 
 MAX_LEASE_MS: Final = 3_600_000  # Longer leases are capped at this hour.
@@ -265,7 +265,7 @@ class NodeLeases(LeaseTable):
             if alive and lease.left_ms <= 0:
                 lease.left_ms = 0
                 changes.append(NodeDead(node))
-            elif lease.left_ms <= -REMEMBER_CLIENT_MS and (lease.left_ms <= -REMEMBER_MS or is_visitor(node)):
+            elif lease.left_ms <= -REMEMBER_CLIENT_MS and (lease.left_ms <= -REMEMBER_MS or has_ephemeral_name(node)):
                 forgotten.append(node)
         for node in forgotten:
             del self._leases[node]

@@ -41,7 +41,7 @@ from barrel_p2p.support.bounded import put_newest
 from barrel_p2p.support.tables import remove_inner
 from barrel_p2p.term.codec import untrack
 from barrel_p2p.term.keys import is_same, term_key
-from barrel_p2p.term.node_name import is_visitor
+from barrel_p2p.term.node_name import has_ephemeral_name
 from barrel_p2p.term.types import Atom, Pid
 
 GRACE_MS: Final = 20_000  # How long the first heartbeat of an entry's owner is awaited: ten Erlang heartbeats.
@@ -374,7 +374,7 @@ class OwnedMap:
                 self._unindex(index, node)
             applied.dropped |= self.state.drop(entries.values(), node).dropped
             del self._hidden[node]
-            if not entries and is_visitor(node):
+            if not entries and has_ephemeral_name(node):
                 continue
             put_newest(self._gone, node, None, MAX_GONE)
         return applied

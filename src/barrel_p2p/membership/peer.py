@@ -4,7 +4,7 @@ A record is an opinion: a node that counts as dead may only be cut off. So only 
 Services read it, and follow three rules:
 
 1. Nobody waits for a node that counts as dead, even if its connection is open.
-2. Nobody waits twice for a silent link. Services go around it until it answers again.
+2. Nobody waits twice for a silent path. Services go around it until it answers again.
 3. Only responsive members carry the overlay.
 
 The model is the ``nodeState`` of HashiCorp's memberlist.
@@ -36,7 +36,7 @@ class State(Enum):
     ENDED = auto()  # It has said goodbye, or a later run has appeared.
 
 
-class Link(Enum):
+class PathState(Enum):
     """The direct way from this node to another one. Other nodes may have other evidence."""
 
     ANSWERS = auto()  # Nothing speaks against it. It may never have been used.
@@ -65,7 +65,7 @@ class Peer(Struct, frozen=True, gc=False):
     creation: int | None = None
     lease_creation: int | None = None
     state: State = State.UNKNOWN
-    link: Link = Link.ANSWERS
+    path: PathState = PathState.ANSWERS
     is_connected: bool = False
     dial_failure: DialFailure | None = None
     lost_at: float = 0.0
@@ -85,19 +85,19 @@ class Peer(Struct, frozen=True, gc=False):
     @property
     def is_responsive(self) -> bool:
         """Whether it makes sense to wait for a direct answer."""
-        return self.link is Link.ANSWERS and self.state in (State.ALIVE, State.UNKNOWN)
+        return self.path is PathState.ANSWERS and self.state in (State.ALIVE, State.UNKNOWN)
 
     # The next properties tell before its lease ends that a node is gone. They differ in what a wrong guess may cost.
 
     @property
     def was_killed(self) -> bool:
         """Its channel has ended at a closed port. Use this where a wrong guess would drop messages or names."""
-        return self.link is Link.CLOSED
+        return self.path is PathState.CLOSED
 
     @property
     def may_have_wrong_address(self) -> bool:
         """Only a dial has found its port closed. Its data must not count as lost for that."""
-        return self.link is Link.DIALLED_CLOSED
+        return self.path is PathState.DIALLED_CLOSED
 
     @property
     def has_closed_port(self) -> bool:
@@ -121,8 +121,8 @@ class Peer(Struct, frozen=True, gc=False):
         if self.is_connected:
             return Peer(self.name, self.is_client, self.library, creation, state=State.ENDED)
         # Creations have no order, so this may also be a later run whose first heartbeat is under way.
-        link = Link.ANSWERS if self.link is Link.ANSWERS else Link.SILENT
-        return Peer(self.name, self.is_client, self.library, creation, link=link)
+        path = PathState.ANSWERS if self.path is PathState.ANSWERS else PathState.SILENT
+        return Peer(self.name, self.is_client, self.library, creation, path=path)
 
     def has_restarted_since(self, creation: int) -> bool:
         """Whether the channel to the node belongs to another run."""

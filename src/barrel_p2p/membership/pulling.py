@@ -26,7 +26,7 @@ async def pull(membership: Membership, replica: ReplicaDriver, node: Atom) -> Ou
     pulling = start_task(_pull(membership, replica, node, changed))
     membership.watch(watch)
     try:
-        with membership.links.waiting_for(node):
+        with membership.paths.waiting_for(node):
             await asyncio.wait([pulling])
     finally:
         membership.unwatch(watch)
@@ -37,7 +37,7 @@ async def pull(membership: Membership, replica: ReplicaDriver, node: Atom) -> Ou
 async def _pull(membership: Membership, replica: ReplicaDriver, node: Atom, changed: asyncio.Event) -> Outcome:
     table = membership.table
     if not table[node].is_connected:
-        membership.links.check(node)  # dials
+        membership.paths.check(node)  # dials
     await wait_until(lambda: table[node].is_connected or not table[node].is_responsive, changed)
     if table[node].is_responsive:
         return await replica.pull(node)

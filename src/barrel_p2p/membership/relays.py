@@ -1,4 +1,4 @@
-"""Chooses the neighbour that passes messages on to a node whose link is silent."""
+"""Chooses the neighbour that passes messages on to a node whose path is silent."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ class Relays:
         return min(able, key=failed.index)
 
     def failed(self, node: Atom, relay: Atom) -> None:
-        """Make a relay the last choice for a node. Its own link to that node may be broken too."""
+        """Make a relay the last choice for a node. Its own path to that node may be broken too."""
         if self._table[node].is_alive:
             earlier = self._failed.get(node, [])
             others = [other for other in earlier if other != relay and other in self._overlay.active]

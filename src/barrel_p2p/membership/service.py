@@ -23,10 +23,10 @@ from barrel_p2p.membership.erlang_leases import HEARTBEAT_MS, ErlangLeases, Hear
 from barrel_p2p.membership.evidence import Evidence
 from barrel_p2p.membership.heartbeats import HeartbeatExchange
 from barrel_p2p.membership.lease_table import NodeAlive, NodeDead, NodeRestarted
-from barrel_p2p.membership.link_checks import LinkChecks
 from barrel_p2p.membership.node_leases import Goodbye, Heard, NodeLeases, Tick, Vouched
 from barrel_p2p.membership.owned_map import EntryChanged, OwnedMap, PythonTable, TableOptions
-from barrel_p2p.membership.peer import DialFailure, Link, OnLease, Peer, PeerChanged, State, Watcher
+from barrel_p2p.membership.path_checks import PathChecks
+from barrel_p2p.membership.peer import DialFailure, OnLease, PathState, Peer, PeerChanged, State, Watcher
 from barrel_p2p.membership.relays import Relays
 from barrel_p2p.membership.repairs import OverlayRepairs
 from barrel_p2p.membership.table import MembershipTable
@@ -38,7 +38,7 @@ from barrel_p2p.replication.wire import delta_slices
 from barrel_p2p.support.clock import Timers
 from barrel_p2p.support.deprecated import DeprecatedLogger
 from barrel_p2p.support.machine import next_beat
-from barrel_p2p.term.node_name import is_visitor
+from barrel_p2p.term.node_name import has_ephemeral_name
 from barrel_p2p.term.types import Atom
 
 log = logging.getLogger("barrel_p2p.leases")
@@ -52,7 +52,7 @@ URGENT_PAUSE_S: Final = 0.05  # The interval between urgent heartbeats, so that 
 GOODBYE_PAUSE_S: Final = 0.01  # The poll interval while the goodbye is being sent.
 GOODBYE_LOOKS: Final = 20
 SWEEP_S: Final = 30.0  # The interval between searches for records that can go.
-OVERDUE_TICKS: Final = 2.5  # A neighbour's heartbeat is due after two ticks. After this time its link is checked.
+OVERDUE_TICKS: Final = 2.5  # A neighbour's heartbeat is due after two ticks. After this time its path is checked.
 
 #: By the ``reason`` of ``NotConnected``. Any other failure is a refusal.
 _DIAL_FAILURES: Final[dict[str, DialFailure]] = {
@@ -68,8 +68,8 @@ class Membership(PeerListener, NodeService):
 
     Attributes:
         table: The record of each node.
-        links: A service tells it for whom it waits, so that the record shows a silent link.
-        relays: Chooses the way around a silent link.
+        paths: A service tells it for whom it waits, so that the record shows a silent path.
+        relays: Chooses the way around a silent path.
     """
 
     def __init__(self, context: Kernel, overlay: Overlay, replication: Replication) -> None:
@@ -89,7 +89,7 @@ class Membership(PeerListener, NodeService):
         self._node_leases = NodeLeases(
             context.name, lease_ms=lease_ms, creation=context.creation, since_tick_ms=self._since_tick_ms
         )
-        if context.is_client and not is_visitor(context.name):
+        if context.is_client and not has_ephemeral_name(context.name):
             self._node_leases.mark_as_command()
         self._erlang_leases = ErlangLeases(context.name, clock=replication.clock, speaks_for=self._owners)
         own = Peer(context.name, context.is_client, "python", context.creation, context.creation, State.ALIVE)
@@ -97,7 +97,7 @@ class Membership(PeerListener, NodeService):
         self._evidence = Evidence(
             self.table, self._node_leases, self._erlang_leases, self._untold.append, context.now()
         )
-        self.links: Final = LinkChecks(context, self._probed)
+        self.paths: Final = PathChecks(context, self._probed)
         self.relays: Final = Relays(context, overlay, self.table)
         self._repairs = OverlayRepairs(overlay, self.table, self.is_late, context.rng)
         self._clock_watch = ClockWatch(context.name, replication.clock)
@@ -161,7 +161,7 @@ class Membership(PeerListener, NodeService):
         """Tell the others that this node stops. Wait until that has left, because a closed channel drops it."""
         self._timers.close()
         self._changes.clear()
-        await self.links.stop()
+        await self.paths.stop()
         neighbours = self._replication.neighbours
         if not neighbours:
             return
@@ -178,11 +178,11 @@ class Membership(PeerListener, NodeService):
     # --- connections --------------------------------------------------------------------------------------------------
 
     def peer_up(self, channel: Channel) -> None:
-        self.links.forget(channel.name)
+        self.paths.forget(channel.name)
         self._evidence.connected(channel.name, channel.creation, is_client=channel.is_client)
 
     def peer_down(self, channel: Channel, reason: DownReason, *, lost: bool) -> None:
-        self.links.forget(channel.name)
+        self.paths.forget(channel.name)
         self._heard_at.pop(channel.name, None)
         self._heartbeats.forget(channel)
         is_closed = channel.close_kind == "unreachable"
@@ -202,8 +202,8 @@ class Membership(PeerListener, NodeService):
         self._tell_watchers()
 
     def _check_neighbours(self) -> None:
-        """Other nodes renew the lease of a neighbour behind a broken link, so only its own messages count here."""
-        self.links.review()
+        """Other nodes renew the lease of a neighbour behind a broken path, so only its own messages count here."""
+        self.paths.review()
         overdue_before = self._context.now() - OVERDUE_TICKS * self._tick_s
         for peer in self._replication.neighbours:
             if peer in self._heard_at:
@@ -211,7 +211,7 @@ class Membership(PeerListener, NodeService):
             else:  # Erlang nodes broadcast their heartbeats
                 is_overdue = self.table[peer].state is State.DEAD
             if is_overdue:
-                self.links.check(peer)
+                self.paths.check(peer)
 
     # --- heartbeats ---------------------------------------------------------------------------------------------------
 
@@ -263,7 +263,7 @@ class Membership(PeerListener, NodeService):
                 self._instance.write(Vouched(peer))
             else:
                 self._erlang_leases.vouch(peer, wall_ms)
-        has_silent = any(self.table[peer].link is Link.SILENT for peer in self._replication.neighbours)
+        has_silent = any(self.table[peer].path is PathState.SILENT for peer in self._replication.neighbours)
         if late or has_silent:
             self._repairs.bypass(may_dial=has_silent)
 
@@ -323,7 +323,7 @@ class Membership(PeerListener, NodeService):
     def _received(self, channel: Channel, heartbeats: object) -> None:
         self._instance.write(Heard(heartbeats, channel.name))
         self._heard_at[channel.name] = self._context.now()
-        self.links.heard(channel.name)
+        self.paths.heard(channel.name)
         if self._is_busy and not self._context.is_client:
             self._timers.ensure("relay", 0, self._relay_backlog)
         self._pass_on_urgent()
@@ -389,9 +389,9 @@ class Membership(PeerListener, NodeService):
             self._overlay.tell(PeerReturned(peer.name))
             if change.before.lease_creation not in (None, peer.lease_creation):
                 self._context.carrier.node_restarted(peer.name)
-        if peer.is_connected and change.before.is_connected and peer.link is not change.before.link:
-            self._overlay.link_changed(peer.name, answers=peer.link is Link.ANSWERS)
-            self._replication.link_changed(peer.name, answers=peer.link is Link.ANSWERS)
+        if peer.is_connected and change.before.is_connected and peer.path is not change.before.path:
+            self._overlay.path_changed(peer.name, answers=peer.path is PathState.ANSWERS)
+            self._replication.link_changed(peer.name, answers=peer.path is PathState.ANSWERS)
 
 
 class _LastListener(PeerListener):

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from barrel_p2p.membership.peer import Link, Peer, State
-from barrel_p2p.term.node_name import is_visitor
+from barrel_p2p.membership.peer import PathState, Peer, State
+from barrel_p2p.term.node_name import has_ephemeral_name
 from barrel_p2p.term.types import Atom
 
 
@@ -22,7 +22,7 @@ class MembershipTable:
         self.put(own)
 
     def __getitem__(self, node: Atom) -> Peer:
-        return self._peers.get(node) or Peer(node, is_client=is_visitor(node))
+        return self._peers.get(node) or Peer(node, is_client=has_ephemeral_name(node))
 
     def __iter__(self) -> Iterator[Peer]:
         """The records of the other nodes."""
@@ -38,7 +38,7 @@ class MembershipTable:
         A silent node that never had a lease is gone as well. But a newcomer knows no leases yet, so it must wait for
         its first neighbour.
         """
-        if peer.state is State.UNKNOWN and peer.link is Link.SILENT:
+        if peer.state is State.UNKNOWN and peer.path is PathState.SILENT:
             return peer.is_client or self.has_other_members
         return peer.state in (State.DEAD, State.ENDED) or peer.has_closed_port
 

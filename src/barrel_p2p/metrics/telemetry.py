@@ -19,7 +19,7 @@ from msgspec import Struct
 
 from barrel_p2p.metrics.instruments import CATALOGUE, LOOP_LAG, NODE_ATTRIBUTES, Instrument
 from barrel_p2p.support.machine import BEAT, next_beat
-from barrel_p2p.term.node_name import is_visitor
+from barrel_p2p.term.node_name import has_ephemeral_name
 
 log = logging.getLogger("barrel_p2p.metrics")
 
@@ -93,7 +93,7 @@ class Telemetry:
     def count(self, counter: Instrument, *values: str, by: float = 1) -> None:
         """Add to a counter. ``values`` are the values of its attributes, in their order."""
         series = self._counts[counter]
-        if values not in series and (len(series) >= MAX_SERIES or any(map(is_visitor, values))):
+        if values not in series and (len(series) >= MAX_SERIES or any(map(has_ephemeral_name, values))):
             values = without_names(counter, values)
         series[values] = series.get(values, 0) + by
 

@@ -19,7 +19,7 @@ from barrel_p2p.metrics.telemetry import OTHER, Values
 from barrel_p2p.overlay.service import Overlay
 from barrel_p2p.registry.search import PROCESS as SEARCH
 from barrel_p2p.replication.service import Replication
-from barrel_p2p.term.node_name import is_visitor
+from barrel_p2p.term.node_name import has_ephemeral_name
 
 #: Closed channels whose counts are kept apart, by peer. The peers that were lost first count together as "other". Not
 #: measured; it bounds the number of time series.
@@ -78,7 +78,7 @@ class Readings(PeerListener, NodeService):
         observe(i.LONGEST_MAILBOX, lambda: _one(max(mailboxes(), default=0)))
 
     def peer_down(self, channel: Channel, reason: DownReason, *, lost: bool) -> None:
-        self._keep(OTHER if is_visitor(channel.name) else channel.name, _counts(channel))
+        self._keep(OTHER if has_ephemeral_name(channel.name) else channel.name, _counts(channel))
         if len(self._past) > MAX_PEERS:
             first = next(name for name in self._past if name != OTHER)
             self._keep(OTHER, self._past.pop(first))

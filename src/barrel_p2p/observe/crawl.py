@@ -34,7 +34,7 @@ from barrel_p2p.observe.observer import (
 from barrel_p2p.process.reasons import is_word
 from barrel_p2p.support.reason_text import reason_text
 from barrel_p2p.support.shown import printable
-from barrel_p2p.term.node_name import MAX_NAME, is_node_name, is_visitor
+from barrel_p2p.term.node_name import MAX_NAME, has_ephemeral_name, is_node_name
 from barrel_p2p.term.types import Atom, Pid
 
 MAX_AT_ONCE: Final = 16  # requests; not measured: enough to hide round trips, and little work for the first node
@@ -249,7 +249,7 @@ async def _ask(source: Source, path: list[Atom], limit: asyncio.Semaphore) -> Sn
             return await look(source, path)
         except RemoteError as error:
             if _is_undefined(error):
-                return CLIENT if is_visitor(path[-1]) else NOT_OBSERVABLE
+                return CLIENT if has_ephemeral_name(path[-1]) else NOT_OBSERVABLE
             if is_word(error.reason, "timeout"):
                 return TIMED_OUT
             return f"the request failed: {printable(reason_text(error.reason))}"

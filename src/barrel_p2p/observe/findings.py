@@ -13,7 +13,7 @@ from msgspec import Struct, structs
 from barrel_p2p.cluster.reminders.kinds import SCHEDULE
 from barrel_p2p.cluster.reminders.service import RemindersService
 from barrel_p2p.entities.service import EntitiesService
-from barrel_p2p.membership.peer import Link
+from barrel_p2p.membership.peer import PathState
 from barrel_p2p.membership.service import Membership
 from barrel_p2p.metrics.instruments import CALL_DURATION, CALLS, DAMAGED_ROWS
 from barrel_p2p.metrics.telemetry import Distribution, Metric
@@ -102,7 +102,7 @@ def _of_members(node: Node) -> Iterator[Finding]:
     """Heartbeats travel through other nodes, so a member can be alive although this node can't talk to it."""
     name = str(node.name)
     for peer in node._service(Membership).table:
-        if not peer.is_member or peer.link is Link.ANSWERS:
+        if not peer.is_member or peer.path is PathState.ANSWERS:
             continue
         subject = str(peer.name)
         quiet = node._kernel.now() - peer.lost_at

@@ -74,7 +74,7 @@ class BroadcastDriver(PeerDriver):
 
         ``peer`` is the neighbour that the broadcast came from, None if this node made it. A handler that ``repairs``
         gets over a lost broadcast. Its broadcasts are only announced to a busy neighbour, and don't queue. A handler
-        that ``answers`` does so on the reverse path. Its broadcasts avoid a silent link, which may work one way only.
+        that ``answers`` does so on the reverse path. Its broadcasts avoid a silent path, which may work one way only.
         """
         if answers:
             self._answered_tags.add(tag)

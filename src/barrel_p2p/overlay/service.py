@@ -89,9 +89,9 @@ class Overlay(PeerDriver, PeerListener, NodeService):
         """Tell ``watcher`` of each other member that calls ``leave``."""
         self._departure_watchers.append(watcher)
 
-    def link_changed(self, peer: Atom, *, answers: bool) -> None:
+    def path_changed(self, peer: Atom, *, answers: bool) -> None:
         """A channel has fallen silent, or answers again."""
-        self.tell(events.LinkChanged(peer, answers, reserve_s=self._context.options.lease_ms / 1000))
+        self.tell(events.PathChanged(peer, answers, reserve_s=self._context.options.lease_ms / 1000))
         if not answers:
             self.broadcasts.release_senders(peer)
 
@@ -155,7 +155,7 @@ class Overlay(PeerDriver, PeerListener, NodeService):
 
     @property
     def responsive(self) -> list[Atom]:
-        """The members and clients among the neighbours whose links answer."""
+        """The members and clients among the neighbours whose paths answer."""
         return [peer for peer in self.linked if not self._machine.is_silent(peer)]
 
     @property

@@ -1,7 +1,7 @@
 """The calls of this node to pools.
 
 A request that is queued for a node can't be taken back. So a call first waits until the channel is there and has room,
-and picks again if the link falls silent. Only that call waits: the other calls of its process go to other instances.
+and picks again if the path falls silent. Only that call waits: the other calls of its process go to other instances.
 """
 
 from __future__ import annotations
@@ -128,7 +128,7 @@ class PoolCalls:
         """Return when the channel of an instance takes a request, or the instance has become suspect."""
         pool.picker.shift(instance, 1)
         try:
-            with self._membership.links.waiting_for(instance.node):
+            with self._membership.paths.waiting_for(instance.node):
                 async with self._context.timeout(call.time_left()):
                     if call.gate is None:
                         await self._directory.connect(pool, instance)

@@ -17,7 +17,7 @@ from msgspec import Struct, field
 
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.errors import BarrelError
-from barrel_p2p.membership.peer import Link, Peer, PeerChanged
+from barrel_p2p.membership.peer import PathState, Peer, PeerChanged
 from barrel_p2p.membership.service import Membership
 from barrel_p2p.pools.open_calls import OpenCalls
 from barrel_p2p.pools.picker import SILENT, Instance, Picker
@@ -68,7 +68,7 @@ class Directory:
         self._registry = registry
         self._open_calls = open_calls
         self.gates: Final = {context.name: Gate()}
-        self._links_changed = asyncio.Event()
+        self._paths_changed = asyncio.Event()
         self._pools: dict[Hashable, Pool] = {}
         self._unleased = UnleasedNodes(context, self._node_gone)
         self._probes = Tasks(context.runtime.loop)
@@ -79,7 +79,7 @@ class Directory:
 
     def stop(self) -> None:
         self._is_stopped = True
-        self._links_changed.set()
+        self._paths_changed.set()
         self._probes.cancel()
         self._timers.close()
         self._unleased.stop()
@@ -100,8 +100,8 @@ class Directory:
         def is_decided() -> bool:
             return node in self.gates or not self._membership.table[node].is_responsive or self._is_stopped
 
-        self._membership.links.check(node)  # dials
-        await wait_until(is_decided, self._links_changed)
+        self._membership.paths.check(node)  # dials
+        await wait_until(is_decided, self._paths_changed)
         if node not in self.gates:
             pool.suspect(instance)
 
@@ -162,7 +162,7 @@ class Directory:
         if former is not None and former.is_removed:
             self._forget(pool, former)
         peer = self._membership.table[service.node]
-        if peer.link is not Link.ANSWERS or is_unleased(peer):
+        if peer.path is not PathState.ANSWERS or is_unleased(peer):
             pool.suspect(pool.picker.instances[service.node])
 
     def _remove(self, pool: Pool, instance: Instance) -> None:
@@ -199,7 +199,7 @@ class Directory:
 
     def _peer_changed(self, change: PeerChanged) -> None:
         peer = change.after
-        self._links_changed.set()
+        self._paths_changed.set()
         channel = self._context.find_channel(peer.name) if peer.is_connected else None
         if channel is None:
             self.gates.pop(peer.name, None)
@@ -208,7 +208,7 @@ class Directory:
         if is_unleased(peer) != is_unleased(change.before):
             self._lease_changed(peer)
         for pool, instance in self._instances_on(peer.name):
-            if peer.link is not Link.ANSWERS or peer.lost_at > change.before.lost_at or is_unleased(peer):
+            if peer.path is not PathState.ANSWERS or peer.lost_at > change.before.lost_at or is_unleased(peer):
                 pool.suspect(instance)
                 self._release_senders(peer.name)
             elif peer.is_connected and instance in pool.unprobed:

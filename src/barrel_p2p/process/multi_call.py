@@ -14,7 +14,7 @@ from barrel_p2p.process.call import cast
 from barrel_p2p.process.current import current, runtime_anywhere, runtime_of
 from barrel_p2p.process.requests import Request, answer_of, send_request, wait_for
 from barrel_p2p.process.runtime import Runtime
-from barrel_p2p.term.node_name import is_visitor
+from barrel_p2p.term.node_name import has_ephemeral_name
 from barrel_p2p.term.types import Atom
 
 logger = logging.getLogger("barrel_p2p.process")
@@ -85,7 +85,12 @@ def abcast(nodes: Iterable[str], name: str, request: Any, *, node: Any = None) -
 def warn_of_missed_members(runtime: Runtime, names: list[Atom]) -> None:
     """Warn once if a client addresses exactly its connected nodes, and the cluster has further members."""
     node = runtime.node
-    if node is None or runtime.has_missed_members or not is_visitor(runtime.name) or get_ident() != runtime.thread:
+    if (
+        node is None
+        or runtime.has_missed_members
+        or not has_ephemeral_name(runtime.name)
+        or get_ident() != runtime.thread
+    ):
         return
     others = set(names) - {runtime.name}
     if others != set(node.nodes()):

@@ -1,7 +1,7 @@
 """The chunks that a publisher holds, and its short history for subscribers that it doesn't know yet.
 
-Ages are counted in ticks of the ``Outbox``. So nothing gets old while the event loop is blocked, and can't hear of a
-subscription.
+Ages are counted in ticks of the ``SendWindow``. So nothing gets old while the event loop is blocked, and can't hear of
+a subscription.
 """
 
 from __future__ import annotations

@@ -6,7 +6,7 @@ that is silent gets an empty frame, a *probe*, to which it answers in the same w
 frame takes, or whether a connection is lost in between.
 
 Frames go over the channel to the reader, which is dialled if necessary. There are two exceptions, in which a frame is a
-broadcast that names its readers: a topic with more than ``MAX_DIRECT`` readers, and a reader whose link is silent.
+broadcast that names its readers: a topic with more than ``MAX_DIRECT`` readers, and a reader whose path is silent.
 A silent reader may only be busy. So it gets data that way only after it has answered a probe there.
 
 A new interest puts the matching chunks of the ``History`` into the queue. The reader sorts out those from before its
@@ -55,7 +55,7 @@ class Joined(Struct, frozen=True):
     """This node has got its first neighbour. What it published well before is not for the cluster."""
 
 
-class LinkChanged(Struct, frozen=True):
+class PathChanged(Struct, frozen=True):
     """The channel to the node of ``run`` is new, has fallen silent, or answers again."""
 
     run: Run
@@ -76,8 +76,8 @@ class Send(Struct, frozen=True):
     broadcast: bool
 
 
-class CheckLink(Struct, frozen=True):
-    """Ping or dial a peer. ``LinkChanged`` follows if that brings news."""
+class CheckPath(Struct, frozen=True):
+    """Ping or dial a peer. ``PathChanged`` follows if that brings news."""
 
     peer: Atom
 
@@ -98,8 +98,8 @@ class Dropped(Struct, frozen=True):
     first: bool
 
 
-Event = Published | Joined | Wanted | Forgotten | Ack | LinkChanged | Refused | TimerFired
-Action = Send | CheckLink | Congested | Dropped | StartTimer
+Event = Published | Joined | Wanted | Forgotten | Ack | PathChanged | Refused | TimerFired
+Action = Send | CheckPath | Congested | Dropped | StartTimer
 
 
 class _Reader(Struct, eq=False):
@@ -110,7 +110,7 @@ class _Reader(Struct, eq=False):
     in_flight_bytes: int = 0
     bytes: int = 0  # of both
     backlog: int = 0  # of these bytes, those that no publisher waits for
-    detour: Detour = "untried"  # the way through the tree, since the link last changed
+    detour: Detour = "untried"  # the way through the tree, since the path last changed
     cursor: int = 0
     round: int = 0
     after: int = 0
@@ -119,13 +119,13 @@ class _Reader(Struct, eq=False):
     has_lost: bool = False
 
 
-class Outbox(TableMachine[Event, Action]):
+class SendWindow(TableMachine[Event, Action]):
     """The messages of one publisher.
 
     Args:
         window: Bytes under way to one reader. Its publishers wait if twice as many are queued.
         max_bytes: Of all messages. Then the oldest of the longest queue are dropped.
-        way_to: The state of the direct link to a node.
+        way_to: The state of the direct path to a node.
         is_connected: Whether a reader has a channel to this node.
 
     Attributes:
@@ -243,7 +243,7 @@ class Outbox(TableMachine[Event, Action]):
             self._rewind(reader)
         self._serve_soon(reader)
 
-    def _on_link_changed(self, event: LinkChanged) -> None:
+    def _on_path_changed(self, event: PathChanged) -> None:
         reader = self._readers.get(event.run)
         if reader is not None:
             reader.detour = "untried"
@@ -277,7 +277,7 @@ class Outbox(TableMachine[Event, Action]):
             if reader.stalled % PROBE_TICKS == STALLED_TICKS:
                 overdue.append(reader)
             if reader.stalled >= STALLED_TICKS and self._way(reader) == "direct":
-                self._out.append(CheckLink(reader.topics.run[0]))
+                self._out.append(CheckPath(reader.topics.run[0]))
             self._serve(reader)
         self._probe(overdue)
         if self.history or not self.is_delivered:
@@ -341,7 +341,7 @@ class Outbox(TableMachine[Event, Action]):
         held = (reader.waiting or reader.in_flight)[0]
         wide = len(self._readers_of(held.key)) > MAX_DIRECT and held.size <= MAX_IN_TREE
         if not wide:
-            self._out.append(CheckLink(reader.topics.run[0]))
+            self._out.append(CheckPath(reader.topics.run[0]))
         if self._way(reader) != "silent":
             if wide:
                 self._in_tree[reader] = None

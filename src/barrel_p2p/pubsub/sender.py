@@ -1,4 +1,4 @@
-"""Drives the ``Outbox``: collects what this node publishes, sends the frames, and makes publishers wait."""
+"""Drives the ``SendWindow``: collects what this node publishes, sends the frames, and makes publishers wait."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from typing import Final
 
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.errors import EncodeError
-from barrel_p2p.membership.peer import Link
+from barrel_p2p.membership.peer import PathState
 from barrel_p2p.membership.service import Membership
 from barrel_p2p.metrics.instruments import PUBSUB_DROPPED
 from barrel_p2p.overlay.broadcast import BroadcastDriver
@@ -47,7 +47,7 @@ class Sender(Driver):
 
     Attributes:
         congested: The topics of the nodes that publishers must wait for, each with its gate.
-        flushed_at: When the last message went into the ``Outbox``.
+        flushed_at: When the last message went into the ``SendWindow``.
     """
 
     def __init__(
@@ -59,7 +59,9 @@ class Sender(Driver):
     ) -> None:
         max_bytes = context.options.send_hard_limit * 3 // 4  # the rest is for frames in channels, and the allocator
         window = min(context.options.send_high_water, max_bytes // 4 + 1)
-        self.outbox = outbox.Outbox(window=window, max_bytes=max_bytes, way_to=self._way_to, is_connected=is_connected)
+        self.outbox = outbox.SendWindow(
+            window=window, max_bytes=max_bytes, way_to=self._way_to, is_connected=is_connected
+        )
         super().__init__(self.outbox, context)
         self._context = context
         self._broadcasts = broadcasts
@@ -116,7 +118,7 @@ class Sender(Driver):
 
     def _way_to(self, node: Atom) -> outbox.Way:
         peer = self._membership.table[node]
-        if peer.link is not Link.ANSWERS:
+        if peer.path is not PathState.ANSWERS:
             return "silent"
         return "direct" if peer.is_connected else "unconnected"
 
@@ -124,8 +126,8 @@ class Sender(Driver):
         match action:
             case outbox.Send():
                 self._send(action)
-            case outbox.CheckLink(peer):
-                self._membership.links.check(peer)
+            case outbox.CheckPath(peer):
+                self._membership.paths.check(peer)
             case outbox.Congested(run, None):
                 self.congested.pop(run)[1].open()
             case outbox.Congested(run, Topics() as topics):

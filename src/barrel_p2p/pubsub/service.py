@@ -29,7 +29,7 @@ from barrel_p2p.pubsub.exported import ExportedTopics
 from barrel_p2p.pubsub.inbox import Arrived
 from barrel_p2p.pubsub.known_topics import PieceReceived, Publishing
 from barrel_p2p.pubsub.messages import Run, key_of
-from barrel_p2p.pubsub.outbox import Joined, LinkChanged
+from barrel_p2p.pubsub.outbox import Joined, PathChanged
 from barrel_p2p.pubsub.receiver import Receiver
 from barrel_p2p.pubsub.sender import Sender, epoch_ms
 from barrel_p2p.pubsub.subscribers import Subscribers
@@ -196,8 +196,8 @@ class PubSubService(PeerDriver, NodeService):
         is_new_run = peer.creation not in (None, change.before.creation)
         has_arrived = change.has_arrived or is_new_run
         self.tell(interests.NodeChanged(peer.name, has_arrived, is_dead=peer.state is State.DEAD))
-        if peer.creation is not None and (has_connected or peer.link is not change.before.link):
-            self._tell_sender(LinkChanged((peer.name, peer.creation)))
+        if peer.creation is not None and (has_connected or peer.path is not change.before.path):
+            self._tell_sender(PathChanged((peer.name, peer.creation)))
 
     # --- messages of peers --------------------------------------------------------------------------------------------
 

@@ -38,7 +38,7 @@ class Run(Struct, frozen=True):
     deadline: float
 
 
-class _Lane(Struct):
+class _MethodQueue(Struct):
     """The calls of one method."""
 
     limit: float = inf
@@ -58,16 +58,18 @@ class CallQueue:
         calls: The calls that wait here, oldest first.
     """
 
-    __slots__ = ("_lanes", "calls", "deadlines")
+    __slots__ = ("_queues", "calls", "deadlines")
 
     def __init__(self, limits: Mapping[str, int]) -> None:
-        self._lanes: Final = defaultdict(_Lane, {method: _Lane(limit) for method, limit in limits.items()})
+        self._queues: Final = defaultdict(
+            _MethodQueue, {method: _MethodQueue(limit) for method, limit in limits.items()}
+        )
         self.deadlines: Final[dict[Hashable, float]] = {}
         self.calls: Final[dict[Hashable, Call]] = {}
 
     def has_room(self, method: str) -> bool:
-        lane = self._lanes[method]
-        return lane.running < lane.limit and not lane.timely
+        queue = self._queues[method]
+        return queue.running < queue.limit and not queue.timely
 
     def may_begin(self, call: Call, now: float) -> bool:
         return self.has_room(call.method) and not self._is_late(call, now)
@@ -75,13 +77,13 @@ class CallQueue:
     def add(self, call: Call) -> None:
         """The key of the call must not be in ``calls``."""
         self.calls[call.key] = call
-        self._lanes[call.method].timely[call.key] = call
+        self._queues[call.method].timely[call.key] = call
 
     def remove(self, call: Call) -> None:
         del self.calls[call.key]
-        lane = self._lanes[call.method]
-        lane.timely.pop(call.key, None)
-        lane.late.pop(call.key, None)
+        queue = self._queues[call.method]
+        queue.timely.pop(call.key, None)
+        queue.late.pop(call.key, None)
 
     def next_call(self, now: float, *, has_mail: bool, paused: Collection[str] = ()) -> Call | None:
         """The call whose turn it is.
@@ -89,41 +91,41 @@ class CallQueue:
         ``has_mail``: the mailbox has messages, which go before late calls. The methods in ``paused`` get no turn.
         """
         last_choice = None
-        for method, lane in self._lanes.items():
-            if lane.running >= lane.limit or method in paused:
+        for method, queue in self._queues.items():
+            if queue.running >= queue.limit or method in paused:
                 continue
-            while lane.timely:
-                call = next(iter(lane.timely.values()))
+            while queue.timely:
+                call = next(iter(queue.timely.values()))
                 if not self._is_late(call, now):
                     return call
-                lane.late[call.key] = lane.timely.pop(call.key)
+                queue.late[call.key] = queue.timely.pop(call.key)
             if has_mail:
                 continue
-            if lane.late:
-                last_choice = next(reversed(lane.late.values()))
+            if queue.late:
+                last_choice = next(reversed(queue.late.values()))
             else:
-                lane.needed_s = -inf
+                queue.needed_s = -inf
         return last_choice
 
     def abandoned(self, is_awaited: Callable[[Call], bool]) -> list[Call]:
         """The oldest late calls, as far as their callers have left. Under steady overload their turn never comes."""
         calls = []
-        for lane in self._lanes.values():
-            for call in lane.late.values():
+        for queue in self._queues.values():
+            for call in queue.late.values():
                 if is_awaited(call):
                     break
                 calls.append(call)
         return calls
 
     def begin(self, call: Call, now: float) -> Run:
-        self._lanes[call.method].running += 1
+        self._queues[call.method].running += 1
         return Run(call.method, now, self.deadlines.pop(call.key, inf))
 
     def end(self, run: Run, now: float) -> None:
-        lane = self._lanes[run.method]
-        lane.running -= 1
+        queue = self._queues[run.method]
+        queue.running -= 1
         if now + REPLY_S > run.deadline:
-            lane.needed_s = SAFETY_FACTOR * (now + REPLY_S - run.began)
+            queue.needed_s = SAFETY_FACTOR * (now + REPLY_S - run.began)
 
     def _is_late(self, call: Call, now: float) -> bool:
-        return self.deadlines.get(call.key, inf) - now < self._lanes[call.method].needed_s
+        return self.deadlines.get(call.key, inf) - now < self._queues[call.method].needed_s

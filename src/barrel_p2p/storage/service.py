@@ -24,7 +24,7 @@ from barrel_p2p.storage.embedded.file import StateFile
 from barrel_p2p.storage.embedded.service import EmbeddedStore
 from barrel_p2p.storage.embedded.wire import List
 from barrel_p2p.support.slices import batched
-from barrel_p2p.term.node_name import is_visitor
+from barrel_p2p.term.node_name import has_ephemeral_name
 
 log = logging.getLogger("barrel_p2p.storage")
 
@@ -54,8 +54,8 @@ class Stores(NodeService):
 
     def note_holders(self, kind: str, hosts: Collection[str]) -> None:
         """Remember that these hosts hold saved states of a kind."""
-        if not is_visitor(self._context.name):
-            self.embedded.known.note(kind, [host for host in hosts if not is_visitor(host)])
+        if not has_ephemeral_name(self._context.name):
+            self.embedded.known.note(kind, [host for host in hosts if not has_ephemeral_name(host)])
 
     async def stop(self) -> None:
         for database in self._databases.values():

@@ -58,12 +58,15 @@ def fingerprint_in(name: str) -> str | None:
     return None if match is None else match[1]
 
 
-def is_visitor(name: str) -> bool:
+def has_ephemeral_name(name: str) -> bool:
     """Whether this is a name for a single run, as clients and ``barrel`` commands make them. It has no lasting disk.
 
     Ask ``Peer.is_client`` for the role of a node. That also covers a command with ``--as NAME``.
     """
     return fingerprint_in(name) is not None or _COMMAND.match(name) is not None
+
+
+is_visitor = has_ephemeral_name  # ``replication`` imports this name.
 
 
 def is_long_name(name: str) -> bool:

@@ -82,7 +82,7 @@ async def without_reports(hosts, seconds):
 
 @pytest.mark.long
 @story
-async def test_both_ends_of_a_broken_link_call_all_entities_and_take_their_keys_back(world):
+async def test_both_ends_of_a_broken_path_call_all_entities_and_take_their_keys_back(world):
     one, other, third = hosts = await with_disks(world, 3)
     before = owners(third)
     world.cut(one, other)
@@ -123,7 +123,7 @@ async def test_entities_take_their_unsaved_states_around_a_link_that_fails_in_on
 
 
 @story
-async def test_the_ends_of_a_broken_link_take_over_if_the_last_other_host_stops(world):
+async def test_the_ends_of_a_broken_path_take_over_if_the_last_other_host_stops(world):
     (one, other, third), _ = await with_database(world)
     await world.start("bridge", contact_nodes=[one.name, other.name])
     world.cut(one, other)
@@ -193,7 +193,7 @@ async def test_nobody_is_cordoned_for_a_partition_or_a_host_that_stands_still(wo
 
 
 @story
-async def test_hosts_that_are_two_releases_apart_count_as_a_broken_link(world, monkeypatch):
+async def test_hosts_that_are_two_releases_apart_count_as_a_broken_path(world, monkeypatch):
     hosts = []
     for name, oldest in ("between", 2), ("old", 1), ("new", 3):
         monkeypatch.setattr(carrier, "OURS", replace(carrier.OURS, oldest=oldest, newest=oldest + 1))
@@ -208,7 +208,7 @@ async def test_hosts_that_are_two_releases_apart_count_as_a_broken_link(world, m
 
 
 @story
-async def test_a_broken_link_stalls_no_kind_with_a_quorum(world):
+async def test_a_broken_path_stalls_no_kind_with_a_quorum(world):
     one, other, _ = hosts = await with_disks(world, 3, quorum=2)
     world.cut(one, other)
     await counts(hosts)
@@ -216,7 +216,7 @@ async def test_a_broken_link_stalls_no_kind_with_a_quorum(world):
 
 @pytest.mark.long
 @story
-async def test_hosts_that_are_no_neighbours_notice_their_broken_link_by_a_call(world):
+async def test_hosts_that_are_no_neighbours_notice_their_broken_path_by_a_call(world):
     hosts = await with_disks(world, 9)
     one = hosts[0]
     neighbours = one.node._service(Overlay).active

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from barrel_p2p import NotConnected, call, entity
-from barrel_p2p.membership.peer import Link
+from barrel_p2p.membership.peer import PathState
 from barrel_p2p.membership.service import Membership
 from harness.storage.histories import KIND, app, is_settled
 from harness.stories import story
@@ -42,5 +42,5 @@ async def test_a_heartbeat_disproves_a_dial_to_a_wrong_port_for_good(world):
     for _ in range(15):
         assert not await new.run(new.node.ping, hidden.name)
         await asyncio.sleep(1)
-    links = [change.after.link for change in changes if change.after.link is not change.before.link]
-    assert links == [Link.DIALLED_CLOSED, Link.SILENT]
+    paths = [change.after.path for change in changes if change.after.path is not change.before.path]
+    assert paths == [PathState.DIALLED_CLOSED, PathState.SILENT]

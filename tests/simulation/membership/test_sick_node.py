@@ -43,7 +43,7 @@ async def test_healthy_nodes_wait_once_and_for_a_lease_at_most(world, role, faul
     await asyncio.sleep(NOTICED_S)
     sick = hosts[-1] if role == "client" else hosts[0]  # a contact, a host of entities, and a leader
     here = world.hosts[sick.node.active_view()[0]]
-    if here.name not in shop.entity_hosts:  # only a broken link between two hosts moves keys
+    if here.name not in shop.entity_hosts:  # only a broken path between two hosts moves keys
         await here.run(here.node.entities.register, Stock)
         await asyncio.sleep(5)
     others = [host for host in hosts if host not in (here, sick)]

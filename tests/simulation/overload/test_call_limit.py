@@ -65,7 +65,7 @@ async def test_a_long_poll_does_not_walk_through_all_open_calls(world, monkeypat
 
 
 @story
-async def test_an_overloaded_lane_rejects_on_arrival_but_lets_a_retrying_task_sleep(world):
+async def test_an_overloaded_throttle_rejects_on_arrival_but_lets_a_retrying_task_sleep(world):
     (host,) = await world.cluster(1, lambda node: node.entities.register(Room))
 
     async def seconds_until_rejection():

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from barrel_p2p import CallError, CallTimeout, Entity, Overloaded, Refused, method
-from barrel_p2p.entities.overload.lane import Lane
+from barrel_p2p.entities.overload.throttle import Throttle
 from harness.stories import story
 
 KEYS = 4
@@ -279,14 +279,14 @@ async def test_answers_that_a_busy_caller_reads_late_do_not_spread_its_line_over
     """Each short line of a key would admit all calls, although their sum is far too long."""
     caller, host, *_ = await workshop(world)
     await caller.run(offer, lambda key: Worker.ref(key).total(), 200)
-    own, join, waited_at_key = await host.run(host.node.entities.running, "worker"), Lane.join, []
+    own, join, waited_at_key = await host.run(host.node.entities.running, "worker"), Throttle.join, []
 
-    def watched_join(lane, call, now):
-        if not (has_place := join(lane, call, now)) and lane._is_key:
+    def watched_join(throttle, call, now):
+        if not (has_place := join(throttle, call, now)) and throttle._is_key:
             waited_at_key.append(call)
         return has_place
 
-    monkeypatch.setattr(Lane, "join", watched_join)
+    monkeypatch.setattr(Throttle, "join", watched_join)
 
     async def burst():
         calls = asyncio.gather(*(Worker.ref(own[number % len(own)]).total() for number in range(3000)))

@@ -119,7 +119,7 @@ async def test_atomic_calls_outlast_refusals_and_run_once(world):
 
 @pytest.mark.parametrize("event", ["cancel", "kill"])
 @story
-async def test_calls_that_get_no_answer_leave_their_lanes(world, event):
+async def test_calls_that_get_no_answer_leave_their_throttles(world, event):
     database, _, host, caller = await shop(world, 80)
     database.request_s, limiter = 0.02, caller.node.entities._service._router._limiter
     calls = []
@@ -136,7 +136,7 @@ async def test_calls_that_get_no_answer_leave_their_lanes(world, event):
         await caller.run(lambda: [each.cancel() for each in calls])
     await asyncio.sleep(10)
     await caller.run(lambda: asyncio.gather(*calls, return_exceptions=True))
-    assert not (limiter._lanes or limiter.congested or limiter.unsent)
+    assert not (limiter._throttles or limiter.congested or limiter.unsent)
 
 
 @story

@@ -64,7 +64,7 @@ async def test_a_publisher_that_stops_reports_what_a_hung_subscriber_misses(worl
 
 
 @story
-async def test_data_goes_around_a_silent_link_only_if_the_reader_answers_there(world):
+async def test_data_goes_around_a_silent_path_only_if_the_reader_answers_there(world):
     alice, bob, carol = await world.cluster(3)
     got = listen(bob, "prices")
     await asyncio.sleep(2)

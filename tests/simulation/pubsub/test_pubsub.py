@@ -102,7 +102,7 @@ async def test_publishers_wait_for_a_stuck_node_and_only_for_its_topics(world):
 
     for start in (lambda: alice.run(publish, alice, range(3000), 1000), lambda: alice.run(spawn, broadcast)):
         before = len(stuck)
-        bob.block(7)  # its link falls silent, but it keeps its lease
+        bob.block(7)  # its path falls silent, but it keeps its lease
         start()
         await asyncio.sleep(1)
         await alice.run(publish, alice, [0], topics=("news",))

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from barrel_p2p.entities.hosts.views import SUPPORT_ENDS, Outbox, Views
+from barrel_p2p.entities.hosts.views import SUPPORT_ENDS, Actions, Views
 from barrel_p2p.entities.keys import Key
 from barrel_p2p.support.machine import StartTimer
 from barrel_p2p.term.types import Atom
@@ -13,7 +13,7 @@ LEASE = 10
 
 class Alice:
     def __init__(self, *peers, quorum=None):
-        self.out = Outbox(1.0)
+        self.out = Actions(1.0)
         self.views = Views(self.out, A, 1, quorum=quorum, lease_s=LEASE)
         self.orphans = []
         self.knows(*peers)
@@ -30,7 +30,7 @@ class Alice:
     def hears(self, peer, keys=()):
         """The peer answers the last question, from the same view."""
         views = self.views
-        question = max(sent.message[6] for sent in self.out.actions if getattr(sent, "peer", None) == peer)
+        question = max(sent.message[6] for sent in self.out.items if getattr(sent, "peer", None) == peer)
         views.view_heard(
             peer, 1, views.digest, views.number, views.number, False, 0, question, {key.id: key.term for key in keys}
         )
@@ -93,7 +93,7 @@ def test_a_quorum_that_ends_with_a_goodbye_is_reported_once():
     assert not alice.views.expire_quorum()
     alice.enter(alice.views.bye_heard(C))
     alice.hears(B)
-    assert StartTimer(SUPPORT_ENDS, alice.out.now) in alice.out.actions
+    assert StartTimer(SUPPORT_ENDS, alice.out.now) in alice.out.items
     assert alice.views.expire_quorum()
     alice.views.retry()
     alice.hears(B)

@@ -6,7 +6,7 @@ from barrel_p2p.membership.erlang_leases import ErlangLeases
 from barrel_p2p.membership.evidence import MAX_STRANGERS, Evidence
 from barrel_p2p.membership.lease_table import NodeAlive, NodeDead
 from barrel_p2p.membership.node_leases import COMMAND, Heard, NodeLeases, Tick
-from barrel_p2p.membership.peer import Link, Peer, State
+from barrel_p2p.membership.peer import PathState, Peer, State
 from barrel_p2p.membership.table import MembershipTable
 from barrel_p2p.term.node_name import FINGERPRINT_DIGITS
 from barrel_p2p.term.types import Atom
@@ -45,7 +45,7 @@ def test_only_a_lease_makes_a_member():
     assert ann.table.members() == [ANN]
     ann.hear(BOB, 7)
     ann.evidence.disconnected(BOB, ann.now, is_lost=True, at_closed_port=True)
-    assert ann.table.members() == [ANN, BOB] and ann.table[BOB].link is Link.CLOSED
+    assert ann.table.members() == [ANN, BOB] and ann.table[BOB].path is PathState.CLOSED
     ann.wait(10)
     assert ann.table.members() == [ANN] and ann.table[BOB].state is State.DEAD
     assert [change.lease for change in ann.changes] == [None, NodeAlive(BOB), None, NodeDead(BOB)]
@@ -94,4 +94,4 @@ def test_dials_to_invented_names_push_out_no_member():
     for node in [BOB, *(Atom(f"n{number}@h") for number in range(2 * MAX_STRANGERS))]:
         ann.evidence.dial_failed(node, "silent", ann.now, trusts_ports=True)
     assert len(list(ann.table)) == MAX_STRANGERS + 1
-    assert ann.table[BOB].link is Link.SILENT
+    assert ann.table[BOB].path is PathState.SILENT

@@ -28,7 +28,7 @@ from barrel_p2p.replication.service import Replication
 from barrel_p2p.support.clock import Timers
 from barrel_p2p.support.shown import Shown
 from barrel_p2p.term.keys import term_key
-from barrel_p2p.term.node_name import is_visitor
+from barrel_p2p.term.node_name import has_ephemeral_name
 from barrel_p2p.term.types import Atom, Pid
 
 log = logging.getLogger("barrel_p2p.election")
@@ -172,7 +172,7 @@ class ElectionService(NodeService):
         token = candidate.unsaved
         if token is None:
             return
-        if is_visitor(self._name) or self.tokens.floor < token <= self.tokens.limit:
+        if has_ephemeral_name(self._name) or self.tokens.floor < token <= self.tokens.limit:
             candidate.fence, candidate.unsaved = token, None
             self._tell(candidate.name, (ELECTED, token))
         else:

@@ -44,7 +44,7 @@ from barrel_p2p.cluster.majority_lease import RENEWALS, MajorityLease
 from barrel_p2p.replication.hlc import Clock, pack, successor
 from barrel_p2p.support.machine import StartTimer, StopTimer, TableMachine, TimerFired
 from barrel_p2p.term.keys import term_key
-from barrel_p2p.term.node_name import is_visitor
+from barrel_p2p.term.node_name import has_ephemeral_name
 from barrel_p2p.term.types import Atom, Pid
 
 ATTEMPT_S: Final = 1.0  # for the answers of all voters; many round trips
@@ -272,7 +272,7 @@ class Votes(TableMachine[Event, Action]):
         self._ask(key, bid)
 
     def _electorate(self, bid: _Bid) -> Sequence[Atom]:
-        voters = [node for node in self._voters(bid.name) if not is_visitor(node)]
+        voters = [node for node in self._voters(bid.name) if not has_ephemeral_name(node)]
         return voters[: 2 * bid.quorum - 1]
 
     def _voters_to_scout(self, bid: _Bid) -> list[Atom]:

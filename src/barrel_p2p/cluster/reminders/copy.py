@@ -37,7 +37,7 @@ from barrel_p2p.support.slices import in_slices
 from barrel_p2p.support.tasks import start_task
 from barrel_p2p.support.waiting import wait_until
 from barrel_p2p.term.keys import term_key
-from barrel_p2p.term.node_name import is_visitor
+from barrel_p2p.term.node_name import has_ephemeral_name
 from barrel_p2p.term.types import Atom
 
 log = logging.getLogger("barrel_p2p.reminders")
@@ -342,7 +342,9 @@ class Copy(NodeService):
         if members is not None:
             return members
         name = self.context.name
-        heard = {node: stamp for node, _, stamp in self._state.seen.items() if node != name and not is_visitor(node)}
+        heard = {
+            node: stamp for node, _, stamp in self._state.seen.items() if node != name and not has_ephemeral_name(node)
+        }
         since = max(heard.values(), default=0) - pack(RECENT_MS)
         return [node for node, stamp in heard.items() if stamp >= since]
 

@@ -35,7 +35,7 @@ class Relay:
     ) -> None:
         self._context = context
         self._table = membership.table
-        self._links = membership.links
+        self._paths = membership.paths
         self._store = store
         self._pending = asyncio.Semaphore(MAX_PENDING)
         self._member: Atom | None = None  # It gets all writes while it answers, which keeps them in order.
@@ -71,7 +71,7 @@ class Relay:
         if channel is None or not channel.understands(Feature.REMINDER_WRITES):
             return None
         end = context.now() + ANSWER_S
-        with contextlib.suppress(BarrelError), self._links.waiting_for(member):
+        with contextlib.suppress(BarrelError), self._paths.waiting_for(member):
             return await context.rpc(member, MODULE, "write", [key, value, context.wall_ms() + DEADLINE_MS], ANSWER_S)
         await context.sleep(max(end - context.now(), 0))  # the request may still be under way
         return None

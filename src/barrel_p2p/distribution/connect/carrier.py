@@ -35,7 +35,7 @@ from barrel_p2p.net.quic import QuicTransport
 from barrel_p2p.net.tcp import TcpTransport
 from barrel_p2p.net.transport import listen_ip
 from barrel_p2p.options import DEFAULT_COOKIE, Address, Options, Way
-from barrel_p2p.term.node_name import host_of, is_visitor
+from barrel_p2p.term.node_name import has_ephemeral_name, host_of
 from barrel_p2p.term.types import Atom
 
 log = logging.getLogger("barrel_p2p.connect")
@@ -65,7 +65,7 @@ class Carrier(ABC):
     ) -> None:
         self.keys: NodeKeys | None = None
         self.former_addresses: dict[Atom, Address] = {}
-        self.is_client = is_visitor(name)
+        self.is_client = has_ephemeral_name(name)
         self._name = name
         self._options = options
         self._dials = Dials()

@@ -33,7 +33,7 @@ from barrel_p2p.support.repeat_log import RepeatLog
 from barrel_p2p.support.tasks import cancel_and_wait, start_task
 from barrel_p2p.support.waiting import wait_until
 from barrel_p2p.term.codec import Codec
-from barrel_p2p.term.node_name import is_visitor
+from barrel_p2p.term.node_name import has_ephemeral_name
 from barrel_p2p.term.types import Atom
 
 log = logging.getLogger("barrel_p2p.connect")
@@ -389,8 +389,8 @@ class Connections(Driver):
         news = self._note_away(name, str(error), fault, lost)
         self._away[name].reason = error.reason if isinstance(error, NotConnected) else ""
         quiet = (self._closing and not lost) or fault == INCOMPATIBLE  # see ``log_incompatible``
-        # Visitors come and go, also while a node dials them.
-        left = is_visitor(name) and (isinstance(error, NotConnected) or fault == "closed")
+        # Clients come and go, also while a node dials them.
+        left = has_ephemeral_name(name) and (isinstance(error, NotConnected) or fault == "closed")
         quiet |= left and not lost
         log.log(
             logging.DEBUG if quiet or not news else logging.WARNING if (lost or fault) and not left else logging.INFO,
@@ -421,8 +421,8 @@ class Connections(Driver):
         known = self._away.get(name)
         if known is None:
             put_newest(self._away, name, _Away(why, fault, lost), MAX_AWAY)
-            if is_visitor(name):  # most have ended, and must not push out the members
-                for past in list(filter(is_visitor, self._away))[:-MAX_AWAY_CLIENTS]:
+            if has_ephemeral_name(name):  # most have ended, and must not push out the members
+                for past in list(filter(has_ephemeral_name, self._away))[:-MAX_AWAY_CLIENTS]:
                     del self._away[past]
             return True
         news = bool((fault and fault != known.fault) or (lost and not known.lost))

@@ -120,7 +120,7 @@ class HostDriver(Driver):
         self._starting: dict[Hashable, _Fetched] = {}
         self._fetches: dict[Hashable, asyncio.Task[None]] = {}
         self._waits = StoreWaits(states, self._stalled, self._store_failed)
-        self.store_load = self._waits.pool
+        self.store_load = self._waits.in_flight
         self._pongs = Pongs(context, send, self.store_load, machine.start_delay_s)
         self.timers = LeftTimers(context, kind, machine.views, self._timers_of, self._want, self._pass_on)
         self._active = machine.views.active

@@ -25,7 +25,7 @@ from msgspec import Struct, field
 
 from barrel_p2p.entities.hosting import events
 from barrel_p2p.entities.hosting.starts import StartQueue
-from barrel_p2p.entities.hosts.views import TICK, NewView, Outbox, Views, tick_period
+from barrel_p2p.entities.hosts.views import TICK, Actions, NewView, Views, tick_period
 from barrel_p2p.entities.keys import Key
 from barrel_p2p.entities.wire import (
     BYE,
@@ -131,8 +131,8 @@ class Host(TableMachine[events.Event, events.Action]):
     ) -> None:
         super().__init__()
         self._node = node
-        self._outbox: Outbox[events.Action] = Outbox(tick_period(quorum, lease_s))
-        self.views = Views(self._outbox, node, creation, quorum=quorum, lease_s=lease_s)
+        self._actions: Actions[events.Action] = Actions(tick_period(quorum, lease_s))
+        self.views = Views(self._actions, node, creation, quorum=quorum, lease_s=lease_s)
         self._processes: dict[Hashable, _Process] = {}
         self._fetching: dict[Hashable, Key] = {}  # ``Start`` was not ordered for these processes yet.
         self._wanted: dict[Hashable, _Wanted] = {}
@@ -148,7 +148,7 @@ class Host(TableMachine[events.Event, events.Action]):
         self._has_left = False
 
     def handle(self, event: events.Event, *, now: float) -> list[events.Action]:
-        self._outbox.begin_event(now)
+        self._actions.begin_event(now)
         if self.views.expire_quorum():  # before the host does anything else
             self._lost_quorum()
         self._handlers[type(event)](self, event)
@@ -156,7 +156,7 @@ class Host(TableMachine[events.Event, events.Action]):
             self._do_chores()
         if self._starts and not self._is_resting:
             self._begin_starts()
-        return self._outbox.actions
+        return self._actions.items
 
     def running(self) -> list[Any]:
         """The keys whose processes run here."""
@@ -199,7 +199,7 @@ class Host(TableMachine[events.Event, events.Action]):
 
     def _rest(self) -> None:
         self._is_resting = True
-        self._outbox.append(StartTimer(GO_ON, self._outbox.now))
+        self._actions.append(StartTimer(GO_ON, self._actions.now))
 
     # --- looking for a process ----------------------------------------------------------------------------------------
 
@@ -208,7 +208,7 @@ class Host(TableMachine[events.Event, events.Action]):
 
     def _find_all(self, asker: Atom, keys: list[Key], timeouts: list[float]) -> None:
         self._callers[asker] = True
-        now = self._outbox.now
+        now = self._actions.now
         rejected_keys = []
         rejected_timeouts = []
         for key, timeout in zip(keys, timeouts, strict=False):
@@ -219,26 +219,26 @@ class Host(TableMachine[events.Event, events.Action]):
             else:
                 self._find(key, asker, now + timeout)
         if rejected_keys:
-            self._outbox.send(asker, OVERLOADED, rejected_keys, rejected_timeouts)
+            self._actions.send(asker, OVERLOADED, rejected_keys, rejected_timeouts)
 
     def _find(self, key: Key, asker: Atom, deadline: float = inf) -> None:
         process = self._processes.get(key.id)
         self._callers[asker] = True
         if self.views.owner(key.part) != self._node and not self.views.is_moving(key):
-            self._outbox.append(events.Pass(key, asker, deadline))
+            self._actions.append(events.Pass(key, asker, deadline))
         elif process is not None and process.stage in (_Stage.RUNNING, _Stage.LINGERING):
             self._answer(process, asker)
         elif process is None and (holder := self.views.holder(key)) is not None:
             if key.id in self._wanted:  # else a later answer from here could overtake what the holder passes on
                 self._wanted[key.id].askers.pop(asker, None)
-            self._outbox.send(holder, FIND, key.term, asker)
+            self._actions.send(holder, FIND, key.term, asker)
         else:
             self._want_process(key, asker, deadline)
 
     def _answer(self, process: _Process, asker: Atom) -> None:
         process.readers[asker] = None
         self._callers[asker] = True
-        self._outbox.send(asker, FOUND, process.key.term, process.pid)
+        self._actions.send(asker, FOUND, process.key.term, process.pid)
 
     def _want_process(self, key: Key, asker: Atom | None = None, deadline: float = inf) -> None:
         wanted = self._wanted.get(key.id)
@@ -250,7 +250,7 @@ class Host(TableMachine[events.Event, events.Action]):
             wanted.lives_on = True
         else:
             wanted.askers[asker] = None
-            wanted.asked = self._outbox.now
+            wanted.asked = self._actions.now
             wanted.deadline = max(wanted.deadline, deadline)
         self._advance(key)
 
@@ -259,8 +259,8 @@ class Host(TableMachine[events.Event, events.Action]):
         del self._wanted[wanted.key.id]
         for asker in wanted.askers:
             if asker in self._callers and wanted.deadline < inf:
-                left = min(wanted.deadline - self._outbox.now, self._starts.margin_s(self._outbox.now))
-                self._outbox.send(asker, OVERLOADED, [wanted.key.term], [to_ms(left)])
+                left = min(wanted.deadline - self._actions.now, self._starts.margin_s(self._actions.now))
+                self._actions.send(asker, OVERLOADED, [wanted.key.term], [to_ms(left)])
 
     # --- starting -----------------------------------------------------------------------------------------------------
 
@@ -271,15 +271,15 @@ class Host(TableMachine[events.Event, events.Action]):
         """Queue a wanted key, if its process may start."""
         wanted = self._wanted.get(key.id)
         if wanted is not None and key.id not in self._processes and self.may_start(key):
-            self._starts.add(key, self._outbox.now, is_awaited=bool(wanted.askers) or key.id in self._always)
+            self._starts.add(key, self._actions.now, is_awaited=bool(wanted.askers) or key.id in self._always)
 
     def _begin_starts(self) -> None:
-        now = self._outbox.now
+        now = self._actions.now
         for _ in range(SLICE):
             key = self._starts.take(now)
             if key is None:
                 if self._starts:
-                    self._outbox.keep_ticking()
+                    self._actions.keep_ticking()
                 return
             wanted = self._wanted.get(key.id)
             if wanted is None or key.id in self._processes or not self.may_start(key):
@@ -288,7 +288,7 @@ class Host(TableMachine[events.Event, events.Action]):
                 self._starts.begun(key, now)
                 self._processes[key.id] = _Process(key)
                 self._fetching[key.id] = key
-                self._outbox.append(events.Fetch(key))
+                self._actions.append(events.Fetch(key))
             else:
                 self._give_up(wanted)
         self._rest()
@@ -299,18 +299,18 @@ class Host(TableMachine[events.Event, events.Action]):
         wanted = self._wanted.get(key.id)
         if process is None or process.stage is not _Stage.FETCHING:
             return
-        self._starts.fetched(key, self._outbox.now)
+        self._starts.fetched(key, self._actions.now)
         if not self.views.may_start[key.part]:
             self._abandon(key)  # ``_check_barrier`` or the next owner goes on
-        elif wanted is not None and not wanted.lives_on and not wanted.is_awaited(self._outbox.now):
+        elif wanted is not None and not wanted.lives_on and not wanted.is_awaited(self._actions.now):
             self._abandon(key)
             self._give_up(wanted)
         else:
             process.stage = _Stage.STARTING
             del self._fetching[key.id]
             self.views.started[key.part][process.key.id] = process.key.term
-            self._starts.init_begun(key, self._outbox.now)
-            self._outbox.append(events.Start(key))
+            self._starts.init_begun(key, self._actions.now)
+            self._actions.append(events.Start(key))
 
     def _on_not_fetched(self, event: events.NotFetched) -> None:
         """Try again for as long as somebody waits."""
@@ -320,15 +320,15 @@ class Host(TableMachine[events.Event, events.Action]):
         if process is None or process.stage is not _Stage.FETCHING:
             return
         self._abandon(key)
-        if wanted is not None and key.id not in self._always and not wanted.is_awaited(self._outbox.now):
+        if wanted is not None and key.id not in self._always and not wanted.is_awaited(self._actions.now):
             self._give_up(wanted)
         self._advance(key)
 
     def _abandon(self, key: Key) -> None:
         del self._processes[key.id]
         del self._fetching[key.id]
-        self._starts.ended(key, self._outbox.now)
-        self._outbox.append(events.Abandon(key))
+        self._starts.ended(key, self._actions.now)
+        self._actions.append(events.Abandon(key))
 
     def _on_stalled(self, event: events.Stalled) -> None:
         """Send one report to each node."""
@@ -339,9 +339,9 @@ class Host(TableMachine[events.Event, events.Action]):
         report = [(text, bytes(parts)) for text, parts in partitions.items()]
         of_starts = report[0][0] if self._starts else ""
         for node in self._callers:
-            self._outbox.send(node, STALLED, report, of_starts)
+            self._actions.send(node, STALLED, report, of_starts)
             if event.is_slow:  # A refusal of no key says that the wait will end.
-                self._outbox.send(node, OVERLOADED, [], [])
+                self._actions.send(node, OVERLOADED, [], [])
         if self.views.cordon.lacks_store:
             for key in event.keys:
                 if self.views.is_moving(key):  # Its successor must not wait for it.
@@ -355,12 +355,12 @@ class Host(TableMachine[events.Event, events.Action]):
             waiting |= self._wanted[event.key.id].askers
         for node in waiting:
             if node in self._callers:
-                self._outbox.send(node, WAITS, event.key.term, event.text)
+                self._actions.send(node, WAITS, event.key.term, event.text)
 
     def _on_running(self, event: events.Running) -> None:
         process = self._processes[event.key.id]
         process.pid = event.pid
-        self._starts.ended(event.key, self._outbox.now, is_running=True)
+        self._starts.ended(event.key, self._actions.now, is_running=True)
         process.needs_successor |= self.views.is_moving(event.key)
         if process.needs_successor or process.is_ending:
             self._end(process)
@@ -378,7 +378,7 @@ class Host(TableMachine[events.Event, events.Action]):
             del wanted.askers[old_host]
             self._answer(process, old_host)
             for asker in wanted.askers:
-                self._outbox.send(old_host, FIND, process.key.term, asker)
+                self._actions.send(old_host, FIND, process.key.term, asker)
         else:
             for asker in wanted.askers:
                 self._answer(process, asker)
@@ -391,7 +391,7 @@ class Host(TableMachine[events.Event, events.Action]):
         if not process.is_ending and not process.needs_successor and key.id in self._wanted:
             wanted = self._wanted.pop(key.id)
             for asker in wanted.askers:
-                self._outbox.send(asker, FAILED, key.term, event.reason)
+                self._actions.send(asker, FAILED, key.term, event.reason)
         self._release(key)
 
     def _remove(self, key: Key) -> _Process:
@@ -403,7 +403,7 @@ class Host(TableMachine[events.Event, events.Action]):
             del self.views.started[key.part][key.id]
         if process.is_ending:
             self._ending -= 1
-        self._starts.ended(key, self._outbox.now)
+        self._starts.ended(key, self._actions.now)
         return process
 
     def _start_always(self) -> None:
@@ -429,7 +429,7 @@ class Host(TableMachine[events.Event, events.Action]):
 
     def _end(self, process: _Process, *, is_idle: bool = False) -> None:
         self._note_ending(process)
-        self._outbox.append(events.End(process.key, is_idle))
+        self._actions.append(events.End(process.key, is_idle))
 
     def _note_ending(self, process: _Process) -> None:
         if not process.is_ending:
@@ -444,7 +444,7 @@ class Host(TableMachine[events.Event, events.Action]):
                 if not process.is_ending:
                     self._end(process)
         if self._to_end:
-            self._outbox.append(StartTimer(END, self._outbox.now + self.end_pause_s()))
+            self._actions.append(StartTimer(END, self._actions.now + self.end_pause_s()))
 
     def _on_lingers(self, event: events.Lingers) -> None:
         process = self._processes.get(event.key.id)
@@ -458,7 +458,7 @@ class Host(TableMachine[events.Event, events.Action]):
         if process is not None and process.stage is not _Stage.FETCHING:
             process.needs_successor = True
             self._note_ending(process)
-            self._outbox.append(events.Kill(event.key))
+            self._actions.append(events.Kill(event.key))
 
     def _on_ended(self, event: events.Ended) -> None:
         key = event.key
@@ -467,12 +467,12 @@ class Host(TableMachine[events.Event, events.Action]):
             return
         self._remove(key)
         if self._to_end and self._ending == MANY_ENDING // 2:
-            self._outbox.append(StartTimer(END, self._outbox.now))
+            self._actions.append(StartTimer(END, self._actions.now))
         if process.readers:
             self._gone[event.pid] = process.readers
-            self._outbox.append(events.Forward(key, event.pid))
+            self._actions.append(events.Forward(key, event.pid))
             for reader in process.readers:
-                self._outbox.send(reader, GONE, key.term, event.pid)
+                self._actions.send(reader, GONE, key.term, event.pid)
         if process.needs_successor and self.views.owner(key.part) == self._node:
             self._want_process(key)
         self._release(key)
@@ -481,12 +481,12 @@ class Host(TableMachine[events.Event, events.Action]):
         """A key has lost its process here. Let its owner go on, which may be this host."""
         owner = self.views.owner(key.part)
         if owner is not None and owner != self._node:
-            self._outbox.send(owner, RELEASED, key.term)
+            self._actions.send(owner, RELEASED, key.term)
         self._pass_on(key)
         self._check_left()
         self._advance(key)
         if key.id in self._always:
-            self._outbox.append(StartTimer(RESTART, self._outbox.now + RESTART_S))
+            self._actions.append(StartTimer(RESTART, self._actions.now + RESTART_S))
 
     def _forgotten(self, peer: Atom, pid: Pid) -> None:
         """A node sends no more to a process that has ended."""
@@ -495,7 +495,7 @@ class Host(TableMachine[events.Event, events.Action]):
             readers.pop(peer, None)
             if not readers:
                 del self._gone[pid]
-                self._outbox.append(events.Forget(pid))
+                self._actions.append(events.Forget(pid))
                 self._check_left()
 
     def _on_peer_lost(self, event: PeerLost) -> None:
@@ -520,7 +520,7 @@ class Host(TableMachine[events.Event, events.Action]):
 
     def _on_goodbye(self, event: events.Goodbye) -> None:
         for peer in self.views.peers:
-            self._outbox.send(peer, BYE)
+            self._actions.send(peer, BYE)
 
     def _enter(self, view: NewView | None) -> None:
         if view is None:
@@ -560,16 +560,16 @@ class Host(TableMachine[events.Event, events.Action]):
             return
         wanted = self._wanted.pop(key.id)
         for asker in wanted.askers:
-            self._outbox.append(events.Pass(key, asker, wanted.deadline))
+            self._actions.append(events.Pass(key, asker, wanted.deadline))
         if wanted.lives_on or not wanted.askers:
-            self._outbox.send(owner, RELEASED, key.term)
+            self._actions.send(owner, RELEASED, key.term)
 
     def _check_barrier(self) -> None:
         if not self.views.pass_barrier():
             return
         self._for_each(list(self._wanted.values()), lambda wanted: self._advance(wanted.key))
         self._start_always()
-        self._outbox.append(events.BarrierPassed())
+        self._actions.append(events.BarrierPassed())
         self._check_left()
 
     def _term_freed(self, term: Any, old_host: Atom | None = None) -> None:
@@ -584,7 +584,7 @@ class Host(TableMachine[events.Event, events.Action]):
         if process is None:
             self._want_process(key)
         elif process.stage is not _Stage.FETCHING:
-            self._outbox.append(events.Check(key))  # both ran at once, after a partition
+            self._actions.append(events.Check(key))  # both ran at once, after a partition
         if old_host is not None and key.id in self._wanted:
             self._wanted[key.id].old_host = old_host
 
@@ -593,7 +593,7 @@ class Host(TableMachine[events.Event, events.Action]):
         for process in list(self._processes.values()):
             if process.stage is not _Stage.FETCHING:
                 self._note_ending(process)
-                self._outbox.append(events.Kill(process.key))
+                self._actions.append(events.Kill(process.key))
             else:
                 self._abandon(process.key)
 
@@ -605,7 +605,7 @@ class Host(TableMachine[events.Event, events.Action]):
             return
         if not self.views.active or self.views.is_open:
             self._has_left = True
-            self._outbox.append(events.Left())
+            self._actions.append(events.Left())
 
     # --- messages and timers ------------------------------------------------------------------------------------------
 
@@ -633,7 +633,7 @@ class Host(TableMachine[events.Event, events.Action]):
 
     def _on_timer_fired(self, event: TimerFired) -> None:
         if event.timer == TICK:
-            self._outbox.is_ticking = False
+            self._actions.is_ticking = False
             self._enter(self.views.refresh())
             self.views.retry()
         elif event.timer == GO_ON:

@@ -28,7 +28,7 @@ from barrel_p2p.entities.hosting.health import Activity, Health
 from barrel_p2p.entities.hosting.timers import Left, OwnTimers
 from barrel_p2p.entities.keys import Key
 from barrel_p2p.entities.overload.admission import SHED, Backlog, verdict_on
-from barrel_p2p.entities.overload.estimator import Pool
+from barrel_p2p.entities.overload.estimator import InFlight
 from barrel_p2p.entities.record.lease import StateLease
 from barrel_p2p.entities.record.record import Change, Record
 from barrel_p2p.entities.reminders.migrate import REMIND
@@ -71,7 +71,7 @@ class ProcessHost(DrainingHost, Protocol):
     atomic: AtomicMethods
     holds: Holds
     health: Health
-    store_load: Pool
+    store_load: InFlight
 
     def may_serve(self) -> bool: ...
     def is_running(self, entity: EntityLoop) -> bool: ...

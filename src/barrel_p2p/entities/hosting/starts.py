@@ -18,7 +18,7 @@ from typing import Final
 from msgspec import Struct
 
 from barrel_p2p.entities.keys import Key
-from barrel_p2p.entities.overload.estimator import ANY_METHOD, Estimator, Pool
+from barrel_p2p.entities.overload.estimator import ANY_METHOD, Estimator, InFlight
 
 MIN_WINDOW: Final = 16  # The smallest window, and the limit for starts that no caller waits for.
 FIRST_WINDOW: Final = 64
@@ -45,7 +45,7 @@ class StartQueue:
         self._moved_at = 0.0
         self._estimator = Estimator()
         self._in_init: dict[Hashable, float] = {}  # Each has the time at which it began.
-        self._inits = Pool()
+        self._inits = InFlight()
 
     def __len__(self) -> int:
         return len(self._awaited) + len(self._others)

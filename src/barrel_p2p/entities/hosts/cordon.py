@@ -1,6 +1,6 @@
 """Which hosts are cordoned: they live, but own no keys, because they are cut off from other hosts or from their store.
 
-A host reports such a fault as a service in the registry (``probes``). So the news travels around a broken link, and
+A host reports such a fault as a service in the registry (``probes``). So the news travels around a broken path, and
 reaches nodes that host nothing. All nodes derive the same cordon from the same reports. Until they have, the barrier
 of ``views`` holds. A wrong cordon only moves keys.
 """
@@ -25,7 +25,7 @@ class Cordon(Struct, frozen=True):
 
     Attributes:
         cordoned_hosts: The hosts that own no keys.
-        unreachable: The hosts to which this node has a broken link.
+        unreachable: The hosts to which this node has a broken path.
         isolated: The hosts that are cut off from most hosts.
         lacks_store: This node is cordoned because of its store.
     """
@@ -39,7 +39,7 @@ class Cordon(Struct, frozen=True):
 NO_CORDON: Final = Cordon()
 
 
-def link_report(node: Atom, creation: int) -> Atom:
+def path_report(node: Atom, creation: int) -> Atom:
     """The service of the hosts that don't reach this one."""
     return Atom(f"{PREFIX}host:{creation}:{node}"[:MAX_ATOM])
 
@@ -58,19 +58,19 @@ def read_reports(
 ) -> Cordon:
     """Read the reports of the living ``hosts`` of a kind, which are given with their creations.
 
-    Both ends of a broken link are cordoned, so that each can call all entities. But an isolated host is cordoned alone,
+    Both ends of a broken path are cordoned, so that each can call all entities. But an isolated host is cordoned alone,
     or else it would drive all keys to the few hosts that it reaches. Some host always remains.
     """
 
     def reporters(name: Atom) -> set[Atom]:
         return {service.node for service in lookup(name) if hosts.get(service.node) == service.pid.creation}
 
-    links = {frozenset((host, other)) for host in hosts for other in reporters(link_report(host, hosts[host]))}
+    paths = {frozenset((host, other)) for host in hosts for other in reporters(path_report(host, hosts[host]))}
     storeless = reporters(store_report(kind))
-    broken = Counter(end for link in links for end in link)
+    broken = Counter(end for path in paths for end in path)
     isolated = {host for host, count in broken.items() if 2 * count > len(hosts)}
-    ends = {end for link in links if not link & isolated for end in link}
+    ends = {end for path in paths if not path & isolated for end in path}
     choices = (storeless | isolated | ends, storeless | isolated, storeless)
     cordoned_hosts = frozenset(next((choice for choice in choices if len(choice) < len(hosts)), ()))
-    unreachable = frozenset(end for link in links if node in link for end in link if end != node)
+    unreachable = frozenset(end for path in paths if node in path for end in path if end != node)
     return Cordon(cordoned_hosts, unreachable, frozenset(isolated - {node}), node in storeless & cordoned_hosts)

@@ -14,7 +14,7 @@ from contextvars import Context
 from typing import Any, Final
 
 from barrel_p2p.distribution.context import ServiceContext
-from barrel_p2p.entities.hosts.cordon import link_report, store_report
+from barrel_p2p.entities.hosts.cordon import path_report, store_report
 from barrel_p2p.entities.keys import probe_row
 from barrel_p2p.entities.record.store import StateStore
 from barrel_p2p.entities.wire import STORE_WORKS, TRY_STORE
@@ -28,9 +28,9 @@ log = logging.getLogger("barrel_p2p.entities")
 
 ROUND_S: Final = 1.0  # The timeout of one probe.
 BAD_ROUNDS: Final = 3  # The consecutive failures that make a fault. A database restart causes one or two.
-# The consecutive answers after which the report of a fault is withdrawn. A broken link cordons two hosts, which may
+# The consecutive answers after which the report of a fault is withdrawn. A broken path cordons two hosts, which may
 # overload the others. A store must work for longer, because a relapse there costs what entities have not saved.
-GOOD_LINK_ROUNDS: Final = 6  # They span five seconds.
+GOOD_PATH_ROUNDS: Final = 6  # They span five seconds.
 GOOD_STORE_ROUNDS: Final = 10
 HEARTBEATS: Final = 2  # The heartbeats that prove a silent host alive. A dead host may have one in flight.
 WITNESSES: Final = 3  # The number of hosts per round that are asked to try their store.
@@ -60,8 +60,8 @@ class _Probe:
         await cancel_and_wait(*self._tasks.values())
 
 
-class LinkProbe(_Probe):
-    """Reports each host that is silent on the direct link, while its heartbeats arrive through other nodes.
+class BrokenPathDetector(_Probe):
+    """Reports each host that is silent on the direct path, while its heartbeats arrive through other nodes.
 
     Attributes:
         hosts: The hosts of this node's kinds, with their creations. The caller keeps this table.
@@ -75,7 +75,7 @@ class LinkProbe(_Probe):
         membership.watch_heartbeats(self._heartbeats_arrived)
 
     def _heartbeats_arrived(self) -> None:
-        """Probe a link if a heartbeat has taken a detour, unless the link is idle."""
+        """Probe a path if a heartbeat has taken a detour, unless the path is idle."""
         before, self._seen = self._seen, {}
         for node, creation in self.hosts.items():
             heartbeat = self._membership.relayed_heartbeat(node)
@@ -96,15 +96,15 @@ class LinkProbe(_Probe):
             return
         text = "%s lives, but doesn't answer this node. Entities move to hosts that reach both. Check the network"
         log.warning(text, node, extra={"peer": node})
-        self._report(link_report(node, creation))
+        self._report(path_report(node, creation))
         good = 0
-        while good < GOOD_LINK_ROUNDS and self.hosts.get(node) == creation:
+        while good < GOOD_PATH_ROUNDS and self.hosts.get(node) == creation:
             if good:
                 await self._context.sleep(ROUND_S)
             good = good + 1 if await self._answers(node) else 0
-        if good == GOOD_LINK_ROUNDS:
+        if good == GOOD_PATH_ROUNDS:
             log.info("%s answers this node again", node, extra={"peer": node})
-        self._registry.unregister(link_report(node, creation))
+        self._registry.unregister(path_report(node, creation))
 
     async def _is_broken(self, node: Atom) -> bool:
         now, timeout_s = self._context.now, self._context.options.lease_ms / 2000

@@ -17,7 +17,7 @@ from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.entities.hosts.cordon import Cordon, is_report, read_reports
 from barrel_p2p.entities.hosts.discovery import HostDiscovery
 from barrel_p2p.entities.hosts.mesh import HostMesh
-from barrel_p2p.entities.hosts.probes import LinkProbe
+from barrel_p2p.entities.hosts.probes import BrokenPathDetector
 from barrel_p2p.entities.wire import ENTITIES
 from barrel_p2p.membership.lease_table import NodeDead
 from barrel_p2p.membership.peer import Peer, PeerChanged
@@ -69,7 +69,7 @@ class HostTable:
         self._called: dict[str, None] = {}  # This node may know pids of these kinds.
         self._out_of_reach: set[Atom] = set()  # These hosts were reported as lost.
         self.discovery = HostDiscovery(context, overlay, membership, self._known_hosts, changed)
-        self.links = LinkProbe(context, registry, membership)
+        self.path_detector = BrokenPathDetector(context, registry, membership)
         self._mesh = HostMesh(context)
         membership.watch(self._peer_changed)
         registry.watch(self._services_changed)
@@ -111,7 +111,7 @@ class HostTable:
                 apply(kind, opinion)
         peers.pop(self._context.name, None)
         self._mesh.keep(peers)
-        self.links.hosts = peers
+        self.path_detector.hosts = peers
         before, self._out_of_reach = self._out_of_reach, out_of_reach
         for node in sorted(out_of_reach - before):
             self._lost(node)

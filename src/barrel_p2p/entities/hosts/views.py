@@ -22,7 +22,7 @@ as *leaving*: it owns nothing, but the others wait for what it still runs.
 its questions unanswered for a whole lease, in this view and in later ones, until it hears the peer again. The peer may
 then still run a key that starts here. The store keeps both from saving.
 
-**Cordoned hosts** (``cordon``) count as leaving, until they return. Nobody waits for a peer behind a link that is
+**Cordoned hosts** (``cordon``) count as leaving, until they return. Nobody waits for a peer behind a path that is
 known to be broken, unless there is a quorum.
 
 **Quorum.** With ``quorum=3``, a host serves only while two others support it. Each answer to a question of a host is a
@@ -60,21 +60,21 @@ TICK: Final = "tick"
 OrderT = TypeVar("OrderT")
 
 
-class Outbox(Generic[OrderT]):
+class Actions(Generic[OrderT]):
     """The actions and the time of the present event of a ``Host``. All parts share one timer for their retries."""
 
     def __init__(self, tick_s: float) -> None:
         self._tick_s = tick_s
         self.now = 0.0
         self.is_ticking = False
-        self.actions: list[OrderT | SendTo | StartTimer] = []
+        self.items: list[OrderT | SendTo | StartTimer] = []
 
     def begin_event(self, now: float) -> None:
         self.now = now
-        self.actions = []
+        self.items = []
 
     def append(self, action: OrderT | SendTo | StartTimer) -> None:
-        self.actions.append(action)
+        self.items.append(action)
 
     def send(self, peer: Atom, *message: Any) -> None:
         self.append(SendTo(peer, message))
@@ -134,7 +134,7 @@ class Views:
         serves_until: When the quorum ends, in monotonic seconds.
     """
 
-    def __init__(self, out: Outbox[OrderT], node: Atom, creation: int, *, quorum: int | None, lease_s: float) -> None:
+    def __init__(self, out: Actions[OrderT], node: Atom, creation: int, *, quorum: int | None, lease_s: float) -> None:
         self._out = out
         self._node = node
         self._creation = creation

@@ -13,7 +13,7 @@ from __future__ import annotations
 from itertools import islice
 from typing import Any, Final
 
-from barrel_p2p.entities.overload.estimator import ANY_METHOD, EVIDENCE_FRACTION, Estimator, Pool
+from barrel_p2p.entities.overload.estimator import ANY_METHOD, EVIDENCE_FRACTION, Estimator, InFlight
 from barrel_p2p.entities.request import Call, call_in
 from barrel_p2p.errors import Refused
 from barrel_p2p.process.call import OVERLOADED
@@ -25,7 +25,9 @@ SCAN_INTERVAL_S: Final = 0.05  # A mailbox that drains more quickly than this is
 SHED: Final = Refused(OVERLOADED)
 
 
-def verdict_on(call: Call, timeout: float, backlog: Backlog | None, store: Pool, now: float, *, awaited: bool) -> Any:
+def verdict_on(
+    call: Call, timeout: float, backlog: Backlog | None, store: InFlight, now: float, *, awaited: bool
+) -> Any:
     """None if a call may begin. Otherwise its result: ``NOREPLY`` drops it, and ``SHED`` rejects it."""
     if backlog is not None:
         return backlog.take(call, timeout, store, now, awaited=awaited)
@@ -92,7 +94,7 @@ class Backlog:
             was_there = arrivals - behind <= self._updated_arrivals
             self._seen_at[call.ref] = self._updated_at if was_there else now
 
-    def take(self, call: Call, timeout: float, store: Pool, now: float, *, awaited: bool) -> Any:
+    def take(self, call: Call, timeout: float, store: InFlight, now: float, *, awaited: bool) -> Any:
         """A call leaves the mailbox. The result is that of ``verdict_on``."""
         estimator = self._estimator
         waited = self.end_wait(call, now)

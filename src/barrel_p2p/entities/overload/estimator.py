@@ -146,7 +146,7 @@ class Estimator:
         return True
 
 
-class Pool:
+class InFlight:
     """Requests that are all under way at once, and may queue out of sight: in a store, or within ``init``.
 
     Attributes:
@@ -156,7 +156,7 @@ class Pool:
     def __init__(self) -> None:
         self.estimator = Estimator()
         self.latency_s = 0.0
-        self._quickest_s = inf  # since the pool was last empty. A request needs this time without any queue.
+        self._quickest_s = inf  # since none was under way. A request needs this time without any queue.
         self._count = 0
 
     def enter(self, now: float) -> None:

@@ -1,13 +1,13 @@
 """Limits the calls that one node has in flight. A call that waits here is not encoded, monitored or looked up yet.
 
-A call passes two lanes: that of its host, and then that of its key. It holds no permit while it waits, so a hot key
+A call passes two throttles: that of its host, and then that of its key. It holds no permit while it waits, so a hot key
 takes few permits of its host.
 
-A call needs its permit only while it may be in a queue. The caller can't tell a queue from slow work, so a lane with a
-queue sends a *probe* through the queues of its target. The calls that the probe overtakes give up their permits. Thus
-long polls don't fill a lane, and a nested call never waits for the call that has made it.
+A call needs its permit only while it may be in a queue. The caller can't tell a queue from slow work, so a throttle
+with a queue sends a *probe* through the queues of its target. The calls that the probe overtakes give up their
+permits. Thus long polls don't fill a throttle, and a nested call never waits for the call that has made it.
 
-A slow call lowers the limit of the lane that is to blame, or of both if nothing tells which:
+A slow call lowers the limit of the throttle that is to blame, or of both if nothing tells which:
 
 - The host, if it is congested and no probe has overtaken the call. So a busy host, or a busy event loop here, doesn't
   lower the limits of all keys. One long queue would turn into many short ones that reject nothing.
@@ -26,7 +26,7 @@ from typing import Any, Final, Protocol
 from msgspec import Struct
 
 from barrel_p2p.distribution.context import ServiceContext
-from barrel_p2p.entities.overload.lane import Lane, LimitedCall, Outcome, Turn
+from barrel_p2p.entities.overload.throttle import LimitedCall, Outcome, Throttle, Turn
 from barrel_p2p.entities.request import read_call
 from barrel_p2p.errors import CallTimeout, Refused
 from barrel_p2p.process.call import NamedCall
@@ -36,7 +36,7 @@ from barrel_p2p.support.backoff import Backoff
 from barrel_p2p.support.tasks import start_task
 from barrel_p2p.support.waiting import wait_until
 
-FREE_CALLS: Final = 64  # A node with fewer open calls overloads nobody, so they need no lanes.
+FREE_CALLS: Final = 64  # A node with fewer open calls overloads nobody, so they need no throttles.
 PROBES: Final = Backoff(0.01, 0.5)  # The pause before a probe grows while a queue lasts, and probes free no permit.
 
 
@@ -65,10 +65,10 @@ class _Unsent(Struct, gc=False):
 
 
 class Limiter:
-    """The lanes of one node. A lane exists only while it has calls, or is congested.
+    """The throttles of one node. A throttle exists only while it has calls, or is congested.
 
     Attributes:
-        congested: The targets whose lanes have a queue or an overload.
+        congested: The targets whose throttles have a queue or an overload.
         unsent: The keys with calls that wait. Further calls must follow them.
     """
 
@@ -76,7 +76,7 @@ class Limiter:
         self._context = context
         self._loop = context.runtime.loop
         self._targets = targets
-        self._lanes: dict[Hashable, Lane] = {}
+        self._throttles: dict[Hashable, Throttle] = {}
         self.congested: dict[Hashable, _Prober] = {}
         self._deadlines: Any = Deadlines(self._loop)  # It needs only the ``set_result`` of a waiter.
         self._last_rejected: object = None  # a weak reference to a task
@@ -90,8 +90,8 @@ class Limiter:
         host = self.unsent[key].host if key in self.unsent else self._targets.host_of(key, to)
         method = read_call(named.request).method
         for target in key, host:
-            lane = self._lanes.get(target)
-            if lane is not None and lane.rejects(seconds, now, method):
+            throttle = self._throttles.get(target)
+            if throttle is not None and throttle.rejects(seconds, now, method):
                 previous = self._last_rejected
                 self._last_rejected = weakref.ref(asyncio.current_task(self._loop))
                 if previous is self._last_rejected:
@@ -126,17 +126,17 @@ class Limiter:
             outcome = Outcome.LATE
             raise
         finally:
-            is_held_by_host = call.host in self.congested and call in self._lanes[call.host].in_flight
+            is_held_by_host = call.host in self.congested and call in self._throttles[call.host].in_flight
             is_host_blamed = is_held_by_host or call.key not in self.congested
             self._leave(call, call.key, outcome, is_blamed=not is_held_by_host)
             self._leave(call, call.host, outcome, is_blamed=is_host_blamed)
 
     def _leave(self, call: LimitedCall, target: Hashable, outcome: Outcome, *, is_blamed: bool) -> None:
-        lane = self._lanes.get(target)
-        if lane is not None:
+        throttle = self._throttles.get(target)
+        if throttle is not None:
             now = self._context.now()
-            lane.leave(call, outcome, now, is_blamed=is_blamed)
-            self._advance(target, lane, now)
+            throttle.leave(call, outcome, now, is_blamed=is_blamed)
+            self._advance(target, throttle, now)
 
     async def _wait(self, call: LimitedCall) -> Turn:
         unsent = self.unsent.setdefault(call.key, _Unsent(call.host))
@@ -158,61 +158,63 @@ class Limiter:
             return Turn.EXPIRED
         return turn
 
-    def _lane(self, call: LimitedCall, target: Hashable, now: float) -> Lane:
-        lane = self._lanes.get(target)
-        if lane is None:
-            lane = Lane(now, is_key=target is call.key)
-            self._lanes[target] = lane
-        return lane
+    def _throttle(self, call: LimitedCall, target: Hashable, now: float) -> Throttle:
+        throttle = self._throttles.get(target)
+        if throttle is None:
+            throttle = Throttle(now, is_key=target is call.key)
+            self._throttles[target] = throttle
+        return throttle
 
     def _join(self, call: LimitedCall, target: Hashable, now: float) -> None:
-        lane = self._lane(call, target, now)
-        if lane.join(call, now):
-            self._pass(call, target, lane, now)
+        throttle = self._throttle(call, target, now)
+        if throttle.join(call, now):
+            self._pass(call, target, throttle, now)
         elif target in self.congested:
             self.congested[target].joined.set()
         else:
             joined = asyncio.Event()
-            probing = self._probe(target, lane, joined, now, is_key=target is call.key)
+            probing = self._probe(target, throttle, joined, now, is_key=target is call.key)
             task = start_task(probing, self._loop, context=Context())
             self.congested[target] = _Prober(task, joined)
 
-    def _pass(self, call: LimitedCall, target: Hashable, lane: Lane, now: float) -> None:
+    def _pass(self, call: LimitedCall, target: Hashable, throttle: Throttle, now: float) -> None:
         if target == call.host:
             self._join(call, call.key, now)
         else:
-            lane.occupy(call)
-            self._lane(call, call.host, now).occupy(call)
+            throttle.occupy(call)
+            self._throttle(call, call.host, now).occupy(call)
             call.end_wait(Turn.PERMITTED)
 
-    def _advance(self, target: Hashable, lane: Lane, now: float) -> None:
-        while (call := lane.take()) is not None:
-            if call.turn.done() or lane.is_late(call, now):
+    def _advance(self, target: Hashable, throttle: Throttle, now: float) -> None:
+        while (call := throttle.take()) is not None:
+            if call.turn.done() or throttle.is_late(call, now):
                 call.end_wait(Turn.REJECTED)
             else:
-                self._pass(call, target, lane, now)
-        if lane.is_empty() and target not in self.congested:
-            del self._lanes[target]
+                self._pass(call, target, throttle, now)
+        if throttle.is_empty() and target not in self.congested:
+            del self._throttles[target]
 
-    async def _probe(self, target: Hashable, lane: Lane, joined: asyncio.Event, began: float, *, is_key: bool) -> None:
+    async def _probe(
+        self, target: Hashable, throttle: Throttle, joined: asyncio.Event, began: float, *, is_key: bool
+    ) -> None:
         probe = self._targets.probe_key if is_key else self._targets.probe_host
         now = self._context.now
         pause = PROBES.first
         await self._context.sleep(pause)
-        while lane.is_congested(began, now()):
-            calls = lane.sent()
+        while throttle.is_congested(began, now()):
+            calls = throttle.sent()
             began = now()
             has_freed = False
-            if lane.queue and calls:
+            if throttle.queue and calls:
                 has_passed = await probe(target)
                 if has_passed:
-                    has_freed = lane.release(calls, began, now())
-            self._advance(target, lane, now())
-            pause = PROBES.first if has_freed or not lane.queue else PROBES.after(pause)
-            await wait_until(lambda: lane.queue, joined, PROBES.longest)
+                    has_freed = throttle.release(calls, began, now())
+            self._advance(target, throttle, now())
+            pause = PROBES.first if has_freed or not throttle.queue else PROBES.after(pause)
+            await wait_until(lambda: throttle.queue, joined, PROBES.longest)
             await self._context.sleep(pause)
         del self.congested[target]
-        self._advance(target, lane, now())
+        self._advance(target, throttle, now())
 
     def stop(self) -> None:
         self._deadlines.cancel_unused()

@@ -9,7 +9,7 @@ from typing import Final
 from msgspec import Struct
 
 from barrel_p2p.entities.keys import Key
-from barrel_p2p.entities.overload.estimator import Pool
+from barrel_p2p.entities.overload.estimator import InFlight
 from barrel_p2p.entities.record.store import RETRY_S, StateStore
 from barrel_p2p.errors import StateUnavailable
 from barrel_p2p.support.clock import Timers
@@ -50,14 +50,14 @@ class StoreWaits:
         self._failed = failed
         # The waits are grouped by partition, because its keys have the same replicas.
         self._waiting: dict[int, OrderedDict[Wait, None]] = defaultdict(OrderedDict)
-        self.pool = Pool()
+        self.in_flight = InFlight()
         self._timers = Timers(states.context)
 
     def watch(self, key: Key) -> Wait:
         self._timers.ensure("report", REPORT_INTERVAL_S, self._report)
         wait = Wait(self, key, self._context.now())
         self._waiting[key.part][wait] = None
-        self.pool.enter(wait.since)
+        self.in_flight.enter(wait.since)
         return wait
 
     def remove(self, wait: Wait, *, is_served: bool) -> None:
@@ -65,12 +65,12 @@ class StoreWaits:
         del waits[wait]
         if not waits:
             del self._waiting[part]
-        self.pool.leave(wait.since, self._context.now(), is_served=is_served)
+        self.in_flight.leave(wait.since, self._context.now(), is_served=is_served)
 
     def is_slow(self) -> bool:
         """Whether the store still serves requests, but so slowly that they count as stalled."""
-        latency = self.pool.latency_s
-        is_moving = self.pool.estimator.has_moved(max(4 * REPORT_INTERVAL_S, 2 * latency), self._context.now())
+        latency = self.in_flight.latency_s
+        is_moving = self.in_flight.estimator.has_moved(max(4 * REPORT_INTERVAL_S, 2 * latency), self._context.now())
         return is_moving and latency > REPORT_INTERVAL_S / 4
 
     async def back_off(self, wait: Wait, error: StateUnavailable) -> None:

@@ -15,7 +15,7 @@ from typing import Any, Final
 
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.entities.atomic.wire import NOT_ATOMIC
-from barrel_p2p.entities.overload.estimator import SAMPLE_S, Pool
+from barrel_p2p.entities.overload.estimator import SAMPLE_S, InFlight
 from barrel_p2p.entities.request import ATOMIC
 from barrel_p2p.entities.wire import PING, PONG
 from barrel_p2p.errors import BarrelError, Refused
@@ -74,7 +74,7 @@ class Pongs:
         self,
         context: ServiceContext,
         send: Callable[[Atom, Any], None],
-        store: Pool,
+        store: InFlight,
         start_delay_s: Callable[[float], float],
     ) -> None:
         self._context = context
@@ -90,8 +90,8 @@ class Pongs:
         self._timers.close()
 
     def _check_in(self, seconds: float, peer: Atom, number: int, since: float) -> None:
-        lane = (peer, number & BEHIND_STARTS)  # A new ping of a lane replaces the previous one.
-        self._timers.start(lane, seconds, self._check, peer, number, since)
+        timer = (peer, number & BEHIND_STARTS)  # A new ping of a throttle replaces the previous one.
+        self._timers.start(timer, seconds, self._check, peer, number, since)
 
     def _check(self, peer: Atom, number: int, since: float) -> None:
         now = self._context.now()

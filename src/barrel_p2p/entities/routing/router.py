@@ -173,7 +173,7 @@ class Router(Driver, Resolver):
         """Look the entity up again, because its host may hang. Later calls then wait here, and go to its successor.
 
         With many open calls, the limiter makes them wait, and the host may only be slow. A search would add to its
-        work, and its calls would pass a new lane, which admits a whole rush before it knows its pace.
+        work, and its calls would pass a new throttle, which admits a whole rush before it knows its pace.
         """
         (kind, key), pid = name, self.known_pid(name)
         if pid is not None and not self.is_limiting():
@@ -223,7 +223,7 @@ class Router(Driver, Resolver):
         return call_entity(self, call, self._routes.pids.get(key), call.time_left())
 
     def host_of(self, key: routes.Id, to: ServerName) -> tuple[str, Atom | None, bool]:
-        """Calls that need a start have a lane of their own, so that they don't hold up those of running entities."""
+        """Calls that need a start have their own throttle, so that they don't hold up those of running entities."""
         if (pid := self._routes.pids.get(key)) is not None:
             return key[0], pid.node, False
         return key[0], self._owner(key[0], partition(to.name[1], PARTS), None), True
@@ -232,7 +232,7 @@ class Router(Driver, Resolver):
         return self._probes.of_key(self._routes.pids.get(key))
 
     def probe_host(self, host: tuple[str, Atom | None, bool]) -> Awaitable[bool]:
-        """The calls in the lane of a former host go to its successors, so they must not wait for its answer."""
+        """The calls in the throttle of a former host go to its successors, so they must not wait for its answer."""
         kind, node, starts = host
         is_host = any(self._owner(kind, part, None) == node for part in range(PARTS))
         return self._probes.of_host(kind, node if is_host else None, starts)

@@ -4,7 +4,7 @@
 
     {request, Number, Request}  {reply, Number, Reply}
 
-The request ``{via, Node, Request}`` asks a neighbour to go around a silent link.
+The request ``{via, Node, Request}`` asks a neighbour to go around a silent path.
 
 A ``call`` would wait for the net tick of a dead host, and would start a process for each step of a wave.
 """
@@ -27,7 +27,7 @@ from barrel_p2p.distribution.connect.connections import PeerListener
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.errors import CallError, EncodeError
 from barrel_p2p.membership.lease_table import NodeDead
-from barrel_p2p.membership.peer import Link, PeerChanged
+from barrel_p2p.membership.peer import PathState, PeerChanged
 from barrel_p2p.membership.service import Membership
 from barrel_p2p.process.reasons import SHUTDOWN
 from barrel_p2p.support.backoff import Backoff
@@ -49,7 +49,7 @@ T = TypeVar("T")
 
 class _Request(Struct, frozen=True):
     reply: asyncio.Future[Any]
-    is_patient: bool  # it outlasts a silent link
+    is_patient: bool  # it outlasts a silent path
 
 
 class Requests(PeerListener):
@@ -69,7 +69,7 @@ class Requests(PeerListener):
 
     def ask_directly(self, peer: Atom, request: Any, *, is_patient: bool = False) -> asyncio.Future[Any]:
         """Return the future of a reply. It is None if the peer is lost or silent. The peer is dialled if necessary."""
-        is_usable = self._membership.table[peer].link is Link.ANSWERS
+        is_usable = self._membership.table[peer].path is PathState.ANSWERS
         return self._ask(peer, request, is_usable=is_usable, is_patient=is_patient)
 
     def ask_despite_silence(self, peer: Atom, request: Any) -> asyncio.Future[Any]:
@@ -81,14 +81,14 @@ class Requests(PeerListener):
         self.check_running()
         reply = self._context.runtime.loop.create_future()
         if not is_usable:
-            self._membership.links.check(peer)
+            self._membership.paths.check(peer)
             reply.set_result(None)
             return reply
         number = next(self._numbers)
         self._waiting.setdefault(peer, {})[number] = _Request(reply, is_patient)
         waiting = ExitStack()
         waiting.callback(remove_inner, self._waiting, peer, number)
-        waiting.enter_context(self._membership.links.waiting_for(peer))
+        waiting.enter_context(self._membership.paths.waiting_for(peer))
         reply.add_done_callback(lambda _: waiting.close())
         if not self._send(peer, (Atom("request"), number, request), dial=True):
             reply.set_result(None)
@@ -97,7 +97,7 @@ class Requests(PeerListener):
         return reply
 
     async def ask_once(self, node: Atom, request: Any) -> Any:
-        """Send a request that must not arrive after its retry, directly or around a silent link.
+        """Send a request that must not arrive after its retry, directly or around a silent path.
 
         So a harmless question tries the way first, and the request itself waits for as long as it could arrive.
         """
@@ -157,7 +157,7 @@ class Requests(PeerListener):
     def _peer_changed(self, change: PeerChanged) -> None:
         if isinstance(change.lease, NodeDead):
             self._end(change.node)
-        elif change.after.link is not Link.ANSWERS:
+        elif change.after.path is not PathState.ANSWERS:
             for request in self._waiting.get(change.node, {}).values():
                 if not (request.is_patient and change.after.is_alive):
                     set_result(request.reply, None)

@@ -15,7 +15,7 @@ from barrel_p2p.membership.joining import events
 from barrel_p2p.membership.joining.file import FILE, MembersFile
 from barrel_p2p.membership.joining.machine import GRACE, Joining, is_seed
 from barrel_p2p.membership.joining.redials import Redials
-from barrel_p2p.membership.link_checks import PROBE_S
+from barrel_p2p.membership.path_checks import PROBE_S
 from barrel_p2p.membership.peer import PeerChanged
 from barrel_p2p.membership.service import Membership
 from barrel_p2p.net.discovery.slots import READY
@@ -24,7 +24,7 @@ from barrel_p2p.overlay.service import Overlay
 from barrel_p2p.support.machine import Driver
 from barrel_p2p.support.tasks import start_task
 from barrel_p2p.support.waiting import wait_until
-from barrel_p2p.term.node_name import is_visitor
+from barrel_p2p.term.node_name import has_ephemeral_name
 from barrel_p2p.term.types import Atom
 
 log = logging.getLogger("barrel_p2p.membership")
@@ -201,7 +201,7 @@ class JoiningService(Driver, PeerListener, NodeService):
         keys = self._kernel.carrier.keys
         if keys is None or self._is_client:
             return ()
-        return tuple(str(peer) for peer in keys.pins if peer != self._kernel.name and not is_visitor(peer))
+        return tuple(str(peer) for peer in keys.pins if peer != self._kernel.name and not has_ephemeral_name(peer))
 
     def _note_pins(self) -> None:
         """Create the file with the first pin. Else the next start would take each peer for a former member."""

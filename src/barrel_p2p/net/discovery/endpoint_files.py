@@ -22,7 +22,7 @@ from barrel_p2p.disk.files import PRIVATE_FILE, make_directory, read_regular, us
 from barrel_p2p.errors import ConfigError
 from barrel_p2p.options import Address
 from barrel_p2p.support.forks import keep_from_children
-from barrel_p2p.term.node_name import fingerprint_in, is_visitor
+from barrel_p2p.term.node_name import fingerprint_in, has_ephemeral_name
 from barrel_p2p.term.types import Atom
 
 MAX_ENDPOINT_FILE = 4096  # bytes
@@ -86,7 +86,7 @@ class EndpointFiles:
             raise ConfigError(
                 f"{node[:60]}... is too long: a file name holds at most {MAX_NODE_NAME_IN_FILE} characters"
             )
-        if is_visitor(node):
+        if has_ephemeral_name(node):
             if not self._directory.is_dir():
                 return
             self._forget_killed_clients()

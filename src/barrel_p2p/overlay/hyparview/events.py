@@ -116,7 +116,7 @@ class PeerLost(Struct, frozen=True):
     peer: str
 
 
-class LinkChanged(Struct, frozen=True):
+class PathChanged(Struct, frozen=True):
     """The channel to ``peer`` has fallen silent, or answers again. A silent peer keeps its place for ``reserve_s``."""
 
     peer: str
@@ -155,7 +155,7 @@ class LeaveRequested(Struct, frozen=True):
 
 Event = (
     Started | JoinRequested | ContactsFound | PeerConnected | ConnectFailed | PeerLost | MessageReceived | TrafficSeen
-    | LinkChanged | PeerLeft | PeerReturned | LinkRequested | TimerFired | LeaveRequested
+    | PathChanged | PeerLeft | PeerReturned | LinkRequested | TimerFired | LeaveRequested
 )  # fmt: skip
 
 # --- notifications ----------------------------------------------------------------------------------------------------

@@ -6,7 +6,7 @@ broadcast", DSN 2007. Its messages are those of the Erlang library.
 ============  ======================================================================================================
 active view   the neighbours: at most ``active_size`` peers with a channel. Broadcasts go to them. Links are
               symmetric, apart from messages under way: if a peer is in our view, we are in its view
-leaves        neighbours without a place: clients, and members whose link is silent. They get all broadcasts, but
+leaves        neighbours without a place: clients, and members whose path is silent. They get all broadcasts, but
               nobody relies on them, and they take part in no walk
 passive view  at most ``passive_size`` names of nodes that may replace a lost neighbour
 pending       peers that we ask to be neighbours, each for a purpose: to ``join`` the overlay, to ``promote`` a passive
@@ -34,7 +34,7 @@ Differences from the paper, between Python nodes:
 - A peer that fails remains a candidate, with a growing wait. Lost neighbours are tried again after a minute. The paper
   forgets both, so a split network would never heal.
 
-Leaves. A client asks for two members, and each accepts it without dropping anybody. A member whose link falls silent
+Leaves. A client asks for two members, and each accepts it without dropping anybody. A member whose path falls silent
 becomes a leaf. It isn't told, and its messages stay queued. It may only be busy, so its place is *reserved* for a
 lease, and it takes the place back when it answers. If half of the neighbours are silent, their places are free at once,
 so that other members can carry the heartbeats before leases end.
@@ -82,13 +82,13 @@ from barrel_p2p.overlay.hyparview.events import (
     Kind,
     LeaveRequested,
     Left,
-    LinkChanged,
     LinkRequested,
     Message,
     MessageReceived,
     Neighbor,
     NeighborReply,
     Notify,
+    PathChanged,
     PeerConnected,
     PeerLeft,
     PeerLost,
@@ -111,7 +111,7 @@ from barrel_p2p.overlay.hyparview.links import (
 from barrel_p2p.overlay.hyparview.passive import one_of, some_of
 from barrel_p2p.overlay.hyparview.wire import MAX_NAMES
 from barrel_p2p.support.machine import StartTimer, StopTimer, TimerFired
-from barrel_p2p.term.node_name import is_visitor
+from barrel_p2p.term.node_name import has_ephemeral_name
 
 WALKS_INTERVAL: Final = 1.0  # seconds between two JOINs of a peer that start random walks; not measured
 MAX_NAMES_TOLD: Final = NAME_ROUNDS * MAX_NAMES  # names of a contact that are remembered while we join
@@ -212,7 +212,7 @@ class HyParView(Links):
                 self._lost.add(peer, self._now)
         self._fill()
 
-    def _on_link_changed(self, event: LinkChanged) -> None:
+    def _on_path_changed(self, event: PathChanged) -> None:
         peer = event.peer
         channel = self._channels.get(peer)
         if channel is None:
@@ -291,7 +291,9 @@ class HyParView(Links):
 
     def _forward_join(self, peer: str, message: ForwardJoin) -> None:
         joiner, ttl = message.joiner, min(message.ttl, self.config.arwl)  # rule 9
-        if joiner == self.name or joiner in self._leaves or is_visitor(joiner):  # Erlang sends walks for clients
+        if (
+            joiner == self.name or joiner in self._leaves or has_ephemeral_name(joiner)
+        ):  # Erlang sends walks for clients
             return
         if joiner not in self._active:
             if ttl <= 0 or len(self._active) <= 1:
@@ -403,7 +405,9 @@ class HyParView(Links):
     def _merge(self, names: tuple[str, ...], sent: list[str], origin: str | None = None) -> None:
         """No walk reaches a client, so it takes the word of members as a sign of life."""
         for name in names:
-            if name != self.name and not self._is_linked(name) and not is_visitor(name):  # Erlang nodes name clients
+            if (
+                name != self.name and not self._is_linked(name) and not has_ephemeral_name(name)
+            ):  # Erlang nodes name clients
                 self._passive.add(name, self._now, sent, hearsay=name != origin and not self._is_client)
         if self.has_room:
             self._fill()

@@ -9,7 +9,7 @@ from typing import Final
 from barrel_p2p.options import MembershipOptions
 from barrel_p2p.support.backoff import Backoff
 from barrel_p2p.support.bounded import put_newest
-from barrel_p2p.term.node_name import is_visitor
+from barrel_p2p.term.node_name import has_ephemeral_name
 
 CLEANUPS: Final = 5  # per ``passive_max_age_ms``; by default one a minute, as in the Erlang library
 MIN_BURIAL: Final = 60.0  # seconds; with a few shuffle periods, nodes would take turns in remembering a name
@@ -51,7 +51,12 @@ class PassiveView:
         """
         names = self.names
         is_buried = now < self._buried.get(peer, now)
-        if (hearsay and peer in names) or (is_buried and hearsay) or is_visitor(peer) or self.has_left(peer, now):
+        if (
+            (hearsay and peer in names)
+            or (is_buried and hearsay)
+            or has_ephemeral_name(peer)
+            or self.has_left(peer, now)
+        ):
             return
         self._buried.pop(peer, None)
         if peer not in names and len(names) >= self._size:

@@ -20,7 +20,7 @@ from barrel_p2p.storage.embedded.roster import events
 from barrel_p2p.storage.embedded.roster.met import MetNodes
 from barrel_p2p.storage.embedded.wire import Inquiry
 from barrel_p2p.support.clock import Timers
-from barrel_p2p.term.node_name import is_visitor
+from barrel_p2p.term.node_name import has_ephemeral_name
 from barrel_p2p.term.types import Atom
 
 log = logging.getLogger("barrel_p2p.storage")
@@ -80,7 +80,11 @@ class Founding:
             self.check()
 
     def check(self) -> None:
-        if self._has_own_states() and self._known.hosts(self._driver.kind) == () and not is_visitor(self._context.name):
+        if (
+            self._has_own_states()
+            and self._known.hosts(self._driver.kind) == ()
+            and not has_ephemeral_name(self._context.name)
+        ):
             self._known.note(self._driver.kind, [self._context.name])  # for others that would found a roster
         if self._machine.record.roster is not None and not self._context.options.auto_init:
             self._known.note_initialized()
@@ -256,4 +260,4 @@ def forget_command(driver: RosterDriver) -> str:
 
 def refused_nodes(context: ServiceContext) -> list[str]:
     """The nodes that can't be asked for their states, because their release is too old or too new."""
-    return sorted(str(node) for node in context.incompatible_peers if not is_visitor(node))
+    return sorted(str(node) for node in context.incompatible_peers if not has_ephemeral_name(node))

@@ -17,7 +17,7 @@ from barrel_p2p.storage.embedded.repair import Repair
 from barrel_p2p.storage.embedded.roster import events, plan
 from barrel_p2p.storage.embedded.roster.roster import Roster, Voters, are_majorities
 from barrel_p2p.support.tasks import cancel_and_wait, start_task
-from barrel_p2p.term.node_name import is_visitor
+from barrel_p2p.term.node_name import has_ephemeral_name
 from barrel_p2p.term.types import Atom
 
 log = logging.getLogger("barrel_p2p.storage")
@@ -64,7 +64,7 @@ class KindStore:
         machine = self.machine
         if machine.is_sure and not machine.record.has_saved:
             return self._context.name not in self.driver.awaited_voters()
-        has_joined = machine.roster is not None if is_visitor(self._context.name) else machine.is_voter()
+        has_joined = machine.roster is not None if has_ephemeral_name(self._context.name) else machine.is_voter()
         return has_joined and not self.driver.awaited_hosts() and self.repair.is_current()
 
     def may_be_split(self) -> bool:
@@ -103,10 +103,12 @@ class KindStore:
 
     def _warn_of_last_copy(self) -> None:
         name, roster = self._context.name, self.machine.roster
-        if roster is None or not self.has_saved or not is_visitor(name):
+        if roster is None or not self.has_saved or not has_ephemeral_name(name):
             return
         was_last_copy = self._is_last_copy
-        self._is_last_copy = self.machine.is_voter() and all(is_visitor(voter.name) for voter in roster.voters())
+        self._is_last_copy = self.machine.is_voter() and all(
+            has_ephemeral_name(voter.name) for voter in roster.voters()
+        )
         if self._is_last_copy and not was_last_copy:
             log.warning(
                 "the saved states of %r will be lost when %s stops, because only clients hold them, and a client has "
@@ -178,7 +180,7 @@ class KindStore:
     def _keep_states(self, roster: Roster) -> None:
         record = self.machine.record
         if record.has_saved and (record.has_unmerged_states or record.voter_id in roster.present.holders()):
-            if is_visitor(self._context.name):
+            if has_ephemeral_name(self._context.name):
                 text = "%s stops, and no other host has taken over the saved states of %r. A client's copy is lost"
                 log.error(text, self._context.name, self.driver.kind)
                 return

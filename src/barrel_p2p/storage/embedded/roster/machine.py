@@ -33,7 +33,7 @@ from barrel_p2p.storage.embedded.roster.peers import SILENT_S, Peers
 from barrel_p2p.storage.embedded.roster.roster import ID_BITS, Roster, Voter, Voters, is_majority
 from barrel_p2p.support.backoff import Backoff
 from barrel_p2p.support.machine import TableMachine, TimerFired
-from barrel_p2p.term.node_name import is_visitor
+from barrel_p2p.term.node_name import has_ephemeral_name
 
 TICK_S: Final = 0.25  # The poll interval while something is unsettled.
 IDLE_TICK_S: Final = 5.0  # The interval grows to this while a voter stays dead.
@@ -95,7 +95,7 @@ class RosterMachine(TableMachine[events.Event, events.Action]):
         self._held: list[tuple[int, str, Vote]] = []
         self._failed_at: float | None = None
         self._has_rows = False
-        self._leaves = is_visitor(name)  # a client has no lasting disk, so it gives way to any other host
+        self._leaves = has_ephemeral_name(name)  # a client has no lasting disk, so it gives way to any other host
         self._has_stopped = False
         self._catch_up: CatchUp = "busy"
         self._told: Status | None = None

@@ -93,7 +93,7 @@ class Peers:
         return None if name is None else self.statuses[name]
 
     def is_alive(self, voter: Voter) -> bool:
-        """A voter behind a broken link is alive. One whose host has come back with another disk is not."""
+        """A voter behind a broken path is alive. One whose host has come back with another disk is not."""
         return voter.voter_id in self.names or (voter.name in self._hosts and voter.name not in self._connected)
 
     def has_other_disk(self, voter: Voter) -> bool:

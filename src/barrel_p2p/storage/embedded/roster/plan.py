@@ -19,7 +19,7 @@ from barrel_p2p.storage.embedded.roster.roster import (
     is_majority,
     meets_every_majority,
 )
-from barrel_p2p.term.node_name import is_visitor
+from barrel_p2p.term.node_name import has_ephemeral_name
 
 #: How long a dead voter stays, unless enough others are alive. While it stays, its return can restore a majority.
 GONE_S: Final = 300.0
@@ -106,7 +106,7 @@ def _failing(roster: Roster, peers: Peers) -> set[int]:
 
 
 def _may_return(voter: Voter, failing: Collection[int]) -> bool:
-    return voter.voter_id not in failing and not is_visitor(voter.name)
+    return voter.voter_id not in failing and not has_ephemeral_name(voter.name)
 
 
 def _staying_and_leaving(roster: Roster, peers: Peers) -> tuple[list[Voter], list[Voter]]:

@@ -5,8 +5,8 @@ while answers are slow or rejections, so several nodes share a target without kn
 recovers with any answer that takes less time than the queue may. Otherwise a short queue of other nodes would hold it
 down, and this node alone would reject calls.
 
-A call is cheapest to reject when it arrives. So an overloaded lane keeps its queue short, as CoDel does (Nichols and
-Jacobson, 2012): it admits only calls that it expects to send within ``QUEUE_FRACTION`` of their timeout.
+A call is cheapest to reject when it arrives. So an overloaded throttle keeps its queue short, as CoDel does (Nichols
+and Jacobson, 2012): it admits only calls that it expects to send within ``QUEUE_FRACTION`` of their timeout.
 
 The time between two answers is a service time only while calls wait here. Otherwise the target may have been idle.
 """
@@ -25,9 +25,9 @@ from msgspec import Struct
 from barrel_p2p.entities.overload.estimator import ANY_METHOD, Estimator
 from barrel_p2p.support.tables import add_count
 
-KEY_LIMIT: Final = 32  # The first limit of the lane of a key.
+KEY_LIMIT: Final = 32  # The first limit of the throttle of a key.
 HOST_LIMIT: Final = 256  # The same for a host. It fills the batches of a store.
-QUEUE_FRACTION: Final = 0.1  # of a timeout. The most work that the queue of an overloaded lane holds.
+QUEUE_FRACTION: Final = 0.1  # of a timeout. The most work that the queue of an overloaded throttle holds.
 QUICK_FRACTION: Final = 0.02  # of a timeout. An answer within this time raises the limit.
 JITTER: Final = 1.1  # So does an answer within this multiple of the quickest one.
 SLOW_FRACTION: Final = 0.4  # of a timeout. A later answer lowers the limit.
@@ -70,12 +70,12 @@ class Outcome(Enum):
     UNKNOWN = auto()  # It was cancelled, for example.
 
 
-class Lane:
+class Throttle:
     """A call must ``leave`` if it has used ``join`` or ``occupy``. Ask ``take`` whenever a permit may be free.
 
     Attributes:
-        in_flight: The calls that hold a permit. Only the lane changes it.
-        queue: The calls that wait, the oldest first. Only the lane changes it.
+        in_flight: The calls that hold a permit. Only the throttle changes it.
+        queue: The calls that wait, the oldest first. Only the throttle changes it.
     """
 
     __slots__ = (
@@ -107,9 +107,9 @@ class Lane:
         return not (self.in_flight or self.queue)
 
     def is_congested(self, since: float, now: float) -> bool:
-        """A lane that still rejects calls may be empty for a moment. A new lane would admit the whole rush again.
+        """A throttle that still rejects calls may be empty for a moment. A new one would admit the whole rush again.
 
-        So an empty lane is congested if it has rejected a call ``since`` the previous look.
+        So an empty throttle is congested if it has rejected a call ``since`` the previous look.
         """
         is_in_use = not self.is_empty() or self._estimator.missed_at >= since
         return bool(self.queue) or (is_in_use and self._estimator.margin_s(now) > 0)
@@ -163,7 +163,7 @@ class Lane:
         add_count(self._methods_in_flight, self._counted_as(call.method), 1)
 
     def leave(self, call: LimitedCall, outcome: Outcome, now: float, *, is_blamed: bool) -> None:
-        """A call has ended. ``is_blamed``: If the call was slow, this lane's target may have been the cause."""
+        """A call has ended. ``is_blamed``: If the call was slow, this throttle's target may have been the cause."""
         had_permit = call in self.in_flight
         self._remove(call)
         if call.sent_at is None:
@@ -185,7 +185,7 @@ class Lane:
         """A probe has overtaken these calls, so they are in no queue. Return whether that has freed a permit.
 
         Behind a full queue, each call may be sent too late for an answer. The probe then shows that the queue moves,
-        and how fast. Otherwise the lane would take this for an outage, and never shorten its queue.
+        and how fast. Otherwise the throttle would take this for an outage, and never shorten its queue.
         """
         overtaken = [call for call in calls if call in self.in_flight]
         for call in overtaken:

@@ -1,6 +1,6 @@
 """Asks Erlang peers now and then whether they still have the channel.
 
-QUIC shows that a host and its process live, but not that the link does. An Erlang node may drop a link
+QUIC shows that a host and its process live, but not that the channel does. An Erlang node may drop a channel
 (``disconnect_node``, its connection GC, a crash of its controller) and leave the QUIC connection open. Its QUIC stack
 then goes on acknowledging and pinging, and throws away the data. Silence proves nothing either, because the peer sends
 no ticks while QUIC packets flow.
@@ -33,7 +33,7 @@ MAX_PACKETS = 7_000_000  # on one connection; leaves room for one more check at 
 MOVING = 4096  # bytes sent between two checks; not measured, but more than acknowledgements and pings
 
 
-class LinkProbe:
+class ErlangKeepalive:
     """Watches one channel until it closes."""
 
     def __init__(self, channel: Channel, runtime: Runtime, tick_ms: int) -> None:

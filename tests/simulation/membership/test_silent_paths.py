@@ -1,4 +1,4 @@
-"""Services go around a silent link, and what was stuck on it does no harm later."""
+"""Services go around a silent path, and what was stuck on it does no harm later."""
 
 import asyncio
 
@@ -41,7 +41,7 @@ async def test_published_messages_go_around_complete_and_in_order(world, one_way
 
 @pytest.mark.parametrize("seconds", [0, 90])  # the channel is open, or has ended
 @story
-async def test_a_map_catches_up_with_its_only_holder_behind_a_broken_link(world, seconds):
+async def test_a_map_catches_up_with_its_only_holder_behind_a_broken_path(world, seconds):
     _, holder, reader = await world.cluster(3)
     await holder.run(lambda: holder.node.maps.open("users").aupdate(dict.fromkeys(range(2000), "name")))
     await asyncio.sleep(2)

@@ -1,13 +1,13 @@
-"""Finds out whether the direct link to a node answers.
+"""Finds out whether the direct path to a node answers.
 
-A link is *silent* if nothing arrives for ``PROBE_S`` after a ping. The peer's event loop answers the ping, so a node
-that hangs is silent although its connection stays open. Any message counts as an answer, so a slow link isn't silent.
-But a link that is broken in one direction still brings messages. So after ``PONG_S``, only the pong counts. Pings and
+A path is *silent* if nothing arrives for ``PROBE_S`` after a ping. The peer's event loop answers the ping, so a node
+that hangs is silent although its connection stays open. Any message counts as an answer, so a slow path isn't silent.
+But a path that is broken in one direction still brings messages. So after ``PONG_S``, only the pong counts. Pings and
 pongs pass other messages::
 
     ping  pong
 
-Only links that somebody waits for are checked, so an idle cluster sends no pings.
+Only paths that somebody waits for are checked, so an idle cluster sends no pings.
 """
 
 from __future__ import annotations
@@ -26,13 +26,13 @@ from barrel_p2p.support.tables import add_count
 from barrel_p2p.support.tasks import Tasks, cancel_and_wait
 from barrel_p2p.term.types import Atom
 
-NAME: Final = Atom(Feature.LINK_CHECKS.value)
+NAME: Final = Atom(Feature.PATH_CHECKS.value)
 PING: Final = Atom("ping")
 PONG: Final = Atom("pong")
 
-PATIENCE_S: Final = 0.5  # How long a service waits before its link is checked. Most answers come much sooner.
+PATIENCE_S: Final = 0.5  # How long a service waits before its path is checked. Most answers come much sooner.
 PROBE_S: Final = 1.5  # The timeout of a ping: five round trips around the world.
-PONG_S: Final = 10.0  # The default lease. A link that takes longer is of no use for heartbeats either.
+PONG_S: Final = 10.0  # The default lease. A path that takes longer is of no use for heartbeats either.
 TICK_BYTES: Final = 16  # So few bytes are no message. Over TCP, a thread sends ticks for a node that hangs.
 
 
@@ -44,8 +44,8 @@ class _Reading(Struct, frozen=True):
     at: float
 
 
-class LinkChecks:
-    """``report(peer, answers)`` gets the result of each check, and hears when a silent link answers again."""
+class PathChecks:
+    """``report(peer, answers)`` gets the result of each check, and hears when a silent path answers again."""
 
     def __init__(self, context: ServiceContext, report: Callable[[Atom, bool], None]) -> None:
         self._context = context
@@ -67,14 +67,14 @@ class LinkChecks:
         self._probes.start(peer, PROBE_S, self._conclude, peer, reading)
         if reading.channel is None:
             self._context.dial(peer, NAME)
-        elif reading.channel.understands(Feature.LINK_CHECKS):
+        elif reading.channel.understands(Feature.PATH_CHECKS):
             self._ping(peer)
         else:
             self._calls.start(self._context.ping(peer, PROBE_S))
 
     @contextmanager
     def waiting_for(self, peer: Atom) -> Iterator[None]:
-        """Keep the record of a peer's link up to date for as long as the block waits."""
+        """Keep the record of a peer's path up to date for as long as the block waits."""
         add_count(self._waiters, peer, 1)
         self._patience.ensure(peer, PATIENCE_S, self._check_awaited, peer)
         try:
@@ -97,7 +97,7 @@ class LinkChecks:
         self._end_check(peer)
 
     def review(self) -> None:
-        """Look for any other message on the silent links."""
+        """Look for any other message on the silent paths."""
         for peer, before in list(self._silent.items()):
             self._silent[peer] = self._read(peer)
             if self._has_answered(peer, before):
