@@ -117,7 +117,7 @@ def test_little_waits_for_a_slow_disk(flood):
             step = machine.roster.step
             requests = wire.Requests(step, machine.record.voter_id, [(number, request)])
             await host.run(member(host).heard, sender.name, 1, Prepare(step, number) if flood == "votes" else requests)
-        waiting = len(member(host).file._orders), len(machine._held), len(machine._written)
+        waiting = len(member(host).file._queue.orders), len(machine._held), len(machine._written)
         host.kill()
         return waiting
 

@@ -37,12 +37,15 @@ def header(due_ms: int) -> bytes:
 
 
 def due_of(data: bytes | None) -> int | None:
-    return int.from_bytes(data[len(TIMED) : HEADER]) if data and data.startswith(TIMED) else None
+    if not data or not data.startswith(TIMED):
+        return None
+    return int.from_bytes(data[len(TIMED) : HEADER])
 
 
 async def scan(store: Store, kind: str, parts: bytes, until_ms: int, found: Found) -> None:
     """Do the same as ``DueIndex.find`` in any store."""
     async with aclosing(listing.items(store, kind, lambda key: key[0] in parts)) as items:
         async for key, data in items:
-            if (due_ms := due_of(data)) is not None and due_ms <= until_ms:
+            due_ms = due_of(data)
+            if due_ms is not None and due_ms <= until_ms:
                 await found(key, due_ms)

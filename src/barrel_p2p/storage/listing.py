@@ -29,6 +29,16 @@ async def items(
 ) -> AsyncGenerator[tuple[bytes, bytes | None], None]:
     """Yield each wanted key with its state."""
     async with aclosing(keys(store, kind, is_wanted)) as found:
-        while some := [key for _ in range(AT_ONCE) if (key := await anext(found, None)) is not None]:
-            for item in zip(some, await asyncio.gather(*(store.read(kind, key) for key in some)), strict=True):
+        while batch := await _next_keys(found):
+            states = await asyncio.gather(*(store.read(kind, key) for key in batch))
+            for item in zip(batch, states, strict=True):
                 yield item
+
+
+async def _next_keys(found: AsyncGenerator[bytes, None]) -> list[bytes]:
+    batch = []
+    async for key in found:
+        batch.append(key)
+        if len(batch) == AT_ONCE:
+            break
+    return batch

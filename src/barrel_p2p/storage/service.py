@@ -41,7 +41,8 @@ class Stores(NodeService):
 
     def named(self, named: str | Store | None) -> Store | None:
         """Return the store that the program has named, or None for the embedded store. Raises ConfigError."""
-        named = self._context.options.entity_store if named is None else named
+        if named is None:
+            named = self._context.options.entity_store
         if named is None or isinstance(named, Store):
             return named
         if not isinstance(named, str):
@@ -102,13 +103,15 @@ def mark_name(kind: str) -> str:
 
 def _read(disk: Disk, kind: str) -> str | None:
     with closing(disk.open(mark_name(kind), FORMAT)) as file:
-        return (file.get(b"identity") or b"").decode() or None
+        identity = file.get(b"identity")
+        return identity.decode() if identity else None
 
 
 def _write(disk: Disk, kind: str, identity: str | None) -> None:
     with closing(disk.open(mark_name(kind), FORMAT)) as file:
         file.flush_each_write()
-        for _ in file.migrate([Step([(b"kind", kind.encode()), (b"identity", (identity or "").encode())])]):
+        step = Step([(b"kind", kind.encode()), (b"identity", (identity or "").encode())])
+        for _ in file.migrate([step]):
             pass
 
 
@@ -123,14 +126,16 @@ async def keys_on_disk(context: ServiceContext, kind: str, at_once: int) -> Asyn
     except ConfigError as error:
         raise StoreError(str(error)) from None
     try:
-        after, has_states = b"", False
+        after = b""
+        has_states = False
         while True:
             reply = await file.perform(List(after, bytes(range(PARTS))))
             if reply.failure is not None:
                 raise StoreError(reply.failure)
             if not reply.rows:
                 break
-            keys, after = [row.key for row in reply.rows if row.size or row.is_damaged], reply.rows[-1].key
+            keys = [row.key for row in reply.rows if row.size or row.is_damaged]
+            after = reply.rows[-1].key
             has_states |= bool(keys)
             for batch in batched(keys, at_once):
                 yield batch

@@ -43,12 +43,16 @@ async def collect(driver: RosterDriver) -> None:
         found = await perform(driver, FindEmpty(after, bytes(groups)))
         if not found:
             return
-        rows, last = [row for row in found[:-1] if not _is_awaited(driver, row)], found[-1]
-        for group in dict.fromkeys(groups[row.key[0]] for row in rows):
-            some = [row for row in rows if groups[row.key[0]] == group]
+        *candidates, last = found
+        by_group: dict[Group, list[Row]] = {}
+        for row in candidates:
+            if not _is_awaited(driver, row):
+                by_group.setdefault(groups[row.key[0]], []).append(row)
+        for group, rows in by_group.items():
+            floor = max(row.promise for row in rows) + 1
             for _ in range(ATTEMPTS):
-                await _sweep(driver, max(row.promise for row in some) + 1)
-                if await _remove(driver, group, some):
+                await _sweep(driver, floor)
+                if await _remove(driver, group, rows):
                     break
         after = last.key
         await driver.context.sleep(PAUSE_S)
@@ -64,24 +68,29 @@ def _is_awaited(driver: RosterDriver, row: Row) -> bool:
 
 def _own_groups(driver: RosterDriver) -> dict[int, Group]:
     """A partition has to wait while one of its replicas is away."""
-    machine, roster = driver.machine, driver.machine.roster
+    machine = driver.machine
+    roster = driver.machine.roster
     if roster is None or not machine.record.has_saved or driver.awaited_hosts():
         return {}
-    own, in_step = machine.record.voter_id, machine.peers.in_step(roster)
+    own = machine.record.voter_id
+    in_step = machine.peers.in_step(roster)
     groups = enumerate(roster.present.groups())
     return {part: group for part, group in groups if min(group) == own and group.issubset(in_step)}
 
 
 async def _sweep(driver: RosterDriver, floor: int) -> None:
     """Wait until the roster is at a sweep with at least this floor, and the voters know it."""
-    machine, deadline = driver.machine, driver.context.now() + SWEEP_S
+    machine = driver.machine
+    deadline = driver.context.now() + SWEEP_S
     try:
         while (roster := machine.roster) is not None and driver.context.now() < deadline:
+            next_floor = max(floor, roster.floor + 1)
             if roster.is_sweep() and roster.floor >= floor:
-                if machine.peers.living(roster) & roster.present.voter_ids() <= machine.peers.in_step(roster).keys():
+                living_voters = machine.peers.living(roster) & roster.present.voter_ids()
+                if living_voters.issubset(machine.peers.in_step(roster)):
                     return
-            elif machine.wanted_floor != max(floor, roster.floor + 1):
-                driver.tell(events.Sweep(max(floor, roster.floor + 1)))
+            elif machine.wanted_floor != next_floor:
+                driver.tell(events.Sweep(next_floor))
             await driver.next_change(TICK_S)
     finally:
         driver.tell(events.Sweep(0))
@@ -96,9 +105,13 @@ async def _remove(driver: RosterDriver, group: Group, rows: Sequence[Row]) -> bo
     for deletes in False, True:
         request = Collect(roster.step, deletes, tuple(rows))
         rounds = await asyncio.gather(*(driver.ask(request, only=voter_id) for voter_id in sorted(group)))
-        if any(one.result != "granted" for one in rounds):
-            return False
-        kept = {row.key for one in rounds for reply in one.grants.values() for row in reply.rows}
-        if not (rows := [row for row in rows if row.key not in kept]):
+        kept: set[bytes] = set()
+        for round in rounds:
+            if round.result != "granted":
+                return False
+            for reply in round.grants.values():
+                kept.update(row.key for row in reply.rows)
+        rows = [row for row in rows if row.key not in kept]
+        if not rows:
             break
     return True

@@ -8,7 +8,7 @@ from collections.abc import Callable, Sequence
 from barrel_p2p.storage.embedded.driver import RosterDriver
 from barrel_p2p.storage.embedded.orders import Compare, Differ, Doubt, Merge, Order, Restore
 from barrel_p2p.storage.embedded.roster.plan import GONE_S
-from barrel_p2p.storage.embedded.roster.roster import Roster, meets_every_majority
+from barrel_p2p.storage.embedded.roster.roster import Group, Roster, Voter, meets_every_majority
 from barrel_p2p.storage.embedded.rows import is_unknown
 from barrel_p2p.storage.embedded.wire import DIGESTS, Copy, Digest, List, Request, Row
 
@@ -30,7 +30,8 @@ async def pull(
     progress: Callable[[], None] = lambda: None,
 ) -> list[Row]:
     """Take over the promises and the newer states of a source. Return those of its rows that were damaged."""
-    after, damaged = b"", []
+    after = b""
+    damaged = []
     while pages := await _ask(driver, source, Digest(after, parts)):
         differing = {page.key for page in await perform(driver, Differ(after, parts, pages))}
         progress()
@@ -52,30 +53,48 @@ async def restore(driver: RosterDriver, roster: Roster, key: bytes, doubt: Row |
     Whole copies of half of the replicas have every save and every promise that a majority has acknowledged. With fewer,
     a damaged row here stays unless its version is known. ``doubt`` is the damaged row of a source, which then counts.
     """
-    group = sorted(roster.present.groups()[key[0]])
-    rounds = await asyncio.gather(*(driver.ask(Copy([key]), only=voter_id) for voter_id in group))
-    found = {voter_id: row for one in rounds for voter_id, reply in one.grants.items() for row in reply.rows}
+    group = roster.present.groups()[key[0]]
+    found = await _copies(driver, group, key)
     whole = {voter_id: row for voter_id, row in found.items() if row.key == key and _is_whole(row)}
     has_outsiders = not roster.present.voter_ids().issuperset(roster.donors)
     rows = sorted(whole.values(), key=lambda row: row.version, reverse=True)
-    if meets_every_majority(whole, frozenset(group)) and not has_outsiders:
+    if meets_every_majority(whole, group) and not has_outsiders:
         await perform(driver, Restore(rows))
         return
     await perform(driver, Merge(rows))
     if doubt is None or (has_outsiders and any(row.size for row in rows)):
         return
     is_outdone = not is_unknown(doubt) and any(row.version >= doubt.version for row in rows)
-    absent = (voter for voter in roster.voters() if voter.voter_id in group and voter.voter_id not in found)
-    if not is_outdone and (awaited := [voter for voter in absent if not driver.machine.is_given_up(voter)]):
-        if any(map(driver.machine.peers.is_alive, awaited)):
-            raise Interrupted
-        names = ", ".join(voter.name for voter in awaited)
-        raise TooFewCopies(
-            f"the roster can't change, because a copy of {driver.describe(key)} is damaged, and {names} may have the "
-            f"newest whole one. Start {names}. After {GONE_S / 60:g} minutes, hosts can join and leave without it, but "
-            "that key may be refused from then on"
-        )
+    if not is_outdone:
+        absent = [voter for voter in roster.voters() if voter.voter_id in group and voter.voter_id not in found]
+        _require_given_up(driver, absent, key)
     await perform(driver, Doubt([doubt]))
+
+
+async def _copies(driver: RosterDriver, group: Group, key: bytes) -> dict[int, Row]:
+    """Return the row of each replica that answers."""
+    rounds = await asyncio.gather(*(driver.ask(Copy([key]), only=voter_id) for voter_id in sorted(group)))
+    found = {}
+    for round in rounds:
+        for voter_id, reply in round.grants.items():
+            for row in reply.rows:
+                found[voter_id] = row
+    return found
+
+
+def _require_given_up(driver: RosterDriver, absent: Sequence[Voter], key: bytes) -> None:
+    """Raise ``Interrupted`` while an absent replica may still bring a whole copy."""
+    awaited = [voter for voter in absent if not driver.machine.is_given_up(voter)]
+    if not awaited:
+        return
+    if any(map(driver.machine.peers.is_alive, awaited)):
+        raise Interrupted
+    names = ", ".join(voter.name for voter in awaited)
+    raise TooFewCopies(
+        f"the roster can't change, because a copy of {driver.describe(key)} is damaged, and {names} may have the "
+        f"newest whole one. Start {names}. After {GONE_S / 60:g} minutes, hosts can join and leave without it, but "
+        "that key may be refused from then on"
+    )
 
 
 async def scrub(
@@ -84,9 +103,11 @@ async def scrub(
     """Read every row of these partitions. The file reports the damaged ones."""
     after = b""
     while heads := await perform(driver, List(after, parts)):
-        keys, after = [row.key for row in heads], heads[-1].key
+        keys = [row.key for row in heads]
+        after = heads[-1].key
         while keys:
-            keys = keys[len(await perform(driver, Copy(keys))) :]
+            rows = await perform(driver, Copy(keys))
+            keys = keys[len(rows) :]
             progress()
             await driver.context.sleep(pause_s)
 
@@ -104,7 +125,9 @@ async def _pull_range(
     damaged: list[Row] = []
     while after < last and (heads := await _ask(driver, source, List(after, parts))):
         damaged += [row for row in heads if row.is_damaged]
-        wanted = [row.key for row in await perform(driver, Compare([row for row in heads if not row.is_damaged]))]
+        whole = [row for row in heads if not row.is_damaged]
+        needed = await perform(driver, Compare(whole))
+        wanted = [row.key for row in needed]
         progress()
         while wanted:
             rows = await _ask(driver, source, Copy(wanted))

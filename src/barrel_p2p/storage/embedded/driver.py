@@ -90,7 +90,8 @@ class RosterDriver(Driver):
 
     def awaited_hosts(self) -> list[str]:
         """The living hosts that may have states which the roster lacks."""
-        machine, now = self.machine, self.context.now()
+        machine = self.machine
+        now = self.context.now()
         roster = machine.record.roster
         awaited = [name for name, since in machine.peers.unheard().items() if now - since < SILENT_S]
         for name, status in machine.peers.statuses.items():
@@ -104,23 +105,26 @@ class RosterDriver(Driver):
 
         They have nothing to copy, so the first save can wait for them.
         """
-        roster, peers, now = self.machine.roster, self.machine.peers, self.context.now()
+        roster = self.machine.roster
+        peers = self.machine.peers
+        now = self.context.now()
         if self.machine.record.has_saved or roster is None or len(roster.present.members) >= plan.MIN_VOTERS:
             return []
         if not plan.can_step(roster, peers.living(roster)):
             return []
-        return [
-            name
-            for name, status in peers.statuses.items()
-            if status.voter_id not in roster.present.voter_ids()
-            and not (status.leaves or status.is_failing or peers.is_silent(name, now))
-        ]
+        awaited = []
+        for name, status in peers.statuses.items():
+            is_unable = status.leaves or status.is_failing or peers.is_silent(name, now)
+            if not is_unable and status.voter_id not in roster.present.voter_ids():
+                awaited.append(name)
+        return awaited
 
     # --- the roster ---------------------------------------------------------------------------------------------------
 
     def _take(self, event: Any) -> None:
         super()._take(event)
-        roster, own = self.machine.roster, self.machine.record.voter_id
+        roster = self.machine.roster
+        own = self.machine.record.voter_id
         self.file.has_others = roster is not None and any(voter.voter_id != own for voter in roster.voters())
         statuses = {} if roster is None else self.machine.peers.in_step(roster)
         able = {voter_id for voter_id, status in statuses.items() if voter_id != own and not status.is_failing}
@@ -173,8 +177,10 @@ class RosterDriver(Driver):
     # --- as a replica -------------------------------------------------------------------------------------------------
 
     def _serve(self, peer: str, requests: Requests) -> None:
-        roster, machine = self.machine.roster, self.machine
-        numbers, orders = zip(*requests.items, strict=True) if requests.items else ((), ())
+        roster = self.machine.roster
+        machine = self.machine
+        numbers = [number for number, _ in requests.items]
+        orders = [order for _, order in requests.items]
         reply = partial(self._reply, peer, requests.voter_id, numbers)
         if roster is None or roster.step != requests.step or requests.voter_id != machine.record.voter_id:
             reply([wire.failed("it is at another step of the roster")] * len(orders))
@@ -186,13 +192,14 @@ class RosterDriver(Driver):
     def _reply(self, peer: str, voter_id: int, numbers: Sequence[int], replies: Sequence[Reply]) -> None:
         items: list[tuple[int, Reply]] = []
         size = 0
-        for item in zip(numbers, replies, strict=True):
-            items.append(item)
-            for row in item[1].rows:
+        for number, reply in zip(numbers, replies, strict=True):
+            items.append((number, reply))
+            for row in reply.rows:
                 size += len(row.key) + len(row.data or b"")
             if size >= BATCH_BYTES:
                 self.send(peer, Replies(voter_id, self.machine.record.has_saved, items))
-                items, size = [], 0
+                items = []
+                size = 0
         if items:
             self.send(peer, Replies(voter_id, self.machine.record.has_saved, items))
 
@@ -227,9 +234,11 @@ class RosterDriver(Driver):
         self._timers.ensure("rounds", TICK_S, self._tick)
 
     def _tick(self) -> None:
-        peers, now = self.machine.peers, self.context.now()
+        peers = self.machine.peers
+        now = self.context.now()
         silent = [voter_id for voter_id, name in peers.names.items() if peers.is_silent(name, now)]
-        for name in [peers.names[voter_id] for voter_id in self.rounds.tick(now, silent)]:
+        late = self.rounds.tick(now, silent)
+        for name in [peers.names[voter_id] for voter_id in late]:
             if name != self.context.name:
                 self.tell(events.Suspected(name))
         self._flush_soon()

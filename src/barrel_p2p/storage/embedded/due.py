@@ -8,11 +8,18 @@ from __future__ import annotations
 
 import asyncio
 
+from msgspec import Struct
+
 from barrel_p2p.storage.contract import unavailable
 from barrel_p2p.storage.due import Found
 from barrel_p2p.storage.embedded.driver import RosterDriver
 from barrel_p2p.storage.embedded.roster.roster import are_majorities
 from barrel_p2p.storage.embedded.wire import PAGE, Due
+
+
+class _DueKey(Struct, frozen=True, order=True):
+    due_ms: int
+    key: bytes
 
 
 class ReplicaIndexes:
@@ -34,23 +41,26 @@ class ReplicaIndexes:
             for group in groups[part]:
                 for voter_id in group:
                     held.setdefault(voter_id, set()).add(part)
-        outcomes = await asyncio.gather(
-            *(self._ask(voter_id, bytes(sorted(held[voter_id])), until_ms, found) for voter_id in sorted(held))
-        )
-        answered = {voter_id for voter_id, is_complete in zip(sorted(held), outcomes, strict=True) if is_complete}
+        voter_ids = sorted(held)
+        searches = [self._ask(voter_id, bytes(sorted(held[voter_id])), until_ms, found) for voter_id in voter_ids]
+        outcomes = await asyncio.gather(*searches)
+        answered = {voter_id for voter_id, is_complete in zip(voter_ids, outcomes, strict=True) if is_complete}
         if not all(are_majorities(answered, groups[part]) for part in parts):
             raise unavailable("no majority of the replicas has answered")
 
     async def _ask(self, voter_id: int, parts: bytes, until_ms: int, found: Found) -> bool:
         """Return whether the voter has listed all."""
         request = Due(parts, until_ms, 0, b"")
-        while (round := await self._driver.ask(request, only=voter_id)).result == "granted":
-            rows = round.grants[voter_id].rows
-            for row in rows:
-                await found(row.key, row.promise)
-            if len(rows) < PAGE:
+        while True:
+            round = await self._driver.ask(request, only=voter_id)
+            if round.result != "granted":
+                return False
+            page = [_DueKey(due_ms=row.promise, key=row.key) for row in round.grants[voter_id].rows]
+            for entry in page:
+                await found(entry.key, entry.due_ms)
+            if len(page) < PAGE:
                 return True
-            if (rows[-1].promise, rows[-1].key) <= (request.after_ms, request.after):
-                break
-            request = Due(parts, until_ms, rows[-1].promise, rows[-1].key)
-        return False
+            last = page[-1]
+            if last <= _DueKey(request.after_ms, request.after):
+                return False
+            request = Due(parts, until_ms, last.due_ms, last.key)

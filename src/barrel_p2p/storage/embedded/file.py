@@ -5,9 +5,9 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from functools import partial
-from typing import Final
+from typing import Final, TypeGuard
 
 import msgspec
 from msgspec import Struct
@@ -27,6 +27,7 @@ from barrel_p2p.storage.embedded.schema import FORMAT, WITH_ROSTER
 from barrel_p2p.storage.embedded.table import Batch
 from barrel_p2p.storage.embedded.wire import Check, Collect, Copy, Get, Reply, Write, failed
 from barrel_p2p.support.clock import Timers
+from barrel_p2p.support.futures import set_result
 from barrel_p2p.support.machine import EARLY
 from barrel_p2p.support.tasks import start_task
 
@@ -39,7 +40,29 @@ HUNG_S: Final = 8.0  # The timeout of a transaction, below the default lease. Ot
 MAX_DAMAGED: Final = 10_000  # The most damaged keys that are tracked. Further ones are found again later.
 RECORD: Final = "roster"  # the name of the note
 
-_Callbacks = list[tuple[int, Callable[[Sequence[Reply]], None]]]  # Each has the number of its orders.
+
+class _Caller(Struct):
+    """It waits for the replies to ``count`` consecutive orders."""
+
+    count: int
+    done: Callable[[Sequence[Reply]], None]
+
+
+class _Queue(Struct):
+    """The orders of one transaction. ``size`` is in bytes."""
+
+    orders: list[Order] = []
+    callers: list[_Caller] = []
+    size: int = 0
+
+    def is_full(self) -> bool:
+        return len(self.orders) > MAX_WAITING or self.size > MAX_WAITING_BYTES
+
+    def answer(self, replies: Sequence[Reply]) -> None:
+        start = 0
+        for caller in self.callers:
+            caller.done(replies[start : start + caller.count])
+            start += caller.count
 
 
 class _Outcome(Struct):
@@ -74,14 +97,16 @@ class StateFile:
         context.disk.refuse_later(name, FORMAT)
         self.name = name
         self.unavailable_reason: str | None = None
-        self.has_others = self.is_spare = False
+        self.has_others = False
+        self.is_spare = False
         self.damaged: set[bytes] = set()
         self.to_restore: set[bytes] = set()
         self.found_damage: Callable[[], None] = lambda: None
         self.collections = 0
         self._floor = 0
         self._is_beyond_repair = False
-        self._running: tuple[float, _Callbacks] | None = None  # The transaction: when it began, and who waits.
+        self._running: _Queue | None = None
+        self._running_since = 0.0
         self._timers = Timers(context)
         self._now = context.now
         self._hangs = False
@@ -92,10 +117,8 @@ class StateFile:
         self._worker = context.disk.worker()
         self._store: Store | None = None
         self._record: events.Persist | None = None  # until it is on the disk
-        self._outdated: list[tuple[int, Outdated]] = []  # These rows go with the record of that serial, or a later one.
-        self._orders: list[Order] = []
-        self._bytes = 0
-        self._callbacks: _Callbacks = []
+        self._outdated: dict[int, Outdated] = {}  # These rows go with the record of that serial, or a later one.
+        self._queue = _Queue()
         self._busy: asyncio.Task[None] | None = None
         self._is_due = False
         self._is_closed = False
@@ -106,23 +129,26 @@ class StateFile:
         if self._record is not None and self._record.drops_rows:
             record = replace(record, drops_rows=True)
         if record.sets_aside is not None:
-            self._outdated.append((record.serial, record.sets_aside))
-        self._record, self._floor = record, record.record.floor
+            self._outdated[record.serial] = record.sets_aside
+        self._record = record
+        self._floor = record.record.floor
         self.wake()
 
     def submit(self, orders: Sequence[Order], done: Callable[[Sequence[Reply]], None]) -> None:
-        if self._is_closed or self._hangs or len(self._orders) > MAX_WAITING or self._bytes > MAX_WAITING_BYTES:
-            done([failed("it stops" if self._is_closed else "its disk is too slow")] * len(orders))
+        if self._is_closed or self._hangs or self._queue.is_full():
+            reason = "it stops" if self._is_closed else "its disk is too slow"
+            done([failed(reason)] * len(orders))
             return
-        self._orders += orders
-        self._bytes += sum(map(_size, orders))
-        self.collections += Collect in map(type, orders)
-        self._callbacks.append((len(orders), done))
+        self._queue.orders += orders
+        self._queue.size += sum(map(_size, orders))
+        self._queue.callers.append(_Caller(len(orders), done))
+        if Collect in map(type, orders):
+            self.collections += 1
         self.wake()
 
     async def perform(self, order: Order) -> Reply:
         done: asyncio.Future[Reply] = self._loop.create_future()
-        self.submit([order], lambda replies: None if done.done() else done.set_result(replies[0]))
+        self.submit([order], lambda replies: set_result(done, replies[0]))
         return await done
 
     def wake(self) -> None:
@@ -147,45 +173,48 @@ class StateFile:
         try:
             while self._is_due:
                 self._is_due = False
-                record, (orders, callbacks) = self._record, self._take_orders()
-                self._running = self._now(), callbacks
-                self._timers.ensure("hung", HUNG_S, self._watch)
-                outcome = await self._perform(record, orders)
-                if outcome.error is not None:
-                    outcome = await self._recover(outcome, record, orders)
-                if self._hangs:  # the roster has been told of a failure, and writes its record again
-                    self._hangs, record = False, None
-                if outcome.loaded is not None and self._was_open:
-                    # The file was replaced. What waits was meant for the voter that it was before.
-                    later, more = self._take_orders()
-                    outcome.replies += [failed("its file was damaged")] * len(later)
-                    callbacks += more
-                self._report(record, outcome)
-                start = 0
-                for count, done in callbacks:
-                    done(outcome.replies[start : start + count])
-                    start += count
+                await self._transact(self._record, self._take_queue())
         finally:
-            self._busy = self._running = None
+            self._busy = None
+            self._running = None
+
+    async def _transact(self, record: events.Persist | None, queue: _Queue) -> None:
+        self._running = queue
+        self._running_since = self._now()
+        self._timers.ensure("hung", HUNG_S, self._watch)
+        outcome = await self._perform(record, queue.orders)
+        if outcome.error is not None:
+            outcome = await self._recover(outcome, record, queue.orders)
+        if self._hangs:  # the roster has been told of a failure, and writes its record again
+            self._hangs = False
+            record = None
+        if outcome.loaded is not None and self._was_open:
+            # The file was replaced. What waits was meant for the voter that it was before.
+            later = self._take_queue()
+            outcome.replies += [failed("its file was damaged")] * len(later.orders)
+            queue.callers += later.callers
+        self._report(record, outcome)
+        queue.answer(outcome.replies)
 
     def _watch(self) -> None:
         """Give up a transaction that hangs. One timer serves all transactions."""
         if self._running is None:
             return
-        began, callbacks = self._running
-        left = began + HUNG_S - self._now() if self.has_others else HUNG_S
+        left = self._running_since + HUNG_S - self._now() if self.has_others else HUNG_S
         if left > EARLY:
             self._timers.start("hung", left, self._watch)
             return
         self._hangs = True
-        waiting, callbacks[:] = callbacks + self._take_orders()[1], []
-        self._report(None, _Outcome([], StoreError(f"the disk of {self.name} has not answered for {HUNG_S:g} s")))
-        for count, done in waiting:
-            done([failed("its disk is too slow")] * count)
+        waiting = self._running.callers + self._take_queue().callers
+        self._running.callers.clear()
+        error = StoreError(f"the disk of {self.name} has not answered for {HUNG_S:g} s")
+        self._report(None, _Outcome([], error))
+        for caller in waiting:
+            caller.done([failed("its disk is too slow")] * caller.count)
 
-    def _take_orders(self) -> tuple[list[Order], _Callbacks]:
-        taken = self._orders, self._callbacks
-        self._orders, self._callbacks, self._bytes = [], [], 0
+    def _take_queue(self) -> _Queue:
+        taken = self._queue
+        self._queue = _Queue()
         return taken
 
     def _report(self, record: events.Persist | None, outcome: _Outcome) -> None:
@@ -195,24 +224,34 @@ class StateFile:
             self.unavailable_reason = str(outcome.error)
             self._tell(events.DiskFailed())
         if outcome.loaded is not None:
-            self._was_open, self._is_beyond_repair = True, False
+            self._was_open = True
+            self._is_beyond_repair = False
             self.damaged.clear()
-            self._record, self._has_rows, self.unavailable_reason = None, outcome.loaded.has_rows, None
+            self._record = None
+            self._has_rows = outcome.loaded.has_rows
+            self.unavailable_reason = None
             self._tell(outcome.loaded)
         elif outcome.error is None and record is not None:
-            self._record, self.unavailable_reason = None if self._record is record else self._record, None
+            if self._record is record:
+                self._record = None
+            self.unavailable_reason = None
             self._tell(events.Stored(record.serial))
-        if outcome.batch is None:
-            return
-        if outcome.batch.rows.has_written and not self._has_rows:
+        if outcome.batch is not None:
+            self._report_rows(outcome.batch)
+
+    def _report_rows(self, batch: Batch) -> None:
+        if batch.rows.has_written and not self._has_rows:
             self._has_rows = True
             self._tell(events.RowsWritten())
-        self._note_damage(outcome.batch)
-        for key, version in outcome.batch.discarded:
+        self._note_damage(batch)
+        for key, version in batch.discarded:
             log.error(
                 "%s had two histories, and the shorter one is discarded. Its last state is kept in %s: "
                 "SELECT data FROM discarded WHERE id = x'%s' AND version = x'%s'",
-                *(self._describe(key), self.name, key.hex(), version.hex()),
+                self._describe(key),
+                self.name,
+                key.hex(),
+                version.hex(),
             )
 
     def _note_damage(self, batch: Batch) -> None:
@@ -220,7 +259,9 @@ class StateFile:
             self.damaged -= batch.rows.whole - batch.rows.damaged
         if not batch.rows.damaged:
             return
-        if new := sorted(batch.rows.damaged - self.damaged)[: MAX_DAMAGED - len(self.damaged)]:
+        room = MAX_DAMAGED - len(self.damaged)
+        new = sorted(batch.rows.damaged - self.damaged)[:room]
+        if new:
             text = "%s has damaged rows (%d), such as that of %s. Other hosts' copies will replace them"
             log.error(text, self.name, len(new), self._describe(new[0]))
         self.damaged.update(new)
@@ -230,27 +271,29 @@ class StateFile:
     async def _recover(self, outcome: _Outcome, record: events.Persist | None, orders: Sequence[Order]) -> _Outcome:
         """If a transaction has failed because the file is corrupt, repair or replace the file."""
         error = outcome.error
-        if self._store is None or not (isinstance(error, StoreError) and error.corrupt):
+        if self._store is None or not _is_corruption(error):
             return outcome
         if not self._is_beyond_repair and await self._worker.run(self._mend):
             log.error("%s. Its indexes were built again", error)
-            loaded, outcome = outcome.loaded, await self._perform(record, orders)
-            outcome.loaded, error = loaded, outcome.error
-            if not (isinstance(error, StoreError) and error.corrupt):
+            loaded = outcome.loaded
+            outcome = await self._perform(record, orders)
+            outcome.loaded = loaded
+            error = outcome.error
+            if not _is_corruption(error):
                 return outcome
         self._is_beyond_repair = True
-        if self.is_spare or record is not None or not READS.issuperset(map(type, orders)):
+        if self.is_spare or _writes(record, orders):
             return await self._worker.run(self._begin_anew, error, len(orders))
         return outcome
 
     async def _perform(self, record: events.Persist | None, orders: Sequence[Order]) -> _Outcome:
-        loaded, notes, outdated = None, [], []
+        loaded = None
+        notes = []
+        outdated = {}
         if record is not None:
-            notes.append(set_note(RECORD, msgspec.msgpack.encode(record.record)))
-            notes += [Statement("DELETE FROM states")] if record.drops_rows else []
-            outdated = [rows for serial, rows in self._outdated if serial <= record.serial]
-            notes += [statement for rows in outdated for statement in schema.set_aside(rows.floor, rows.own)]
-        writes = record is not None or not READS.issuperset(map(type, orders))
+            outdated = {serial: rows for serial, rows in self._outdated.items() if serial <= record.serial}
+            notes = _statements(record, outdated.values())
+        writes = _writes(record, orders)
         try:
             if self._store is None:
                 loaded = await self._worker.run(self._open)
@@ -261,7 +304,8 @@ class StateFile:
                 batch = Batch(partial(self._worker.execute, database), self._floor)
                 replies = await batch.perform(orders, *notes)
             if outdated:
-                del self._outdated[: len(outdated)]
+                for serial in outdated:
+                    del self._outdated[serial]
                 log.warning(
                     "other hosts have forgotten deleted keys while this host was away, so its older states could bring "
                     "such keys back. They are not merged, but set aside in %s: SELECT id, data FROM discarded",
@@ -269,7 +313,8 @@ class StateFile:
                 )
             return _Outcome(replies, batch=batch, loaded=loaded)
         except (StoreError, ConfigError) as error:
-            return _Outcome(await self._only_read(orders, failed(str(error))), error, loaded=loaded)
+            replies = await self._only_read(orders, failed(str(error)))
+            return _Outcome(replies, error, loaded=loaded)
 
     async def _only_read(self, orders: Sequence[Order], failure: Reply) -> list[Reply]:
         """A full disk can still be read. Copies have to wait, because the record may not be on the disk."""
@@ -293,7 +338,8 @@ class StateFile:
             with store.database(writes=True) as database, store.transaction():
                 database.execute("PRAGMA secure_delete = FAST")  # It overwrites deleted rows, at no cost in writes.
                 schema.prepare(database, store.version)
-                note, has_rows = store.note(RECORD), schema.has_rows(database)
+                note = store.note(RECORD)
+                has_rows = schema.has_rows(database)
             if store.version < WITH_ROSTER.version:
                 has_rows = True  # even without rows, because other hosts have been told to wait for this file
             with store.database(writes=True) as database:
@@ -322,14 +368,16 @@ class StateFile:
 
     def _begin_anew(self, error: StoreError, count: int) -> _Outcome:
         """Set a damaged file aside. This host then joins the roster as a new voter, and copies the states."""
-        store, self._store = self._store, None
+        store = self._store
+        self._store = None
         assert store is not None
         with contextlib.suppress(StoreError, ConfigError):
             store.begin_anew(error).close()
         return _Outcome([failed(str(error))] * count, error)
 
     def _close(self) -> None:
-        store, self._store = self._store, None
+        store = self._store
+        self._store = None
         try:
             if store is not None:
                 store.close()
@@ -337,8 +385,28 @@ class StateFile:
             log.error("%s", error)
 
 
+def _statements(record: events.Persist, outdated: Iterable[Outdated]) -> list[Statement]:
+    """Store a record, and remove the rows that must not outlive the previous one."""
+    statements = [set_note(RECORD, msgspec.msgpack.encode(record.record))]
+    if record.drops_rows:
+        statements.append(Statement("DELETE FROM states"))
+    for rows in outdated:
+        statements += schema.set_aside(rows.floor, rows.own)
+    return statements
+
+
+def _writes(record: events.Persist | None, orders: Sequence[Order]) -> bool:
+    return record is not None or not READS.issuperset(map(type, orders))
+
+
+def _is_corruption(error: Exception | None) -> TypeGuard[StoreError]:
+    return isinstance(error, StoreError) and error.corrupt
+
+
 def _size(order: Order) -> int:
     """The bytes of an order that another host can make large."""
     if isinstance(order, Write):
         return len(order.data)
-    return sum(map(len, order.keys)) if isinstance(order, Copy) else 0
+    if isinstance(order, Copy):
+        return sum(map(len, order.keys))
+    return 0

@@ -47,7 +47,7 @@ class Founding:
         self._driver = driver
         self._machine = driver.machine
         self._context = driver.context
-        self._members = members = driver.members
+        self._members = driver.members
         self._membership = membership
         self._known = known
         self._joining = joining
@@ -55,7 +55,7 @@ class Founding:
         self._asked: dict[Atom, float] = {}
         self._answered: set[str] = set()
         self._unreached: dict[Atom, int | None] = {}  # Dials to these members have failed, after these heartbeats.
-        self._met = MetNodes(lambda name: members[Atom(name)].state in (State.DEAD, State.UNKNOWN))
+        self._met = MetNodes(lambda name: driver.members[Atom(name)].state in (State.DEAD, State.UNKNOWN))
         self._began = driver.context.now()
         self._holders: set[str] = set()  # Members have named these hosts.
         self._refused: set[str] = set()  # These nodes were too old, and have not answered since their upgrade.
@@ -74,18 +74,16 @@ class Founding:
         if peer in self._asked:
             self._refused.discard(peer)
             self._known.note(self._driver.kind, hosts)
-            self._holders.update(hosts[: max(MAX_ASKED - len(self._holders), 0)])
+            room = max(MAX_ASKED - len(self._holders), 0)
+            self._holders.update(hosts[:room])
             self._answered.add(peer)
             self._unreached.pop(peer, None)
             self.check()
 
     def check(self) -> None:
-        if (
-            self._has_own_states()
-            and self._known.hosts(self._driver.kind) == ()
-            and not has_ephemeral_name(self._context.name)
-        ):
-            self._known.note(self._driver.kind, [self._context.name])  # for others that would found a roster
+        name = self._context.name
+        if self._has_own_states() and self._known.hosts(self._driver.kind) == () and not has_ephemeral_name(name):
+            self._known.note(self._driver.kind, [name])  # for others that would found a roster
         if self._machine.record.roster is not None and not self._context.options.auto_init:
             self._known.note_initialized()
         if self._machine.record.roster is None:
@@ -96,16 +94,23 @@ class Founding:
         return record.roster is None and record.has_unmerged_states and record.has_saved
 
     def _poll(self) -> None:
-        now, has_roster = self._context.now(), self._machine.record.roster is not None
+        now = self._context.now()
+        has_roster = self._machine.record.roster is not None
         if has_roster and self.incomplete_reason() is None:
             self._is_early = False
             return
-        self._timers.start("later", min(max(POLL_INTERVAL_S, (now - self._began) / 10), REPEAT_S), self._poll)
+        interval_s = max(POLL_INTERVAL_S, (now - self._began) / 10)
+        self._timers.start("later", min(interval_s, REPEAT_S), self._poll)
         self._refused.update(refused_nodes(self._context))
-        self._met.refresh([self._context.name, *(one for one in self._other_members() if not self._was_killed(one))])
-        if not self.knows_hosts:
-            return
-        was_searching, self._was_searching = self._was_searching, self._is_searching()
+        listening = [node for node in self._other_members() if not self._members[node].has_closed_port]
+        self._met.refresh([self._context.name, *listening])
+        if self.knows_hosts:
+            self._ask_members(now)
+            self._found_if_safe()
+
+    def _ask_members(self, now: float) -> None:
+        was_searching = self._was_searching
+        self._was_searching = self._is_searching()
         if was_searching and not self._was_searching:  # The members may have been found, or lost, since they answered.
             self._asked.clear()
             self._answered.clear()
@@ -114,6 +119,8 @@ class Founding:
             if peer not in self._answered and now - self._asked.get(peer, now - REPEAT_S) >= REPEAT_S:
                 self._asked[peer] = now
                 self._driver.send(peer, Inquiry(), dial=True)
+
+    def _found_if_safe(self) -> None:
         if self.awaits_init and not self._has_asked_for_init and self._machine.may_found():
             self._has_asked_for_init = True
             log.warning("no state of %r can be saved: %s", self._driver.kind, self.unavailable_reason())
@@ -127,9 +134,6 @@ class Founding:
 
     def _other_members(self) -> list[Atom]:
         return [node for node in self._members.python_members() if node != self._context.name]
-
-    def _was_killed(self, node: Atom) -> bool:
-        return self._members[node].has_closed_port
 
     def _unanswered(self) -> list[Atom]:
         members = self._other_members()[:MAX_ASKED]
@@ -168,11 +172,14 @@ class Founding:
             return None
         context = self._context
         may_be_early = self._has_own_states() and is_seed(context.name, context.options.contact_nodes)
-        return self._missing_evidence(waits_for_join=not (may_be_early and context.now() - self._began >= FIRST_DIAL_S))
+        is_early = may_be_early and context.now() - self._began >= FIRST_DIAL_S
+        return self._missing_evidence(waits_for_join=not is_early)
 
     def incomplete_reason(self) -> str | None:
         """Say why a key may have a state although the roster has none for it."""
-        return self._missing_evidence(waits_for_join=True) if self._is_early else self._missing_majority()
+        if self._is_early:
+            return self._missing_evidence(waits_for_join=True)
+        return self._missing_majority()
 
     def _missing_majority(self) -> str | None:
         if not (missing := self._missing()):
@@ -188,15 +195,17 @@ class Founding:
         self._driver.tell(events.GiveUp())
 
     def _missing_evidence(self, *, waits_for_join: bool) -> str | None:
-        driver, record, name = self._driver, self._machine.record, self._context.name
+        driver = self._driver
+        record = self._machine.record
+        name = self._context.name
         if refused := sorted({*self._refused, *refused_nodes(self._context)}):
             return (
                 f"{', '.join(refused)} may have states, but can't work with this release: see the log. Stop them, "
                 "and start them upgraded with their data directories"
             )
         if contacts := self._joining.absent_contacts:
-            if refusals := [text for contact in contacts if (text := self._context.refusal(Atom(contact)))]:
-                return f"{name} was refused by a contact that may have saved states: {refusals[0]}"
+            if refusal := _first_refusal(self._context, contacts):
+                return f"{name} was refused by a contact that may have saved states: {refusal}"
             return (
                 f"{name} can't tell whether {', '.join(contacts)} may have saved states. Start these nodes, fix the "
                 f"network, or take them out of contact_nodes{advice(driver, contacts)}"
@@ -208,12 +217,12 @@ class Founding:
                 f"the states may be in the damaged file {damaged[-1]}. Restore {driver.file.name} from a backup. To "
                 f"accept the loss, run: {forget_command(driver)}"
             )
-        holders, statuses = self._known.hosts(driver.kind), self._machine.peers.statuses
-        present = {
-            host
-            for host, one in statuses.items()
-            if one.has_unmerged_states or (self._is_early and one.roster is not None)
-        }
+        holders = self._known.hosts(driver.kind)
+        statuses = self._machine.peers.statuses
+        present = set()
+        for host, status in statuses.items():
+            if status.has_unmerged_states or (self._is_early and status.roster is not None):
+                present.add(host)
         absent = sorted({*(holders or ()), *self._holders} - present)
         if absent and not record.generation:  # Otherwise 0.2.0 has given up that roster for a host of 0.1.0.
             return (
@@ -243,8 +252,9 @@ def advice(driver: RosterDriver, missing: Collection[str], lost_disks: Collectio
     Args:
         lost_disks: These hosts run, but without the files that they had.
     """
-    context, hosts = driver.context, [Atom(host) for host in missing if host not in lost_disks]
-    if refusal := next(filter(None, map(context.refusal, hosts)), None):
+    context = driver.context
+    hosts = [Atom(host) for host in missing if host not in lost_disks]
+    if refusal := _first_refusal(context, hosts):
         return f". A connection was refused: {refusal}"
     if context.slot is not None and (count := context.slot.workers_for(hosts)):
         return f". Their files are on this machine: start {count} workers once, and stop them gracefully"
@@ -252,6 +262,13 @@ def advice(driver: RosterDriver, missing: Collection[str], lost_disks: Collectio
     if context.name in hosts or any(map(context.is_connected, heard)):
         return ""
     return f". If their disks are gone for good, run: {forget_command(driver)}"
+
+
+def _first_refusal(context: ServiceContext, nodes: Collection[str]) -> str | None:
+    for node in nodes:
+        if refusal := context.refusal(Atom(node)):
+            return refusal
+    return None
 
 
 def forget_command(driver: RosterDriver) -> str:

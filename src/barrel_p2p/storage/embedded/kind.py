@@ -5,7 +5,10 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Collection, Mapping
+from itertools import chain
 from typing import Final
+
+from msgspec import Struct
 
 from barrel_p2p.storage.contract import PARTS
 from barrel_p2p.storage.embedded.catch_up import catch_up
@@ -15,7 +18,7 @@ from barrel_p2p.storage.embedded.orders import DropParts
 from barrel_p2p.storage.embedded.register import Registers
 from barrel_p2p.storage.embedded.repair import Repair
 from barrel_p2p.storage.embedded.roster import events, plan
-from barrel_p2p.storage.embedded.roster.roster import Roster, Voters, are_majorities
+from barrel_p2p.storage.embedded.roster.roster import Group, Roster, Voter, Voters, are_majorities
 from barrel_p2p.support.tasks import cancel_and_wait, start_task
 from barrel_p2p.term.node_name import has_ephemeral_name
 from barrel_p2p.term.types import Atom
@@ -24,6 +27,13 @@ log = logging.getLogger("barrel_p2p.storage")
 
 LEAVE_S: Final = 5.0  # The timeout of a handover that makes no progress.
 SUCCESSOR_S: Final = 5.0  # How long the last holder waits for another member to register the kind.
+
+
+class _Stall(Struct, frozen=True):
+    """These voters have had to wait with a change."""
+
+    voters: Voters
+    reason: str
 
 
 class KindStore:
@@ -37,10 +47,11 @@ class KindStore:
         self._context = driver.context
         self._members = driver.members
         self._changed = changed
-        self._followed: tuple[int, Roster | None] = (0, None)
+        self._followed_id = 0
+        self._followed_roster: Roster | None = None
         self._catching_up: asyncio.Task[None] | None = None
         self._is_last_copy = False  # Only clients hold the states.
-        self._stall: tuple[Voters, str] | None = None  # These voters have had to wait with a change, for this reason.
+        self._stall: _Stall | None = None
         self.is_throwaway = False  # The test kit is about to delete the files of all hosts.
         self.driver = driver
         self.machine = driver.machine
@@ -78,37 +89,50 @@ class KindStore:
         self.driver.tell(events.Hosts([str(name) for name in names]))
 
     def _follow(self) -> None:
-        driver, roster, voter_id = self.driver, self.machine.roster, self.machine.record.voter_id
-        if (voter_id, roster) != self._followed:
-            self._followed = voter_id, roster
-            if self._catching_up is not None:
-                self._catching_up.cancel()
-                self._catching_up = None
-            if roster is not None and roster.next is not None and voter_id in roster.next.voter_ids():
-                self._catching_up = start_task(catch_up(driver, roster, self._stalled), self._context.runtime.loop)
-            elif roster is not None and roster.next is None and voter_id in roster.present.voter_ids():
-                groups = roster.present.groups()
-                if foreign := [part for part in range(PARTS) if voter_id not in groups[part]]:
-                    driver.file.submit([DropParts(foreign)], lambda _: None)
+        roster = self.machine.roster
+        voter_id = self.machine.record.voter_id
+        if voter_id != self._followed_id or roster != self._followed_roster:
+            self._followed_id = voter_id
+            self._followed_roster = roster
+            self._begin_step(roster, voter_id)
         self.repair.follow()
         self.founding.check()
         self._warn_of_last_copy()
         self._changed()
 
+    def _begin_step(self, roster: Roster | None, voter_id: int) -> None:
+        """Copy the partitions that this host gains, or drop those that it has lost."""
+        if self._catching_up is not None:
+            self._catching_up.cancel()
+            self._catching_up = None
+        if roster is None:
+            return
+        if roster.next is not None:
+            if voter_id in roster.next.voter_ids():
+                self._catching_up = start_task(catch_up(self.driver, roster, self._stalled), self._context.runtime.loop)
+        elif voter_id in roster.present.voter_ids():
+            groups = roster.present.groups()
+            foreign = [part for part in range(PARTS) if voter_id not in groups[part]]
+            if foreign:
+                self.driver.file.submit([DropParts(foreign)], lambda _: None)
+
     def _stalled(self, reason: str) -> None:
         roster = self.machine.record.roster
-        if roster is not None and (roster.present, reason) != self._stall:
-            self._stall = roster.present, reason
+        if roster is None:
+            return
+        stall = _Stall(roster.present, reason)
+        if stall != self._stall:
+            self._stall = stall
             log.warning("the states of %r on %s: %s", self.driver.kind, self._context.name, reason)
 
     def _warn_of_last_copy(self) -> None:
-        name, roster = self._context.name, self.machine.roster
+        name = self._context.name
+        roster = self.machine.roster
         if roster is None or not self.has_saved or not has_ephemeral_name(name):
             return
         was_last_copy = self._is_last_copy
-        self._is_last_copy = self.machine.is_voter() and all(
-            has_ephemeral_name(voter.name) for voter in roster.voters()
-        )
+        has_only_clients = all(has_ephemeral_name(voter.name) for voter in roster.voters())
+        self._is_last_copy = self.machine.is_voter() and has_only_clients
         if self._is_last_copy and not was_last_copy:
             log.warning(
                 "the saved states of %r will be lost when %s stops, because only clients hold them, and a client has "
@@ -129,24 +153,28 @@ class KindStore:
 
     async def leave(self) -> None:
         """Hand the states over, and leave the roster if it can spare a voter. This goes on while other hosts copy."""
-        machine, context = self.machine, self._context
+        machine = self.machine
+        context = self._context
         if self.is_throwaway:
             return
         if context.slot is not None:
             await context.slot.await_turn()
         self.driver.tell(events.Leave())
-        progress, voters = context.now(), None
+        progressed_at = context.now()
+        voters = None
         while not self._has_left():
-            roster, now = machine.record.roster, context.now()
+            roster = machine.record.roster
+            now = context.now()
             if roster is None:  # this host has a file of 0.1.0, and the others are about to found a roster
-                if now - progress >= LEAVE_S:
+                if now - progressed_at >= LEAVE_S:
                     return
                 await self.driver.next_change(TICK_S / 4)
                 continue
             is_copying = roster.next is not None and plan.is_copying(roster, machine.peers, age=LEAVE_S, now=now)
             if is_copying or roster.present != voters:
-                progress, voters = now, roster.present
-            if now - progress >= self._leave_timeout_s(roster):
+                progressed_at = now
+                voters = roster.present
+            if now - progressed_at >= self._leave_timeout_s(roster):
                 self._keep_states(roster)
                 return
             await self.driver.next_change(TICK_S / 4)
@@ -156,7 +184,8 @@ class KindStore:
 
     def _has_left(self) -> bool:
         """Whether the roster goes on without this host, and its living voters have that on their disks."""
-        record, peers = self.machine.record, self.machine.peers
+        record = self.machine.record
+        peers = self.machine.peers
         if (roster := record.roster) is None:
             stays = any(not status.leaves for status in peers.statuses.values())
             return not (stays and record.has_unmerged_states and record.has_saved)
@@ -192,13 +221,14 @@ class KindStore:
 
     def unready_reason(self) -> str:
         """Say why ``is_ready`` is false, and what an operator can do."""
-        roster, peers = self.machine.roster, self.machine.peers
+        roster = self.machine.roster
+        peers = self.machine.peers
         if (failure := self.driver.file.unavailable_reason) is not None:
             return failure
         if roster is None or self.driver.awaited_hosts() or not plan.can_step(roster, peers.in_step(roster)):
             return self.unavailable_reason(None)
-        if self._stall is not None and self._stall[0] == roster.present:
-            return self._stall[1]
+        if self._stall is not None and self._stall.voters == roster.present:
+            return self._stall.reason
         return "the hosts are still copying states. If that doesn't end, check their disks and the network"
 
     def unavailable_reason(self, part: int | None, failures: Mapping[int, str] | None = None) -> str:
@@ -207,43 +237,53 @@ class KindStore:
         Args:
             failures: What the replicas have answered to a round that has ended.
         """
-        machine, driver, now = self.machine, self.driver, self._context.now()
-        roster, peers = machine.roster, machine.peers
+        machine = self.machine
+        driver = self.driver
+        now = self._context.now()
+        roster = machine.roster
+        peers = machine.peers
         if roster is None:
             return (
                 driver.file.unavailable_reason
                 or self.founding.unavailable_reason()
                 or "the hosts are founding their roster"
             )
-        groups = (
-            {group for groups in roster.groups() for group in groups} if part is None else driver.rounds.groups(part)
-        )
-        reasons = failures or ({} if part is None else driver.rounds.failures(part))
+        groups: Collection[Group]
+        if part is None:
+            groups = set(chain.from_iterable(roster.groups()))
+            reasons = failures or {}
+        else:
+            groups = driver.rounds.groups(part)
+            reasons = failures or driver.rounds.failures(part)
         answering = {voter_id for voter_id in peers.in_step(roster) if not peers.is_silent(peers.names[voter_id], now)}
-        if are_majorities(answering - reasons.keys(), groups):
+        able = answering - reasons.keys()
+        if are_majorities(able, groups):
             if awaited := driver.awaited_hosts():
                 return f"{', '.join(awaited)} may have states that the other hosts are still copying"
             if awaited := driver.awaited_voters():
                 return f"the first save waits until {', '.join(awaited)} can vote. Check the disks and the network"
             return "the replicas of the state have not answered yet"
         replicas = [voter for voter in roster.voters() if any(voter.voter_id in group for group in groups)]
-        absent = {one.name: one.voter_id for one in replicas if one.voter_id not in answering - reasons.keys()}
-        missing = [
-            f"{name} ({reasons[voter_id]})" if voter_id in reasons else self._absence(name, voter_id)
-            for name, voter_id in absent.items()
-        ]
-        lost_disks = [voter.name for voter in replicas if peers.has_other_disk(voter)]
+        return self._missing_majority(replicas, able, reasons)
+
+    def _missing_majority(self, replicas: list[Voter], able: set[int], reasons: Mapping[int, str]) -> str:
+        absent = {voter.name: voter.voter_id for voter in replicas if voter.voter_id not in able}
+        missing = [self._absence(name, voter_id, reasons.get(voter_id)) for name, voter_id in absent.items()]
+        lost_disks = [voter.name for voter in replicas if self.machine.peers.has_other_disk(voter)]
         return (
             f"the state is on {', '.join(voter.name for voter in replicas)}, and a majority of them has to answer. "
             f"Missing: {', '.join(missing)}. Start these hosts with their data directories, or fix the network or "
-            f"the disk{advice(driver, absent, lost_disks)}"
+            f"the disk{advice(self.driver, absent, lost_disks)}"
         )
 
-    def _absence(self, name: str, voter_id: int) -> str:
+    def _absence(self, name: str, voter_id: int, failure: str | None) -> str:
+        if failure is not None:
+            return f"{name} ({failure})"
         status = self.machine.peers.statuses.get(name)
         if status is None and self._members.alive(Atom(name)) and name not in self.machine.peers.unheard():
             return f"{name} (it runs, but its program has to register the kind)"
         if status is None or status.voter_id == voter_id:
             return name
-        damaged = self.driver.file.files_set_aside() if name == self._context.name else []
-        return f"{name} (its file was damaged, and is now {damaged[-1]})" if damaged else f"{name} (it has a new disk)"
+        if name == self._context.name and (damaged := self.driver.file.files_set_aside()):
+            return f"{name} (its file was damaged, and is now {damaged[-1]})"
+        return f"{name} (it has a new disk)"

@@ -57,9 +57,9 @@ class KnownKinds:
 
     def note(self, kind: str, hosts: Collection[str]) -> None:
         names = tuple(sorted(map(str, hosts))[:MAX_HOSTS])
-        if names and names != self._hosts.get(kind) and (kind in self._hosts or len(self._hosts) < MAX_KINDS):
-            self._hosts[kind] = self._unsaved[kind] = names
-            self._wake()
+        has_room = kind in self._hosts or len(self._hosts) < MAX_KINDS
+        if names and names != self._hosts.get(kind) and has_room:
+            self._put(kind, names)
 
     @property
     def is_initialized(self) -> bool:
@@ -73,8 +73,7 @@ class KnownKinds:
 
     def note_initialized(self) -> None:
         if not self.has_note:
-            self._hosts[INITIALIZED] = self._unsaved[INITIALIZED] = (str(self._context.name),)
-            self._wake()
+            self._put(INITIALIZED, (str(self._context.name),))
 
     async def flush(self) -> None:
         """Wait until the file has been read, and has all notes. Raises StoreError."""
@@ -89,6 +88,11 @@ class KnownKinds:
         if self._busy is not None:
             await self._busy
 
+    def _put(self, kind: str, hosts: tuple[str, ...]) -> None:
+        self._hosts[kind] = hosts
+        self._unsaved[kind] = hosts
+        self._wake()
+
     def _wake(self) -> None:
         if self._busy is None:
             self._busy = start_task(self._work(), self._context.runtime.loop)
@@ -98,9 +102,12 @@ class KnownKinds:
         try:
             with closing(self._context.disk.worker()) as worker:
                 while self._unsaved or not self._is_read:
-                    unsaved, self._unsaved = self._unsaved, {}
-                    self._hosts = await worker.run(self._exchange, unsaved) | self._hosts
-                    self._is_read, self._error = True, None
+                    unsaved = self._unsaved
+                    self._unsaved = {}
+                    stored = await worker.run(self._exchange, unsaved)
+                    self._hosts = stored | self._hosts
+                    self._is_read = True
+                    self._error = None
         except (StoreError, ConfigError) as error:
             self._unsaved = unsaved | self._unsaved  # for the next attempt
             self._error = error

@@ -20,6 +20,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Callable, Mapping
 from dataclasses import dataclass, field
+from itertools import chain
 from typing import Final
 
 from msgspec import Struct
@@ -35,6 +36,7 @@ from barrel_p2p.storage.embedded.wire import DAMAGED_COPY, PAGE, Check, Get, Lis
 from barrel_p2p.support.backoff import Backoff
 
 LAST_VERSION: Final = b"\xff" * versions.SIZE
+CONTENTION: Final = Backoff(0.01, TICK_S)  # The longest pause between two attempts to take a key.
 
 
 class _History(Struct, gc=False):
@@ -98,7 +100,8 @@ class Registers(Store):
         self._unavailable_reason = unavailable_reason
 
     async def take(self, kind: str, key: bytes) -> tuple[Claim, bytes | None]:
-        epoch, attempts = 0, 0
+        epoch = 0
+        attempts = 0
         while True:
             roster = await self._roster(key[0], lambda: self._driver.awaited_hosts() or self._driver.awaited_voters())
             known = await self._local(key)
@@ -106,16 +109,25 @@ class Registers(Store):
             round = await self._ask(Promise(key, epoch, known.version), key[0])
             if round.result == "granted":
                 newest = self._newest(round, known)
-                history = _History(epoch, newest.version, newest.ancestry, newest.version, not newest.size, roster.step)
+                history = _History(
+                    epoch=epoch,
+                    version=newest.version,
+                    ancestry=newest.ancestry,
+                    found=newest.version,
+                    is_empty=not newest.size,
+                    step=roster.step,
+                )
                 claim = _Claim(kind, key, epoch, history)
                 if not self._needs_write_back(round, newest, epoch):
                     return claim, newest.data or None
                 if await self._write(claim, newest.data or b"", renews=False):
                     return claim, newest.data or None
-            epoch = max([epoch, *(row.promise for reply in round.refusals.values() for row in reply.rows)])
+            for reply in round.refusals.values():
+                for row in reply.rows:
+                    epoch = max(epoch, row.promise)
             attempts += 1
             if attempts > 1:  # another host takes the key too
-                await self._context.sleep(self._context.rng.random() * Backoff(0.01, TICK_S).nth(attempts))
+                await self._context.sleep(self._context.rng.random() * CONTENTION.nth(attempts))
 
     def _needs_write_back(self, round: Round, newest: Row, epoch: int) -> bool:
         if newest.version == NO_VERSION:
@@ -128,7 +140,8 @@ class Registers(Store):
 
     async def write(self, claim: Claim, state: bytes) -> None:
         assert isinstance(claim, _Claim)
-        history, number = claim.history, claim.history.writes + 1
+        history = claim.history
+        number = claim.history.writes + 1
         try:
             is_stored = await self._write(claim, state, renews=True)
         finally:
@@ -142,7 +155,8 @@ class Registers(Store):
 
     async def _write(self, claim: _Claim, state: bytes, *, renews: bool) -> bool:
         history = claim.history
-        history.writes = number = history.writes + 1
+        history.writes += 1
+        number = history.writes
         while True:
             roster = self._machine.roster or await self._roster(claim.key[0])
             if history.step[0] != roster.id:  # Replicas would take this write for one of their own roster's history.
@@ -166,17 +180,21 @@ class Registers(Store):
         assert isinstance(claim, _Claim)
         epoch = claim.history.epoch
         round = await self._until_answered(Check(claim.key, epoch), claim.key[0])
-        return (round.result == "granted" or await self._renew(claim, epoch)) and not await self._is_discarded(claim)
+        if round.result != "granted" and not await self._renew(claim, epoch):
+            return False
+        return not await self._is_discarded(claim)
 
     async def _is_discarded(self, claim: _Claim) -> bool:
         """Whether the store has kept another history of the key."""
-        while (step := (await self._roster(claim.key[0])).step) != claim.history.step:
+        while True:
+            roster = await self._roster(claim.key[0])
+            if roster.step == claim.history.step:
+                return False
             round = await self._ask(Get(claim.key, LAST_VERSION), claim.key[0])
             if round.result == "granted":
-                if claim.history.loses_to([row for _, row in _rows(round)]):
+                if claim.history.loses_to(_rows(round)):
                     return True
-                claim.history.step = step
-        return False
+                claim.history.step = roster.step
 
     async def _renew(self, claim: _Claim, refused: int) -> bool:
         """Return whether the claim has a later epoch than the refused one. Concurrent writes share one attempt."""
@@ -194,14 +212,20 @@ class Registers(Store):
 
     async def _take_again(self, key: bytes, history: _History) -> None:
         """Read first, because a promise would end the claim of a process that has replaced this one."""
-        rows = [row for _, row in _rows(await self._until_answered(Get(key, LAST_VERSION), key[0]))]
+        round = await self._until_answered(Get(key, LAST_VERSION), key[0])
+        rows = _rows(round)
         floor = self._machine.record.floor
-        taken = (row.promise > (floor if row.version == NO_VERSION else history.epoch) for row in rows)
-        if any(taken) or not history.knows(rows):
+        for row in rows:
+            expected = floor if row.version == NO_VERSION else history.epoch
+            if row.promise > expected:  # somebody else has taken the key
+                return
+        if not history.knows(rows):
             return
         round = await self._until_answered(Promise(key, floor + 1, LAST_VERSION), key[0])
-        if round.result == "granted" and history.knows(rows := [row for _, row in _rows(round)]):
-            history.epoch, history.found = floor + 1, max(row.version for row in rows)
+        rows = _rows(round)
+        if round.result == "granted" and history.knows(rows):
+            history.epoch = floor + 1
+            history.found = max(row.version for row in rows)
 
     async def read(self, kind: str, key: bytes) -> bytes | None:
         if key in self._driver.file.damaged:
@@ -224,9 +248,11 @@ class Registers(Store):
         while True:
             round = await self._until_answered(List(after, bytes(range(PARTS))), None)
             pages = [reply.rows for reply in round.grants.values()]
-            last = min((page[-1].key for page in pages if len(page) == PAGE), default=None)
-            rows = sorted((row for page in pages for row in page), key=lambda row: (row.key, row.version))
-            for key, row in {row.key: row for row in rows}.items():
+            full_pages = [page for page in pages if len(page) == PAGE]
+            last = min((page[-1].key for page in full_pages), default=None)
+            rows = sorted(chain.from_iterable(pages), key=lambda row: (row.key, row.version))
+            newest = {row.key: row for row in rows}
+            for key, row in newest.items():
                 if (row.size or row.is_damaged) and (last is None or key <= last):
                     yield key
             if last is None or last <= after:
@@ -235,14 +261,16 @@ class Registers(Store):
 
     async def may_have_state(self, kind: str, key: bytes) -> bool:
         """Ask the replicas, since the first save may be a moment ago. Without a majority, go by what was last known."""
-        machine, driver = self._machine, self._driver
+        machine = self._machine
+        driver = self._driver
         while not machine.record.has_saved:
             roster = await self._roster(key[0], driver.awaited_hosts)
             if machine.is_sure and not are_majorities(machine.peers.living(roster), driver.rounds.groups(key[0])):
                 break
             try:
                 async with self._context.timeout(TICK_S if machine.is_sure else None):
-                    if (await self._ask(Get(key, LAST_VERSION), key[0])).result == "granted":
+                    round = await self._ask(Get(key, LAST_VERSION), key[0])
+                    if round.result == "granted":
                         break
             except TimeoutError:
                 if not machine.is_sure:
@@ -281,14 +309,16 @@ class Registers(Store):
 
     def _require_other_replicas(self, key: bytes) -> None:
         """Our copy is damaged. Waiting is of no use if there is no other copy."""
-        driver, own = self._driver, self._machine.record.voter_id
+        driver = self._driver
+        own = self._machine.record.voter_id
         if self._machine.roster is not None and driver.rounds.groups(key[0]) == (frozenset((own,)),):
             raise unavailable(self._damage(key, [own]))
 
     async def _ask(self, request: Request, part: int | None) -> Round:
-        round = await self._driver.ask(request, part=part, copies=self._driver.copies if type(request) is Write else 1)
+        copies = self._driver.copies if type(request) is Write else 1
+        round = await self._driver.ask(request, part=part, copies=copies)
         if round.result == "no_quorum":
-            damaged = [voter_id for voter_id, text in round.failures.items() if text == DAMAGED_COPY.failure]
+            damaged = round.damaged_replicas()
             if damaged and isinstance(request, (Get, Promise, Write, Check)):
                 raise unavailable(self._damage(request.key, damaged))
             raise unavailable(self._unavailable_reason(part, round.failures))
@@ -296,7 +326,10 @@ class Registers(Store):
 
     async def _until_answered(self, request: Request, part: int | None) -> Round:
         while True:
-            await self._roster(part, list if isinstance(request, Check) else self._driver.awaited_hosts)
+            if isinstance(request, Check):
+                await self._roster(part)
+            else:
+                await self._roster(part, self._driver.awaited_hosts)
             round = await self._ask(request, part)
             if round.result != "replaced":
                 return round
@@ -306,10 +339,9 @@ class Registers(Store):
             raise unavailable(reason)
 
     def _newest(self, round: Round, known: Row) -> Row:
-        rows = [row for _, row in _rows(round)]
-        if versions.epoch_of(known.version) < self._machine.record.floor and all(
-            row.version == NO_VERSION for row in rows
-        ):
+        rows = _rows(round)
+        is_below_floor = versions.epoch_of(known.version) < self._machine.record.floor
+        if is_below_floor and all(row.version == NO_VERSION for row in rows):
             known = Row(known.key)  # The key may have been deleted and collected since our copy was read.
         newest = max([known, *rows], key=lambda row: (row.version, row.data is not None))
         if newest.version == NO_VERSION:
@@ -320,9 +352,12 @@ class Registers(Store):
 
 
 def _is_on_majority(round: Round, newest: Row) -> bool:
-    holders = [voter_id for voter_id, row in _rows(round) if row.version == newest.version]
+    holders = []
+    for voter_id, reply in round.grants.items():
+        if reply.rows and reply.rows[0].version == newest.version:
+            holders.append(voter_id)
     return are_majorities(holders, round.groups)
 
 
-def _rows(round: Round) -> list[tuple[int, Row]]:
-    return [(voter_id, reply.rows[0]) for voter_id, reply in round.grants.items() if reply.rows]
+def _rows(round: Round) -> list[Row]:
+    return [reply.rows[0] for reply in round.grants.values() if reply.rows]

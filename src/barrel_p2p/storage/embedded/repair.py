@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from functools import partial
 from typing import Final
@@ -59,21 +59,28 @@ class Repair:
 
     def follow(self) -> None:
         """Start what the present state of the roster and the file calls for."""
-        driver, roster = self._driver, self._driver.machine.roster
-        if roster is None or self._is_closed:
+        file = self._driver.file
+        machine = self._driver.machine
+        if machine.roster is None or self._is_closed:
             return
-        self._compared &= set() if driver.file.unavailable_reason else driver.machine.peers.names.keys()
-        self._failed &= driver.machine.peers.names.keys()
-        self._has_caught_up |= driver.machine.is_sure and not driver.machine.record.has_saved  # nothing to catch up on
-        for name, is_due, work in (
-            ("background", True, self._in_background),
-            ("collection", True, partial(keep_collecting, driver)),
-            ("catch up", bool(self._due()) and not driver.file.unavailable_reason, self._catch_up),
-            ("retry", bool(self._failed), self._retry),
-            ("restore", bool(driver.file.to_restore), self._restore),
-        ):
-            if is_due and (name not in self._tasks or self._tasks[name].done()):
-                self._tasks[name] = start_task(work(), driver.context.runtime.loop)
+        if file.unavailable_reason:
+            self._compared.clear()
+        self._compared &= machine.peers.names.keys()
+        self._failed &= machine.peers.names.keys()
+        if machine.is_sure and not machine.record.has_saved:  # nothing to catch up on
+            self._has_caught_up = True
+        self._ensure("background", self._in_background)
+        self._ensure("collection", partial(keep_collecting, self._driver))
+        if self._due() and not file.unavailable_reason:
+            self._ensure("catch up", self._catch_up)
+        if self._failed:
+            self._ensure("retry", self._retry)
+        if file.to_restore:
+            self._ensure("restore", self._restore)
+
+    def _ensure(self, name: str, work: Callable[[], Coroutine[object, None, None]]) -> None:
+        if name not in self._tasks or self._tasks[name].done():
+            self._tasks[name] = start_task(work(), self._driver.context.runtime.loop)
 
     async def close(self) -> None:
         self._is_closed = True
@@ -84,7 +91,8 @@ class Repair:
         if machine.roster is None or not machine.record.has_saved or not machine.is_voter():
             return set()
         in_step = machine.peers.in_step(machine.roster).keys()
-        return in_step & machine.roster.present.voter_ids() - {machine.record.voter_id}
+        others = machine.roster.present.voter_ids() - {machine.record.voter_id}
+        return in_step & others
 
     def _due(self) -> list[int]:
         return sorted(self._sources() - self._compared - self._failed)
@@ -93,12 +101,19 @@ class Repair:
         driver = self._driver
         while not driver.file.unavailable_reason and (sources := self._due()):
             step = driver.machine.roster
-            is_done = await self._pull(sources[0], PAUSE_S if self._has_caught_up else 0.0)
-            if driver.machine.roster == step:
-                (self._compared if is_done else self._failed).add(sources[0])
+            source = sources[0]
+            pause_s = PAUSE_S if self._has_caught_up else 0.0
+            is_done = await self._pull(source, pause_s)
+            if driver.machine.roster != step:
+                continue
+            if is_done:
+                self._compared.add(source)
+            else:
+                self._failed.add(source)
         if not self._failed:
             self._retry_s = RETRY.first
-        self._has_caught_up |= not driver.awaited_hosts() and not driver.file.unavailable_reason
+        if not driver.awaited_hosts() and not driver.file.unavailable_reason:
+            self._has_caught_up = True
         driver.file.to_restore |= driver.file.damaged
         self.follow()
         self._changed()
@@ -112,7 +127,9 @@ class Repair:
     async def _pull(self, source: int, pause_s: float) -> bool:
         machine = self._driver.machine
         groups = () if machine.roster is None else machine.roster.present.groups()
-        if parts := bytes(part for part, group in enumerate(groups) if {source, machine.record.voter_id} <= group):
+        both = {source, machine.record.voter_id}
+        parts = bytes(part for part, group in enumerate(groups) if both <= group)
+        if parts:
             try:
                 await pull(self._driver, source, parts, pause_s=pause_s)
             except Interrupted:
@@ -124,13 +141,16 @@ class Repair:
         while file.to_restore and (roster := self._driver.machine.roster) is not None:
             keys = sorted(file.to_restore)[:AT_ONCE]
             file.to_restore.difference_update(keys)
-            results = await asyncio.gather(*(restore(self._driver, roster, k) for k in keys), return_exceptions=True)
+            restores = [restore(self._driver, roster, key) for key in keys]
+            results = await asyncio.gather(*restores, return_exceptions=True)
             for result in results:
                 if result is not None and not isinstance(result, Interrupted):
                     raise result
 
     async def _in_background(self) -> None:
-        driver, context, passes = self._driver, self._driver.context, 0
+        driver = self._driver
+        context = self._driver.context
+        passes = 0
         while True:
             await context.sleep(INTERVAL_S * (0.8 + 0.4 * context.rng.random()))
             for source in sorted(self._sources()):

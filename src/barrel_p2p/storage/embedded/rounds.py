@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 from collections import OrderedDict
 from collections.abc import Collection, Iterator
+from itertools import chain
 from typing import Final, Literal
 
 from msgspec import Struct, field
@@ -58,12 +59,35 @@ class Round(Struct, eq=False):
     failures: dict[int, str] = field(default_factory=dict)
     is_sent: bool = False
 
+    def damaged_replicas(self) -> list[int]:
+        return [voter_id for voter_id, text in self.failures.items() if text == DAMAGED_COPY.failure]
 
-class _Link(Struct):
+
+class _Window(Struct):
+    """The requests for one replica, by their numbers."""
+
     waiting: dict[int, Round] = field(default_factory=dict)
-    flying: dict[int, int] = field(default_factory=dict)  # what each request counts against the window
+    in_flight: dict[int, int] = field(default_factory=dict)  # what each request counts against the window
     bytes: int = 0
     is_late: bool = False  # nothing has come since the last tick
+
+    def take_batch(self) -> list[tuple[int, Request]]:
+        """Count the requests of the next message as sent."""
+        items: list[tuple[int, Request]] = []
+        size = 0
+        for number, round in self.waiting.items():
+            request = round.request
+            length = len(request.data) if isinstance(request, Write) else 0
+            cost = SMALL + length if isinstance(request, (Write, Check)) else READ
+            self.in_flight[number] = cost
+            self.bytes += cost
+            size += length + len(getattr(request, "key", b""))
+            items.append((number, request))
+            if size >= BATCH_BYTES or self.bytes >= WINDOW or len(items) == MAX_BATCH:
+                break
+        for number, _ in items:
+            del self.waiting[number]
+        return items
 
 
 class Rounds:
@@ -78,7 +102,7 @@ class Rounds:
         self._timeout_s = timeout_s
         self._roster: Roster | None = None
         self._groups: list[tuple[Group, ...]] = []
-        self._links: dict[int, _Link] = {}  # These voters can be asked.
+        self._windows: dict[int, _Window] = {}  # These voters can be asked.
         self._silent: Collection[int] = ()
         self._rounds: dict[int, Round] = {}
         self._unchecked: dict[int, Round] = {}  # The next tick looks at these rounds. Others wait for free.
@@ -95,39 +119,50 @@ class Rounds:
         self._own = own
         if roster != self._roster:
             is_replaced = roster is None or self._roster is None or roster.id != self._roster.id
-            self._roster, self._groups = roster, [] if roster is None else roster.groups()
-            self._links = {voter_id: _Link() for voter_id in reachable}
+            self._roster = roster
+            self._groups = [] if roster is None else roster.groups()
+            self._windows = {voter_id: _Window() for voter_id in reachable}
             for round in list(self._rounds.values()):
                 if is_replaced or round.only is not None:
                     self._end(round, "replaced")
                 else:
-                    since = self._no_quorum_since.get(round.number)
-                    self.cancel(round)
-                    self.begin(round)
-                    if since is not None and round.result is None:
-                        self._no_quorum_since[round.number] = since
+                    self._begin_again(round)
             self._no_quorum_since = OrderedDict(sorted(self._no_quorum_since.items(), key=lambda item: item[1]))
-        elif self._links.keys() != set(reachable):
-            self._links = {voter_id: self._links.get(voter_id) or _Link() for voter_id in reachable}
+        elif self._windows.keys() != set(reachable):
+            self._windows = {voter_id: self._windows.get(voter_id) or _Window() for voter_id in reachable}
             self._unchecked = self._rounds.copy()
             for round in list(self._rounds.values()):
                 self._ask(round)
                 self._check_result(round)
 
+    def _begin_again(self, round: Round) -> None:
+        """The round gets a new number, but keeps the time that it has waited for a quorum."""
+        since = self._no_quorum_since.get(round.number)
+        self.cancel(round)
+        self.begin(round)
+        if since is not None and round.result is None:
+            self._no_quorum_since[round.number] = since
+
     def begin(self, round: Round) -> None:
-        self._number = round.number = self._number + 1
-        self._rounds[round.number] = self._unchecked[round.number] = round
+        self._number += 1
+        round.number = self._number
+        self._rounds[round.number] = round
+        self._unchecked[round.number] = round
         if round.is_sent:
-            round.grants, round.refusals, round.failures = {}, {}, {}
+            round.grants = {}
+            round.refusals = {}
+            round.failures = {}
         if self._roster is None:
             self._end(round, "replaced")
         elif round.only is not None:
             round.groups = (frozenset((round.only,)),)
             self._ask(round)
             self._check_result(round)
+        elif round.part is None:
+            round.groups = set(chain.from_iterable(self._groups))
+            self._ask(round)
         else:
-            every = round.part is None
-            round.groups = {one for some in self._groups for one in some} if every else self._groups[round.part or 0]
+            round.groups = self._groups[round.part]
             self._ask(round)
 
     def cancel(self, round: Round) -> None:
@@ -135,54 +170,40 @@ class Rounds:
             self._unchecked.pop(round.number, None)
             self._failing.pop(round.number, None)
             self._no_quorum_since.pop(round.number, None)
-            for link in self._links.values():
-                link.waiting.pop(round.number, None)
+            for window in self._windows.values():
+                window.waiting.pop(round.number, None)
 
     def _ask(self, round: Round) -> None:
-        links, number = self._links, round.number
-        if not are_majorities(links.keys() | round.grants if round.grants else links, round.groups):
+        windows = self._windows
+        number = round.number
+        reachable = windows.keys() | round.grants if round.grants else windows
+        if not are_majorities(reachable, round.groups):
             return  # a promise that only a minority gives would end the process on the other side for nothing
         round.is_sent = True
         for group in round.groups:
             for voter_id in group:
-                link = links.get(voter_id)
-                if (
-                    link is not None
-                    and number not in link.flying
-                    and not (voter_id in round.grants or voter_id in round.refusals)
-                ):
-                    link.waiting[number] = round
+                window = windows.get(voter_id)
+                has_answered = voter_id in round.grants or voter_id in round.refusals
+                if window is not None and number not in window.in_flight and not has_answered:
+                    window.waiting[number] = round
 
     def batches(self) -> Iterator[Requests]:
         """Yield the messages that the windows have room for."""
-        for voter_id, link in self._links.items():
-            while link.waiting and link.bytes < WINDOW:
+        for voter_id, window in self._windows.items():
+            while window.waiting and window.bytes < WINDOW:
                 assert self._roster is not None
-                items: list[tuple[int, Request]] = []
-                size = 0
-                for number, round in link.waiting.items():
-                    request = round.request
-                    length = len(request.data) if isinstance(request, Write) else 0
-                    cost = link.flying[number] = SMALL + length if isinstance(request, (Write, Check)) else READ
-                    link.bytes += cost
-                    size += length + len(getattr(request, "key", b""))
-                    items.append((number, request))
-                    if size >= BATCH_BYTES or link.bytes >= WINDOW or len(items) == MAX_BATCH:
-                        break
-                for number, _ in items:
-                    del link.waiting[number]
-                yield Requests(self._roster.step, voter_id, items)
+                yield Requests(self._roster.step, voter_id, window.take_batch())
 
     def replied(self, voter_id: int, items: list[tuple[int, Reply]]) -> None:
-        link = self._links.get(voter_id)
-        if link is None:
+        window = self._windows.get(voter_id)
+        if window is None:
             return
-        link.is_late = False
+        window.is_late = False
         for number, reply in items:
-            cost = link.flying.pop(number, None)
+            cost = window.in_flight.pop(number, None)
             if cost is None:
                 continue
-            link.bytes -= cost
+            window.bytes -= cost
             round = self._rounds.get(number)
             if round is None:
                 continue
@@ -190,8 +211,10 @@ class Rounds:
                 round.failures[voter_id] = reply.failure
                 self._failing[number] = round
             else:
-                (round.grants if reply.grants else round.refusals)[voter_id] = reply
-                if round.failures.pop(voter_id, None) is not None and not round.failures:
+                answers = round.grants if reply.grants else round.refusals
+                answers[voter_id] = reply
+                earlier_failure = round.failures.pop(voter_id, None)
+                if earlier_failure is not None and not round.failures:
                     del self._failing[number]
             self._unchecked[number] = round
             self._check_result(round)
@@ -199,7 +222,8 @@ class Rounds:
     def tick(self, now: float, silent: Collection[int]) -> list[int]:
         """Repeat what has failed, and end what has no quorum. Return the voters that are late."""
         unchecked = self._unchecked if set(silent) == set(self._silent) else self._rounds
-        self._silent, self._unchecked = silent, {}
+        self._silent = silent
+        self._unchecked = {}
         for round in list(unchecked.values()):
             self._check_result(round)
             if round.result is None and not self._may_reach_quorum(round):
@@ -213,9 +237,9 @@ class Rounds:
             self._end(self._rounds[number], "no_quorum")
         for round in self._failing.values():
             self._ask(round)
-        late = [voter_id for voter_id, link in self._links.items() if link.flying and link.is_late]
-        for link in self._links.values():
-            link.is_late = bool(link.flying)
+        late = [voter_id for voter_id, window in self._windows.items() if window.in_flight and window.is_late]
+        for window in self._windows.values():
+            window.is_late = bool(window.in_flight)
         return late
 
     def groups(self, part: int) -> tuple[Group, ...]:
@@ -223,13 +247,16 @@ class Rounds:
 
     def failures(self, part: int) -> dict[int, str]:
         """What replicas of a partition have last given as their reasons."""
-        return next((round.failures for round in self._failing.values() if round.part == part), {})
+        for round in self._failing.values():
+            if round.part == part:
+                return round.failures
+        return {}
 
     def damaged(self, key: bytes) -> list[int]:
         """The replicas whose damaged copies of a key keep a round from its majority."""
         for round in self._failing.values():
             if getattr(round.request, "key", None) == key and not self._may_reach_quorum(round):
-                return [voter_id for voter_id, text in round.failures.items() if text == DAMAGED_COPY.failure]
+                return round.damaged_replicas()
         return []
 
     def misses_replica(self, round: Round) -> bool:
@@ -240,7 +267,7 @@ class Rounds:
     def _expected(self, round: Round) -> set[int]:
         """The replicas that may still grant."""
         answered = round.grants.keys() | round.refusals.keys() | round.failures.keys()
-        able = self._links.keys() - answered - set(self._silent)
+        able = self._windows.keys() - answered - set(self._silent)
         return {voter_id for group in round.groups for voter_id in group if voter_id in able}
 
     def _may_reach_quorum(self, round: Round) -> bool:

@@ -12,7 +12,6 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from hashlib import blake2b
 from itertools import groupby
-from operator import itemgetter
 from struct import Struct
 from typing import Any, Final, NoReturn
 from zlib import crc32
@@ -66,6 +65,7 @@ _DUE: Final = f"""SELECT {DUE}, id FROM states INDEXED BY due
     ORDER BY {DUE}, id LIMIT {PAGE}"""
 
 Execute = Callable[[Sequence[Statement]], Awaitable[list[Outcome]]]
+_Found = list[tuple[Any, ...]]  # The rows of a query. A damaged column can have any type.
 
 
 class Rows:
@@ -91,7 +91,8 @@ class Rows:
         self.has_written = False
 
     def begin(self, *statements: Statement) -> None:
-        self._writes, self._script = True, [BEGIN, *statements]
+        self._writes = True
+        self._script = [BEGIN, *statements]
 
     async def commit(self) -> None:
         if self._writes:
@@ -101,20 +102,26 @@ class Rows:
 
     async def load(self, wanted: Mapping[bytes, bytes | None]) -> None:
         """Read the heads of these keys. Read a small state too, if its version is above the value of its key."""
-        self.heads, self._data, self._stored = {key: Row(key, self.floor) for key in wanted}, {}, set()
+        self.heads = {key: Row(key, self.floor) for key in wanted}
+        self._data = {}
+        self._stored = set()
         if not wanted:
             return
-        ((found, _),) = await self._run(Statement(_LOAD, list(wanted.items())))
-        for key, is_in_place, *head, data in found:
+        found = await self._query(_LOAD, list(wanted.items()))
+        for key, is_in_place, promise, copy, version, ancestry, size, checksum, seal, data in found:
             if not is_in_place:
                 await self._fail()
-            self.heads[key] = self._head(key, *head)
+            self.heads[key] = self._head(key, promise, copy, version, ancestry, size, checksum, seal)
             self._stored.add(key)
             if data is not None:
-                self._check_data(key, data, head[-2])
+                self._check_data(key, data, checksum)
 
     def has(self, key: bytes) -> bool:
         return key in self._stored
+
+    def stored_promise(self, key: bytes) -> int:
+        """The promise of a loaded row. Without a row it is 0, and not the floor."""
+        return self.heads[key].promise if self.has(key) else 0
 
     async def get(self, key: bytes, known: bytes = NO_VERSION) -> Row:
         """Return a loaded row, with its data if its version is above ``known``."""
@@ -130,8 +137,9 @@ class Rows:
         if not parts:
             return ()
         bounds = [_bounds(after, parts, PAGE)]
-        (found, _), (keys, _) = await self._run(Statement(_LIST, bounds), Statement(_SPARE_KEYS, bounds))
-        if [row[:3] for row in found] != [(*entry, 1) for entry in keys]:
+        found, spare_keys = await self._query_both(_LIST, _SPARE_KEYS, bounds)
+        listed = [(place, key) for place, key, is_in_place, *_ in found if is_in_place]
+        if len(listed) != len(found) or listed != spare_keys:
             await self._fail()
         return tuple(self._head(key, *head) for _, key, _, *head in found)
 
@@ -141,7 +149,7 @@ class Rows:
         count = PAGE if parts else 0
         while count == PAGE and len(pages) < DIGESTS:
             bounds = [_bounds(after, parts, PAGE)]
-            (found, _), (span, _) = await self._run(Statement(_DIGEST, bounds), Statement(_SPAN, bounds))
+            found, span = await self._query_both(_DIGEST, _SPAN, bounds)
             count, after, text = found[0]
             if span != [(count, after)] or (count and type(after) is not bytes):
                 await self._fail()
@@ -153,54 +161,64 @@ class Rows:
         """Return those digests of another replica that the same ranges of keys don't have here."""
         starts = [after, *(page.key for page in pages)]
         bounds = [_bounds(start, parts, PAGE + 1, page.key) for start, page in zip(starts, pages, strict=False)]
-        ((found, _),) = await self._run(Statement(_DIGEST, bounds))
-        return tuple(page for page, (_, _, text) in zip(pages, found, strict=True) if _digest(text) != page.data)
+        found = await self._query(_DIGEST, bounds)
+        digests = [_digest(text) for _, _, text in found]
+        return tuple(page for page, digest in zip(pages, digests, strict=True) if digest != page.data)
 
     async def find_empty(self, after: bytes, parts: bytes) -> tuple[Row, ...]:
         """Look through the next pages. Return their rows without a state, and then the last key that was examined."""
         bounds = [_bounds(after, parts, DIGESTS * PAGE)]
-        (found, _), (((count, last),), _) = await self._run(Statement(_EMPTY, bounds), Statement(_SPAN, bounds))
+        found, span = await self._query_both(_EMPTY, _SPAN, bounds)
+        count, last = span[0]
         if not count:
             return ()
-        if not all(type(key) is bytes and key > after for key in (last, *(row[0] for row in found))):
+        keys = [key for key, *_ in found]
+        if not all(type(key) is bytes and key > after for key in (last, *keys)):
             await self._fail()
+        if len(keys) == PAGE - 1:  # the query has stopped at its limit
+            last = keys[-1]
         rows = [self._head(*row) for row in found]
-        return *(row for row in rows if not row.is_damaged), Row(rows[-1].key if len(rows) == PAGE - 1 else last)
+        whole = [row for row in rows if not row.is_damaged]
+        return (*whole, Row(last))
 
     async def due(self, asked: Due) -> tuple[Row, ...]:
-        found = await self.select(
-            _DUE, asked.after_ms.to_bytes(8), asked.after, asked.until_ms.to_bytes(8), asked.parts
-        )
+        since = asked.after_ms.to_bytes(8)
+        until = asked.until_ms.to_bytes(8)
+        found = await self.select(_DUE, since, asked.after, until, asked.parts)
         if not all(type(time) is type(key) is bytes for time, key in found):
             await self._fail()
         return tuple(Row(key, min(int.from_bytes(time), LATEST_MS)) for time, key in found)
 
-    async def select(self, sql: str, *parameters: Value) -> list[tuple[Any, ...]]:
-        return (await self._run(Statement(sql, [parameters])))[0][0]
+    async def select(self, sql: str, *parameters: Value) -> _Found:
+        return await self._query(sql, [parameters])
 
     # --- writing ------------------------------------------------------------------------------------------------------
 
     async def write_unread(self, rows: Sequence[Columns], *, commit: bool) -> int:
         """Store usual writes, and promises for new keys. Return how many rows came before the first unusual one."""
-        script = [
-            Statement(INSERT if is_promise else _UPDATE_IF_USUAL, list(some), must_change=True)
-            for is_promise, some in groupby(rows, lambda row: row[2] == NO_VERSION)
-        ]
-        outcomes = await (self._run(*script, COMMIT) if commit else self._run(*script))
-        count = sum(map(itemgetter(1), outcomes[: len(script)]))
+        script = []
+        for is_promise, some in groupby(rows, schema.is_promise):
+            sql = INSERT if is_promise else _UPDATE_IF_USUAL
+            script.append(Statement(sql, list(some), must_change=True))
+        ending = [COMMIT] if commit else []
+        outcomes = await self._run(*script, *ending)
+        count = sum(changed for _, changed in outcomes[: len(script)])
         self.has_written |= count > 0
         return count
 
     def put(self, row: Row) -> None:
         """Replace a loaded row. Its promise never falls. The floor doesn't apply, since the row was not collected."""
-        key, data = row.key, None if row.is_damaged else row.data or b""
-        promise = max(row.promise, self.heads[key].promise if self.has(key) else 0, epoch_of(row.version))
+        key = row.key
+        data = None if row.is_damaged else (row.data or b"")
+        promise = max(row.promise, self.stored_promise(key), epoch_of(row.version))
         if is_unknown(row):
-            columns, self.heads[key] = schema.unknown(key), Row(key, is_damaged=True)
+            columns = schema.unknown(key)
+            self.heads[key] = Row(key, is_damaged=True)
         else:
             columns = schema.columns(key, promise, row.version, row.ancestry, data)
             self.heads[key] = Row(key, promise, row.version, row.ancestry, len(data or b""), None, row.is_damaged)
-        self._script.append(Statement(_UPDATE if self.has(key) else INSERT, [columns]))
+        sql = _UPDATE if self.has(key) else INSERT
+        self._script.append(Statement(sql, [columns]))
         self._stored.add(key)
         self.has_written = True
         if data is None:
@@ -271,10 +289,21 @@ class Rows:
             await self._execute([Statement("ROLLBACK")])
         raise schema.corrupt("an index disagrees with the table of states")
 
+    async def _query(self, sql: str, runs: list[tuple[Value, ...]]) -> _Found:
+        outcomes = await self._run(Statement(sql, runs))
+        return outcomes[0][0]
+
+    async def _query_both(self, first: str, second: str, runs: list[tuple[Value, ...]]) -> list[_Found]:
+        """Read through both indexes in one script."""
+        outcomes = await self._run(Statement(first, runs), Statement(second, runs))
+        return [found for found, _ in outcomes]
+
     async def _run(self, *statements: Statement) -> list[Outcome]:
         """Run statements after the changes so far, and return their outcomes."""
-        changes, self._script = self._script, []
-        return (await self._execute([*changes, *statements]))[len(changes) :]
+        changes = self._script
+        self._script = []
+        outcomes = await self._execute([*changes, *statements])
+        return outcomes[len(changes) :]
 
 
 def is_unknown(row: Row) -> bool:
@@ -290,12 +319,18 @@ def recognized(unknown: Row, whole: Row) -> Row | None:
     if whole.is_damaged or unknown.data is None or len(unknown.data) != _REMAINS.size:
         return None
     promise, *seals = _REMAINS.unpack(unknown.data)
-    *_, seal, _ = schema.columns(whole.key, 0, whole.version, whole.ancestry, whole.data or b"")
-    return replace(whole, promise=promise) if seal in seals and promise < _MAX_PROMISE else None
+    checksum = crc32(whole.data or b"", crc32(whole.version))
+    seal = schema.seal(whole.key, whole.version, whole.ancestry, checksum)
+    if seal not in seals or promise >= _MAX_PROMISE:
+        return None
+    return replace(whole, promise=promise)
 
 
 def _bounds(after: bytes, parts: bytes, limit: int, last: bytes | None = None) -> tuple[Value, ...]:
-    return max(after, bytes((min(parts),))), last or _last_key(max(parts)), after, parts, limit
+    """The parameters of ``_RANGE``."""
+    lowest = max(after, bytes((min(parts),)))
+    highest = last or _last_key(max(parts))
+    return lowest, highest, after, parts, limit
 
 
 def _last_key(part: int) -> bytes:

@@ -47,6 +47,7 @@ _INDEXES: Final = {
     "due": f"CREATE INDEX IF NOT EXISTS due ON states ({DUE}, id) WHERE {IS_TIMED}",
 }
 
+#: The key, promise, version, ancestry, checksum, seal and data, as SQLite takes them.
 Columns = tuple[bytes, int, bytes, bytes, int, int, bytes]
 
 
@@ -61,8 +62,13 @@ def unknown(key: bytes, data: bytes = b"") -> Columns:
     return key, 1 << 62, NO_VERSION, b"", DAMAGED, DAMAGED, data
 
 
+def is_promise(row: Columns) -> bool:
+    """Whether a row has only a promise, and no write."""
+    return row[2] == NO_VERSION
+
+
 def seal(key: bytes, version: bytes, ancestry: bytes, checksum: int) -> int:
-    return crc32(key + version + ancestry) ^ checksum & 0xFFFFFFFF
+    return crc32(key + version + ancestry) ^ (checksum & 0xFFFFFFFF)
 
 
 def corrupt(text: str) -> SqlError:
@@ -101,9 +107,11 @@ def mend(database: Database) -> None:
     )
     database.run([Statement(f"DROP INDEX {name}") for name in _INDEXES])
     database.run([Statement("UPDATE states SET id = ?2 WHERE rowid = ?1", lost)])
-    database.run([*map(Statement, _INDEXES.values()), Statement(INSERT, [unknown(key) for _, key in lost])])
-    if (found := database.execute("PRAGMA integrity_check(1)")[0][0]) != "ok":
-        raise corrupt(found)
+    mark_lost = Statement(INSERT, [unknown(key) for _, key in lost])
+    database.run([*map(Statement, _INDEXES.values()), mark_lost])
+    verdict = database.execute("PRAGMA integrity_check(1)")[0][0]
+    if verdict != "ok":
+        raise corrupt(verdict)
 
 
 # --- migration --------------------------------------------------------------------------------------------------------
@@ -130,9 +138,15 @@ def prepare(database: Database, version: int) -> None:
 
 def _first_rows(database: Database) -> Iterator[Columns]:
     for key, both, checksum in database.scan("SELECT id, CAST(data AS BLOB), sum FROM rows"):
-        version, data = (both or b"")[: versions.SIZE].ljust(versions.SIZE, b"\0"), (both or b"")[versions.SIZE :]
-        is_whole = both is not None and crc32(both) == checksum
-        yield columns(key, epoch_of(version), version, b"", data) if is_whole else unknown(key, data)
+        if both is None:
+            yield unknown(key)
+            continue
+        version = both[: versions.SIZE].ljust(versions.SIZE, b"\0")
+        data = both[versions.SIZE :]
+        if crc32(both) == checksum:
+            yield columns(key, epoch_of(version), version, b"", data)
+        else:
+            yield unknown(key, data)
 
 
 def _second_rows(database: Database) -> Iterator[Columns]:

@@ -68,7 +68,8 @@ class EmbeddedStore(PeerListener, NodeService):
         driver = RosterDriver(
             self._context, self._membership.table, kind, copies=copies, serves_alone=serves_alone, describe=describe
         )
-        self.kinds[kind] = KindStore(driver, Founding(driver, self.known, self._membership, self._joining), changed)
+        founding = Founding(driver, self.known, self._membership, self._joining)
+        self.kinds[kind] = KindStore(driver, founding, changed)
         return self.kinds[kind]
 
     async def stop(self) -> None:
@@ -111,7 +112,8 @@ class EmbeddedStore(PeerListener, NodeService):
 
     def _answer(self, name: str) -> wire.Known | None:
         """What this node knows of the states of a kind. None: it can't tell yet."""
-        kind, hosts = self.kinds.get(name), self.known.hosts(name)
+        kind = self.kinds.get(name)
+        hosts = self.known.hosts(name)
         if hosts is None or (not hosts and refused_nodes(self._context)):
             return None
         if kind is not None:
@@ -121,7 +123,9 @@ class EmbeddedStore(PeerListener, NodeService):
             has_states = KIND.fullmatch(name) and self._context.disk.is_earlier(file_name(name), WITH_ROSTER)
         except ConfigError:
             return None
-        return wire.Known(hosts or ((str(self._context.name),) if has_states else ()))
+        if has_states and not hosts:
+            return wire.Known((str(self._context.name),))
+        return wire.Known(hosts)
 
     def _lease_changed(self, change: NodeAlive | NodeDead) -> None:
         for kind in self.kinds.values():

@@ -44,6 +44,7 @@ from barrel_p2p.storage.embedded.wire import (
 )
 
 MAX_READ: Final = 64 * MAX_STATE  # The most bytes of replies per transaction: one host's full window.
+DIGEST_COST: Final = MAX_STATE // 16  # The bytes that the digest of a page counts against that limit.
 SLICE: Final = 512  # The rows per turn of the event loop. They take a few milliseconds.
 
 _WITH_ROWS: Final = (Compare, Merge, Restore, Doubt, Collect)
@@ -89,11 +90,15 @@ class Batch:
             if self._read_bytes >= MAX_READ and isinstance(order, (Get, Promise, List, Copy, Digest, Due)):
                 replies.append(failed("it has too much to read"))
                 continue
-            replies.append(reply := await self._perform(order))
+            reply = await self._perform(order)
+            replies.append(reply)
             if reply is DAMAGED_COPY and isinstance(order, (Get, Promise, Write, Check)):
                 self.blocked.append(order.key)
             for row in reply.rows:
-                self._read_bytes += MAX_STATE // 16 if type(order) is Digest else len(row.key) + len(row.data or b"")
+                if type(order) is Digest:
+                    self._read_bytes += DIGEST_COST
+                else:
+                    self._read_bytes += len(row.key) + len(row.data or b"")
         return replies
 
     async def _perform(self, order: Order) -> Reply:
@@ -108,7 +113,9 @@ class Batch:
                 return await self._promise(order)
             case Check(key, epoch):
                 head = rows.heads[key]
-                return DAMAGED_COPY if is_unknown(head) else GRANTED if head.promise <= epoch else REFUSED
+                if is_unknown(head):
+                    return DAMAGED_COPY
+                return GRANTED if head.promise <= epoch else REFUSED
             case List(after, parts):
                 return Reply(True, await rows.page(after, parts))
             case Copy(keys):
@@ -136,7 +143,8 @@ class Batch:
 
     async def _write_without_reading(self, orders: Sequence[Order], *, commit: bool) -> list[Reply]:
         """Reply to the orders before the first unusual one, if all may be usual writes or promises for new keys."""
-        rows, replies = [], []
+        rows = []
+        replies = []
         for order in orders:
             if isinstance(order, Write) and order.version != NO_VERSION:
                 rows.append(columns(order.key, epoch_of(order.version), order.version, order.ancestry, order.data))
@@ -146,7 +154,8 @@ class Batch:
                 replies.append(Reply(True, (Row(order.key, order.epoch),)))
             else:
                 return []
-        return replies[: await self.rows.write_unread(rows, commit=commit)]
+        written = await self.rows.write_unread(rows, commit=commit)
+        return replies[:written]
 
     async def _promise(self, order: Promise) -> Reply:
         head = self.rows.heads[order.key]
@@ -159,7 +168,8 @@ class Batch:
         return Reply(True, (replace(row, promise=order.epoch),))
 
     async def _write(self, order: Write) -> Reply:
-        head, epoch = self.rows.heads[order.key], epoch_of(order.version)
+        head = self.rows.heads[order.key]
+        epoch = epoch_of(order.version)
         if is_unknown(head):
             return DAMAGED_COPY  # it may have promised a later epoch
         if epoch < head.promise or versions.is_ahead(head.version, order.version, order.ancestry):
@@ -168,10 +178,12 @@ class Batch:
         return GRANTED
 
     async def _copy(self, keys: Sequence[bytes]) -> tuple[Row, ...]:
-        rows, size = [], 0
+        rows = []
+        size = 0
         for key in keys:
-            rows.append(await self.rows.get(key))
-            size += len(key) + rows[-1].size
+            row = await self.rows.get(key)
+            rows.append(row)
+            size += len(key) + row.size
             if size >= MAX_STATE:
                 break
         return tuple(rows)
@@ -180,10 +192,16 @@ class Batch:
 
     async def _take_over(self, order: Compare | Merge | Restore | Doubt) -> Reply:
         if isinstance(order, Compare):
-            return Reply(True, tuple([row for row in order.rows if await self._compare(row)]))
-        rule = {Merge: self._merge, Restore: self._restore, Doubt: self._doubt}[type(order)]
+            needed = [row for row in order.rows if await self._compare(row)]
+            return Reply(True, tuple(needed))
         for row in order.rows:
-            await rule(row)
+            match order:
+                case Merge():
+                    await self._merge(row)
+                case Restore():
+                    await self._restore(row)
+                case Doubt():
+                    await self._doubt(row)
         return Reply(True, tuple(self.rows.heads[row.key] for row in order.rows))
 
     async def _compare(self, theirs: Row) -> bool:
@@ -209,7 +227,8 @@ class Batch:
             self._raise_promise(theirs)
 
     async def _restore(self, theirs: Row) -> None:
-        if (await self.rows.get(theirs.key)).is_damaged:
+        ours = await self.rows.get(theirs.key)
+        if ours.is_damaged:
             self.rows.put(theirs)
         else:
             await self._merge(theirs)
@@ -226,7 +245,7 @@ class Batch:
 
     def _raise_promise(self, theirs: Row) -> None:
         ours = self.rows.heads[theirs.key]
-        if not is_unknown(ours) and theirs.promise > (ours.promise if self.rows.has(theirs.key) else 0):
+        if not is_unknown(ours) and theirs.promise > self.rows.stored_promise(theirs.key):
             self.rows.set_promise(theirs.key, theirs.promise)
 
     async def _collect(self, theirs: Row, *, deletes: bool) -> bool:
@@ -277,14 +296,18 @@ def _wanted(orders: Sequence[Order]) -> dict[bytes, bytes | None]:
 
 
 def _slices(orders: Sequence[Order]) -> Iterator[Sequence[Order]]:
-    start = rows = size = 0
+    start = 0
+    rows = 0
+    size = 0
     for end, order in enumerate(orders, 1):
         if isinstance(order, Write):
             size += len(order.data)
         rows += PAGE if isinstance(order, _PAGED) else 1
         if rows >= SLICE or size >= MAX_STATE or end == len(orders):
             yield orders[start:end]
-            start, rows, size = end, 0, 0
+            start = end
+            rows = 0
+            size = 0
 
 
 def _replaces(row: Row, other: Row) -> bool:

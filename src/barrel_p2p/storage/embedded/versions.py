@@ -47,7 +47,9 @@ def is_ahead(version: bytes, other: bytes, ancestry: bytes) -> bool:
 
 def extended(ancestry: bytes, parent: bytes) -> bytes:
     """The ancestry of a state that follows ``parent`` under another roster."""
-    return ancestry if parent == NO_VERSION else (ancestry + parent)[-MAX_ANCESTRY:]
+    if parent == NO_VERSION:
+        return ancestry
+    return (ancestry + parent)[-MAX_ANCESTRY:]
 
 
 def origin(version: bytes, ancestry: bytes) -> bytes:
@@ -57,5 +59,7 @@ def origin(version: bytes, ancestry: bytes) -> bytes:
 
 def descends(version: bytes, ancestry: bytes, lower: bytes) -> bool:
     """Whether the state with ``version`` and ``ancestry`` continues the history of a lower version."""
-    line = [version, *(ancestry[start : start + SIZE] for start in range(0, len(ancestry) - SIZE + 1, SIZE))]
+    line = [version]
+    for start in range(0, len(ancestry) - SIZE + 1, SIZE):
+        line.append(ancestry[start : start + SIZE])
     return any(lineage(one) == lineage(lower) and one[:_COUNTS] >= lower[:_COUNTS] for one in line)

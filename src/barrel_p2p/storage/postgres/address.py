@@ -49,7 +49,9 @@ def _as_psql(url: str) -> str | None:
     psql = driver | {name: value for name, value in parse_qsl(parts.query.replace("+", "%2B")) if name in outer}
     database = psql.get("dbname") or os.environ.get("PGDATABASE") or user
     hides_database = parts.path == "/" and (database != user or "service" in psql)  # asyncpg takes the user's name
-    return f"{parts.scheme}://?{urlencode(psql, quote_via=quote)}" if psql != driver or hides_database else None
+    if psql == driver and not hides_database:
+        return None
+    return f"{parts.scheme}://?{urlencode(psql, quote_via=quote)}"
 
 
 class Address:
@@ -86,7 +88,8 @@ class Address:
         self._query = parameters.for_driver(given)
         if not hosts and "port" in self._query and "," not in self._query["port"]:
             # asyncpg 0.30 wants a port for each host.
-            self._query["port"] = ",".join([self._query["port"]] * len(self._query.get("host", "").split(",")))
+            host_count = len(self._query.get("host", "").split(","))
+            self._query["port"] = ",".join([self._query["port"]] * host_count)
         self.connect_timeout = parameters.timeout_of(given)
         self.has_service = "service" in given
         self.warning = parameters.warning(given)

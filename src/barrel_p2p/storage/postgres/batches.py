@@ -13,6 +13,7 @@ from msgspec import Struct, field
 from barrel_p2p.storage.contract import unavailable
 from barrel_p2p.storage.postgres.address import Address
 from barrel_p2p.storage.postgres.session import Outage, Refusal, Session
+from barrel_p2p.storage.postgres.sql import PrimaryKey
 from barrel_p2p.support.backoff import Backoff
 from barrel_p2p.support.tasks import cancel_and_wait, start_task
 
@@ -29,7 +30,7 @@ UNKNOWN_FATE: Final = "It is unknown whether the new state was stored."
 class Request(Struct, eq=False):
     statement: str
     arguments: tuple[Any, ...]  # the first is the tag, if there are any
-    row: tuple[Any, ...]  # a statement can change a row only once, and locks its rows in the order of this field
+    row: PrimaryKey | tuple[()]  # a statement can change a row only once, and locks its rows in this order
     size: int = 0  # bytes to send or to expect
     writes: bool = False
     sent: bool = False  # in the statement that runs now
@@ -63,7 +64,7 @@ class Batches:
             timer.cancel()
             self._waiting.discard(request)
 
-    def obstacle(self, row: tuple[Any, ...]) -> str:
+    def obstacle(self, row: PrimaryKey | tuple[()]) -> str:
         if self._outage is not None:
             return f"{self._address} can't be used: {self._outage}. Check the database, the network and the store's URL"
         if any(request.locked and request.row == row for request in self._waiting):
@@ -89,7 +90,9 @@ class Batches:
     async def _work(self) -> None:
         pause = RETRY.first
         while self._queues:
-            outage = await self._session.open() or await self._run(self._next_batch())
+            outage = await self._session.open()
+            if outage is None:
+                outage = await self._run(self._next_batch())
             if outage is None:
                 pause = RETRY.first
                 await asyncio.sleep(0)  # the callers that got an answer may add their next requests
@@ -105,7 +108,7 @@ class Batches:
         """Take the oldest requests for one statement. The statements take turns."""
         statement = next(iter(self._queues))
         queue = self._queues.pop(statement)
-        batch: dict[tuple[Any, ...], Request] = {}
+        batch: dict[PrimaryKey | tuple[()], Request] = {}
         later: list[Request] = []
         size = 0
         while queue and len(batch) + len(later) < BATCH_REQUESTS and size < BATCH_BYTES:
@@ -142,8 +145,10 @@ class Batches:
             if not isinstance(result, Refusal):
                 _answer(part, result)
             elif len(part) > 1:  # the error doesn't say which request has caused it
-                parts += part[len(part) // 2 :], part[: len(part) // 2]
-            elif result.passing:
+                middle = len(part) // 2
+                parts.append(part[middle:])
+                parts.append(part[:middle])
+            elif result.is_retryable:
                 part[0].locked = True
                 asyncio.get_running_loop().call_later(RETRY.longest, self._enqueue, part[0])
             else:
@@ -155,7 +160,8 @@ class Batches:
             return outage
         for request in part:
             request.sent = True
-        result = await self._session.fetch(part[0].statement, zip(*(each.arguments for each in part), strict=True))
+        arrays = zip(*(request.arguments for request in part), strict=True)
+        result = await self._session.fetch(part[0].statement, arrays)
         for request in part:
             request.sent = False
             request.in_doubt |= isinstance(result, Outage) and result.in_doubt
@@ -168,15 +174,24 @@ class Batches:
                 del self._queues[statement]
 
     def _expire(self, request: Request) -> None:
-        self._fail(request, self._locked() if request.locked and self._outage is None else self.obstacle(()))
+        if request.locked and self._outage is None:
+            self._fail(request, self._locked())
+        else:
+            self._fail(request, self.obstacle(()))
 
     def _locked(self) -> str:
         return f"Another session of {self._address} has locked this state. Find it in pg_locks, and end its transaction"
 
     def _fail(self, request: Request, text: str) -> None:
-        if not request.answer.done():
-            fate = UNKNOWN_FATE if request.sent or request.in_doubt else "Nothing was stored."
-            request.answer.set_exception(unavailable(f"{text}. {fate}" if request.writes else f"{text}."))
+        if request.answer.done():
+            return
+        if not request.writes:
+            error = unavailable(f"{text}.")
+        elif request.sent or request.in_doubt:
+            error = unavailable(f"{text}. {UNKNOWN_FATE}")
+        else:
+            error = unavailable(f"{text}. Nothing was stored.")
+        request.answer.set_exception(error)
 
 
 def _answer(batch: list[Request], rows: list[Any]) -> None:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Awaitable, Callable
+from operator import itemgetter
 from typing import Any, Final
 
 from barrel_p2p.storage.due import TIMED, Found
@@ -88,14 +89,17 @@ class TableIndex:
         return False
 
     async def _exists(self) -> bool:
-        return bool((await self._ask(HAS_INDEX))[0]["has_index"])
+        rows = await self._ask(HAS_INDEX)
+        return bool(rows[0]["has_index"])
 
     async def find(self, kind: str, parts: bytes, until_ms: int, found: Found) -> None:
-        after: tuple[Any, ...] = -1, b"", b""
+        position = itemgetter("due", "head", "hash")
+        after = (-1, b"", b"")
         while True:
-            page = sorted(tuple(row)[1:] for row in await self._ask(FIND, kind, parts, until_ms, *after))
-            for due_ms, _, _, key in page:
-                await found(key, due_ms)
+            rows = await self._ask(FIND, kind, parts, until_ms, *after)
+            page = sorted(rows, key=position)
+            for row in page:
+                await found(row["key"], row["due"])
             if len(page) < PAGE:
                 return
-            after = page[-1][:3]
+            after = position(page[-1])

@@ -72,7 +72,8 @@ def timeout_of(given: Mapping[str, str]) -> float | None:
 def for_driver(given: Mapping[str, str]) -> dict[str, str]:
     kept = {name: value for name, value in given.items() if name not in (*_IGNORED, *_LIMITED, "connect_timeout")}
     if "hostaddr" in kept:
-        kept["host"] = ",".join(f"[{host}]" if ":" in host else host for host in kept.pop("hostaddr").split(","))
+        addresses = kept.pop("hostaddr").split(",")
+        kept["host"] = ",".join(f"[{address}]" if ":" in address else address for address in addresses)
     if ("ssl" in given or given.get("requiressl") == "1") and kept.get("sslmode") not in _ENCRYPTED:
         kept["sslmode"] = "require"
     if kept.get("sslrootcert") == "system" and kept.get("sslmode") == "verify-full":

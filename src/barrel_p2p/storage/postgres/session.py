@@ -45,10 +45,21 @@ class Outage(Struct, frozen=True):
 
 
 class Refusal(Struct, frozen=True):
-    """The statement was rolled back because of some of its requests. ``passing`` says that a retry may succeed."""
+    """The statement was rolled back because of some of its requests."""
 
     text: str
-    passing: bool
+    is_retryable: bool
+
+
+class _Server(Struct, frozen=True):
+    """The columns of ``sql.INSPECT``."""
+
+    pid: int
+    is_writable: bool
+    has_tables: bool
+    flushes: bool
+    has_tables_in_first_schema: bool
+    has_comment: bool
 
 
 class _Unusable(Exception):
@@ -104,7 +115,7 @@ class Session:
             self._address.rotate()
             return self._give_up(f"it accepted no connection within {limit:g} s")
         except Exception as error:  # the driver raises many kinds, of sockets, TLS and its parser
-            is_unused = isinstance(error, _NoTables) or (getattr(error, "sqlstate", None) or "").startswith(_NO_ENTRY)
+            is_unused = isinstance(error, _NoTables) or _sqlstate(error).startswith(_NO_ENTRY)
             if is_unused and self._address.differs_from_psql and not self._seen_tables:
                 self.close()
                 self._address.follow_psql()
@@ -143,37 +154,51 @@ class Session:
 
     def close(self) -> None:
         """Drop the connection without waiting for the server."""
-        connection, self._connection = self._connection, None
+        connection = self._connection
+        self._connection = None
         if connection is not None:
             connection.terminate()
 
     async def _prepare(self, connection: Any) -> None:
-        asyncpg = self._driver
         connection.add_log_listener(self._notice)
-        pid, is_writable, has_tables, flushes, are_in_first_schema, has_comment = await connection.fetchrow(sql.INSPECT)
-        if not is_writable:  # the driver has asked at the login, which a pooler answers from memory
+        server = _Server(*await connection.fetchrow(sql.INSPECT))
+        if not server.is_writable:  # the driver has asked at the login, which a pooler answers from memory
             raise _Unusable("it accepts no writes")
-        self._is_pooled = pid != connection.get_server_pid()  # a pooler makes up the pid of its login message
+        self._is_pooled = server.pid != connection.get_server_pid()  # a pooler makes up the pid of its login message
         if not self._is_pooled:
-            # The name is not in the login, because PgBouncer would leave it to the next program that has none.
-            await connection.execute(f"{sql.SETTINGS}; SET application_name = '{self._name}'")
-            # The server may not know that we gave a session up. That session would keep its locks and its slot.
-            with contextlib.suppress(asyncpg.InsufficientPrivilegeError):
-                await connection.execute(sql.END_EARLIER_SESSIONS, self._name)
-        if not has_tables:
-            if self._seen_tables:  # new tables would say of every key that it has no state
-                raise _Unusable("its tables have disappeared. Restore them, or restart the node to begin with none")
-            if self._address.differs_from_psql:
-                raise _NoTables
-            lost_race = (asyncpg.UniqueViolationError, asyncpg.DuplicateTableError, asyncpg.DuplicateObjectError)
-            try:
-                with contextlib.suppress(*lost_race):
-                    await connection.execute(sql.CREATE)
-            except (asyncpg.InsufficientPrivilegeError, asyncpg.InvalidSchemaNameError):
-                raise _Unusable(
-                    "it has no tables of barrel_p2p, and this role may not create them in its search_path. Let the "
-                    f"owner of the database run: {await connection.fetchval(sql.GET_GRANT)}"
-                ) from None
+            await self._configure(connection)
+        if not server.has_tables:
+            await self._create_tables(connection)
+        await self._check_tables(connection)
+        if not self._seen_tables:
+            self._review_setup(server)
+        self._seen_tables = True
+
+    async def _configure(self, connection: Any) -> None:
+        # The name is not in the login, because PgBouncer would leave it to the next program that has none.
+        await connection.execute(f"{sql.SETTINGS}; SET application_name = '{self._name}'")
+        # The server may not know that we gave a session up. That session would keep its locks and its slot.
+        with contextlib.suppress(self._driver.InsufficientPrivilegeError):
+            await connection.execute(sql.END_EARLIER_SESSIONS, self._name)
+
+    async def _create_tables(self, connection: Any) -> None:
+        if self._seen_tables:  # new tables would say of every key that it has no state
+            raise _Unusable("its tables have disappeared. Restore them, or restart the node to begin with none")
+        if self._address.differs_from_psql:
+            raise _NoTables
+        asyncpg = self._driver
+        lost_race = (asyncpg.UniqueViolationError, asyncpg.DuplicateTableError, asyncpg.DuplicateObjectError)
+        try:
+            with contextlib.suppress(*lost_race):
+                await connection.execute(sql.CREATE)
+        except (asyncpg.InsufficientPrivilegeError, asyncpg.InvalidSchemaNameError):
+            grant = await connection.fetchval(sql.GET_GRANT)
+            raise _Unusable(
+                "it has no tables of barrel_p2p, and this role may not create them in its search_path. Let the "
+                f"owner of the database run: {grant}"
+            ) from None
+
+    async def _check_tables(self, connection: Any) -> None:
         version = await connection.fetchval(sql.GET_VERSION)
         if version != sql.VERSION:
             raise _Unusable(
@@ -182,14 +207,15 @@ class Session:
             )
         if self._identity is not None and await connection.fetchval(sql.GET_IDENTITY) != self._identity:
             raise _Unusable("it is another database than before, or it was emptied. Bring the earlier database back")
-        if not flushes and not self._seen_tables:
+
+    def _review_setup(self, server: _Server) -> None:
+        if not server.flushes:
             log.warning("%s runs with fsync=off. A power failure can lose saved states.", self._address)
-        if has_tables and not self._seen_tables and (self._address.differs_from_psql or not are_in_first_schema):
-            self._address.is_foreign = has_comment
+        if server.has_tables and (self._address.differs_from_psql or not server.has_tables_in_first_schema):
+            self._address.is_foreign = server.has_comment
             log.warning(
                 "%s: the store uses existing tables, but psql would make them elsewhere. %s.", self._address, ONE_PLACE
             )
-        self._seen_tables = True
 
     async def _parse(self, connection: Any, statement: str) -> Any:
         if not self._is_pooled:
@@ -207,12 +233,13 @@ class Session:
             self._unreplicated = True
 
     def _classify(self, error: Exception) -> Outage | Refusal:
-        text, code = self._address.describe(error), getattr(error, "sqlstate", None) or ""
+        text = self._address.describe(error)
+        code = _sqlstate(error)
         if code and not self._connection.is_closed():
             if code.startswith(_BUSY):
-                return Refusal(text, passing=True)
+                return Refusal(text, is_retryable=True)
             if not code.startswith(_GENERAL):
-                return Refusal(text, passing=False)
+                return Refusal(text, is_retryable=False)
         # An ERROR rolls the transaction back. A FATAL error or a broken connection may come after the commit.
         return self._give_up(text, in_doubt=getattr(error, "severity_en", None) != "ERROR")
 
@@ -221,3 +248,7 @@ class Session:
         if self._address.differs_from_psql:
             text += f". The parameters of the URL name another place, but this one may have the states. {ONE_PLACE}"
         return Outage(text, in_doubt)
+
+
+def _sqlstate(error: Exception) -> str:
+    return getattr(error, "sqlstate", None) or ""

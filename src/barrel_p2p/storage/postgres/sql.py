@@ -19,16 +19,24 @@ parameter is a tag, and the first column of a result is the tag of its request.
 from __future__ import annotations
 
 import hashlib
-from typing import Final
+from typing import Final, NamedTuple
 
 VERSION: Final = 1
 HEAD_BYTES: Final = 512  # an entry of a B-tree has at most 2,704 bytes, and a kind up to 1,020
 PAGE: Final = 500  # keys in one answer: at most 2 MB
 
 
-def primary_key(kind: str, key: bytes) -> tuple[str, bytes, bytes]:
+class PrimaryKey(NamedTuple):
     """The index has the start of a key, which gives the order, and a hash of the key if it is longer."""
-    return kind, key[:HEAD_BYTES], hashlib.sha256(key).digest() if len(key) > HEAD_BYTES else b""
+
+    kind: str
+    head: bytes
+    hash: bytes
+
+
+def primary_key(kind: str, key: bytes) -> PrimaryKey:
+    digest = hashlib.sha256(key).digest() if len(key) > HEAD_BYTES else b""
+    return PrimaryKey(kind, key[:HEAD_BYTES], digest)
 
 
 # These are only for a session of our own. A pooler would pass them on to other programs.

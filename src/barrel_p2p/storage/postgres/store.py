@@ -61,11 +61,15 @@ class PostgresStore(IdentifiedStore):
         self._tags = itertools.count()
 
     async def take(self, kind: str, key: bytes) -> tuple[Claim, bytes | None]:
-        deadline, holder, row = _deadline(), secrets.randbits(63), _row(kind, key)
+        deadline = _deadline()
+        holder = secrets.randbits(63)
+        row = _row(kind, key)
         request = Request(sql.CHANGE, (holder, *row, key, 1, 0, None), row, len(key))
         (taken,) = await self._batches.ask(request, deadline)
-        claim = _Claim(kind, key, taken["epoch"], holder, _Writes(0 if taken["size"] is None else None))
-        if taken["size"] is None:
+        is_empty = taken["size"] is None
+        writes = _Writes(empty_at=0 if is_empty else None)
+        claim = _Claim(kind, key, taken["epoch"], holder, writes)
+        if is_empty:
             return claim, None
         # Only a later claim can change the state between the two statements, and then this claim can't write.
         found = await self._look_up(row, taken["size"], deadline)
@@ -93,8 +97,9 @@ class PostgresStore(IdentifiedStore):
         first = b""
         while True:
             row = _row(kind, first)
-            request = Request(sql.LIST, (next(self._tags), *row[:2], first), row, _LARGEST_STATE)
-            page = sorted(found["key"] for found in await self._batches.ask(request, _deadline()))
+            request = Request(sql.LIST, (next(self._tags), row.kind, row.head, first), row, _LARGEST_STATE)
+            rows = await self._batches.ask(request, _deadline())
+            page = sorted(found["key"] for found in rows)
             for key in page:
                 yield key
             if len(page) < sql.PAGE:
@@ -103,7 +108,8 @@ class PostgresStore(IdentifiedStore):
 
     async def identify(self, kind: str) -> Identity:
         """Return the random identity of the database, which hosts compare. The first call makes it."""
-        request = Request(sql.IDENTIFY, (next(self._tags), secrets.token_hex(16).encode(), kind), sql.IDENTITY_ROW)
+        proposed = secrets.token_hex(16).encode()
+        request = Request(sql.IDENTIFY, (next(self._tags), proposed, kind), sql.IDENTITY_ROW)
         (found,) = await self._batches.ask(request, _deadline())
         return Identity(found["state"].decode(), found["is_unused"], self._address.is_foreign)
 
@@ -113,13 +119,15 @@ class PostgresStore(IdentifiedStore):
         if not right["may"]:
             log.warning("deleted keys stay in %s: grant its role DELETE on barrel_entities", self._address)
             return
-        after: tuple[bytes, ...] = b"", b""
-        while last := await self._ask(sql.COLLECT, kind, *after, keep):
-            after = last[0]["head"], last[0]["hash"]
+        after = _row(kind, b"")
+        while last := await self._ask(sql.COLLECT, *after, keep):
+            after = sql.PrimaryKey(kind, last[0]["head"], last[0]["hash"])
 
     def due_index(self) -> due.TableIndex | None:
         """Return what finds due reminders. None in a subclass with its own ``write``, which may store other bytes."""
-        return due.TableIndex(self._address, self._ask) if type(self).write is PostgresStore.write else None
+        if type(self).write is not PostgresStore.write:
+            return None
+        return due.TableIndex(self._address, self._ask)
 
     async def _ask(self, statement: str, *arguments: Any) -> list[Any]:
         tagged = (next(self._tags), *arguments) if "$1" in statement else ()
@@ -132,34 +140,45 @@ class PostgresStore(IdentifiedStore):
         await self._batches.close()
 
     async def _replace(self, claim: Claim, state: bytes | None) -> None:
-        claim, row = _ours(claim), _row(claim.kind, claim.key)
-        writes, deadline, holding = claim.writes, _deadline(), (claim.holder, *row, claim.key, claim.epoch)
-        serial = writes.serial = writes.serial + 1
+        claim = _ours(claim)
+        row = _row(claim.kind, claim.key)
+        deadline = _deadline()
+        writes = claim.writes
+        writes.serial += 1
+        serial = writes.serial
+        arguments = (claim.holder, *row, claim.key, claim.epoch, serial, state)
         size = len(claim.key) + len(state or b"")
         try:
             while True:
-                request = Request(sql.CHANGE, (*holding, serial, state), row, size, writes=True)
+                request = Request(sql.CHANGE, arguments, row, size, writes=True)
                 if await self._batches.ask(request, deadline):
                     break
                 if request.in_doubt:
                     text = f"An answer of {self._address} was lost, and another process has taken the key since."
                     raise unavailable(f"{text} {UNKNOWN_FATE}")
-                if writes.empty_at is None or not await self._batches.ask(
-                    Request(sql.RENEW, (*holding, writes.empty_at), row, len(claim.key)), deadline
-                ):
+                if not await self._renew(claim, row, deadline):
                     raise StaleEpoch(f"another process has taken this key of {claim.kind!r}, so nothing was stored")
         finally:
             writes.empty_at = None
         if state is None and serial == writes.serial:
             writes.empty_at = serial
 
-    async def _look_up(self, row: tuple[str, bytes, bytes], size: int, deadline: float) -> Any:
+    async def _renew(self, claim: _Claim, row: sql.PrimaryKey, deadline: float) -> bool:
+        """Make a collected row again, if its claim knows of no state. Return whether the claim holds."""
+        if claim.writes.empty_at is None:
+            return False
+        arguments = (claim.holder, *row, claim.key, claim.epoch, claim.writes.empty_at)
+        request = Request(sql.RENEW, arguments, row, len(claim.key))
+        return bool(await self._batches.ask(request, deadline))
+
+    async def _look_up(self, row: sql.PrimaryKey, size: int, deadline: float) -> Any:
         """Return the columns of a row, or None. ``size`` is the expected size of the state, or 0 to leave it out."""
-        rows = await self._batches.ask(Request(sql.LOOK_UP, (next(self._tags), *row, size > 0), row, size), deadline)
+        request = Request(sql.LOOK_UP, (next(self._tags), *row, size > 0), row, size)
+        rows = await self._batches.ask(request, deadline)
         return rows[0] if rows else None
 
 
-def _row(kind: str, key: bytes) -> tuple[str, bytes, bytes]:
+def _row(kind: str, key: bytes) -> sql.PrimaryKey:
     # Other types would break the sorting of a whole batch.
     if not isinstance(kind, str) or not isinstance(key, bytes):
         raise TypeError(f"a kind is a str and a key is bytes, not {type(kind).__name__} and {type(key).__name__}")

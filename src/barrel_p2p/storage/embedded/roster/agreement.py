@@ -23,9 +23,8 @@ def vote(record: Record, request: Prepare | Accept) -> tuple[Record, Vote]:
         grants = ballot >= record.promised
         if grants:
             record = replace(record, promised=ballot, accepted_in=ballot, accepted=request.roster)
-    return record, Vote(
-        request.step, ballot, record.voter_id, grants, record.promised, record.accepted_in, record.accepted
-    )
+    answer = Vote(request.step, ballot, record.voter_id, grants, record.promised, record.accepted_in, record.accepted)
+    return record, answer
 
 
 class Proposal:
@@ -56,7 +55,8 @@ class Proposal:
         if answer.ballot != request.ballot or not answer.grants or is_of_second_phase != isinstance(request, Accept):
             return False
         if answer.accepted is not None and answer.accepted_in > self._value_in:
-            self._value, self._value_in = answer.accepted, answer.accepted_in
+            self._value = answer.accepted
+            self._value_in = answer.accepted_in
         self._granted.add(answer.voter_id)
         if not is_majority(self._granted, self._voters):
             return False

@@ -48,7 +48,11 @@ def line_of(roster: Roster, forks: Line, *, awaits: bool = True) -> Line:
 
 def without_returned(forks: Line, roster: Roster) -> Line:
     back = {voter.name for voter in roster.present.members}
-    return tuple(replace(fork, awaited=tuple(name for name in fork.awaited if name not in back)) for fork in forks)
+    remaining = []
+    for fork in forks:
+        awaited = tuple(name for name in fork.awaited if name not in back)
+        remaining.append(replace(fork, awaited=awaited))
+    return tuple(remaining)
 
 
 def yields(ours: Line, theirs: Line) -> bool:
@@ -67,8 +71,14 @@ def outdated_rows(name: str, ours: Line, theirs: Line) -> Outdated | None:
     floor = other.floor if other.awaited else theirs[0].floor
     if name in other.awaited or floor <= min(own.floor, other.floor):
         return None
-    return Outdated(floor, tuple(fork.id for fork in ours[: ours.index(own)]))
+    since_parting = ours[: ours.index(own)]
+    return Outdated(floor, tuple(fork.id for fork in since_parting))
 
 
 def _parting(ours: Line, theirs: Line) -> tuple[Fork, Fork] | None:
-    return next(((own, other) for own in ours for other in theirs if own.id == other.id), None)
+    """The first common roster, as each line knows it."""
+    for own in ours:
+        for other in theirs:
+            if own.id == other.id:
+                return own, other
+    return None

@@ -12,6 +12,7 @@ from math import inf
 from random import Random
 from typing import Final
 
+from msgspec import Struct
 from msgspec.structs import replace
 
 from barrel_p2p.storage.embedded.roster import events, plan
@@ -41,6 +42,15 @@ REPEAT_S: Final = 1.0  # The retry interval of unanswered hellos and of failed w
 TURN_S: Final = 0.5  # The delay between the voters' proposals, so that they rarely collide.
 BALLOT_TIME: Final = Backoff(2 * TURN_S, 16.0)  # With jitter, up to two flushes of a disk that almost counts as hung.
 MAX_HELD: Final = 1024  # The most votes that wait for the disk.
+MAX_TURNS: Final = 4  # Further voters share the last turn.
+
+
+class _HeldVote(Struct, frozen=True):
+    """An answer that may be sent once the record with this serial is on the disk."""
+
+    serial: int
+    peer: str
+    answer: Vote
 
 
 class RosterMachine(TableMachine[events.Event, events.Action]):
@@ -92,7 +102,7 @@ class RosterMachine(TableMachine[events.Event, events.Action]):
         self._unconfirmed: int | None = None  # the id of our first roster, until a majority of the hosts has it
         self._serial = 0
         self._written: dict[int, Record] = {}  # on their way to the disk, by serial
-        self._held: list[tuple[int, str, Vote]] = []
+        self._held: list[_HeldVote] = []
         self._failed_at: float | None = None
         self._has_rows = False
         self._leaves = has_ephemeral_name(name)  # a client has no lasting disk, so it gives way to any other host
@@ -102,7 +112,9 @@ class RosterMachine(TableMachine[events.Event, events.Action]):
         self._proposal: Proposal | None = None
         self._next_proposal = inf
         self._able: list[int] = []  # These voters could vote when ``_next_proposal`` was set.
-        self.stepped_at = self._copying_at = self._greeted_at = -inf
+        self.stepped_at = -inf
+        self._copying_at = -inf
+        self._greeted_at = -inf
         self._dead_since: dict[int, float] = {}
 
     def handle(self, event: events.Event, *, now: float) -> list[events.Action]:
@@ -136,7 +148,8 @@ class RosterMachine(TableMachine[events.Event, events.Action]):
         return self._rng.getrandbits(62)
 
     def _status(self) -> Status:
-        record, on_disk = self.record, self._on_disk
+        record = self.record
+        on_disk = self._on_disk
         return Status(
             record.voter_id,
             record.roster,
@@ -161,8 +174,11 @@ class RosterMachine(TableMachine[events.Event, events.Action]):
         drops_rows = self._has_rows and _has_missed_sweep(self.record, record)
         sets_aside = _outdated(self._name, self.record, record)
         if record.roster != self.record.roster:
-            self.stepped_at = self._copying_at = self._now
-            self._catch_up, self._proposal, self._next_proposal = "busy", None, inf
+            self.stepped_at = self._now
+            self._copying_at = self._now
+            self._catch_up = "busy"
+            self._proposal = None
+            self._next_proposal = inf
         self.record = record
         if self.is_loaded:
             self._persist(record, drops_rows=drops_rows, sets_aside=sets_aside)
@@ -175,8 +191,12 @@ class RosterMachine(TableMachine[events.Event, events.Action]):
     def _on_loaded(self, event: events.Loaded) -> None:
         """This also happens when a damaged file is replaced by an empty one."""
         known = self.record
-        self.is_loaded, self._has_rows = True, event.has_rows
-        self._on_disk, self._founding, self._failed_at, self._held = event.record, None, None, []
+        self.is_loaded = True
+        self._has_rows = event.has_rows
+        self._on_disk = event.record
+        self._founding = None
+        self._failed_at = None
+        self._held = []
         record = event.record or Record(
             self._new_voter_id(),
             known.roster,
@@ -187,23 +207,26 @@ class RosterMachine(TableMachine[events.Event, events.Action]):
         self._write(replace(record, has_saved=record.has_saved or known.has_saved or event.has_rows))
 
     def _on_stored(self, event: events.Stored) -> None:
-        record = self._on_disk = self._written[event.serial]
+        record = self._written[event.serial]
+        self._on_disk = record
         self._written = {serial: later for serial, later in self._written.items() if serial > event.serial}
         self._failed_at = None
         if record is self._founding:
-            self._founding, self.is_sure = None, True
+            self._founding = None
+            self.is_sure = True
             self._write(record)
-        due = [held for held in self._held if held[0] <= event.serial]
+        due = [held for held in self._held if held.serial <= event.serial]
         self._held = self._held[len(due) :]
-        for _, peer, answer in due:
-            self._send(peer, answer)
+        for held in due:
+            self._send(held.peer, held.answer)
 
     def _on_disk_failed(self, event: events.DiskFailed) -> None:
         self._failed_at = self._now
         self._held.clear()
         self._written = {serial: record for serial, record in self._written.items() if serial == self._serial}
         if self._founding is not None:
-            self._founding = self._on_disk = None  # a write that has failed may be there after a restart
+            self._founding = None
+            self._on_disk = None  # a write that has failed may be there after a restart
             self._write(self.record)
 
     def _on_rows_written(self, event: events.RowsWritten) -> None:
@@ -235,9 +258,11 @@ class RosterMachine(TableMachine[events.Event, events.Action]):
         self._send(peer, Hello(self._status(), asks, knows_you))
 
     def _on_heard(self, event: events.Heard) -> None:
-        peer, message = event.peer, event.message
+        peer = event.peer
+        message = event.message
         if isinstance(message, Hello):
-            if self.peers.heard(peer, event.creation, message) or message.asks:
+            is_first = self.peers.heard(peer, event.creation, message)
+            if is_first or message.asks:
                 self._greet(peer, asks=False)
         elif self.roster is None or message.step != self.roster.step:
             pass  # hellos bring both to the same step
@@ -246,7 +271,7 @@ class RosterMachine(TableMachine[events.Event, events.Action]):
         elif self.is_voter() and self.is_loaded and len(self._held) < MAX_HELD and _is_successor(message):
             record, answer = vote(self.record, message)
             self._write(record)
-            self._held.append((self._serial, peer, answer))
+            self._held.append(_HeldVote(self._serial, peer, answer))
             if answer.grants:
                 self._back_off(message.ballot)
 
@@ -272,7 +297,8 @@ class RosterMachine(TableMachine[events.Event, events.Action]):
             self._catch_up = event.catch_up
 
     def _on_leave(self, event: events.Leave) -> None:
-        self._leaves, self.owes_hand_over = True, self.record.has_saved
+        self._leaves = True
+        self.owes_hand_over = self.record.has_saved
 
     def _on_stop(self, event: events.Stop) -> None:
         """A graceful stop leaves no closed port as evidence for ``_is_survivor``, so this host gives its word."""
@@ -299,12 +325,22 @@ class RosterMachine(TableMachine[events.Event, events.Action]):
         wait = self._steer()
         if self._founding is not None:
             return
+        self._announce_status()
+        awaited = self._ask_for_statuses()
+        if awaited or self._failed_at is not None:
+            wait = TICK_S
+        self._wake_at("tick", self._now + wait)
+
+    def _announce_status(self) -> None:
         status = self._status()
         self.peers.refresh(status)
         if status != self._told:
             self._told = status
             for peer in self.peers.connected():
                 self._greet(peer, asks=False)
+
+    def _ask_for_statuses(self) -> list[str]:
+        """Return the hosts whose answers are awaited."""
         awaited = list(self.peers.unheard())
         if self.record.roster is not None and self.record.roster.next is not None:
             awaited += self.peers.connected()  # to notice if one falls silent
@@ -312,9 +348,7 @@ class RosterMachine(TableMachine[events.Event, events.Action]):
             self._greeted_at = self._now
             for peer in awaited:
                 self._greet(peer, asks=True)
-        if awaited or self._failed_at is not None:
-            wait = TICK_S
-        self._wake_at("tick", self._now + wait)
+        return awaited
 
     def _learn(self) -> None:
         """Take over what other hosts know."""
@@ -335,8 +369,11 @@ class RosterMachine(TableMachine[events.Event, events.Action]):
 
     def _is_the_copy(self, other: str) -> bool:
         voters = () if self.record.roster is None else self.record.roster.voters()
-        own, theirs = (Voter(self.record.voter_id, name) in voters for name in (self._name, other))
-        return theirs or (not own and self._name > other)
+        if Voter(self.record.voter_id, other) in voters:
+            return True
+        if Voter(self.record.voter_id, self._name) in voters:
+            return False
+        return self._name > other
 
     def _meet(self, peer: str, theirs: Roster, status: Status) -> None:
         ours = self.record.roster
@@ -376,7 +413,9 @@ class RosterMachine(TableMachine[events.Event, events.Action]):
 
     def _become_stranger(self, source: Record | Status, *, has_unmerged_states: bool) -> None:
         """Take a new identity, because this host no longer stands by the votes and promises of the old one."""
-        record, roster, origin = self.record, source.roster, self.record.origin
+        record = self.record
+        roster = source.roster
+        origin = self.record.origin
         if record.roster is not None and not record.has_unmerged_states:
             origin = line_of(record.roster, record.forks)
         generation = max(record.generation, 0 if roster is None else roster.generation)
@@ -410,7 +449,8 @@ class RosterMachine(TableMachine[events.Event, events.Action]):
             self._first_hosts.clear()
             return
         statuses = self.peers.statuses
-        self._first_hosts.refresh([*(name for name, one in statuses.items() if not one.leaves), *self.peers.unheard()])
+        staying = [name for name, status in statuses.items() if not status.leaves]
+        self._first_hosts.refresh([*staying, *self.peers.unheard()])
         informed = [name for name, status in statuses.items() if status.roster == roster]
         if roster is not None and not self._first_hosts.missing(informed):
             self._unconfirmed = None
@@ -425,17 +465,28 @@ class RosterMachine(TableMachine[events.Event, events.Action]):
         return has_none and self._founding is None and not self.peers.unheard() and self._is_first()
 
     def _is_first(self) -> bool:
-        able = [(status.leaves, name) for name, status in self.peers.statuses.items() if not status.is_failing]
-        return self._name == min(able, default=(False, None))[1]
+        statuses = self.peers.statuses
+        able = [name for name, status in statuses.items() if not status.is_failing]
+        staying = [name for name in able if not statuses[name].leaves]
+        return self._name == min(staying or able, default=None)
 
     def _found(self, generation: int, parent: Roster | None = None) -> None:
         if not self.is_loaded or self._founding is not None:
             return
         record = self.record
         voters = Voters((Voter(record.voter_id, self._name),), self._replicas)
-        roster_id, floor = self._rng.randrange(1, 1 << ID_BITS), record.floor
-        roster = Roster(roster_id, generation, self._wall_ms(), parent.id if parent else 0, 0, voters, floor=floor)
-        ancestors = (parent.parent, *record.ancestors)[:MAX_ANCESTORS] if parent and parent.parent else ()
+        roster = Roster(
+            id=self._rng.randrange(1, 1 << ID_BITS),
+            generation=generation,
+            founded_ms=self._wall_ms(),
+            parent=parent.id if parent else 0,
+            number=0,
+            present=voters,
+            floor=record.floor,
+        )
+        ancestors: tuple[int, ...] = ()
+        if parent is not None and parent.parent:
+            ancestors = (parent.parent, *record.ancestors)[:MAX_ANCESTORS]
         awaits = self._serves_alone and parent is None
         forks = () if record.roster is None else line_of(record.roster, record.forks, awaits=awaits)
         self._founding = Record(
@@ -457,23 +508,28 @@ class RosterMachine(TableMachine[events.Event, events.Action]):
         Each write needed both, so this host has all states. The other one can't go on alone in turn: for that it has
         to hear from this host first, and then it learns of the new roster.
         """
-        both, accepted = roster.present.voter_ids(), self.record.accepted
+        both = roster.present.voter_ids()
+        accepted = self.record.accepted
         if len(both) != 2 or not self.is_voter() or roster.present.stranded:
             return False
         if accepted is not None and accepted.present.voter_ids() not in (both, {self.record.voter_id}):
             return False  # an accepted step may have been chosen, and may have voters that don't need this one
-        return any(
-            status.voter_id in both - {self.record.voter_id}
-            and (status.roster is not None and status.roster.id == roster.id)  # else it has gone on without us
-            and (status.has_stopped or self._has_ended(name, creation))
-            for name, (status, creation) in self.peers.lost.items()
-        )
+        for name, peer in self.peers.lost.items():
+            status = peer.status
+            if status.voter_id not in both - {self.record.voter_id}:
+                continue
+            if status.roster is None or status.roster.id != roster.id:
+                continue  # it has gone on without us
+            if status.has_stopped or self._has_ended(name, peer.creation):
+                return True
+        return False
 
     # --- proposing ----------------------------------------------------------------------------------------------------
 
     def _steer(self) -> float:
         """Do what the roster needs next. Return the seconds after which that may have changed without an event."""
-        roster, now = self.record.roster, self._now
+        roster = self.record.roster
+        now = self._now
         if roster is None:
             return inf
         living = self.peers.living(roster)
@@ -486,21 +542,27 @@ class RosterMachine(TableMachine[events.Event, events.Action]):
             if min(dead_for.values()) > SILENT_S / 2 and self._is_first():
                 self._out.append(events.LogWarning('hosts are missing, and on_partition="serve" goes on without them'))
                 self._found(self.record.generation + 1)
-        elif self.is_voter() and (wish := self.record.accepted or self._wish(roster, dead_for)) is not None:
-            self._propose(roster, wish)
-            return TICK_S
+        elif self.is_voter():
+            wish = self.record.accepted or self._wish(roster, dead_for)
+            if wish is not None:
+                self._propose(roster, wish)
+                return TICK_S
         self._next_proposal = inf
         if roster.next is not None:
             return TICK_S
-        return min(max(TICK_S, min(dead_for.values()) / 10), IDLE_TICK_S) if dead else inf
+        if not dead:
+            return inf
+        interval_s = min(dead_for.values()) / 10
+        return min(max(TICK_S, interval_s), IDLE_TICK_S)
 
     def _wish(self, roster: Roster, dead_for: dict[int, float]) -> Roster | None:
         if roster.next is None:
-            wish, own = plan.begin_change(roster, self.peers, dead_for), self.record.voter_id
-            hands_over = wish is None and self.owes_hand_over and plan.keeps_vote(roster, self.peers, own)
-            if hands_over:
-                return plan.hand_over(roster, own)
-            return wish or plan.sweep(roster, self.wanted_floor)
+            change = plan.begin_change(roster, self.peers, dead_for)
+            if change is not None:
+                return change
+            if self.owes_hand_over and plan.keeps_vote(roster, self.peers, self.record.voter_id):
+                return plan.hand_over(roster, self.record.voter_id)
+            return plan.sweep(roster, self.wanted_floor)
         if plan.is_copying(roster, self.peers, age=self._now - self.stepped_at, now=self._now):
             self._copying_at = self._now
             return plan.end_change(roster, self.peers, idle_for=None)
@@ -512,23 +574,27 @@ class RosterMachine(TableMachine[events.Event, events.Action]):
             return
         able = [voter_id for voter_id in voters if not self.peers.statuses[self.peers.names[voter_id]].is_failing]
         if self._next_proposal == inf or able != self._able:  # the reason for backing off may be gone
-            self._able, self._next_proposal = able, self._now + TURN_S * self._turn(roster, wish, voters)
+            self._able = able
+            self._next_proposal = self._now + TURN_S * self._turn(roster, wish, voters)
         if self._now >= self._next_proposal:
-            greatest = max(self.record.promised, 0 if self._proposal is None else self._proposal.greatest)
-            self._proposal = Proposal(roster, wish, greatest + 1)
-            self._back_off(greatest + 1)
+            ballot = self.record.promised + 1
+            if self._proposal is not None:
+                ballot = max(ballot, self._proposal.greatest + 1)
+            self._proposal = Proposal(roster, wish, ballot)
+            self._back_off(ballot)
             self._ask_voters(self._proposal.request)
 
     def _turn(self, roster: Roster, wish: Roster, voters: list[int]) -> int:
         """How many turns this host lets pass before it proposes."""
         own = self.record.voter_id
         if self.record.accepted is not None:
-            return min(voters.index(own), 4) + 1
+            return min(voters.index(own), MAX_TURNS) + 1
         if wish.next == roster.present and own in wish.donors:
             return 0  # no other voter has this wish
         # Hosts that stop together don't hear of each other at once. Their roster should keep its size.
         is_too_small = wish.next is not None and len(wish.next.members) < plan.MIN_VOTERS <= len(roster.present.members)
-        return min(voters.index(own), 4) + is_too_small
+        turn = min(voters.index(own), MAX_TURNS)
+        return turn + 1 if is_too_small else turn
 
     def _back_off(self, ballot: int) -> None:
         """Leave a ballot its time, since a new one would end it. Each gets twice as long, until slow disks keep up."""
@@ -556,19 +622,26 @@ def _has_missed_sweep(before: Record, after: Record) -> bool:
 
     A collection needs all replicas, so a holder has missed none. For a donor, see ``_outdated``.
     """
-    old, new = before.roster, after.roster
+    old = before.roster
+    new = after.roster
     if old is None or new is None or after.has_unmerged_states or after.voter_id in new.present.holders():
         return False
-    return new.swept_in > old.number if new.id == old.id else new.floor > old.floor
+    if new.id == old.id:
+        return new.swept_in > old.number
+    return new.floor > old.floor
 
 
 def _outdated(name: str, before: Record, after: Record) -> Outdated | None:
     """A donor can miss a collection before it joins, and also afterwards, until its states are copied."""
-    old, new = before.roster, after.roster
+    old = before.roster
+    new = after.roster
     if old is None or new is None or (old.id, old.floor) == (new.id, new.floor):
         return None
     return outdated_rows(name, after.origin, line_of(new, after.forks))
 
 
 def _is_successor(request: Prepare | Accept) -> bool:
-    return isinstance(request, Prepare) or request.roster.step == (request.step[0], request.step[1] + 1)
+    if isinstance(request, Prepare):
+        return True
+    roster_id, number = request.step
+    return request.roster.step == (roster_id, number + 1)

@@ -24,7 +24,9 @@ class MetNodes:
     def refresh(self, living: Iterable[str]) -> None:
         """Forget the nodes that are neither living nor lost."""
         lost = set(filter(self._is_lost, self._met))
-        self._met = lost.union([name for name in living if not self._is_lost(name)][: MAX_VOTERS - len(lost)])
+        present = [name for name in living if not self._is_lost(name)]
+        room = MAX_VOTERS - len(lost)
+        self._met = lost.union(present[:room])
 
     def clear(self) -> None:
         self._met.clear()
@@ -32,4 +34,6 @@ class MetNodes:
     def missing(self, present: Collection[str]) -> list[str]:
         """The nodes that are not present. Empty if the present ones are a majority."""
         absent = self._met.difference(present)
-        return sorted(map(str, absent)) if 2 * len(absent) >= len(self._met) else []
+        if 2 * len(absent) < len(self._met):
+            return []
+        return sorted(map(str, absent))

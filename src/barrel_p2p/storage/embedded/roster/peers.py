@@ -40,7 +40,7 @@ class Peers:
         self._asked: dict[str, float] = {}  # since when a hello is unanswered
         self.statuses: dict[str, Status] = {}
         self.names: dict[int, str] = {}
-        self.lost: dict[str, tuple[Status, int]] = {}
+        self.lost: dict[str, _Peer] = {}
 
     def set_hosts(self, hosts: Collection[str], now: float) -> None:
         self._hosts = {name: self._hosts.get(name, now) for name in sorted(hosts) if name != self._name}
@@ -53,7 +53,7 @@ class Peers:
             return False
         self._connected[name] = _Peer(hello.status, creation, hello.knows_you)
         self._asked.pop(name, None)
-        self.lost = {other: lost for other, lost in self.lost.items() if lost[0].voter_id != hello.status.voter_id}
+        self.lost = {other: peer for other, peer in self.lost.items() if peer.status.voter_id != hello.status.voter_id}
         return is_new
 
     def reset(self, name: str) -> None:
@@ -61,15 +61,16 @@ class Peers:
         self.lost.pop(name, None)
         peer = self._connected.pop(name, None)
         if peer is not None and peer.knows_us:
-            put_newest(self.lost, name, (peer.status, peer.creation), MAX_VOTERS)
+            put_newest(self.lost, name, peer, MAX_VOTERS)
 
     def asked(self, name: str, now: float) -> None:
         self._asked.setdefault(name, now)
 
     def refresh(self, own: Status) -> None:
-        self.statuses = {self._name: own} | {
-            name: peer.status for name, peer in self._connected.items() if name in self._hosts or self._has_lease(name)
-        }
+        self.statuses = {self._name: own}
+        for name, peer in self._connected.items():
+            if name in self._hosts or self._has_lease(name):
+                self.statuses[name] = peer.status
         self.names = {status.voter_id: name for name, status in reversed(self.statuses.items())}
 
     def knows(self, name: str) -> bool:

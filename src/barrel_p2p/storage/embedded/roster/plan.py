@@ -29,10 +29,9 @@ STUCK_S: Final = 5.0  # A change is cancelled after this time without progress i
 
 def can_change(roster: Roster, voter_ids: Collection[int]) -> bool:
     """Whether these voters can agree on a change, and have all states."""
-    groups = set(roster.present.groups())
-    return are_majorities(voter_ids, [roster.present.voter_ids()]) and all(
-        meets_every_majority(voter_ids, one) for one in groups
-    )
+    if not is_majority(voter_ids, roster.present.voter_ids()):
+        return False
+    return all(meets_every_majority(voter_ids, group) for group in set(roster.present.groups()))
 
 
 def can_serve(roster: Roster, voter_ids: Collection[int]) -> bool:
@@ -42,28 +41,28 @@ def can_serve(roster: Roster, voter_ids: Collection[int]) -> bool:
 
 def can_step(roster: Roster, voter_ids: Collection[int]) -> bool:
     """Whether these voters can make a change, if need be without the partitions that have lost their majority."""
-    present = roster.present
-    return is_majority(voter_ids, present.voter_ids()) if present.zones else can_change(roster, voter_ids)
+    if roster.present.zones:
+        return is_majority(voter_ids, roster.present.voter_ids())
+    return can_change(roster, voter_ids)
 
 
 def begin_change(roster: Roster, peers: Peers, dead_for: Mapping[int, float]) -> Roster | None:
     """Name the next voters, if hosts have come or gone. ``dead_for`` has the seconds for each dead voter."""
-    living, statuses, present = peers.living(roster), peers.in_step(roster), roster.present
+    living = peers.living(roster)
+    statuses = peers.in_step(roster)
+    present = roster.present
     if not can_step(roster, living):
         return None
-    voter_ids, failing = present.voter_ids(), _failing(roster, peers)
+    voter_ids = present.voter_ids()
+    failing = _failing(roster, peers)
     stranded = _stranded(present, living - failing)
     staying, leaving = _staying_and_leaving(roster, peers)
-    joining = [
-        Voter(voter_id, peers.names[voter_id])
-        for voter_id, status in statuses.items()
-        if voter_id not in voter_ids and status.is_stored and not status.is_failing
-        # A donor joins even if it stops, so that its states are copied. A stranded partition can't take them.
-        if (not stranded if status.has_unmerged_states else not status.leaves)
-    ][: MAX_VOTERS - len(staying)]
+    room = MAX_VOTERS - len(staying)
+    joining = _joining(roster, peers, has_stranded=bool(stranded))[:room]
     members = staying + joining
     if len(members) == MIN_VOTERS - 1 and len(voter_ids) >= MIN_VOTERS:
-        members += [voter for voter in leaving if _may_return(voter, failing)][:1]
+        returning = [voter for voter in leaving if _may_return(voter, failing)]
+        members += returning[:1]
     replicas = max(status.replicas for status in peers.statuses.values())
     timeout_s = SILENT_S if len(staying) >= max(replicas, MIN_VOTERS) else GONE_S
     is_due = (
@@ -85,7 +84,8 @@ def keeps_vote(roster: Roster, peers: Peers, voter_id: int) -> bool:
     """Whether this is the one of three voters that stops. It stays a voter, so that its return restores a majority."""
     if roster.next is not None or len(roster.present.members) != MIN_VOTERS:
         return False
-    (staying, leaving), failing = _staying_and_leaving(roster, peers), _failing(roster, peers)
+    staying, leaving = _staying_and_leaving(roster, peers)
+    failing = _failing(roster, peers)
     kept = [voter.voter_id for voter in leaving if _may_return(voter, failing)]
     return len(staying) == MIN_VOTERS - 1 and kept == [voter_id]
 
@@ -97,8 +97,24 @@ def hand_over(roster: Roster, voter_id: int) -> Roster:
 
 def sweep(roster: Roster, floor: int) -> Roster | None:
     """Raise the floor for a collection."""
+    if floor <= roster.floor:
+        return None
     number = roster.number + 1
-    return replace(roster, number=number, floor=floor, swept_in=number) if floor > roster.floor else None
+    return replace(roster, number=number, floor=floor, swept_in=number)
+
+
+def _joining(roster: Roster, peers: Peers, *, has_stranded: bool) -> list[Voter]:
+    """The hosts that are ready to become voters."""
+    voter_ids = roster.present.voter_ids()
+    joining = []
+    for voter_id, status in peers.in_step(roster).items():
+        if voter_id in voter_ids or not status.is_stored or status.is_failing:
+            continue
+        # A donor joins even if it stops, so that its states are copied. A stranded partition can't take them.
+        stays_out = has_stranded if status.has_unmerged_states else status.leaves
+        if not stays_out:
+            joining.append(Voter(voter_id, peers.names[voter_id]))
+    return joining
 
 
 def _failing(roster: Roster, peers: Peers) -> set[int]:
@@ -111,7 +127,9 @@ def _may_return(voter: Voter, failing: Collection[int]) -> bool:
 
 def _staying_and_leaving(roster: Roster, peers: Peers) -> tuple[list[Voter], list[Voter]]:
     """The living voters under their latest names. A voter whose disk fails doesn't stay."""
-    staying, leaving, failing = [], [], _failing(roster, peers)
+    staying = []
+    leaving = []
+    failing = _failing(roster, peers)
     for voter in filter(peers.is_alive, roster.present.members):
         status = peers.status_of(voter.voter_id)
         renamed = Voter(voter.voter_id, peers.names.get(voter.voter_id, voter.name))
@@ -142,7 +160,8 @@ def _place(
         return Voters(members, replicas)
     held = {voter_id for _, group in stranded for voter_id in group} - {voter.voter_id for voter in members}
     former = tuple(sorted(voter for voter in (*present.members, *present.former) if voter.voter_id in held))
-    return Voters(members, replicas, tuple(zones.get(voter.voter_id, "") for voter in members), stranded, former)
+    member_zones = tuple(zones.get(voter.voter_id, "") for voter in members)
+    return Voters(members, replicas, member_zones, stranded, former)
 
 
 def is_copying(roster: Roster, peers: Peers, *, age: float, now: float) -> bool:
@@ -162,13 +181,19 @@ def end_change(roster: Roster, peers: Peers, *, idle_for: float | None) -> Roste
     """Complete a change or call it off. ``idle_for``: the seconds since ``is_copying`` was true, None while it is."""
     assert roster.next is not None
     ended = replace(roster, number=roster.number + 1, next=None, donors=())
-    living, groups = peers.living(roster), _groups_to_fill(roster.present, roster.next)
+    living = peers.living(roster)
+    groups = _groups_to_fill(roster.present, roster.next)
     if not are_majorities(living, groups) or _is_pointless(roster.present, roster.next, peers):
         return ended
     done = {voter_id for voter_id, status in peers.in_step(roster).items() if status.catch_up == "done"}
     if are_majorities(done, groups):
-        return replace(ended, present=roster.next) if idle_for is not None else None
-    return ended if (idle_for or 0) > STUCK_S or not living.issuperset(roster.donors) else None
+        if idle_for is None:
+            return None
+        return replace(ended, present=roster.next)
+    is_stuck = idle_for is not None and idle_for > STUCK_S
+    if is_stuck or not living.issuperset(roster.donors):
+        return ended
+    return None
 
 
 def _groups_to_fill(present: Voters, future: Voters) -> set[Group]:

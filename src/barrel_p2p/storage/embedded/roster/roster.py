@@ -116,12 +116,16 @@ class Roster(Struct, frozen=True, array_like=True):
 
     def voters(self) -> list[Voter]:
         """The present and the next voters, and the former ones that still hold a partition."""
-        voters = (voter for side in self.sides() for voter in (*side.members, *side.former))
-        return list({voter.voter_id: voter for voter in voters}.values())
+        by_id = {}
+        for side in self.sides():
+            for voter in (*side.members, *side.former):
+                by_id[voter.voter_id] = voter
+        return list(by_id.values())
 
     def groups(self) -> list[tuple[Group, ...]]:
         """For each partition, the groups of which a request needs a majority each."""
-        return [tuple(dict.fromkeys(groups)) for groups in zip(*(side.groups() for side in self.sides()), strict=True)]
+        by_side = [side.groups() for side in self.sides()]
+        return [tuple(dict.fromkeys(groups)) for groups in zip(*by_side, strict=True)]
 
 
 def is_majority(voter_ids: Collection[int], group: Group) -> bool:
@@ -142,12 +146,17 @@ def are_majorities(voter_ids: Collection[int], groups: Iterable[Group]) -> bool:
 
 @lru_cache(maxsize=64)
 def _groups(voters: Voters) -> tuple[Group, ...]:
-    voter_ids, stranded, zones = voters.voter_ids(), dict(voters.stranded), voters.zones_by_id()
+    voter_ids = voters.voter_ids()
+    stranded = dict(voters.stranded)
+    zones = voters.zones_by_id()
     if len(voter_ids) <= voters.replicas:
         return tuple(stranded.get(part, voter_ids) for part in range(PARTS))
     scores = {voter_id: _scores(voter_id) for voter_id in voter_ids}
-    ranked = (sorted(voter_ids, key=lambda voter_id: (scores[voter_id][part], voter_id)) for part in range(PARTS))
-    return tuple(stranded.get(part) or _spread(order, zones, voters.replicas) for part, order in enumerate(ranked))
+    groups = []
+    for part in range(PARTS):
+        preference_list = sorted(voter_ids, key=lambda voter_id: (scores[voter_id][part], voter_id))
+        groups.append(stranded.get(part) or _spread(preference_list, zones, voters.replicas))
+    return tuple(groups)
 
 
 def _spread(preference_list: list[int], zones: Mapping[int, str], replicas: int) -> Group:
@@ -156,8 +165,10 @@ def _spread(preference_list: list[int], zones: Mapping[int, str], replicas: int)
     turns = {}
     for voter_id in preference_list:
         zone = zones.get(voter_id)
-        turns[voter_id] = counts[zone] = counts.get(zone, 0) + 1
-    return frozenset(sorted(preference_list, key=turns.__getitem__)[:replicas])
+        counts[zone] = counts.get(zone, 0) + 1
+        turns[voter_id] = counts[zone]
+    in_turns = sorted(preference_list, key=turns.__getitem__)
+    return frozenset(in_turns[:replicas])
 
 
 @lru_cache(maxsize=2 * MAX_VOTERS)
