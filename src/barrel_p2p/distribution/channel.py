@@ -28,7 +28,7 @@ from barrel_p2p.distribution.flags import Flags
 from barrel_p2p.distribution.limits import ServiceMessage, limits_with
 from barrel_p2p.distribution.passing import Passing
 from barrel_p2p.errors import ChannelOverflow
-from barrel_p2p.net.connection import PATH_FULL, WAS_LONG, CloseKind, CloseReason, Connection
+from barrel_p2p.net.connection import BYTES_MASK, PRESSURE_MASK, WAS_LONG, CloseKind, CloseReason, Connection
 from barrel_p2p.net.inbox import Batch
 from barrel_p2p.net.quic import NO_MESSAGE
 from barrel_p2p.options import Options
@@ -150,7 +150,7 @@ class Channel:
         self.receiver = receiver
         self._owner = owner
         self._max_message = options.max_message
-        self._busy_above = min(options.send_high_water, PATH_FULL - 1)
+        self._busy_above = min(options.send_high_water, BYTES_MASK)
         self._high_water = self._busy_above  # for ``_sent_much``; 0 while the peer has a full mailbox
         self._hard_limit = options.send_hard_limit
         self._busy_since: float | None = None
@@ -209,7 +209,7 @@ class Channel:
                 self.passing.until = end
             if control is not None:
                 self.passing.waits(sender, control, end)
-        return queued % WAS_LONG
+        return queued & PRESSURE_MASK
 
     def _sent_much(self, sender: Process | None, control: Control, queued: int, message: Any = None) -> None:
         """Handle a long message, a queue above the high-water mark, or a receiver that may be full."""
@@ -293,9 +293,10 @@ class Channel:
             raise ChannelOverflow(text)
 
     def _busy(self, sender: Process | None, queued: int) -> None:
-        queued %= PATH_FULL
+        queued &= BYTES_MASK
         if self._busy_since is None:
-            excess, room = queued - self._busy_above, self._hard_limit - self._busy_above
+            excess = queued - self._busy_above
+            room = self._hard_limit - self._busy_above
             self._first_excess = excess if excess > room // 2 else 0
         self._check_limit(queued, self._first_excess)
         if self._busy_since is None:
@@ -329,7 +330,8 @@ class Channel:
             self.steps = None
 
     def writable(self) -> None:
-        self._busy_time, self._busy_since = self.busy_time, None
+        self._busy_time = self.busy_time
+        self._busy_since = None
         self.gate.open()
 
     def stream_data(self, stream: int, data: bytes, fin: bool) -> None:

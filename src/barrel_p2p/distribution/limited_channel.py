@@ -28,7 +28,7 @@ from barrel_p2p.distribution.flags import Flags
 from barrel_p2p.distribution.limits import ServiceMessage
 from barrel_p2p.distribution.passing import Passing
 from barrel_p2p.errors import DecodeError, EncodeError
-from barrel_p2p.net.connection import WAS_LONG
+from barrel_p2p.net.connection import PRESSURE_MASK
 from barrel_p2p.net.quic import NO_MESSAGE
 from barrel_p2p.process.process import Process
 from barrel_p2p.term.codec import Codec
@@ -67,7 +67,7 @@ class LimitedChannel(Channel):
         return self._note(sender, control, queued)
 
     def _note(self, sender: Process | None, control: Control | None, queued: int) -> int:
-        return queued % WAS_LONG
+        return queued & PRESSURE_MASK
 
     def _with_binaries(self, message: Any) -> Any:
         """The message with ``bytes`` for each ``str``. Raises EncodeError."""

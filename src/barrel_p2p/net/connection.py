@@ -20,6 +20,10 @@ GAVE_WAY: Final = 0xB1
 WAS_LONG: Final = (sys.maxsize + 1) >> 1
 #: Added to it if the sender must wait for a slow path (``rust/src/quic/channel.rs``). ``Handler.writable`` follows.
 PATH_FULL: Final = WAS_LONG >> 1
+#: The bits of that result that count the queued bytes.
+BYTES_MASK: Final = PATH_FULL - 1
+#: The bits that can make a channel busy. ``PATH_FULL`` exceeds every high-water mark.
+PRESSURE_MASK: Final = PATH_FULL | BYTES_MASK
 
 
 class CloseReason(Struct, frozen=True):

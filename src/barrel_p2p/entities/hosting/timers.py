@@ -54,6 +54,14 @@ class Left(Struct, frozen=True):
     is_lasting: bool = False
 
 
+class _Role(Struct, gc=False):
+    """What a process remembers of a timer, even after it has fired."""
+
+    is_of_init: bool = False  # It was running when ``init`` returned.
+    is_replaced: bool = False  # A timer that was left has taken its place.
+    is_lasting: bool = False
+
+
 class OwnTimers(dict[Timer, None]):
     """The running timers that one process has set for itself. Each ``Timer`` adds and removes itself.
 
@@ -62,14 +70,12 @@ class OwnTimers(dict[Timer, None]):
         is_in_background: The process runs ``init``, or handles a background timer.
     """
 
-    __slots__ = ("_lasting", "_of_init", "_process", "_replaceable", "background", "is_in_background")
+    __slots__ = ("_process", "_roles", "background", "is_in_background")
 
     def __init__(self, process: Process) -> None:
         """Call this in the process, before ``init``."""
         self._process = process
-        self._of_init: tuple[Timer, ...] = ()
-        self._lasting: tuple[Timer, ...] = ()
-        self._replaceable: tuple[Timer, ...] = ()
+        self._roles: dict[Timer, _Role] = {}
         self.background: tuple[Timer, ...] = ()
         process.runtime.own_timers[process.pid] = self
         self._set_background(True)
@@ -80,15 +86,21 @@ class OwnTimers(dict[Timer, None]):
             self._add_background(timer)
 
     def _add_background(self, timer: Timer) -> None:
-        self.background = (*(each for each in self.background if each in self or each.has_fired), timer)
+        uncancelled = [each for each in self.background if each in self or each.has_fired]
+        self.background = (*uncancelled, timer)
+
+    def _remove_background(self, timer: Timer) -> None:
+        self.background = tuple(each for each in self.background if each is not timer)
 
     def _set_background(self, is_background: bool) -> None:
         self.is_in_background = is_background
         _IN_BACKGROUND.set(self if is_background else None)
 
     def init_done(self, *, is_woken: bool) -> None:
-        self._of_init = self._replaceable = tuple(self)
-        self._lasting = () if is_woken else self.background
+        self._roles = {timer: _Role(is_of_init=True) for timer in self}
+        if not is_woken:
+            for timer in self.background:
+                self._roles.setdefault(timer, _Role()).is_lasting = True
 
     def will_handle(self, message: Any) -> None:
         """Note the message that the process handles next."""
@@ -100,42 +112,51 @@ class OwnTimers(dict[Timer, None]):
         """Return whether a background timer has sent this message, and forget that timer."""
         for timer in self.background:
             if timer.has_fired and _equal(timer.message, message):
-                self.background = tuple(each for each in self.background if each is not timer)
+                self._remove_background(timer)
                 return True
         return False
 
     def adopt(self, left: Left) -> None:
-        twin = next((timer for timer in self._replaceable if _equal(timer.message, left.message)), None)
+        twin = self._twin_of(left)
         if twin is not None:
-            self._replaceable = tuple(timer for timer in self._replaceable if timer is not twin)
+            self._roles[twin].is_replaced = True
             if twin.cancel() is None:  # it has done the work already
                 return
         timer = Timer(self._process.runtime, left.seconds, self._process.pid, left.message, self._process.pid)
-        self.background = tuple(each for each in self.background if each is not timer)  # this may run within ``init``
+        self._remove_background(timer)  # this may run within ``init``
         if left.is_lasting or (twin is not None and left.may_be_background):
-            self._lasting = (*self._lasting, timer)
+            self._roles[timer] = _Role(is_lasting=True)
             self._add_background(timer)
+
+    def _twin_of(self, left: Left) -> Timer | None:
+        for timer, role in self._roles.items():
+            if role.is_of_init and not role.is_replaced and _equal(timer.message, left.message):
+                return timer
+        return None
+
+    def _is_lasting(self, timer: Timer) -> bool:
+        return timer in self._roles and self._roles[timer].is_lasting
 
     def cancel_all(self) -> list[Left]:
         self._process.runtime.own_timers.pop(self._process.pid, None)
         background = set(self.background)
-        lasting = set(self._lasting)
         left = []
         for timer in list(self):
             seconds = timer.cancel()
             if seconds is not None:
-                left.append(Left(seconds, timer.message, timer in background, timer in lasting))
+                left.append(Left(seconds, timer.message, timer in background, self._is_lasting(timer)))
         return left
 
     def take_unread(self, unread: list[Any]) -> list[Left]:
         """Remove the messages that must replace a timer of the next ``init``, or end with an idle process."""
         left = []
         others = []
+        of_init = [timer for timer, role in self._roles.items() if role.is_of_init]
         for message in unread:
-            fired = (timer for timer in self._lasting if timer.has_fired and timer in self.background)
+            fired = (timer for timer in self.background if timer.has_fired and self._is_lasting(timer))
             is_lasting = any(_equal(timer.message, message) for timer in fired)
             is_background = self._take_fired(message)
-            if is_background or any(_equal(timer.message, message) for timer in self._of_init):
+            if is_background or any(_equal(timer.message, message) for timer in of_init):
                 left.append(Left(0.0, message, is_background, is_lasting))
             else:
                 others.append(message)

@@ -13,6 +13,8 @@ from contextlib import suppress
 from contextvars import Context
 from typing import Any, Final
 
+from msgspec import Struct
+
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.entities.hosts.cordon import path_report, store_report
 from barrel_p2p.entities.keys import probe_row
@@ -47,7 +49,8 @@ class _Probe:
 
     def _begin(self, subject: Hashable, work: Callable[..., Coroutine[Any, Any, None]], *arguments: Any) -> None:
         if subject not in self._tasks and not self._is_stopped:
-            task = self._tasks[subject] = start_task(work(*arguments), self._context.runtime.loop, context=Context())
+            task = start_task(work(*arguments), self._context.runtime.loop, context=Context())
+            self._tasks[subject] = task
             task.add_done_callback(lambda _: self._tasks.pop(subject))
 
     def _report(self, name: Atom) -> None:
@@ -60,6 +63,13 @@ class _Probe:
         await cancel_and_wait(*self._tasks.values())
 
 
+class _Seen(Struct, frozen=True):
+    """The last heartbeat of a host, and the number of our messages up to then. ``sent`` is None without a channel."""
+
+    heartbeat: int
+    sent: int | None
+
+
 class BrokenPathDetector(_Probe):
     """Reports each host that is silent on the direct path, while its heartbeats arrive through other nodes.
 
@@ -70,25 +80,26 @@ class BrokenPathDetector(_Probe):
     def __init__(self, context: ServiceContext, registry: RegistryService, membership: Membership) -> None:
         super().__init__(context, registry)
         self._membership = membership
-        self._seen: dict[Atom, tuple[int, int | None]] = {}  # the last heartbeat, and our messages up to then
+        self._seen: dict[Atom, _Seen] = {}
         self.hosts: Mapping[Atom, int] = {}
         membership.watch_heartbeats(self._heartbeats_arrived)
 
     def _heartbeats_arrived(self) -> None:
         """Probe a path if a heartbeat has taken a detour, unless the path is idle."""
-        before, self._seen = self._seen, {}
+        before = self._seen
+        self._seen = {}
         for node, creation in self.hosts.items():
             heartbeat = self._membership.relayed_heartbeat(node)
             if heartbeat is None:
                 continue
             last = before.get(node)
-            if last is not None and last[0] == heartbeat:
+            if last is not None and last.heartbeat == heartbeat:
                 self._seen[node] = last
                 continue
             channel = self._context.channel(node)
             sent = None if channel is None else channel.sent_messages
-            self._seen[node] = heartbeat, sent
-            if last is None or sent is None or sent != last[1]:
+            self._seen[node] = _Seen(heartbeat, sent)
+            if last is None or sent is None or sent != last.sent:
                 self._begin(node, self._examine, node, creation)
 
     async def _examine(self, node: Atom, creation: int) -> None:
@@ -107,23 +118,29 @@ class BrokenPathDetector(_Probe):
         self._registry.unregister(path_report(node, creation))
 
     async def _is_broken(self, node: Atom) -> bool:
-        now, timeout_s = self._context.now, self._context.options.lease_ms / 2000
-        last, heard_at = self._membership.relayed_heartbeat(node), now()
-        rounds = heartbeats = 0
+        now = self._context.now
+        timeout_s = self._context.options.lease_ms / 2000
+        last = self._membership.relayed_heartbeat(node)
+        heard_at = now()
+        rounds = 0
+        heartbeats = 0
         while rounds < BAD_ROUNDS or heartbeats < HEARTBEATS:
             if await self._answers(node):
                 return False
             rounds += 1
             heartbeat = self._membership.relayed_heartbeat(node)
             if heartbeat is not None and heartbeat != last:
-                last, heard_at, heartbeats = heartbeat, now(), heartbeats + 1
+                last = heartbeat
+                heard_at = now()
+                heartbeats += 1
             elif heartbeat is None or now() - heard_at > timeout_s:
                 return False
         return True
 
     async def _answers(self, node: Atom) -> bool:
         """A failure takes a whole round."""
-        end, channel = self._context.now() + ROUND_S, self._context.channel(node)
+        end = self._context.now() + ROUND_S
+        channel = self._context.channel(node)
         if channel is not None and await channel.connection.probe(ROUND_S):
             return True
         await self._context.sleep(max(end - self._context.now(), 0))
@@ -185,16 +202,20 @@ class StoreProbe(_Probe):
         So the probe has all the time. Until it fails, any request that succeeds ahead of it counts as its answer.
         """
         loop = self._context.runtime.loop
-        first = probing = start_task(self._states.answers(part, None), loop)
-        rounds, completed = 0, self._states.completed
+        first = start_task(self._states.answers(part, None), loop)
+        probing = first
+        rounds = 0
+        completed = self._states.completed
         try:
             while rounds < BAD_ROUNDS:
                 self._works_elsewhere = False
                 await self._context.sleep(ROUND_S)
-                if probing.result() if probing.done() else probing is first and self._states.completed != completed:
-                    return False
                 if probing.done():
+                    if probing.result():
+                        return False
                     probing = start_task(self._states.answers(part, None), loop)
+                elif probing is first and self._states.completed != completed:
+                    return False
                 rounds = rounds + 1 if self._works_elsewhere else 0
                 for peer in self._context.rng.sample(self.witnesses, min(WITNESSES, len(self.witnesses))):
                     self._send(peer, (TRY_STORE, part))
