@@ -6,7 +6,6 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable
 from contextvars import Context
-from itertools import count
 from typing import Any, Final
 
 import msgspec
@@ -21,6 +20,7 @@ from barrel_p2p.errors import BarrelError, NodeDown, Refused, StateUnavailable, 
 from barrel_p2p.storage.contract import unavailable
 from barrel_p2p.support.clock import Timers
 from barrel_p2p.support.futures import set_result
+from barrel_p2p.support.tables import PendingRequests, remove_inner
 from barrel_p2p.support.tasks import Tasks, cancel_and_wait
 from barrel_p2p.term.types import Atom
 
@@ -54,8 +54,8 @@ class Exchange(PeerListener):
         self._context = context
         self._check = check
         self._perform = perform
-        self._numbers = count(context.creation << 30)  # an answer to an earlier run of this node fits no request
-        self._asked: dict[tuple[Atom, int], asyncio.Future[wire.Result | BarrelError]] = {}
+        # An answer to an earlier run of this node fits no request.
+        self._asked = PendingRequests[Atom, asyncio.Future[wire.Result | BarrelError]](context.creation << 30)
         self._served = Tasks(context.runtime.loop)
         self._timers = Timers(context)
         self._is_stopped = False
@@ -65,8 +65,9 @@ class Exchange(PeerListener):
     async def stop(self) -> None:
         self._is_stopped = True
         self._context.serve(wire.SERVICE, None)
-        for id in list(self._asked):
-            self._lose(id, f"{self._context.name} has stopped")
+        peers = {number: peer for peer in self._asked for number in self._asked[peer]}
+        for number, peer in sorted(peers.items()):
+            set_result(self._asked[peer][number], _lost(peer, f"{self._context.name} has stopped"))
         await cancel_and_wait(*self._served)
         self._timers.close()
 
@@ -76,54 +77,50 @@ class Exchange(PeerListener):
         """Raises what the peer's ``perform`` raised, or ``NodeDown``."""
         if self._is_stopped:
             raise Refused(f"{self._context.name} has stopped")
-        id = peer, next(self._numbers)
-        answer = self._asked[id] = self._context.runtime.loop.create_future()
+        answer = self._context.runtime.loop.create_future()
+        number = self._asked.add(peer, answer)
         try:
-            self._expect_more(id)
-            self._context.send(peer, wire.SERVICE, wire.encode(wire.Question(id[1], str(kind), request)), dial=True)
+            self._expect_more(peer, number)
+            self._context.send(peer, wire.SERVICE, wire.encode(wire.Question(number, str(kind), request)), dial=True)
             if (channel := self._context.channel(peer)) is not None:
                 self.peer_up(channel)
             outcome: wire.Result | BarrelError = await answer
         finally:
-            del self._asked[id]
-            self._timers.cancel(id)
+            remove_inner(self._asked, peer, number)
+            self._timers.cancel(number)
         if isinstance(outcome, BarrelError):
             raise outcome
         return outcome
 
-    def _expect_more(self, id: tuple[Atom, int]) -> None:
-        self._timers.start(id, SILENCE_S, self._lose, id, f"{id[0]} has been silent for {SILENCE_S:g} s")
+    def _expect_more(self, peer: Atom, number: int) -> None:
+        error = _lost(peer, f"{peer} has been silent for {SILENCE_S:g} s")
+        self._timers.start(number, SILENCE_S, set_result, self._asked[peer][number], error)
 
-    def _answered(self, id: tuple[Atom, int], outcome: wire.Result | wire.Failure | wire.Working) -> None:
-        match outcome:
-            case wire.Working() if id in self._asked:
-                self._expect_more(id)
-            case wire.Result():
-                self._end(id, outcome)
+    def _answered(self, peer: Atom, message: wire.Answer) -> None:
+        answer = self._asked.to(peer).get(message.number)
+        match message.outcome:
+            case wire.Working() if answer is not None:
+                self._expect_more(peer, message.number)
+            case wire.Result() as result:
+                set_result(answer, result)
             case wire.Failure(error, text):
-                self._end(id, _ERRORS[error](text))
-
-    def _end(self, id: tuple[Atom, int], outcome: wire.Result | BarrelError) -> None:
-        set_result(self._asked.get(id), outcome)
-
-    def _lose(self, id: tuple[Atom, int], why: str) -> None:
-        text = f"{why}. The operation may or may not have taken effect, and is safe to repeat"
-        self._end(id, NodeDown((Atom("nodedown"), id[0]), text))
+                set_result(answer, _ERRORS[error](text))
 
     def peer_up(self, channel: Channel) -> None:
         if not channel.understands(Feature.STATE_ADMIN):
-            for id in [id for id in self._asked if id[0] == channel.name]:
-                self._end(id, Refused(f"{channel.name} is an Erlang node, and has no saved states: ask a host"))
+            for answer in self._asked.to(channel.name).values():
+                set_result(answer, Refused(f"{channel.name} is an Erlang node, and has no saved states: ask a host"))
 
     def peer_down(self, channel: Channel, reason: DownReason, *, lost: bool) -> None:
         if lost:
             self.peer_unreachable(channel.name)
-        for id in [id for id in self._asked if id[0] == channel.name]:  # it has stopped, or the channel was just idle
-            self._timers.start(id, 3 * WORKING_S, self._lose, id, f"{channel.name} has closed the connection")
+        for number, answer in self._asked.to(channel.name).items():  # it has stopped, or the channel was just idle
+            error = _lost(channel.name, f"{channel.name} has closed the connection")
+            self._timers.start(number, 3 * WORKING_S, set_result, answer, error)
 
     def peer_unreachable(self, peer: Atom) -> None:
-        for id in [id for id in self._asked if id[0] == peer]:
-            self._lose(id, f"there is no connection to {peer}")
+        for answer in self._asked.to(peer).values():
+            set_result(answer, _lost(peer, f"there is no connection to {peer}"))
 
     # --- answering ----------------------------------------------------------------------------------------------------
 
@@ -134,7 +131,7 @@ class Exchange(PeerListener):
             log.debug("a malformed message of %s is ignored: %s", channel.name, error)
             return
         if isinstance(message, wire.Answer):
-            self._answered((channel.name, message.number), message.outcome)
+            self._answered(channel.name, message)
             return
         try:
             self._check(channel, message.kind, message.request)
@@ -170,3 +167,8 @@ class Exchange(PeerListener):
     def _reply(self, peer: Atom, question: wire.Question, outcome: wire.Result | wire.Failure | wire.Working) -> None:
         data = wire.encode(wire.Answer(question.number, outcome))
         self._context.send(peer, wire.SERVICE, data, dial=self._context.is_connected(peer))
+
+
+def _lost(peer: Atom, why: str) -> NodeDown:
+    text = f"{why}. The operation may or may not have taken effect, and is safe to repeat"
+    return NodeDown((Atom("nodedown"), peer), text)

@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Hashable
 from contextlib import suppress
-from itertools import count
 from typing import Any, Final
 
 from msgspec import Struct
@@ -22,6 +21,7 @@ from barrel_p2p.entities.wire import ACKS, ENTITIES, MAX_BYTES, MAX_KEYS
 from barrel_p2p.process.names import ServerName
 from barrel_p2p.support.clock import Timers
 from barrel_p2p.support.slices import batched
+from barrel_p2p.support.tables import PendingRequests, remove_inner
 from barrel_p2p.term.size import weigh
 from barrel_p2p.term.types import Atom, Pid
 
@@ -73,15 +73,14 @@ class Acks:
         self._send = send
         self._waiting: dict[Hashable, _Waiting] = {}
         self._unsent: dict[tuple[str, Atom], _Message] = {}  # by kind and host
-        self._unconfirmed: dict[int, _Message] = {}
-        self._numbers = count(context.creation << 32)  # An answer for an earlier run of this node confirms nothing.
+        self._unconfirmed = PendingRequests[Atom, _Message](context.creation << 32)  # unlike those of earlier runs
         self._timers = Timers(context)
 
     async def finish(self) -> None:
         """Send the waiting tickets, because the node stops."""
         self._flush_all()
         self._send_all()
-        under_way = [message.applied for message in self._unconfirmed.values()]
+        under_way = [message.applied for messages in self._unconfirmed.values() for message in messages.values()]
         if under_way:
             with suppress(TimeoutError):
                 async with self._context.timeout(ACK_DELAY_S):
@@ -201,17 +200,16 @@ class Acks:
 
     def _send_now(self, message: _Message) -> None:
         del self._unsent[message.kind, message.host]
-        number = next(self._numbers)
-        self._unconfirmed[number] = message
+        number = self._unconfirmed.add(message.host, message)
         self._timers.start(number, TIMEOUT_S, self.confirmed, message.host, number, b"")
         acks = wire.encode_acks(list(message.acks.values()))
         self._send(message.kind, message.host, (ACKS, number, list(message.terms.values()), acks))
 
     def confirmed(self, host: Atom, number: int, results: bytes) -> None:
         """A host has answered. ``results`` has a 1 for each key whose acknowledgement it has applied."""
-        message = self._unconfirmed.get(number)
-        if message is None or message.host != host:
+        message = self._unconfirmed.to(host).get(number)
+        if message is None:
             return
-        del self._unconfirmed[number]
+        remove_inner(self._unconfirmed, host, number)
         self._timers.cancel(number)
         message.applied.set_result({key for key, result in zip(message.acks, results, strict=False) if result})

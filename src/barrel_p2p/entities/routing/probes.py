@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from itertools import count
 from typing import Any, Final
 
 from barrel_p2p.distribution.context import ServiceContext
@@ -23,6 +22,7 @@ from barrel_p2p.process.call import GEN_CALL, gen_call
 from barrel_p2p.process.reasons import is_word
 from barrel_p2p.support.clock import Timers
 from barrel_p2p.support.machine import EARLY
+from barrel_p2p.support.tables import PendingRequests, remove_inner
 from barrel_p2p.support.waiting import wait_until
 from barrel_p2p.term.types import Atom, Pid
 
@@ -38,8 +38,7 @@ class Probes:
     def __init__(self, context: ServiceContext, send: Callable[[str, Atom, Any], None]) -> None:
         self._context = context
         self._send = send
-        self._numbers = count(0, 2)
-        self._pongs: dict[tuple[Atom, int], asyncio.Event] = {}
+        self._pongs = PendingRequests[Atom, asyncio.Event]()
 
     async def of_key(self, pid: Pid | None) -> bool:
         try:
@@ -52,18 +51,17 @@ class Probes:
     async def of_host(self, kind: str, host: Atom | None, starts: bool) -> bool:
         if host is None or (host != self._context.name and self._context.channel(host) is None):
             return True  # The calls wait for a host, and not in its queues.
-        number = next(self._numbers)
-        if starts:
-            number |= BEHIND_STARTS
-        pong = self._pongs[host, number] = asyncio.Event()
+        pong = asyncio.Event()
+        serial = self._pongs.add(host, pong)
+        flag = BEHIND_STARTS if starts else 0
         try:
-            self._send(kind, host, (PING, number))
+            self._send(kind, host, (PING, serial << 1 | flag))
             return await wait_until(pong.is_set, pong, TIMEOUT_S)
         finally:
-            del self._pongs[host, number]
+            remove_inner(self._pongs, host, serial)
 
     def answered(self, host: Atom, number: int) -> None:
-        if (pong := self._pongs.get((host, number))) is not None:
+        if (pong := self._pongs.to(host).get(number >> 1)) is not None:
             pong.set()
 
 

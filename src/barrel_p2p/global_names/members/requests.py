@@ -15,7 +15,6 @@ import asyncio
 import logging
 from collections.abc import Callable, Coroutine
 from contextlib import ExitStack
-from itertools import count
 from typing import Any, Final, TypeVar
 
 from msgspec import Struct
@@ -32,7 +31,7 @@ from barrel_p2p.membership.service import Membership
 from barrel_p2p.process.reasons import SHUTDOWN
 from barrel_p2p.support.backoff import Backoff
 from barrel_p2p.support.futures import set_result
-from barrel_p2p.support.tables import remove_inner
+from barrel_p2p.support.tables import PendingRequests, remove_inner
 from barrel_p2p.support.tasks import Tasks, cancel_and_wait
 from barrel_p2p.term.types import Atom
 
@@ -59,8 +58,7 @@ class Requests(PeerListener):
         self._context = context
         self._membership = membership
         self._serve = serve
-        self._numbers = count(context.creation << 32)  # a reply to an earlier run matches no request
-        self._waiting: dict[Atom, dict[int, _Request]] = {}
+        self._waiting = PendingRequests[Atom, _Request](context.creation << 32)  # no reply to an earlier run matches
         self._tasks = Tasks(context.runtime.loop)
         self._stopped = False
         context.serve(NAME, self._received)
@@ -84,8 +82,7 @@ class Requests(PeerListener):
             self._membership.paths.check(peer)
             reply.set_result(None)
             return reply
-        number = next(self._numbers)
-        self._waiting.setdefault(peer, {})[number] = _Request(reply, is_patient)
+        number = self._waiting.add(peer, _Request(reply, is_patient))
         waiting = ExitStack()
         waiting.callback(remove_inner, self._waiting, peer, number)
         waiting.enter_context(self._membership.paths.waiting_for(peer))
@@ -158,12 +155,12 @@ class Requests(PeerListener):
         if isinstance(change.lease, NodeDead):
             self._end(change.node)
         elif change.after.path is not PathState.ANSWERS:
-            for request in self._waiting.get(change.node, {}).values():
+            for request in self._waiting.to(change.node).values():
                 if not (request.is_patient and change.after.is_alive):
                     set_result(request.reply, None)
 
     def _end(self, peer: Atom) -> None:
-        for request in self._waiting.get(peer, {}).values():
+        for request in self._waiting.to(peer).values():
             set_result(request.reply, None)
 
     def _answer(self, request: Any) -> Any:
@@ -189,7 +186,7 @@ class Requests(PeerListener):
                     task.add_done_callback(lambda _: task.cancelled() or self._reply(peer, number, task.result()))
                 else:
                     self._reply(peer, number, result)
-            case ("reply", int() as number, result) if number in self._waiting.get(peer, ()):
+            case ("reply", int() as number, result) if number in self._waiting.to(peer):
                 set_result(self._waiting[peer][number].reply, result)
 
     def _reply(self, peer: Atom, number: int, result: Any) -> bool:
