@@ -9,11 +9,14 @@ from typing import Any, Final
 
 from msgspec import Struct
 
+from barrel_p2p.support.clock import LoopClock, Timers
+
 PERIOD_S: Final = 60.0  # A cause is forgotten when a period ends without a repetition.
 MAX_CAUSES: Final = 100  # Further causes are logged line by line, within the budget of ``log_limit``.
 
 
-class _Line(Struct):
+class Logged(Struct):
+    level: int
     text: str
     extra: Mapping[str, object] | None
     repetitions: int = 0
@@ -23,9 +26,8 @@ class RepeatLog:
     def __init__(self, logger: logging.Logger, level: int, loop: asyncio.AbstractEventLoop) -> None:
         self._logger = logger
         self._level = level
-        self._loop = loop
-        self._lines: dict[Hashable, _Line] = {}
-        self._timer: asyncio.TimerHandle | None = None
+        self._lines: dict[Hashable, Logged] = {}
+        self._timers = Timers(LoopClock(loop))
 
     def log(
         self, cause: Hashable, text: str, *, exc_info: Any = None, extra: Mapping[str, object] | None = None
@@ -37,27 +39,27 @@ class RepeatLog:
             return
         self._logger.log(self._level, "%s", text, exc_info=exc_info, extra=extra, stacklevel=2)
         if len(self._lines) < MAX_CAUSES:
-            self._lines[cause] = _Line(text, extra)
-        if self._timer is None:
-            self._timer = self._loop.call_later(PERIOD_S, self._end_period)
+            self._lines[cause] = Logged(self._level, text, extra)
+        self._timers.ensure("period", PERIOD_S, self._end_period)
 
     def close(self) -> None:
         """Log the counts now, and forget all causes."""
-        self._log_counts()
+        log_counts(self._logger, self._lines)
         self._lines.clear()
-        if self._timer is not None:
-            self._timer.cancel()
-            self._timer = None
+        self._timers.cancel("period")
 
     def _end_period(self) -> None:
-        self._log_counts()
-        self._timer = None
+        log_counts(self._logger, self._lines)
         if self._lines:
-            self._timer = self._loop.call_later(PERIOD_S, self._end_period)
+            self._timers.ensure("period", PERIOD_S, self._end_period)
 
-    def _log_counts(self) -> None:
-        self._lines = {cause: line for cause, line in self._lines.items() if line.repetitions}
-        for line in self._lines.values():
+
+def log_counts(logger: logging.Logger, lines: dict[Hashable, Logged]) -> None:
+    """End a period: log the number of each line's repetitions, and forget the lines without any."""
+    for cause, line in list(lines.items()):
+        if line.repetitions:
             times = "once more" if line.repetitions == 1 else f"{line.repetitions} more times"
-            self._logger.log(self._level, "%s within %g s: %s", times, PERIOD_S, line.text, extra=line.extra)
+            logger.log(line.level, "%s within %g s: %s", times, PERIOD_S, line.text, extra=line.extra, stacklevel=2)
             line.repetitions = 0
+        else:
+            del lines[cause]

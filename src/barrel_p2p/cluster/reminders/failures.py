@@ -40,13 +40,16 @@ class Failures:
 
     def ended(self, run: Run, title: str, why: Any) -> None:
         """``why`` is the exception or the exit reason of a run that has failed, or else None."""
-        earlier, now = self._failures.pop(run.job.index, None), self._clock.now()
+        earlier = self._failures.pop(run.job.index, None)
+        now = self._clock.now()
         if why is None or run.job.kind.startswith(ENTITY):
             return
-        since, count = (now, 0) if earlier is None else (earlier.since, earlier.count)
         detail = shown(why, MAX_TEXT) if isinstance(why, BaseException) else reason_text(why, MAX_TEXT)
         until = now + run.backoff_s + OVERDUE_S
-        failure = Failure(run.job.kind, title, detail, since, now, until, count + 1)
+        failure = Failure(run.job.kind, title, detail, since=now, last=now, until=until, count=1)
+        if earlier is not None:
+            failure.since = earlier.since
+            failure.count += earlier.count
         put_newest(self._failures, run.job.index, failure, MAX_FAILURES)
 
     def listed(self) -> list[Failure]:

@@ -15,13 +15,13 @@ from msgspec import Struct
 from barrel_p2p.entities.keys import Key, log_fields, text_of
 from barrel_p2p.support.bounded import put_newest
 from barrel_p2p.support.clock import Clock, Timers
+from barrel_p2p.support.repeat_log import PERIOD_S, Logged, log_counts
 
 log = logging.getLogger("barrel_p2p.entities")
 
 What = Literal["crashing", "stuck", "blocking", "overloaded", "reminder fails", "reminder late"]
 
 # None of these bounds was measured.
-PERIOD_S: Final = 60.0
 MAX_LINES: Final = 10  # The most keys that get their own log line, per problem, method and period.
 MAX_LISTED: Final = 100  # The most keys listed per problem. The least recent is dropped first.
 LISTED_S: Final = 360.0  # How long a problem stays listed. This outlasts the backoff of a reminder.
@@ -49,12 +49,6 @@ class Line(Struct):
     exc_info: Any = None
 
 
-class _Logged(Struct):
-    key: Key
-    line: Line
-    repetitions: int = 0
-
-
 class Problems:
     """The problems of one kind on this host."""
 
@@ -62,7 +56,7 @@ class Problems:
         self._clock = clock
         self._kind = kind
         self._listed: dict[What, dict[Hashable, Problem]] = {}
-        self._logged: dict[tuple[What, str], dict[Hashable, _Logged]] = {}
+        self._logged: dict[tuple[What, str], dict[Hashable, Logged]] = {}
         self._unlogged: Counter[tuple[What, str]] = Counter()
         self._timers = Timers(clock)
 
@@ -76,7 +70,7 @@ class Problems:
             problem = Problem(what, key, method, detail, now, now, 0)
         problem.detail = detail
         problem.last = now
-        problem.count = problem.count + 1
+        problem.count += 1
         put_newest(listed, id, problem, MAX_LISTED)
         self._timers.ensure("period", PERIOD_S, self._end_period)
 
@@ -99,29 +93,23 @@ class Problems:
         elif len(logged) >= MAX_LINES:
             self._unlogged[what, method] += 1
         else:
-            self.write(key, method, line)
-            line.exc_info = None  # A traceback would keep the entity in memory.
-            logged[key.id, line.cause] = _Logged(key, line)
+            logged[key.id, line.cause] = self.write(key, method, line)
         self._timers.ensure("period", PERIOD_S, self._end_period)
 
     def stop(self) -> None:
         self._timers.close()
         self._end_period()
 
-    def write(self, key: Key, method: str, line: Line, prefix: str = "") -> None:
+    def write(self, key: Key, method: str, line: Line) -> Logged:
         arguments = (self._kind, text_of(key.term), *line.arguments)
         extra = log_fields(self._kind, key, method)
-        log.log(line.level, f"{prefix}%s %s {line.text}", *arguments, exc_info=line.exc_info, extra=extra)
+        template = f"%s %s {line.text}"
+        log.log(line.level, template, *arguments, exc_info=line.exc_info, extra=extra)
+        return Logged(line.level, template % arguments, extra)
 
     def _end_period(self) -> None:
         for (what, method), logged in list(self._logged.items()):
-            for id, each in list(logged.items()):
-                if each.repetitions:
-                    times = "once more" if each.repetitions == 1 else f"{each.repetitions} more times"
-                    self.write(each.key, method, each.line, f"{times} within {PERIOD_S:g} s: ")
-                    each.repetitions = 0
-                else:
-                    del logged[id]
+            log_counts(log, logged)
             if not logged:
                 del self._logged[what, method]
         for (what, method), count in self._unlogged.items():
