@@ -4,7 +4,7 @@
 
     {request, Number, Request}  {reply, Number, Reply}
 
-The request ``{via, Node, Request}`` asks a neighbour to go around a silent link.
+The request ``{via, Node, Request}`` asks a neighbour to go around a silent path.
 
 A ``call`` would wait for the net tick of a dead host, and would start a process for each step of a wave.
 """
@@ -15,7 +15,6 @@ import asyncio
 import logging
 from collections.abc import Callable, Coroutine
 from contextlib import ExitStack
-from itertools import count
 from typing import Any, Final, TypeVar
 
 from msgspec import Struct
@@ -27,12 +26,12 @@ from barrel_p2p.distribution.connect.connections import PeerListener
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.errors import CallError, EncodeError
 from barrel_p2p.membership.lease_table import NodeDead
-from barrel_p2p.membership.peer import Link, PeerChanged
+from barrel_p2p.membership.peer import PathState, PeerChanged
 from barrel_p2p.membership.service import Membership
 from barrel_p2p.process.reasons import SHUTDOWN
 from barrel_p2p.support.backoff import Backoff
 from barrel_p2p.support.futures import set_result
-from barrel_p2p.support.tables import remove_inner
+from barrel_p2p.support.tables import PendingRequests, remove_inner
 from barrel_p2p.support.tasks import Tasks, cancel_and_wait
 from barrel_p2p.term.types import Atom
 
@@ -49,7 +48,7 @@ T = TypeVar("T")
 
 class _Request(Struct, frozen=True):
     reply: asyncio.Future[Any]
-    is_patient: bool  # it outlasts a silent link
+    is_patient: bool  # it outlasts a silent path
 
 
 class Requests(PeerListener):
@@ -59,8 +58,7 @@ class Requests(PeerListener):
         self._context = context
         self._membership = membership
         self._serve = serve
-        self._numbers = count(context.creation << 32)  # a reply to an earlier run matches no request
-        self._waiting: dict[Atom, dict[int, _Request]] = {}
+        self._waiting = PendingRequests[Atom, _Request](context.creation << 32)  # no reply to an earlier run matches
         self._tasks = Tasks(context.runtime.loop)
         self._stopped = False
         context.serve(NAME, self._received)
@@ -69,7 +67,7 @@ class Requests(PeerListener):
 
     def ask_directly(self, peer: Atom, request: Any, *, is_patient: bool = False) -> asyncio.Future[Any]:
         """Return the future of a reply. It is None if the peer is lost or silent. The peer is dialled if necessary."""
-        is_usable = self._membership.table[peer].link is Link.ANSWERS
+        is_usable = self._membership.table[peer].path is PathState.ANSWERS
         return self._ask(peer, request, is_usable=is_usable, is_patient=is_patient)
 
     def ask_despite_silence(self, peer: Atom, request: Any) -> asyncio.Future[Any]:
@@ -81,14 +79,13 @@ class Requests(PeerListener):
         self.check_running()
         reply = self._context.runtime.loop.create_future()
         if not is_usable:
-            self._membership.links.check(peer)
+            self._membership.paths.check(peer)
             reply.set_result(None)
             return reply
-        number = next(self._numbers)
-        self._waiting.setdefault(peer, {})[number] = _Request(reply, is_patient)
+        number = self._waiting.add(peer, _Request(reply, is_patient))
         waiting = ExitStack()
         waiting.callback(remove_inner, self._waiting, peer, number)
-        waiting.enter_context(self._membership.links.waiting_for(peer))
+        waiting.enter_context(self._membership.paths.waiting_for(peer))
         reply.add_done_callback(lambda _: waiting.close())
         if not self._send(peer, (Atom("request"), number, request), dial=True):
             reply.set_result(None)
@@ -97,7 +94,7 @@ class Requests(PeerListener):
         return reply
 
     async def ask_once(self, node: Atom, request: Any) -> Any:
-        """Send a request that must not arrive after its retry, directly or around a silent link.
+        """Send a request that must not arrive after its retry, directly or around a silent path.
 
         So a harmless question tries the way first, and the request itself waits for as long as it could arrive.
         """
@@ -157,13 +154,13 @@ class Requests(PeerListener):
     def _peer_changed(self, change: PeerChanged) -> None:
         if isinstance(change.lease, NodeDead):
             self._end(change.node)
-        elif change.after.link is not Link.ANSWERS:
-            for request in self._waiting.get(change.node, {}).values():
+        elif change.after.path is not PathState.ANSWERS:
+            for request in self._waiting.to(change.node).values():
                 if not (request.is_patient and change.after.is_alive):
                     set_result(request.reply, None)
 
     def _end(self, peer: Atom) -> None:
-        for request in self._waiting.get(peer, {}).values():
+        for request in self._waiting.to(peer).values():
             set_result(request.reply, None)
 
     def _answer(self, request: Any) -> Any:
@@ -189,7 +186,7 @@ class Requests(PeerListener):
                     task.add_done_callback(lambda _: task.cancelled() or self._reply(peer, number, task.result()))
                 else:
                     self._reply(peer, number, result)
-            case ("reply", int() as number, result) if number in self._waiting.get(peer, ()):
+            case ("reply", int() as number, result) if number in self._waiting.to(peer):
                 set_result(self._waiting[peer][number].reply, result)
 
     def _reply(self, peer: Atom, number: int, result: Any) -> bool:
