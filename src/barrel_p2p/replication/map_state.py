@@ -32,7 +32,7 @@ from barrel_p2p.replication.hlc import Clock, from_term, pack, successor, to_ter
 from barrel_p2p.replication.ormap import MAX_BYTES, ORMap, size_of
 from barrel_p2p.replication.version_vector import MAX_WRITERS, NOTHING, Span, VersionVector
 from barrel_p2p.replication.wire import AROUND_KEY, AROUND_VALUE, Rules, delta_parts, delta_term, read_entries
-from barrel_p2p.term.node_name import is_visitor
+from barrel_p2p.term.node_name import has_ephemeral_name
 from barrel_p2p.term.size import IN_MEMORY, fits, size_within, weigh
 from barrel_p2p.term.types import Atom
 
@@ -258,7 +258,7 @@ class MapState:
         for entry in entries:
             self.clock.update(entry.stamp, wall_ms)
             for node, stamp in entry.dots().items():
-                if self._writer is None or not is_visitor(node):
+                if self._writer is None or not has_ephemeral_name(node):
                     self.seen.meet(node, stamp)
                 if node == self.node:
                     own = max(own, stamp)
@@ -317,7 +317,7 @@ class MapState:
                 self._claimed = max(self._claimed, span[1])
             self.seen.advance(node, *span)
             self.seen.meet(node, heard)
-            if is_visitor(node):
+            if has_ephemeral_name(node):
                 self._client_values_at[node] = pack(wall_ms)  # the file doesn't tell when the last one was removed
         if max(self.clock.last, self._floor) >= self._since:
             self.seen.advance(self.node, self._since, max(self.clock.last, self._floor))
@@ -343,7 +343,7 @@ class MapState:
 
         @cache
         def stable_for(node: Atom) -> int:
-            return before if is_visitor(node) else self.seen.until(node, hard)
+            return before if has_ephemeral_name(node) else self.seen.until(node, hard)
 
         def stable(entry: Entry) -> int:
             return everyone if writer is None else stable_for(writer(entry.key))
@@ -368,10 +368,10 @@ class MapState:
     def _forget_clients(self, now: int, hard: int) -> None:
         """The span of a client keeps its removed values away. It is kept up to the hard horizon, and for as long
         as a member is away that left while the map had these values."""
-        away = sorted(heard for node, _, heard in self.seen.items() if heard < hard and not is_visitor(node))
+        away = sorted(heard for node, _, heard in self.seen.items() if heard < hard and not has_ephemeral_name(node))
         margin = pack(self._ttl)
         for node, span, heard in list(self.seen.items()):
-            if node == self.node or not is_visitor(node):
+            if node == self.node or not has_ephemeral_name(node):
                 continue
             if self.map.has_values_of(node):
                 self._client_values_at[node] = now
@@ -391,7 +391,7 @@ class MapState:
 
         Members keep a removed value away for each other, also after all of them were replaced. Clients rely on that.
         """
-        return self._writer is None and not is_visitor(peer) and not is_visitor(self.node)
+        return self._writer is None and not has_ephemeral_name(peer) and not has_ephemeral_name(self.node)
 
     def differences(self, theirs: Mapping[int, int], peer: Atom) -> Iterator[Any]:
         """The entries that ``peer`` may lack, if it has these ``ORMap.used_sums``."""
@@ -440,11 +440,11 @@ class MapState:
 
         Such a node is in the vector from its start. Any other node enters with its first value, if at all.
         """
-        return self._writer is None and not is_visitor(node)
+        return self._writer is None and not has_ephemeral_name(node)
 
     @property
     def _has_own_row(self) -> bool:
-        if self._writer is not None and is_visitor(self.node):
+        if self._writer is not None and has_ephemeral_name(self.node):
             return False
         return self._has_put or self._delays_all_tombstones(self.node)
 
@@ -469,7 +469,7 @@ class MapState:
         for node, span, heard in _read_vector(vector, wall_ms + self._rules.max_ahead_ms):
             if node == self.node:  # see ``heed``
                 continue
-            if is_owned and is_visitor(node):
+            if is_owned and has_ephemeral_name(node):
                 continue
             if not self._delays_all_tombstones(node) and self._is_past(node, heard, hard):
                 continue

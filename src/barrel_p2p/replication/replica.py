@@ -103,7 +103,7 @@ from barrel_p2p.replication.send_queues import MAX_QUEUED, Message, SendQueues
 from barrel_p2p.replication.values_only import ValuesOnly
 from barrel_p2p.support.backoff import Backoff
 from barrel_p2p.support.machine import StartTimer, TableMachine, TimerFired
-from barrel_p2p.term.node_name import is_visitor
+from barrel_p2p.term.node_name import has_ephemeral_name
 from barrel_p2p.term.types import Atom
 
 ANTI_ENTROPY_S: Final = 30.0  # as in the Erlang library: replica_anti_entropy_ms
@@ -324,7 +324,7 @@ class Replica(TableMachine[Event, Action]):
         self._compare_with_partners()
         if self._peers:
             # Clients begin their own rounds. Among many of them, members would seldom compare.
-            members = [peer for peer in self._peers if not is_visitor(peer)]
+            members = [peer for peer in self._peers if not has_ephemeral_name(peer)]
             peer = self._rng.choice(members or list(self._peers))
             if not self._compare(peer):
                 self._request_sync(peer)
@@ -409,9 +409,9 @@ class Replica(TableMachine[Event, Action]):
 
         Rounds don't get past a member without this replica, so there may be other entries behind such a neighbour.
         """
-        if is_visitor(self._name) or not self._has_compared or self._now - self._started_at < ANTI_ENTROPY_S:
+        if has_ephemeral_name(self._name) or not self._has_compared or self._now - self._started_at < ANTI_ENTROPY_S:
             return False
-        return all(known.has_replica or is_visitor(peer) for peer, known in self._peers.items())
+        return all(known.has_replica or has_ephemeral_name(peer) for peer, known in self._peers.items())
 
     def _pull(self, peer: Atom, number: Any, data: Any) -> None:
         theirs = read_sparse(data)
@@ -499,7 +499,7 @@ class Replica(TableMachine[Event, Action]):
     def _found_equal(self, peer: Atom, root: bytes, ours: Comparable) -> None:
         if peer in self.partners:
             self.partners[peer] = root
-        if self.unconfirmed is not None and root == ours.root() and not is_visitor(peer):
+        if self.unconfirmed is not None and root == ours.root() and not has_ephemeral_name(peer):
             self.unconfirmed = None
         self._has_compared = True
         self._pulls.incomplete_from = None
@@ -636,9 +636,9 @@ class Replica(TableMachine[Event, Action]):
     def _vector_for(self, peer: Atom, ours: Comparable) -> Any:
         """A client hears of other clients only if it stays. It may then be the only link between two members."""
         vector, known = ours.testimony(self._wall_ms), self._peers.get(peer)
-        if self._map is None or not is_visitor(peer) or (known and self._now - known.since >= VECTOR_PERIOD_S):
+        if self._map is None or not has_ephemeral_name(peer) or (known and self._now - known.since >= VECTOR_PERIOD_S):
             return vector
-        return {node: row for node, row in vector.items() if node in (peer, self._name) or not is_visitor(node)}
+        return {node: row for node, row in vector.items() if node in (peer, self._name) or not has_ephemeral_name(node)}
 
     def _round(self, peer: Atom, number: Any) -> _Round | None:
         """The round that an answer belongs to."""

@@ -66,9 +66,6 @@ def has_ephemeral_name(name: str) -> bool:
     return fingerprint_in(name) is not None or _COMMAND.match(name) is not None
 
 
-is_visitor = has_ephemeral_name  # ``replication`` imports this name.
-
-
 def is_long_name(name: str) -> bool:
     """Whether a valid node name is a long name in Erlang (``-name``), which means that its host has a dot."""
     return "." in host_of(name)
