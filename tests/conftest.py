@@ -14,6 +14,7 @@ from __future__ import annotations
 import asyncio
 import gc
 import os
+import shutil
 import signal
 import subprocess
 import sys
@@ -23,7 +24,6 @@ from pathlib import Path
 from zlib import crc32
 
 import pytest
-import uvloop
 from hypothesis import HealthCheck, Phase, settings
 
 from barrel_p2p.support.log_limit import LIMIT
@@ -32,7 +32,11 @@ from harness import async_tests, cpu_timeout, needs, pauses, slow_path, stages
 from harness.async_tests import async_fixture
 from harness.cluster import Cluster, new_cluster
 from harness.erlang.nodes import Epmd
+from harness.net.port_mapper import PortMapper
 from harness.process.processes import process_block
+
+if sys.platform != "win32":
+    import uvloop
 
 settings.register_profile(
     "fuzz", max_examples=5_000, deadline=None, suppress_health_check=[HealthCheck.too_slow], print_blob=True
@@ -58,7 +62,8 @@ os.environ["ERL_AFLAGS"] = "+sbwt none +sbwtdcpu none +sbwtdio none"
 
 def pytest_configure(config: pytest.Config) -> None:
     config.pluginmanager.register(async_tests)
-    config.pluginmanager.register(cpu_timeout)
+    if sys.platform != "win32":  # it has no timer for CPU time
+        config.pluginmanager.register(cpu_timeout)
     config.pluginmanager.register(needs)
     config.pluginmanager.register(stages)
 
@@ -94,6 +99,8 @@ def own_log_limit() -> None:
 def event_loop_of_test(request: pytest.FixtureRequest) -> Iterator[None]:
     """Async tests and ``asyncio.run`` take the loop from here."""
     loop = os.environ.get("TEST_LOOP") or ("asyncio", "uvloop")[crc32(request.node.nodeid.encode()) % 2]
+    if sys.platform == "win32":
+        loop = "asyncio"
     request.node.add_report_section("setup", "event loop", loop)
     asyncio.set_event_loop_policy(uvloop.EventLoopPolicy() if loop == "uvloop" else None)
     yield
@@ -107,9 +114,9 @@ def fast_path_of_test(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.fixture(scope="module")
-def epmd() -> Iterator[Epmd]:
+def epmd() -> Iterator[Epmd | PortMapper]:
     """An epmd for the nodes of one file."""
-    with Epmd() as epmd:
+    with Epmd() if sys.platform == "linux" or shutil.which("epmd") else PortMapper() as epmd:
         yield epmd
 
 

@@ -269,7 +269,7 @@ class ChannelOverflow(BarrelError):
 
 
 class NotSupported(BarrelError):
-    """This node doesn't use QUIC, which streams and paths need. Set ``proto_dist="barrel_p2p"``."""
+    """The carrier or the operating system lacks a feature. Streams and paths need ``proto_dist="barrel_p2p"``."""
 
 
 class StreamError(BarrelError):

@@ -53,6 +53,7 @@ MAX_SHARE_BYTES: Final = 160 << 20  # a service takes some 1,300 bytes, and a gr
 MIN_MESSAGE: Final = 65_536  # many times the largest message of the overlay
 #: Bytes of a message that every node accepts, several times the largest value of a map. Peers rely on this number.
 MIN_ACCEPTED: Final = 4 << 20
+DISCOVERY_DIR: Final = Path("data/discovery")
 MAX_SLOTS: Final = 128  # with their spares, as many as a kind of entities can have hosts
 DRAIN_TIMEOUT_MS = 5_000
 MIN_WAIT_MS: Final = 100  # for a peer's answer; a healthy event loop may be blocked for tens of milliseconds
@@ -137,7 +138,7 @@ class Options(MembershipOptions):
     slots: int | None = None
     """The greatest number of OS processes that share these options, such as the workers of a web server. Each takes
     a free slot, whose number replaces ``{slot}`` in the name, and is added to ``listen_port``."""
-    discovery_dir: str | Path | None = Path("data/discovery")
+    discovery_dir: str | Path | None = DISCOVERY_DIR
     """Directory in which the nodes of one machine publish their ports, as in the Erlang library. Set None to switch
     this off."""
     peers: Mapping[str, Address] = field(default_factory=dict)

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import functools
 import inspect
+import sys
 from collections.abc import AsyncIterator, Callable
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass
@@ -42,7 +43,8 @@ def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> bool | None:
         if pending := [name for name, value in fixtures.items() if isinstance(value, Pending)]:
             pytest.fail(f"the fixture {pending[0]} is async, so the test must be an async def")
         return None
-    factory = asyncio.SelectorEventLoop if pyfuncitem.get_closest_marker("asyncio_loop") else None
+    avoids_uvloop = pyfuncitem.get_closest_marker("asyncio_loop") and sys.platform != "win32"
+    factory = asyncio.SelectorEventLoop if avoids_uvloop else None
     with asyncio.Runner(loop_factory=factory) as runner:
         runner.run(_call(test, fixtures))
     return True

@@ -14,6 +14,7 @@ import asyncio
 import multiprocessing
 import os
 import signal
+import sys
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
@@ -25,9 +26,12 @@ from harness.waiting import until
 
 COOKIE = "test cookie"
 
-#: Members are forked by a process that has imported what a node needs. The imports take most of the start of a node.
-processes = multiprocessing.get_context("forkserver")
-processes.set_forkserver_preload(["barrel_p2p.node.node", "barrel_p2p.distribution.connect.carrier_quic"])
+if sys.platform == "win32":
+    processes = multiprocessing.get_context("spawn")
+else:
+    # Members are forked by a process that has imported what a node needs. The imports take most of a node's start.
+    processes = multiprocessing.get_context("forkserver")
+    processes.set_forkserver_preload(["barrel_p2p.node.node", "barrel_p2p.distribution.connect.carrier_quic"])
 
 #: Options of every node, such as those that choose the carrier (see ``tests/cluster/conftest.py``).
 common: dict[str, Any] = {}
@@ -56,6 +60,11 @@ class Member:
         os.kill(self._process.pid, number)
         if number == signal.SIGKILL:
             self._process.join()  # it holds its port and its data directory until the kernel has ended it
+
+    def kill_now(self) -> None:
+        """Kill it without a turn of the event loop."""
+        self._process.kill()
+        self._process.join()
 
     async def kill(self) -> None:
         self._process.kill()

@@ -11,7 +11,7 @@ import gc
 import inspect
 import itertools
 import logging
-import resource
+import mmap
 import sys
 import time
 from contextlib import suppress
@@ -46,7 +46,7 @@ def block(seconds: float) -> str:
 def rss_mb() -> float:
     gc.collect()
     with open("/proc/self/statm") as file:
-        return int(file.read().split()[1]) * resource.getpagesize() / 1e6
+        return int(file.read().split()[1]) * mmap.PAGESIZE / 1e6
 
 
 def nodes() -> list[Atom]:
@@ -293,7 +293,7 @@ def run(options: dict[str, Any], test: Connection) -> None:
 
 
 def _wait_for_end(test: Connection) -> None:
-    with suppress(EOFError):
+    with suppress(EOFError, BrokenPipeError):
         test.recv()
 
 

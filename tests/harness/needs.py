@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 import shutil
+import sys
 from collections import Counter
 from pathlib import Path
 from typing import NoReturn
@@ -33,8 +34,19 @@ def program(name: str) -> str:
 
 @pytest.fixture
 def as_root() -> None:
-    if os.geteuid() != 0:
+    if sys.platform == "win32" or os.geteuid() != 0:
         lacking(ROOT_USER)
+
+
+def unix(reason: str) -> None:
+    """The test ends here on Windows. The marker ``unix`` does the same for a whole test."""
+    if sys.platform == "win32":
+        pytest.skip(f"not on Windows: {reason}")
+
+
+def pytest_runtest_setup(item: pytest.Item) -> None:
+    for marker in item.iter_markers("unix"):
+        unix(*marker.args)
 
 
 def lacking(what: str) -> NoReturn:

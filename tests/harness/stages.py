@@ -20,6 +20,10 @@ FOLDERS = {
     "long": [],
     "newest_erlang": [],
     "newest_python": [f"{kind}/{part}" for kind in ("unit", "cluster") for part in ("process", "entities", "node")],
+    "portable": [
+        *(f"unit/{part}" for part in ("term", "process", "entities")),
+        *(f"cluster/{part}" for part in ("term", "process", "streams", "maps", "entities", "portability")),
+    ],
     "upgrade": ["upgrade"],
     "cpu_bound": ["simulation", "property", "model"],
 }

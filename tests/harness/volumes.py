@@ -1,7 +1,6 @@
 """Disks as they are in production: full, or a volume of a pod in Kubernetes."""
 
 import os
-import resource
 import stat
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -11,6 +10,8 @@ from pathlib import Path
 @contextmanager
 def full_disk(size: int = 0) -> Iterator[None]:
     """No file of this OS process can grow past ``size``."""
+    import resource  # Windows lacks it
+
     soft, hard = resource.getrlimit(resource.RLIMIT_FSIZE)
     resource.setrlimit(resource.RLIMIT_FSIZE, (size, hard))
     try:

@@ -21,9 +21,13 @@ PAGES = sorted([*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md"), *ROOT.glob("exam
 BLOCK = re.compile(r"^```python\n(.*?)^```", re.MULTILINE | re.DOTALL)
 PRINTS = re.compile(r"# prints: (.*)")
 SNIPPETS = [
-    pytest.param(match.group(1), id=f"{page.relative_to(ROOT)}:{page.read_text()[: match.start()].count(chr(10)) + 2}")
+    pytest.param(
+        match[1],
+        id=f"{page.relative_to(ROOT)}:{match.string[: match.start()].count(chr(10)) + 2}",
+        marks=[pytest.mark.portable] if page == ROOT / "README.md" else [],
+    )
     for page in PAGES
-    for match in BLOCK.finditer(page.read_text())
+    for match in BLOCK.finditer(page.read_text("utf-8"))
 ]
 
 

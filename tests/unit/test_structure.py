@@ -7,6 +7,7 @@ import re
 from collections.abc import Iterator
 from pathlib import Path
 
+from barrel_p2p.support import platform
 from harness.paths import ROOT
 
 PACKAGE = ROOT / "src" / "barrel_p2p"
@@ -172,11 +173,36 @@ def test_no_task_comes_from_the_factory_of_the_program() -> None:
     assert not found, f"it may be an eager one; use start_task of support/tasks.py: {found}"
 
 
-def test_what_differs_on_macos_is_in_one_file() -> None:
-    found = found_in_the_library(
-        r"\bos\.(fsync|fdatasync|sched_\w+|eventfd|pipe2|posix_f\w+)", but="support/platform.py"
-    )
-    assert not found, f"use support/platform.py: {found}"
+PLATFORM = PACKAGE / "support" / "platform"
+#: What one of the operating systems lacks, or what means something else there.
+KNOWS_THE_SYSTEM = re.compile(
+    r"""^(import|from)\ (ctypes|fcntl|grp|msvcrt|platform|pty|pwd|readline|resource|select|termios|tty|_?(py)?win\w+)\b
+    | \bsys\.platform | \bLINUX\b | platform\.(unix|windows) | '/(proc|dev|sys)/
+    | \bos\.(name|open|O_\w+|f(data)?sync|p(read|write)|rename|replace|f?ch(mod|own)|gete?[ug]id|dup2|kill\w*|\w*fork
+             |sched_\w+|eventfd|pipe2|posix_\w+|strerror|symlink)\b
+    | \.(chmod|symlink_to|st_[ug]id|add_signal_handler)\b | (?<!watcher)\.(add|remove)_(reader|writer)\(
+    | \bsignal\.(SIG(?!INT\b)|pthread_|siginterrupt|alarm|setitimer) | \bsocket\.AF_(?!INET)""",
+    re.VERBOSE,
+)
+
+
+def test_only_one_folder_knows_the_operating_system() -> None:
+    lines = [(path, line) for path in PACKAGE.rglob("*.py") for line in statements(path)]
+    found = [(path, line) for path, line in lines if KNOWS_THE_SYSTEM.search(line)]
+    outside = [f"{path.name}: {line}" for path, line in found if PLATFORM not in path.parents]
+    assert not outside, f"ask support/platform: {outside}"
+    assert len(found) > 50, "the pattern finds what it is meant to find"
+
+
+def test_windows_and_unix_have_the_same_functions() -> None:
+    def functions(path: Path) -> dict[str, str]:
+        body = ast.parse(path.read_text()).body
+        defined = [node for node in body if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef)]
+        return {node.name: ast.unparse(node.args) for node in defined if not node.name.startswith("_")}
+
+    for name in platform.__all__:
+        unix = functions(PLATFORM / "unix" / f"{name}.py")
+        assert unix.items() <= functions(PLATFORM / "windows" / f"{name}.py").items()
 
 
 def test_the_adapters_use_only_the_public_api() -> None:

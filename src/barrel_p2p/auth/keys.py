@@ -48,6 +48,7 @@ from barrel_p2p.disk.files import (
     unusable,
     write_atomic,
 )
+from barrel_p2p.disk.names import name_clash, require_distinct
 from barrel_p2p.errors import AuthError, ConfigError
 from barrel_p2p.support import clock
 from barrel_p2p.term.node_name import fingerprint_in, is_node_name, validate_node_name
@@ -333,6 +334,7 @@ class TrustStore:
         if len(atom) > MAX_NAME_ON_DISK:
             raise ConfigError(f"the name {atom[:60]}... is too long to pin: use at most {MAX_NAME_ON_DISK} characters")
         path = self._path(atom)
+        require_distinct(path)
         if not self._holds(path, key, atom):
             write_atomic(path, key, sync=sync)
         self._pins[atom] = key
@@ -372,6 +374,8 @@ class TrustStore:
         """
         with self._lock:
             atom = validate_node_name(name)
+            if name_clash(self._path(atom)):
+                return False
             remove_file(self._path(atom))
             sync_directory(self.directory)
             known = self._pins.pop(atom, None) is not None or atom in self._damaged
@@ -395,8 +399,8 @@ class TrustStore:
             return found is not None
         raise AuthError(
             "key_mismatch",
-            f"{path} holds another key than {fingerprint(key)}. Either somebody put it there while this node ran: "
-            f"restart the node to use that pin. Or the file system confuses {name} with a name in another case.",
+            f"{path} holds another key than {fingerprint(key)}. Somebody put it there while this node ran: "
+            "restart the node to use that pin.",
             name,
         )
 

@@ -16,6 +16,7 @@ from barrel_p2p.node.config import SETTINGS, Given, config_file, gather
 from barrel_p2p.node.settings import Setting
 from barrel_p2p.node.values import NONE
 from barrel_p2p.options import HIDDEN, SECRETS, shown_value
+from barrel_p2p.support.platform import permissions
 from barrel_p2p.term.node_name import is_node_name
 
 _SETTING = "setting:"  # in front of an option's name among the parsed arguments
@@ -99,8 +100,8 @@ def given(arguments: argparse.Namespace) -> dict[str, Given]:
     found = gather(file=file, environ=os.environ, arguments=texts)
     in_file = [name for name in sorted(SECRETS & found.keys()) if found[name].source.startswith(f"{file}: ")]
     secrets = " and the ".join(name for name in in_file if found[name].value is not None)
-    if file is not None and secrets and file.stat().st_mode & 0o077:
-        print(f"barrel: {file} contains the {secrets}, and other users can read it: chmod 600 {file}", file=sys.stderr)
+    if file is not None and secrets and (exposure := permissions.open_to_others(file)):
+        print(f"barrel: {file} contains the {secrets}, and other users can read it: {exposure.remedy}", file=sys.stderr)
     return found
 
 

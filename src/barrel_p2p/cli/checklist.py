@@ -9,6 +9,7 @@ import textwrap
 from collections.abc import Iterable, Sequence
 
 from barrel_p2p.cli.advice import Advice
+from barrel_p2p.support.platform import terminal
 from barrel_p2p.support.shown import harmless
 
 _GREEN, _RED, _GREY, _PLAIN = "\x1b[32m", "\x1b[31m", "\x1b[90m", "\x1b[0m"
@@ -46,7 +47,8 @@ class Checklist:
         if step in self._open:
             self._open.remove(step)
         shown = f"{colour}{mark}{_PLAIN}" if self._colours else mark
-        self._paragraph(text, first=f"{shown} {step:<{len(self._indent) - 2}}")
+        with terminal.escape_sequences():
+            self._paragraph(text, first=f"{shown} {step:<{len(self._indent) - 2}}")
         for note in notes:
             self._paragraph(note, hanging=2)
 

@@ -15,7 +15,7 @@ from barrel_p2p import Atom, AuthError, HandshakeError, Node, NotConnected
 from barrel_p2p.auth.keys import KeyStore
 from barrel_p2p.cli import logs
 from barrel_p2p.cli.arguments import Parser, given
-from barrel_p2p.cli.identity import alive_name, own_host, seat
+from barrel_p2p.cli.identity import alive_name, home, own_host, seat
 from barrel_p2p.distribution.connect.establish import LAST_WORDS_SECONDS
 from barrel_p2p.net.discovery.lookup import Answer, Discovery
 from barrel_p2p.node.config import Given, check_options
@@ -150,6 +150,8 @@ async def client(arguments: argparse.Namespace, *, connects: bool = True, joins:
         name = arguments.own_name or f"{alive}@{await own_host(host_of(target), short=options.over_tcp)}"
         node = Node(name, **_node_options(found, options, data_dir, joins=joins))
         node._is_command = True
+        if given_dir is None:
+            node._data_dir.keys = home() / "keys"  # all seats share the key and the pins
         async with node:
             visitor = Client(node, target, options, given_dir)
             if connects:

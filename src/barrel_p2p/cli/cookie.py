@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import argparse
-import os
 import secrets
+from pathlib import Path
 
 from barrel_p2p.cli.arguments import Parser
 from barrel_p2p.cli.exits import Usage
-from barrel_p2p.disk.files import PRIVATE_FILE
+from barrel_p2p.support.platform import filesystem
 
 TEXT = """\
 Print a random cookie for the nodes of a cluster, or write it into a new file that only you can read.
@@ -32,7 +32,7 @@ def run(arguments: argparse.Namespace) -> None:
         print(cookie)
         return
     try:
-        handle = os.open(arguments.file, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, PRIVATE_FILE)
+        handle = filesystem.create(Path(arguments.file))
     except OSError as error:
         raise Usage(f"can't create {arguments.file}: {error.strerror}") from None
     with open(handle, "w") as file:

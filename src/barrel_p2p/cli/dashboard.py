@@ -4,9 +4,7 @@ from __future__ import annotations
 
 import argparse
 import asyncio
-import os
 import socket
-import sys
 import webbrowser
 from typing import Any, Final
 
@@ -15,6 +13,7 @@ from barrel_p2p.cli.arguments import Parser
 from barrel_p2p.cli.client import Client, client, client_parser
 from barrel_p2p.cli.exits import Usage
 from barrel_p2p.observe.crawl import Source, crawl
+from barrel_p2p.support.platform.machine import has_screen
 from barrel_p2p.web.extra import App, make_app, needs_extra
 
 TEXT = """\
@@ -58,7 +57,7 @@ async def run(arguments: argparse.Namespace) -> None:
             shown = {"0.0.0.0": "127.0.0.1", "::": "[::1]"}.get(host, f"[{host}]" if ":" in host else host)
             url = f"http://{shown}:{port}/"
             print(f"{visitor.target} and its cluster: {url} (Ctrl-C ends it)", flush=True)
-            if not arguments.no_browser and _has_screen():
+            if not arguments.no_browser and has_screen():
                 await asyncio.to_thread(webbrowser.open, url)
             await _serve(app, listener)
 
@@ -85,11 +84,6 @@ def _listen(host: str, port: int | None) -> socket.socket:
         except (OSError, OverflowError) as error:
             failure = error
     raise Usage(f"barrel dashboard: can't listen at {host}, port {number}: {failure}")
-
-
-def _has_screen() -> bool:
-    """Whether there is a browser with windows. One for terminals would cover the output."""
-    return sys.platform == "darwin" or any(map(os.environ.get, ("BROWSER", "DISPLAY", "WAYLAND_DISPLAY")))
 
 
 async def _serve(app: App, listener: socket.socket) -> None:

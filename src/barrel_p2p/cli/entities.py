@@ -22,6 +22,7 @@ from barrel_p2p.entities.api import Entities
 from barrel_p2p.entities.keys import Key
 from barrel_p2p.entities.record.record import HOLD_MS
 from barrel_p2p.observe.tables import time_text
+from barrel_p2p.support.platform import terminal
 from barrel_p2p.support.shown import printable
 from barrel_p2p.term.codec import Codec
 
@@ -224,13 +225,8 @@ async def _is_confirmed() -> bool:
     if sys.stdin is None or not sys.stdin.isatty():
         return False
     print("Go on? [yes/no] ", end="", flush=True)
-    loop, has_typed = asyncio.get_running_loop(), asyncio.Event()
-    loop.add_reader(sys.stdin, has_typed.set)
-    try:
-        await has_typed.wait()
-    finally:
-        loop.remove_reader(sys.stdin)
-    return sys.stdin.readline().strip().lower() in ("y", "yes")
+    answer = await terminal.read_line()
+    return answer.strip().lower() in ("y", "yes")
 
 
 def _entity(arguments: argparse.Namespace) -> str:

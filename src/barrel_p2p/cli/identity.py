@@ -2,7 +2,7 @@
 
 ::
 
-    ~/.local/share/barrel-p2p/      (or $XDG_DATA_HOME/barrel-p2p)
+    ~/.local/share/barrel-p2p/      (or in $XDG_DATA_HOME; on Windows in %LOCALAPPDATA%)
         keys/                       the user's key, and the pins of the nodes it has met
         1/, 2/, ...                 one data directory for each command that runs at the same time
 
@@ -14,7 +14,6 @@ same time need different names. The second one is called ``barrel-...-2``, with 
 from __future__ import annotations
 
 import contextlib
-import os
 import socket
 from collections.abc import Iterator
 from pathlib import Path
@@ -27,6 +26,7 @@ from barrel_p2p.disk.files import alone_in, make_private_directory, unusable
 from barrel_p2p.net.discovery.dns import resolve_host
 from barrel_p2p.net.discovery.lookup import resolved
 from barrel_p2p.node.client import own_address
+from barrel_p2p.support.platform.machine import data_home
 
 SEATS = 64  # commands of one user at the same time; not measured, a bound on the directories that they make
 
@@ -37,9 +37,8 @@ def home() -> Path:
     Raises:
         ConfigError: The user has no home directory.
     """
-    given = os.environ.get("XDG_DATA_HOME")
     try:
-        return (Path(given) if given else Path.home() / ".local" / "share") / "barrel-p2p"
+        return data_home() / "barrel-p2p"
     except RuntimeError:
         raise ConfigError("this user has no home directory to keep a key in: use --data-dir DIR") from None
 
@@ -48,7 +47,7 @@ def home() -> Path:
 def seat() -> Iterator[tuple[Path, str]]:
     """Reserve a data directory and a name (without its host) for the length of the block.
 
-    The first call makes the user's key.
+    The first call makes the user's key. It is in ``home()``, and not in that data directory.
 
     Raises:
         ConfigError: The directory can't be used, or all seats are taken.
@@ -64,8 +63,6 @@ def seat() -> Iterator[tuple[Path, str]]:
     with reservation:
         data_dir = base / str(number) / "node"
         make_private_directory(data_dir)
-        with contextlib.suppress(FileExistsError):
-            (data_dir / "keys").symlink_to(Path("..", "..", "keys"))
         yield data_dir, alive_name(public_key, number)
 
 

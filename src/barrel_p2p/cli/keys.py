@@ -133,7 +133,7 @@ def _change(directory: Path | None, arguments: argparse.Namespace) -> None:
 
 
 def _init(directory: Path | None, node: str) -> None:
-    with DataDir(directory or Path("data") / node).lock() as data:
+    with DataDir(directory or Path("data") / node, is_named_after_node=directory is None).lock() as data:
         print(f"barrel keys pin {node} {KeyStore(data.keys).load_or_create().public_key.hex()}")
     print(f"the key of {node} is in {data.path}", file=sys.stderr)
 

@@ -11,7 +11,6 @@ import ast
 import asyncio
 import builtins
 import code
-import contextlib
 import inspect
 import signal
 import sys
@@ -28,6 +27,7 @@ from barrel_p2p.cli.arguments import Parser
 from barrel_p2p.cli.client import client, client_parser
 from barrel_p2p.cli.exits import FAILED, OK, USAGE
 from barrel_p2p.process.current import current
+from barrel_p2p.support.platform import terminal
 
 TEXT = """\
 Open a Python prompt on a new node, which joins the cluster through NODE. `await` works, and all functions of barrel_p2p
@@ -159,12 +159,7 @@ class _Console(code.InteractiveConsole):
         super().__init__(names)
         self._run = run
         self.compile.compiler.flags |= ast.PyCF_ALLOW_TOP_LEVEL_AWAIT
-        with contextlib.suppress(ImportError):
-            import readline
-            import rlcompleter
-
-            readline.set_completer(rlcompleter.Completer(names).complete)
-            readline.parse_and_bind("tab: complete")
+        terminal.complete_names(names)
 
     def runcode(self, code: types.CodeType) -> None:
         if self._run(_execute(code, self.locals)) is None:

@@ -3,20 +3,19 @@
 from __future__ import annotations
 
 import asyncio
-import os
 import re
 import shutil
 import sys
-import termios
 import time
-import tty
-from typing import Any, Final
+from contextlib import ExitStack
+from typing import Final
 
 from msgspec.structs import replace
 
 from barrel_p2p.cli.top_view import ORDERS, View
 from barrel_p2p.observe.crawl import Cluster
 from barrel_p2p.observe.health import Trends
+from barrel_p2p.support.platform import terminal
 
 ALL: Final = 10_000  # rows: more than a snapshot has
 
@@ -41,28 +40,24 @@ class Screen:
         self._view = view
         self._top = 0  # the first line that is shown
         self._shown: tuple[Cluster, Cluster, str, Trends] | None = None
-        self._before: list[Any] | None = None  # the settings of the terminal
+        self._modes = ExitStack()  # of the terminal
 
     def __enter__(self) -> Screen:
+        self._modes.enter_context(terminal.escape_sequences())
         if sys.stdin.isatty():
-            self._before = termios.tcgetattr(sys.stdin)
-            tty.setcbreak(sys.stdin)
-            asyncio.get_running_loop().add_reader(sys.stdin, self._read)
+            self._modes.enter_context(terminal.keys(self._typed))
         print(_OTHER_SCREEN, end="")
         return self
 
     def __exit__(self, *_: object) -> None:
         print(_OWN_SCREEN, end="", flush=True)
-        if self._before is not None:
-            asyncio.get_running_loop().remove_reader(sys.stdin)
-            termios.tcsetattr(sys.stdin, termios.TCSADRAIN, self._before)
+        self._modes.close()
 
     def show(self, now: Cluster, before: Cluster, trends: Trends) -> None:
         self._shown = now, before, time.strftime("%H:%M:%S"), trends
         self._draw()
 
-    def _read(self) -> None:
-        typed = os.read(sys.stdin.fileno(), 1024).decode(errors="replace")
+    def _typed(self, typed: str) -> None:
         for key in _KEY.findall(typed) or ["q"]:  # without a key, the terminal is gone
             if key == "q" and not self.quit.done():
                 self.quit.set_result(None)

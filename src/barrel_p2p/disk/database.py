@@ -3,7 +3,7 @@
 The module ``sqlite3`` would need the GIL after each statement. Its SQLite may also be one up to 3.51.2, which can lose
 pages when one connection checkpoints while another commits ("The WAL-Reset Bug" in https://sqlite.org/wal.html).
 
-The library opens a file in no other way while it has a connection to it. A program may do so, see ``locks``.
+The library opens a file in no other way while it has a connection to it. A program may, see ``sqlite_locks``.
 """
 
 from __future__ import annotations

@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
-import fcntl
 import logging
 import os
 from pathlib import Path
 
-from barrel_p2p.disk.files import PRIVATE_FILE, make_directory, require_own, unusable
+from barrel_p2p.disk.files import make_directory, require_own, unusable
+from barrel_p2p.disk.names import require_distinct
 from barrel_p2p.errors import ConfigError
-from barrel_p2p.support.forks import keep_from_children
+from barrel_p2p.support.platform import filesystem
+from barrel_p2p.support.platform.forks import keep_from_children
+
+LOCK_FILE = "lock"
 
 _log = logging.getLogger("barrel_p2p.disk")
 
@@ -30,7 +33,8 @@ class DataDir:
             KeyStore(data.keys)
     """
 
-    def __init__(self, path: Path | str) -> None:
+    def __init__(self, path: Path | str, *, is_named_after_node: bool = False) -> None:
+        self._is_named_after_node = is_named_after_node
         self.path = Path(path)
         self.keys = self.path / "keys"  # The identity and the pins.
         self.quic = self.path / "quic"  # The TLS certificate and its key.
@@ -42,17 +46,19 @@ class DataDir:
         Raises:
             ConfigError: Another node uses it, another user owns it, or it can't be created or written.
         """
+        if self._is_named_after_node:
+            require_distinct(self.path)
         make_directory(self.path)
         require_own(self.path)
-        path = self.path / "lock"
+        path = self.path / LOCK_FILE
         try:
-            handle = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, PRIVATE_FILE)
+            handle = filesystem.open_private(path)
         except OSError as error:
             raise unusable(path, "open", error) from None
         try:
-            fcntl.flock(handle, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            filesystem.lock(handle)
         except BlockingIOError:
-            holder = os.pread(handle, 20, 0).decode("ascii", "replace").strip() or "unknown"
+            holder = os.read(handle, 20).decode("ascii", "replace").strip() or "unknown"
             os.close(handle)
             raise DirectoryInUse(
                 f"the data directory {self.path} is in use by another node (process {holder}): give each node its own "
@@ -62,7 +68,7 @@ class DataDir:
             _log.warning("can't lock %s (%s): make sure that no other node uses it", self.path, error.strerror)
         try:
             os.ftruncate(handle, 0)
-            os.pwrite(handle, f"{os.getpid()}\n".encode(), 0)
+            os.write(handle, f"{os.getpid()}\n".encode())
         except OSError as error:
             os.close(handle)
             raise unusable(path, "write", error) from None

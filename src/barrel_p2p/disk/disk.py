@@ -8,7 +8,9 @@ from pathlib import Path
 from typing import Protocol
 
 from barrel_p2p.disk.checkpoints import Checkpoints
+from barrel_p2p.disk.directory import LOCK_FILE
 from barrel_p2p.disk.formats import Format
+from barrel_p2p.disk.names import exists_in_any_case, name_clash, refusal, require_distinct, taken_for
 from barrel_p2p.disk.store import Store, delete_files, files_set_aside
 from barrel_p2p.disk.threads import SerialExecutor
 from barrel_p2p.disk.worker import LocalWorker, Worker
@@ -16,7 +18,10 @@ from barrel_p2p.support.threads import make_way
 
 
 class Disk(Protocol):
-    """The stores of one node. A name is a path within the data directory, such as ``maps/prices.db``."""
+    """The stores of one node. A name is a path within the data directory, such as ``maps/prices.db``.
+
+    A name that can't have a file of its own (see ``names``) has no store, and ``open`` and ``refuse_later`` refuse it.
+    """
 
     def open(self, name: str, kind: Format) -> Store:
         """Open or create a store. Raises as ``Store.open`` does."""
@@ -53,24 +58,34 @@ class LocalDisk:
         self._checkpoints = Checkpoints()
         self._flusher = SerialExecutor("barrel_p2p-flush")
         self._flushes: dict[Path, Future[None]] = {}  # the latest of each store
+        self._announced: dict[str, str] = {}  # the names that ``refuse_later`` has passed, by their lower case
 
     def open(self, name: str, kind: Format) -> Store:
+        require_distinct(self._directory / name)
         return Store.open(self._directory / name, kind, self._checkpoints)
 
     def refuse_later(self, name: str, kind: Format) -> None:
-        kind.refuse_later(self._directory / name)
+        path = self._directory / name
+        require_distinct(path)
+        first = self._announced.setdefault(name.lower(), name)  # a worker may not have created its file yet
+        if first != name and exists_in_any_case(self._directory / LOCK_FILE):
+            raise refusal(path, taken_for(Path(first).name))
+        kind.refuse_later(path)
 
     def is_earlier(self, name: str, kind: Format) -> bool:
-        return kind.is_earlier(self._directory / name)
+        return self._is_distinct(name) and kind.is_earlier(self._directory / name)
 
     def files_set_aside(self, name: str) -> list[Path]:
         return files_set_aside(self._directory / name)
 
     def exists(self, name: str) -> bool:
-        return (self._directory / name).exists()
+        return self._is_distinct(name) and (self._directory / name).exists()
 
     def delete(self, name: str) -> bool:
-        return delete_files(self._directory / name)
+        return self._is_distinct(name) and delete_files(self._directory / name)
+
+    def _is_distinct(self, name: str) -> bool:
+        return name_clash(self._directory / name) is None
 
     async def flush(self, store: Store) -> None:
         """Callers share a flush that has not begun, so each waits for at most two flushes of its store."""

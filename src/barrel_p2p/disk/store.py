@@ -25,12 +25,13 @@ from msgspec import Struct
 
 from barrel_p2p.disk.checkpoints import Checkpoints
 from barrel_p2p.disk.database import BEGIN, COMMIT, Code, Database, SqlError, Statement
-from barrel_p2p.disk.files import PRIVATE_FILE, flush_path, make_directory, remedy, stamped, unusable
+from barrel_p2p.disk.files import flush_path, make_directory, remedy, stamped, unusable
 from barrel_p2p.disk.formats import Format
-from barrel_p2p.disk.locks import lock_in_use
 from barrel_p2p.errors import ConfigError, StoreError
-from barrel_p2p.support.forks import keep_from_children
-from barrel_p2p.support.platform import LINUX
+from barrel_p2p.support.platform import filesystem
+from barrel_p2p.support.platform.forks import keep_from_children
+from barrel_p2p.support.platform.machine import boot_id
+from barrel_p2p.support.platform.sqlite_locks import lock_in_use
 
 log = logging.getLogger("barrel_p2p.disk")
 
@@ -84,7 +85,11 @@ class Store:
         """True if no write can have been lost."""
         self._mark_open(boot)
         if database.execute("PRAGMA journal_mode") == [("wal",)]:  # In other modes, the locks would block our writes.
-            self._locks = lock_in_use(path)
+            try:
+                self._locks = lock_in_use(path)
+            except FileNotFoundError:
+                text = f"could not open {path}, because this process has read it meanwhile: try again"
+                raise ConfigError(text) from None
 
     @classmethod
     def open(cls, path: Path, kind: Format, checkpoints: Checkpoints) -> Store:
@@ -110,10 +115,10 @@ class Store:
     def _open(cls, path: Path, kind: Format, checkpoints: Checkpoints) -> Store:
         try:
             # SQLite gives its log the mode of this file.
-            os.close(os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, PRIVATE_FILE))
+            os.close(filesystem.open_private(path))
         except OSError as error:
             raise unusable(path, "open", error) from None
-        return cls.on(Database(path), path, kind, checkpoints, boot=_boot())
+        return cls.on(Database(path), path, kind, checkpoints, boot=boot_id())
 
     @classmethod
     def on(cls, database: Database, path: Path, kind: Format, checkpoints: Checkpoints, *, boot: bytes) -> Store:
@@ -311,10 +316,10 @@ def set_note(name: str, note: bytes) -> Statement:
 def set_aside(path: Path, error: Exception) -> None:
     """Rename a damaged file and its log, so that people can examine them."""
     aside = stamped(f"{path}.corrupt-")
-    os.rename(path, aside)
+    filesystem.replace(path, aside)
     for suffix in ("-wal", "-shm"):
         with contextlib.suppress(FileNotFoundError):
-            os.rename(f"{path}{suffix}", f"{aside}{suffix}")
+            filesystem.replace(Path(f"{path}{suffix}"), Path(f"{aside}{suffix}"))
     log.error("%s is damaged (%s): it was renamed to %s, and a new file takes its place", path, error, aside.name)
 
 
@@ -328,7 +333,7 @@ def delete_files(path: Path) -> bool:
     """Delete a store that is not open. Returns False if there was none."""
     existed = path.exists()
     for suffix in ("", "-wal", "-shm"):
-        Path(f"{path}{suffix}").unlink(missing_ok=True)
+        filesystem.remove(Path(f"{path}{suffix}"))
     return existed
 
 
@@ -362,11 +367,3 @@ def _remedy(error: SqlError) -> str:
 
 def _corrupt(error: SqlError) -> bool:
     return error.code in (Code.CORRUPT, Code.NOTADB)
-
-
-def _boot() -> bytes:
-    """Return an id of the current boot of this machine, or nothing if the system has no such id."""
-    try:
-        return Path("/proc/sys/kernel/random/boot_id").read_bytes().strip() if LINUX else b""
-    except OSError:
-        return b""

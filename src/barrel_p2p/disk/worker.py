@@ -11,8 +11,9 @@ from barrel_p2p._native import SqlThread
 from barrel_p2p.disk.database import Database, Outcome, SqlError, Statement
 from barrel_p2p.disk.threads import SerialExecutor
 from barrel_p2p.errors import StoreError
-from barrel_p2p.support.forks import keep_from_children
 from barrel_p2p.support.futures import set_exception, set_result
+from barrel_p2p.support.platform.forks import keep_from_children
+from barrel_p2p.support.platform.sockets import watcher_of
 from barrel_p2p.support.threads import make_way
 
 Result = TypeVar("Result")
@@ -66,7 +67,8 @@ class _Scripts:
         self._thread = SqlThread()
         self._waiting: deque[asyncio.Future[list[Outcome]]] = deque()
         keep_from_children(self)
-        loop.add_reader(self.descriptors()[0], self._take)
+        self._watcher = watcher_of(loop)
+        self._watcher.add_reader(self.descriptors()[0], self._take)
 
     def descriptors(self) -> tuple[int, int]:
         return self._thread.descriptors()
@@ -86,4 +88,4 @@ class _Scripts:
                 set_result(self._waiting.popleft(), outcomes)
 
     def close(self) -> None:
-        self._loop.remove_reader(self.descriptors()[0])
+        self._watcher.remove_reader(self.descriptors()[0])

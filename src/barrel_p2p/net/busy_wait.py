@@ -15,7 +15,7 @@ import asyncio
 from time import perf_counter, thread_time  # the time of uvloop has milliseconds
 from typing import Final
 
-from barrel_p2p.support.platform import cores
+from barrel_p2p.support.platform.machine import HAS_PRECISE_THREAD_TIME, cores
 
 LOOK_PER_WORK: Final = 2.0  # a peer that has just slept takes up to twice as long as this node
 MOST_REST: Final = 256  # so that fewer than one arrival in a hundred causes a wait, and p99 doesn't suffer
@@ -94,7 +94,7 @@ class BusyWait:
         self.has_sent = False
         self._loop = loop
         self._budget = SpinBudget(microseconds / 1e6)
-        self._is_on = microseconds > 0 and cores() > 1
+        self._is_on = microseconds > 0 and cores() > 1 and HAS_PRECISE_THREAD_TIME
         self._looks = False
 
     def messages_came(self) -> None:

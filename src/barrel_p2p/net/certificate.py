@@ -112,7 +112,7 @@ def rotate(directory: Path | str) -> Certificate:
             )
     if cert_pem is not None and key_pem is not None and not (directory / _MARK).exists():
         backup = make_backup_directory(directory)
-        write_atomic(backup / "node.crt", cert_pem, mode=0o644)
+        write_atomic(backup / "node.crt", cert_pem, private=False)
         write_atomic(backup / "node.key", key_pem)
     write_atomic(directory / _MARK, b"")  # from here on the two files may be lost or not fit together
     for name in ("node.key", "node.crt"):  # never leave an old half beside a new one
@@ -160,7 +160,7 @@ def _create(directory: Path) -> Certificate:
     )
     key_pem = key.private_bytes(Encoding.PEM, PrivateFormat.TraditionalOpenSSL, NoEncryption())
     write_atomic(directory / "node.key", key_pem)
-    write_atomic(directory / "node.crt", certificate.public_bytes(Encoding.PEM), mode=0o644)
+    write_atomic(directory / "node.crt", certificate.public_bytes(Encoding.PEM), private=False)
     return _loaded(certificate, key)
 
 

@@ -8,14 +8,10 @@ import socket
 from collections.abc import Callable
 from typing import Final
 
-from barrel_p2p.net.readers import Readers
 from barrel_p2p.support.clock import LoopClock, Timers
-from barrel_p2p.support.forks import keep_from_children
-from barrel_p2p.support.platform import LINUX
-
-# From linux/rtnetlink.h; Python names neither.
-_IPV4_ADDRESSES: Final = 0x10
-_IPV6_ADDRESSES: Final = 0x100
+from barrel_p2p.support.platform.forks import keep_from_children
+from barrel_p2p.support.platform.readers import Readers
+from barrel_p2p.support.platform.sockets import address_reports
 
 SETTLE_SECONDS: Final = 0.1  # one change brings several reports, and a new address comes after the old one went
 
@@ -29,16 +25,11 @@ class HostWatch:
         self._readers = Readers(self._loop)
         self._socket: socket.socket | None = None
         self._timers = Timers(LoopClock(self._loop))
-        if LINUX:
-            with contextlib.suppress(OSError):  # some sandboxes refuse such sockets
-                self._open()
-
-    def _open(self) -> None:
-        flags = socket.SOCK_RAW | socket.SOCK_NONBLOCK | socket.SOCK_CLOEXEC
-        self._socket = socket.socket(socket.AF_NETLINK, flags, 0)
-        self._socket.bind((0, _IPV4_ADDRESSES | _IPV6_ADDRESSES))
-        self._readers.add(self._socket.fileno(), self._readable)
-        keep_from_children(self)
+        with contextlib.suppress(OSError):  # some sandboxes refuse such sockets
+            self._socket = address_reports()
+            if self._socket is not None:
+                self._readers.add(self._socket.fileno(), self._readable)
+                keep_from_children(self)
 
     def descriptors(self) -> list[int]:
         return self._readers.descriptors()

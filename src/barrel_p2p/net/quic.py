@@ -25,11 +25,11 @@ from barrel_p2p._native import NO_MESSAGE as NO_MESSAGE
 from barrel_p2p.errors import ConfigError, NotConnected
 from barrel_p2p.net.connection import GAVE_WAY, CloseKind, CloseReason
 from barrel_p2p.net.quic_connection import REPORTS, QuicConnection
-from barrel_p2p.net.readers import Readers
 from barrel_p2p.net.transport import NO_DESCRIPTOR, Transport, cannot_bind, listen_ip
 from barrel_p2p.support import fast
-from barrel_p2p.support.forks import keep_from_children, keep_loop_from_children
 from barrel_p2p.support.futures import set_exception
+from barrel_p2p.support.platform.forks import keep_from_children, keep_loop_from_children
+from barrel_p2p.support.platform.readers import Readers
 from barrel_p2p.support.shown import printable
 from barrel_p2p.term.codec import Codec
 

@@ -14,9 +14,7 @@
 from __future__ import annotations
 
 import asyncio
-import errno
 import logging
-import os
 import socket
 from collections import Counter
 from collections.abc import Callable
@@ -27,7 +25,8 @@ from barrel_p2p.net.connection import Connection
 from barrel_p2p.net.tcp_connection import TcpConnection
 from barrel_p2p.net.transport import Transport, cannot_bind, listen_ip
 from barrel_p2p.options import Options
-from barrel_p2p.support.forks import keep_from_children, keep_loop_from_children
+from barrel_p2p.support.platform.forks import keep_from_children, keep_loop_from_children
+from barrel_p2p.support.platform.sockets import error_text
 
 log = logging.getLogger("barrel_p2p.tcp")
 
@@ -95,7 +94,7 @@ class TcpTransport(Transport):
     def serve(self) -> None:
         """Start to accept connections."""
         assert self._listener is not None
-        self.loop.add_reader(self._listener.fileno(), self._acceptable)
+        self.watcher.add_reader(self._listener.fileno(), self._acceptable)
 
     async def dial(self, host: str, port: int, *, timeout: float, server_name: str | None = None) -> TcpConnection:
         """Connect to a peer.
@@ -123,8 +122,8 @@ class TcpTransport(Transport):
             raise NotConnected(f"no answer from {where} within {timeout:g} s", "no_answer") from None
         except OSError as error:
             sock.close()
-            refused = error.errno == errno.ECONNREFUSED
-            text = "nobody listens there" if refused else os.strerror(error.errno or 0)
+            refused = isinstance(error, ConnectionRefusedError)
+            text = "nobody listens there" if refused else error_text(error)
             raise NotConnected(f"can't dial {where}: {text}", "unreachable" if refused else "no_answer") from error
         except BaseException:
             sock.close()
@@ -137,7 +136,7 @@ class TcpTransport(Transport):
         if self._retry is not None:
             self._retry.cancel()
         if self._listener is not None:
-            self.loop.remove_reader(self._listener.fileno())
+            self.watcher.remove_reader(self._listener.fileno())
             self._listener.close()
             self._listener = None
         for connection in list(self._connections):
@@ -172,11 +171,11 @@ class TcpTransport(Transport):
         for _ in range(ACCEPTS_PER_TURN):
             try:
                 sock, peer = self._listener.accept()
-            except (BlockingIOError, InterruptedError, ConnectionAbortedError):
+            except (BlockingIOError, InterruptedError, ConnectionAbortedError, ConnectionResetError):
                 return
             except OSError as error:
                 log.error("can't accept connections: %s; trying again in %g s", error, NO_DESCRIPTOR_PAUSE)
-                self.loop.remove_reader(self._listener.fileno())
+                self.watcher.remove_reader(self._listener.fileno())
                 self._retry = self.loop.call_later(NO_DESCRIPTOR_PAUSE, self.serve)
                 return
             self._accepted(sock, peer[0])

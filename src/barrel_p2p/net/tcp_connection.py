@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import os
 import socket
 from collections.abc import Callable
 from functools import partial
@@ -20,6 +19,7 @@ from barrel_p2p.net.connection import CloseKind, CloseReason, Connection, Handle
 from barrel_p2p.net.inbox import Batch, Inbox
 from barrel_p2p.net.transport import Transport
 from barrel_p2p.options import Options
+from barrel_p2p.support.platform.sockets import error_text
 
 HANDSHAKE_READ = 4096  # bytes; the longest message of the handshake has 274
 
@@ -67,7 +67,7 @@ class TcpConnection(Connection):
     @handler.setter
     def handler(self, handler: Handler) -> None:
         if self._handler is None and not self.closed:  # before there is a handler, the data stays in the socket
-            self._transport.loop.add_reader(self._fd, self._readable)
+            self._transport.watcher.add_reader(self._fd, self._readable)
         self._handler = handler
 
     @property
@@ -160,11 +160,11 @@ class TcpConnection(Connection):
             return
         self.closed = True
         self.send = _too_late
-        loop = self._transport.loop
+        watcher = self._transport.watcher
         if self._silence_timer is not None:
             self._silence_timer.cancel()
-        loop.remove_reader(self._fd)
-        loop.remove_writer(self._fd)
+        watcher.remove_reader(self._fd)
+        watcher.remove_writer(self._fd)
         self._transport.forget(self)
         native, self._native = self._native, None  # it closes the descriptor
         if native is not None:
@@ -213,11 +213,11 @@ class TcpConnection(Connection):
         self._transport.failed(self, error)
 
     def hold(self) -> None:
-        self._transport.loop.remove_reader(self._fd)
+        self._transport.watcher.remove_reader(self._fd)
 
     def go_on(self) -> None:
         if not self._paused and not self.closed:
-            self._transport.loop.add_reader(self._fd, self._readable)
+            self._transport.watcher.add_reader(self._fd, self._readable)
 
     def _read_handshake(self) -> None:
         assert self._socket is not None
@@ -226,7 +226,7 @@ class TcpConnection(Connection):
         except (BlockingIOError, InterruptedError):
             return
         except OSError as error:
-            self.end("reset", os.strerror(error.errno) if error.errno else str(error))
+            self.end("reset", error_text(error))
             return
         if data:
             self._transport.guard(self, self._handshake_data, data)
@@ -287,9 +287,9 @@ class TcpConnection(Connection):
         if wait != self._writing:
             self._writing = wait
             if wait:
-                self._transport.loop.add_writer(self._fd, write)
+                self._transport.watcher.add_writer(self._fd, write)
             else:
-                self._transport.loop.remove_writer(self._fd)
+                self._transport.watcher.remove_writer(self._fd)
 
     # --- silence ----------------------------------------------------------------------------------------------------
 

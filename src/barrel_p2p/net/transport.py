@@ -7,7 +7,6 @@ import errno
 import functools
 import ipaddress
 import logging
-import os
 from collections.abc import Callable
 from typing import Any, Final
 
@@ -16,6 +15,7 @@ from barrel_p2p.errors import ConfigError
 from barrel_p2p.net.busy_wait import BusyWait
 from barrel_p2p.net.connection import CloseReason, Connection
 from barrel_p2p.net.inbox import Scheduler
+from barrel_p2p.support.platform.sockets import ALLOWED_PORTS, error_text, watcher_of
 from barrel_p2p.term.codec import Codec
 
 NO_DESCRIPTOR: Final = (errno.EMFILE, errno.ENFILE)  # this process, or this host, may open no more files
@@ -26,6 +26,7 @@ class Transport:
 
     def __init__(self, codec: Codec, exact_codec: Codec | None, busy_wait_us: int, log: logging.Logger) -> None:
         self.loop = asyncio.get_running_loop()
+        self.watcher = watcher_of(self.loop)
         self.busy_wait = BusyWait(self.loop, busy_wait_us)
         self.scheduler = Scheduler(self.loop)
         self._codec = codec
@@ -96,9 +97,9 @@ def cannot_bind(protocol: str, host: str, port: int, error: OSError) -> ConfigEr
     if error.errno == errno.EADDRINUSE:
         text = f"{where} is in use, perhaps by another node: choose another listen_port, or 0 for a free one"
     elif error.errno == errno.EACCES:
-        text = f"this user may not bind {where}: choose a listen_port of 1024 or more"
+        text = f"this user may not bind {where}: choose a listen_port {ALLOWED_PORTS}"
     elif error.errno == errno.EADDRNOTAVAIL:
         text = f"can't bind {where}: this machine does not have the address {host}; choose one that it has, or 0.0.0.0"
     else:
-        text = f"can't bind {where}: {os.strerror(error.errno) if error.errno else error}"
+        text = f"can't bind {where}: {error_text(error)}"
     return ConfigError(text, "listen_port")

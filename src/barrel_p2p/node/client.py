@@ -32,6 +32,7 @@ from barrel_p2p.overlay.service import Overlay
 from barrel_p2p.process.threads import loop_only
 from barrel_p2p.registry.service import REGISTRY
 from barrel_p2p.replication.service import Replication
+from barrel_p2p.support.platform import permissions
 from barrel_p2p.term.node_name import FINGERPRINT_DIGITS, host_of
 from barrel_p2p.term.types import Atom
 
@@ -180,7 +181,6 @@ def _remove_left() -> None:
     """Remove the directories of killed clients."""
     for directory in Path(tempfile.gettempdir()).glob(f"{PREFIX}*"):
         with contextlib.suppress(ConfigError, OSError):
-            status = directory.stat()
-            if status.st_uid == os.geteuid() and time.time() - status.st_mtime > NEW_S:
-                with DataDir(directory).lock():
-                    shutil.rmtree(directory, ignore_errors=True)
+            if not permissions.other_owner(directory) and time.time() - directory.stat().st_mtime > NEW_S:
+                DataDir(directory).lock().release()  # fails if its client runs; no other client will take it
+                shutil.rmtree(directory, ignore_errors=True)

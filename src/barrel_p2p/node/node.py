@@ -57,7 +57,7 @@ from barrel_p2p.replication.crdt import Replicated
 from barrel_p2p.replication.service import Replication
 from barrel_p2p.replication.user_replica import Replica
 from barrel_p2p.streams.service import Streams
-from barrel_p2p.support.forks import reenter_task
+from barrel_p2p.support.platform.forks import reenter_task
 from barrel_p2p.term.node_name import validate_node_name
 from barrel_p2p.term.types import Atom, Pid
 
@@ -102,7 +102,8 @@ class Node:
         self.propagation = Propagation()
         #: Byte streams to other nodes: ``register_acceptor``, ``open``. Over QUIC only.
         self.streams = Streams(lambda: self._kernel)
-        self._data_dir = DataDir(Path(self.options.data_dir or Path("data") / self.name).absolute())
+        directory = Path(self.options.data_dir or Path("data") / self.name).absolute()
+        self._data_dir = DataDir(directory, is_named_after_node=not self.options.data_dir)
         self._addresses: dict[Atom, Address] = {}  # of peers, from the user and from contact nodes
         self._process = os.getpid()  # the node belongs to it, not to its children
         self._stack = AsyncExitStack()  # what a stop has to undo

@@ -24,6 +24,8 @@ from barrel_p2p.process.process import RUNNING, Process
 from barrel_p2p.process.reasons import NORMAL, is_word
 from barrel_p2p.process.runtime import exit_of
 from barrel_p2p.process.spawning import spawn_monitor
+from barrel_p2p.support.platform import stop_signals
+from barrel_p2p.support.platform.forks import call_in_children
 from barrel_p2p.term.types import Atom, Reference
 
 log = logging.getLogger("barrel_p2p.program")
@@ -36,7 +38,7 @@ Main = Callable[[Node], Awaitable[Result]]
 
 
 def run(main: Main[Result], name: str, **options: Unpack[NodeOptions]) -> Result | None:
-    """Run ``async def main(node)`` on a node until it returns, or until Ctrl-C or SIGTERM.
+    """Run ``async def main(node)`` on a node until it returns, or until Ctrl-C, SIGTERM or Ctrl-Break.
 
     ::
 
@@ -172,7 +174,7 @@ class Work:
 
 
 class Signals:
-    """Catches SIGINT and SIGTERM within a ``with`` block. The second one ends the OS process at once.
+    """Catches the stop signals within a ``with`` block. The second one ends the OS process at once.
 
     A process 1 of a container gets only the signals that it catches. The handlers are therefore there before the node
     starts, and the second signal doesn't rely on the default action.
@@ -210,8 +212,8 @@ class Signals:
 
     def __enter__(self) -> Signals:
         if threading.current_thread() is threading.main_thread():  # Python allows it nowhere else
-            self._before = {each: signal.signal(each, self._caught) for each in (signal.SIGINT, signal.SIGTERM)}
-            os.register_at_fork(after_in_child=self._restore)  # else ``multiprocessing`` couldn't end its workers
+            self._before = {each: signal.signal(each, self._caught) for each in stop_signals.ALL}
+            call_in_children(self._restore)  # else ``multiprocessing`` couldn't end its workers
         return self
 
     def __exit__(self, *_: object) -> None:

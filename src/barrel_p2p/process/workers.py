@@ -19,17 +19,14 @@ import threading
 import traceback
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from multiprocessing import resource_tracker
 from multiprocessing.connection import Connection, wait
 from multiprocessing.util import Finalize
 from typing import Any
 
 from barrel_p2p.errors import WorkerDied
 from barrel_p2p.process.guard import GUARD
-from barrel_p2p.support.platform import cores
-
-#: Ctrl-C and systemd send these to all processes of a program. The node decides when its workers end.
-STOP_SIGNALS = {signal.SIGINT, signal.SIGTERM}
+from barrel_p2p.support.platform import stop_signals
+from barrel_p2p.support.platform.machine import cores
 
 # --- in the node ------------------------------------------------------------------------------------------------------
 
@@ -104,17 +101,14 @@ class Job:
 
 
 class _Worker:
-    """A worker process, and our end of its pipe. ``STOP_SIGNALS`` don't end the worker, not even at its start."""
+    """A worker process, and our end of its pipe. The node decides when it ends, and a stop signal doesn't."""
 
     def __init__(self) -> None:
         context = multiprocessing.get_context("spawn")
         self._pipe, far = context.Pipe()
         self.process = context.Process(target=_work, args=(far,), name="barrel_p2p worker", daemon=True)
         self.ready = False
-        resource_tracker.ensure_running()  # else the start of the first worker starts it, which unblocks the signals
-        before = signal.pthread_sigmask(signal.SIG_BLOCK, STOP_SIGNALS)  # the worker inherits this
-        self.process.start()
-        signal.pthread_sigmask(signal.SIG_SETMASK, before)
+        stop_signals.start_shielded(self.process.start)
         Finalize(self, self.process.kill, exitpriority=0)  # at exit, multiprocessing would send SIGTERM and wait
         far.close()  # the end of the process must end our reading
 
@@ -153,7 +147,7 @@ def _death(name: str, worker: _Worker) -> str:
             f"the worker for {name} ended with status {status} before it was ready. It imports the main module of the "
             f"program: check that the module can be imported, and that it starts the program below `{GUARD}`"
         )
-    if status == -signal.SIGKILL:
+    if status < 0 and signal.Signals(-status).name == "SIGKILL":
         return f"the worker that ran {name} was killed (SIGKILL). The system does so when memory runs out"
     if status < 0:
         return f"the worker that ran {name} crashed ({signal.Signals(-status).name})"
@@ -164,11 +158,7 @@ def _death(name: str, worker: _Worker) -> str:
 
 
 def _work(pipe: Connection) -> None:
-    signal.signal(signal.SIGINT, signal.SIG_IGN)  # also for a function that unblocks it
-    # Programs that a function starts would inherit an ignored or blocked SIGTERM, but they inherit no handler.
-    signal.signal(signal.SIGTERM, lambda *_: None)
-    signal.siginterrupt(signal.SIGTERM, False)
-    signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGTERM})
+    stop_signals.ignore()
     threading.Thread(target=_end_with_node, daemon=True).start()
     with contextlib.suppress(EOFError, OSError):  # the node is gone
         pipe.send_bytes(b"ready")

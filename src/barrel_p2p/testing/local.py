@@ -11,6 +11,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any
 
+from barrel_p2p.disk.names import require_distinct
 from barrel_p2p.node.node import Node
 from barrel_p2p.process.current import current
 from barrel_p2p.process.process import Process
@@ -217,6 +218,8 @@ class LocalCluster:
                 **options,
             },
         )
+        if node._data_dir.path == self._directory.absolute() / name:
+            require_distinct(node._data_dir.path)
         node._environment = self._outages
         self._started.append(node)
         return node

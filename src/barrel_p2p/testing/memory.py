@@ -6,7 +6,8 @@ import os
 import shutil
 from typing import Final
 
-_MEMORY: Final = "/dev/shm"  # a file system in memory, on every Linux
+from barrel_p2p.support.platform.machine import MEMORY_DIRECTORY
+
 _ENOUGH: Final = 1 << 30  # bytes; containers often have 64 MB, which a test with large maps could fill
 
 
@@ -16,6 +17,6 @@ def directory_in_memory() -> str | None:
     A new node waits for the disk some fifteen times, so that its keys survive a power failure. Nodes of tests start
     three times as fast without a disk.
     """
-    if "TMPDIR" in os.environ or not os.access(_MEMORY, os.W_OK | os.X_OK):
+    if MEMORY_DIRECTORY is None or "TMPDIR" in os.environ or not os.access(MEMORY_DIRECTORY, os.W_OK | os.X_OK):
         return None
-    return _MEMORY if shutil.disk_usage(_MEMORY).free >= _ENOUGH else None
+    return MEMORY_DIRECTORY if shutil.disk_usage(MEMORY_DIRECTORY).free >= _ENOUGH else None

@@ -8,13 +8,9 @@ side. A new connection would come from a port that no filter knows, so dials to 
 from __future__ import annotations
 
 import asyncio
-import ctypes
-import os
 import socket
-import struct
-import sys
 from collections.abc import Collection, Iterable, Iterator
-from typing import Any, Final
+from typing import Any
 
 from barrel_p2p.distribution.connect.carrier import Carrier
 from barrel_p2p.distribution.connect.carrier_quic import QuicCarrier
@@ -27,12 +23,9 @@ from barrel_p2p.options import Address, Options, Way
 from barrel_p2p.process.current import caller_in
 from barrel_p2p.process.reasons import KILLED
 from barrel_p2p.pubsub.service import PubSubService
+from barrel_p2p.support.platform.socket_faults import HAS_FILTERS, drop_from, mute
 from barrel_p2p.term.types import Atom
 from barrel_p2p.testing.calendar import SkippingCalendar
-
-SO_ATTACH_FILTER: Final = 26
-LOAD_HALF_WORD, JUMP_IF_EQUAL, RETURN = 0x28, 0x15, 0x06  # instructions of classic BPF
-WHOLE_PACKET: Final = 0xFFFFFFFF
 
 
 class Outages(LocalEnvironment):
@@ -80,7 +73,7 @@ class Outages(LocalEnvironment):
         await kernel.connections.close()  # else services would wait for answers to their last words
 
     def cut(self, some: Iterable[Atom], others: Collection[Atom]) -> None:
-        if sys.platform != "linux":
+        if not HAS_FILTERS:
             raise NotSupported("a partition needs the socket filters of Linux")
         if any(isinstance(carrier, _Tcp) for carrier in self._carriers.values()):
             _check_tcp_filters()
@@ -103,7 +96,7 @@ class Outages(LocalEnvironment):
         for name, carrier in self._carriers.items():
             unheard = {port for peer in ports if self.is_cut(name, peer) for port in ports[peer]}
             for one in carrier.sockets():
-                _drop_from(unheard, one)
+                drop_from(unheard, one)
 
 
 class _Breakable(Carrier):
@@ -145,10 +138,8 @@ class _Quic(_Breakable, QuicCarrier):
     async def vanish(self) -> None:
         # A dead process leaves its entry in the discovery directory. ``close`` removes only one with this address.
         self._published = ("", 0)
-        nowhere = os.open(os.devnull, os.O_RDWR)  # takes the packets that would close the connections
         for one in self.sockets():
-            os.dup2(nowhere, one.fileno(), inheritable=False)
-        os.close(nowhere)
+            mute(one)  # else the connections would say goodbye
         await super().vanish()
 
     async def _connect_to(self, name: Atom, address: Address, way: Way) -> Any:
@@ -168,19 +159,9 @@ class _Tcp(_Breakable, TcpCarrier):
 def _check_tcp_filters() -> None:
     with socket.socket() as probe:
         try:
-            _drop_from((), probe)
+            drop_from((), probe)
         except PermissionError:
             raise NotSupported(
                 "a partition over TCP needs a socket filter, which this kernel allows only with CAP_NET_ADMIN. "
                 "Run the test as root, or with the default proto_dist"
             ) from None
-
-
-def _drop_from(ports: Iterable[int], receiver: socket.socket) -> None:
-    """Replace the filter of a socket. The headers of UDP and TCP both begin with the source port."""
-    program = [(LOAD_HALF_WORD, 0, 0, 0)]
-    for port in ports:
-        program += [(JUMP_IF_EQUAL, 0, 1, port), (RETURN, 0, 0, 0)]
-    program.append((RETURN, 0, 0, WHOLE_PACKET))
-    code = ctypes.create_string_buffer(b"".join(struct.pack("HBBI", *instruction) for instruction in program))
-    receiver.setsockopt(socket.SOL_SOCKET, SO_ATTACH_FILTER, struct.pack("HP", len(program), ctypes.addressof(code)))

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import dataclasses
 import gc
-import resource
-import sys
 import time
 import traceback
 from collections.abc import Callable
@@ -14,6 +12,7 @@ from pathlib import Path
 from typing import Any
 
 from barrel_p2p.errors import ConfigError
+from barrel_p2p.support.platform.machine import peak_memory
 from barrel_p2p.support.version import __version__
 from barrel_p2p.testing import checkers, graph
 from barrel_p2p.testing.broadcasts import Entry, Outcome
@@ -216,7 +215,7 @@ class _Run:
             cpu=cpu,
             wall=wall,
             events=self._clock.passed,
-            memory=resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * (1 if sys.platform == "darwin" else 1024),
+            memory=peak_memory(),
             sent={kind.__name__: count for kind, count in cluster.sent.items()},
             phases=self._phases,
             outcomes=tuple(cluster.ledger.outcomes),

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import gc
-import signal
 from typing import Any
 
 import pytest
@@ -115,7 +114,7 @@ async def test_what_was_saved_survives_kill_9_and_a_key_that_always_runs_is_back
     for number, key in enumerate(KEYS):
         assert await call(entity(KIND, key), ("save", nth(number, STATES)), node=alice) == 1
     assert set(alice.entities.running(KIND)) < {*KEYS, "main"}
-    bob.signal(signal.SIGKILL)
+    bob.kill_now()
     await until(lambda: bob.name not in alice.nodes())  # a call that is under way has an unknown fate
     assert [await add(key, "second", alice, timeout=20) for key in KEYS] == [2] * len(KEYS)
     for number, key in enumerate(KEYS):

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import signal
 import sqlite3
 import struct
 import time
@@ -203,7 +202,7 @@ def kill_in_migration(directory: Path, log_bytes: int) -> bool:
     finally:
         child.kill()
         child.join()
-        assert child.exitcode == -signal.SIGKILL
+        assert child.exitcode < 0
 
 
 @pytest.mark.long
@@ -223,6 +222,7 @@ async def test_a_migration_survives_kill_9(tmp_path):
 
 
 @pytest.mark.long
+@pytest.mark.unix("it fills the disk with RLIMIT_FSIZE")
 async def test_a_migration_that_is_given_up_or_finds_no_room_changes_nothing(tmp_path):
     before = large_rows()
     path = write_file(tmp_path, before.items())

@@ -209,6 +209,7 @@ async def test_the_file_grows_with_the_keys_and_not_with_the_writes(tmp_path: Pa
     assert rows_of(path) == 0, "collected tombstones are deleted"
 
 
+@pytest.mark.unix("it freezes a node with SIGSTOP")
 async def test_pruned_keys_are_gone_from_the_disk_and_may_come_back(cluster: Cluster, tmp_path: Path) -> None:
     alice = await cluster.node("alice", net_ticktime_ms=2000)
     bob = await cluster.member("bob", contact_nodes=[alice.name], lease_ms=1000, net_ticktime_ms=2000)
@@ -227,6 +228,7 @@ async def test_pruned_keys_are_gone_from_the_disk_and_may_come_back(cluster: Clu
     assert await ask(alice, bob.name, "map_items", "m") == [("of bob", 1)]
 
 
+@pytest.mark.unix("it fills the disk with RLIMIT_FSIZE")
 async def test_a_put_that_the_disk_refuses_has_not_happened(cluster: Cluster) -> None:
     alice, bob = await cluster.neighbours("alice", "bob")
     m, other = alice.maps.open("m", persist=True, anti_entropy_ms=100), bob.maps.open("m", anti_entropy_ms=100)
@@ -249,6 +251,7 @@ async def test_a_put_that_the_disk_refuses_has_not_happened(cluster: Cluster) ->
     assert dict(alice.maps.open("m", persist=True)) == {"k": 3}
 
 
+@pytest.mark.unix("it fills the disk with RLIMIT_FSIZE")
 async def test_many_keys_are_written_at_once_and_tried_again_if_the_disk_refuses_them(cluster: Cluster) -> None:
     many = {number: f"value {number}" for number in range(2500)}
 
@@ -268,6 +271,7 @@ async def test_many_keys_are_written_at_once_and_tried_again_if_the_disk_refuses
     assert dict(alice.maps.open("prices", persist=True)) == {}
 
 
+@pytest.mark.unix("it fills the disk with RLIMIT_FSIZE")
 async def test_merges_that_the_disk_refuses_are_written_later(
     cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:

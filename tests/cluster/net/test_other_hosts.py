@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from barrel_p2p.support.platform import LINUX
+from barrel_p2p.support.platform.machine import LINUX
 from harness.net.wire import Host, Wire
 from harness.python import Python
 

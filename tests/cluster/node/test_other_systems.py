@@ -15,14 +15,14 @@ from barrel_p2p.disk.checkpoints import Checkpoints
 from barrel_p2p.disk.database import Database
 from barrel_p2p.disk.formats import Format
 from barrel_p2p.disk.store import Store
-from barrel_p2p.support.platform import flush_to_disk
+from barrel_p2p.support.platform import filesystem
 
 PROGRAM = """
 import asyncio, os, socket, subprocess, sys
 del os.sched_getaffinity, socket.AF_NETLINK
 os.process_cpu_count = os.cpu_count  # as Python has it without sched_getaffinity
 from barrel_p2p import Node, offload, receive
-from barrel_p2p.support.platform import LINUX
+from barrel_p2p.support.platform.machine import LINUX
 
 def node(name):
     return Node(f"{name}@127.0.0.1", cookie="secret", data_dir=name, discovery_dir="found")
@@ -77,9 +77,9 @@ def test_a_flush_empties_the_cache_of_the_drive_if_the_file_system_can(
     monkeypatch.setattr(os, "fsync", lambda descriptor: made.append("fsync"))
     if calls is None:
         with pytest.raises(OSError, match="Input/output"):
-            flush_to_disk(3)
+            filesystem.flush(3)
     else:
-        flush_to_disk(3)
+        filesystem.flush(3)
         assert made == calls
 
 

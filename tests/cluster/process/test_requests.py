@@ -65,7 +65,7 @@ async def test_one_answers_one_is_slow_one_has_no_name_one_is_dead(cluster: Clus
     await asyncio.sleep(0)
     slow = send_request(("adder", carol.name), ADD)
     assert await send_request(("adder", bob.name), ADD) == 5
-    carol.signal(signal.SIGKILL)
+    carol.kill_now()
     assert await asking == ([(bob.name, 4)], [carol.name])
     with pytest.raises(NodeDown):
         await slow
@@ -85,6 +85,7 @@ async def test_abcast_reaches_every_server_that_is_there(cluster: Cluster, alice
         assert await receive(timeout=5) == ("trapped", ("$gen_cast", "hello"))
 
 
+@pytest.mark.unix("it freezes a node with SIGSTOP")
 async def test_a_channel_that_overflows_costs_the_answer_of_its_node_alone(cluster: Cluster) -> None:
     alice = await cluster.node("alice", send_high_water=10_000, send_hard_limit=LIMIT)
     bob, carol = [await cluster.member(name) for name in ("bob", "carol")]

@@ -26,7 +26,7 @@ class Shell:
 
     def run(self, *words: str, status: int = 0, command: list[str] = BARREL, **environ: str) -> str:
         """Run a command to its end and check its status. Returns what it printed on both outputs."""
-        if command is BARREL and not any(name.startswith("PYTHON") for name in environ):
+        if command is BARREL and sys.platform == "linux" and not any(name.startswith("PYTHON") for name in environ):
             got, text = preloaded.run(words, self.directory, self.environ | environ)
         else:
             got, text = self._run_new_interpreter([*command, *words], self.environ | environ)

@@ -7,11 +7,16 @@ So the tests lock their ports, and stay below the range from which the kernel pi
 from __future__ import annotations
 
 import errno
-import fcntl
 import functools
 import os
 import socket
+import sys
 from pathlib import Path
+
+if sys.platform == "win32":
+    import msvcrt
+else:
+    import fcntl
 
 EPHEMERAL_RANGE = Path("/proc/sys/net/ipv4/ip_local_port_range")
 
@@ -36,14 +41,18 @@ def reserve_ports(count: int, address: str = "127.0.0.1") -> range:
 def _first_ephemeral_port() -> int:
     if EPHEMERAL_RANGE.exists():
         return int(EPHEMERAL_RANGE.read_text().split()[0])
-    return 49_152  # macOS
+    return 49_152  # macOS and Windows
 
 
 def _lock(ports: range) -> bool:
     if not _reserved.isdisjoint(ports):
         return False
     try:
-        fcntl.lockf(_lock_file(), fcntl.LOCK_EX | fcntl.LOCK_NB, len(ports), ports.start)
+        if sys.platform == "win32":
+            os.lseek(_lock_file(), ports.start, os.SEEK_SET)
+            msvcrt.locking(_lock_file(), msvcrt.LK_NBLCK, len(ports))
+        else:
+            fcntl.lockf(_lock_file(), fcntl.LOCK_EX | fcntl.LOCK_NB, len(ports), ports.start)
     except (BlockingIOError, PermissionError):
         return False
     _reserved.update(ports)
@@ -53,7 +62,10 @@ def _lock(ports: range) -> bool:
 @functools.cache
 def _lock_file() -> int:
     """Each byte stands for a port. The file stays open, because closing it releases all locks of the process."""
-    path = f"/tmp/barrel_p2p-test-ports-{os.getuid()}"  # not in TMPDIR, which differs between processes
+    if sys.platform == "win32":
+        path = os.path.join(os.environ["LOCALAPPDATA"], "barrel_p2p-test-ports")
+    else:
+        path = f"/tmp/barrel_p2p-test-ports-{os.getuid()}"  # not in TMPDIR, which differs between processes
     return os.open(path, os.O_RDWR | os.O_CREAT, 0o600)
 
 

@@ -11,10 +11,10 @@ from __future__ import annotations
 import contextlib
 import itertools
 import os
-import pwd
 import shutil
 import signal
 import subprocess
+import sys
 import tempfile
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
@@ -23,6 +23,9 @@ from typing import Self
 from harness import needs
 from harness.net.ports import reserve_port
 from harness.waiting import block_until
+
+if sys.platform != "win32":
+    import pwd
 
 USER = "shop"  # owns its databases, and is no superuser
 PASSWORD = "correct-horse-battery"
@@ -45,6 +48,7 @@ class Postgres:
         parent: Path | None = None,
         settings: Mapping[str, str] | None = None,
     ) -> None:
+        needs.unix("the harness steers PostgreSQL with signals")
         self.address = address
         self.port = 5432 if inside else reserve_port(address)
         self._inside = list(inside)

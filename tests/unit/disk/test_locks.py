@@ -11,8 +11,8 @@ import pytest
 from barrel_p2p import ConfigError
 from barrel_p2p.disk.checkpoints import Checkpoints
 from barrel_p2p.disk.formats import Format
-from barrel_p2p.disk.locks import lock_in_use
 from barrel_p2p.disk.store import Store
+from barrel_p2p.support.platform.sqlite_locks import lock_in_use
 
 PROGRAM = """
 import os, shutil, signal, sqlite3, subprocess, sys

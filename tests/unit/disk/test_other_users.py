@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import fcntl
 import grp
 import multiprocessing
@@ -14,6 +15,7 @@ from pathlib import Path
 
 import pytest
 
+from barrel_p2p import Node
 from barrel_p2p.auth.keys import KeyStore, TrustStore
 from barrel_p2p.disk.directory import DataDir
 from barrel_p2p.disk.files import write_atomic
@@ -72,6 +74,25 @@ def test_a_named_pipe_blocks_nobody(tmp_path: Path) -> None:
     assert discovery._files is not None and "Not a regular file" in discovery._files.read(path)
     discovery.publish(NAME, ADDRESS)
     assert discovery._files.read(path) == ADDRESS
+
+
+@needs_root
+def test_a_data_dir_is_enough_in_a_read_only_working_directory(shared: Path, caplog: pytest.LogCaptureFixture) -> None:
+    async def start(**options: str) -> None:
+        async with Node(NAME, cookie="secret", **options):
+            pass
+
+    def alice() -> None:
+        os.chdir(shared / "app")
+        asyncio.run(start(data_dir="../alice"))
+        assert "doesn't publish its port" in caplog.text
+        with pytest.raises(ConfigError, match="choose another discovery_dir"):
+            asyncio.run(start(data_dir="../alice", discovery_dir="chosen"))
+
+    (shared / "app").mkdir(0o755)
+    # This imports what a node needs. Alice may be unable to read the sources.
+    asyncio.run(start(data_dir=f"{shared}/root", discovery_dir=f"{shared}/root"))
+    as_user(ALICE, alice)
 
 
 def test_a_lock_on_the_directory_blocks_nobody(shared: Path) -> None:

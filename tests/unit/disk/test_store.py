@@ -88,15 +88,15 @@ def test_after_another_boot_the_last_writes_may_be_missing(
     path = tmp_path / "m.db"
     killed = Store.open(path, FORMAT, checkpoints)  # never closed
     killed.write([(b"a", b"1")])
-    monkeypatch.setattr(store_module, "_boot", lambda: b"another")
+    monkeypatch.setattr(store_module, "boot_id", lambda: b"another")
     store = Store.open(path, FORMAT, checkpoints)
     assert not store.trustworthy and contents(store) == [b"1"]
     store.close()
-    monkeypatch.setattr(store_module, "_boot", lambda: b"a third")
+    monkeypatch.setattr(store_module, "boot_id", lambda: b"a third")
     store = Store.open(path, FORMAT, checkpoints)
     assert store.trustworthy, "it was closed in order"
     store.close()
-    monkeypatch.setattr(store_module, "_boot", lambda: b"")
+    monkeypatch.setattr(store_module, "boot_id", lambda: b"")
     killed = Store.open(path, FORMAT, checkpoints)
     store = Store.open(path, FORMAT, checkpoints)
     assert not store.trustworthy, "a system that doesn't say is not believed"

@@ -9,7 +9,7 @@ import socket
 
 import pytest
 
-from barrel_p2p.support.platform import LINUX
+from barrel_p2p.support.platform.machine import LINUX
 from harness.costs import LoopClock
 from harness.net.quic_peers import CONTROL, Child, LossyPath, Recorder, Site, child, pair, sites
 from harness.waiting import until

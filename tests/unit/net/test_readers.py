@@ -12,7 +12,7 @@ from collections.abc import Callable
 import pytest
 import uvloop
 
-from barrel_p2p.net.readers import Readers
+from barrel_p2p.support.platform.readers import Readers
 from harness.net.ports import reserve_port
 from harness.waiting import until
 

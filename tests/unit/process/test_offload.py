@@ -25,6 +25,12 @@ ENVIRON = os.environ | {"PYTHONPATH": os.pathsep.join(filter(None, sys.path))}
 
 
 def is_alive(pid: int) -> bool:
+    if sys.platform == "win32":
+        import win32process
+
+        return pid in win32process.EnumProcesses()
+    if sys.platform == "darwin":
+        return subprocess.getoutput(f"ps -o state= -p {pid}").strip()[:1] not in ("", "Z")
     try:
         return Path(f"/proc/{pid}/stat").read_text().split()[2] != "Z"
     except (FileNotFoundError, ProcessLookupError):
@@ -42,7 +48,6 @@ async def test_jobs_and_their_ends(tmp_path: Path, monkeypatch: pytest.MonkeyPat
     with runtime.block():
         assert await asyncio.gather(*(offload(math.factorial, n) for n in range(5))) == [1, 1, 2, 6, 24]
         assert await offload(os.getpid) != os.getpid()
-        assert signal.SIGINT in await offload(signal.pthread_sigmask, signal.SIG_BLOCK, ())
 
         with pytest.raises(ValueError, match="bad day") as raised:
             await offload(jobs.fail, "value")
@@ -50,9 +55,11 @@ async def test_jobs_and_their_ends(tmp_path: Path, monkeypatch: pytest.MonkeyPat
         with pytest.raises(RuntimeError, match="Picky: bad day"):
             await offload(jobs.fail, "picky")
 
-        with pytest.raises(WorkerDied, match=r"die was killed .* when memory runs out") as died:
-            await offload(jobs.die, "killed")
-        assert died.value.status == -9
+        if sys.platform != "win32":
+            assert signal.SIGINT in await offload(signal.pthread_sigmask, signal.SIG_BLOCK, ())
+            with pytest.raises(WorkerDied, match=r"die was killed .* when memory runs out") as died:
+                await offload(jobs.die, "killed")
+            assert died.value.status == -9
         with pytest.raises(WorkerDied, match="die ended its worker with status 4"):
             await offload(jobs.die, "exit")
 
@@ -171,6 +178,7 @@ if __name__ == "__main__":
 """
 
 
+@pytest.mark.unix("no other program can send SIGTERM")
 def test_sigterm_ends_no_worker_but_the_programs_that_it_starts(tmp_path: Path) -> None:
     (tmp_path / "program.py").write_text(SIGTERM)
     words = [sys.executable, "program.py"]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from pathlib import Path
 
 import pytest
 
@@ -14,9 +15,9 @@ from barrel_p2p.process import reasons
     [("barrel_p2p", []), ("barrel_p2p_shop", [("till", "pay")])],
 )
 def test_only_our_own_frames_are_left_out(package: str, frames: list[tuple[str, str]]) -> None:
-    ours = reasons.__file__.partition("/barrel_p2p/process/")[0]
+    ours = Path(reasons.__file__).parents[2]
     shop: dict[str, object] = {}
-    exec(compile("def pay(): raise ValueError('broke')", f"{ours}/{package}/till.py", "exec"), shop)
+    exec(compile("def pay(): raise ValueError('broke')", ours / package / "till.py", "exec"), shop)
     with pytest.raises(ValueError, match="broke") as error:
         shop["pay"]()  # type: ignore[operator]
     reason, stack = reasons.reason_of(error.value)
@@ -24,6 +25,7 @@ def test_only_our_own_frames_are_left_out(package: str, frames: list[tuple[str, 
     assert [frame[:2] for frame in stack[: len(stack) - 1]] == frames, "and this file's"
 
 
+@pytest.mark.unix("file names are text there")
 def test_a_file_whose_name_is_no_text_has_its_bytes() -> None:
     shop: dict[str, object] = {}
     exec(compile("def pay(): raise ValueError", "till\udcff.py", "exec"), shop)

@@ -169,9 +169,9 @@ def vector(value):
 
 @pytest.mark.parametrize("name", VALUES)
 def test_the_bytes_of_a_key_and_its_digests_are_the_released_ones(name):
-    assert vector(VALUES[name]) == json.loads(FILE.read_text())[name]
+    assert vector(VALUES[name]) == json.loads(FILE.read_text("utf-8"))[name]
 
 
 if __name__ == "__main__":
-    vectors = {name: vector(value) for name, value in VALUES.items()} | json.loads(FILE.read_text())
+    vectors = {name: vector(value) for name, value in VALUES.items()} | json.loads(FILE.read_text("utf-8"))
     FILE.write_text(json.dumps(vectors, indent=1) + "\n")

@@ -14,7 +14,7 @@ from harness import paths
 from harness.term.reference_codec import ReferenceCodec
 from harness.term.terms import exact_key
 
-VECTORS = json.loads((paths.VECTORS / "etf.json").read_text())
+VECTORS = json.loads((paths.VECTORS / "etf.json").read_text("utf-8"))
 CODECS = [pytest.param(Codec, id="native"), pytest.param(ReferenceCodec, id="reference")]
 
 

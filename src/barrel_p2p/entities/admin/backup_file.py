@@ -28,11 +28,11 @@ from typing import BinaryIO, Final, cast
 
 from msgspec import DecodeError, msgpack
 
-from barrel_p2p.disk.files import sync_directory
+from barrel_p2p.disk.files import create_beside, sync_directory
 from barrel_p2p.entities.admin.wire import Reminder
 from barrel_p2p.errors import ConfigError
 from barrel_p2p.storage.contract import MAX_KEY, MAX_RECORD
-from barrel_p2p.support.platform import flush_to_disk
+from barrel_p2p.support.platform import filesystem
 
 MAGIC: Final = b"barrel_p2p states\n"
 GZIP_MAGIC: Final = b"\x1f\x8b"
@@ -61,13 +61,12 @@ class Writer:
         self._kind = kind.encode()
         self._sum = sha256()
         self._file: BinaryIO | None = None
-        self._temporary: str | None = None
+        self._temporary: Path | None = None
 
     def open(self) -> None:
         if isinstance(target := self._target, Path):
             _require_regular(target)  # the rename would replace a device
-            handle, self._temporary = tempfile.mkstemp(".tmp", f"{target.name[:50]}.", target.parent)
-            self._file = os.fdopen(handle, "wb")
+            self._file, self._temporary = create_beside(target)
         else:
             self._file = target
         self._write(MAGIC + _HEAD.pack(VERSION if self.has_records else 2, len(self._kind)) + self._kind)
@@ -84,10 +83,11 @@ class Writer:
         self._file.write(self._sum.digest())
         self._file.flush()
         if isinstance(path := self._target, Path) and self._temporary is not None:
-            flush_to_disk(self._file.fileno())
+            filesystem.flush(self._file.fileno())
+            self._file.close()
             if not self._overwrites and self._is_foreign(path):
                 self._set_aside(path)
-            os.replace(self._temporary, path)
+            filesystem.replace(self._temporary, path)
             self._temporary = None
             sync_directory(path.parent)
 
@@ -117,7 +117,7 @@ class Writer:
             with suppress(OSError):  # the disk is full, which has been reported
                 self._file.close()
         if self._temporary is not None:
-            Path(self._temporary).unlink(missing_ok=True)
+            self._temporary.unlink(missing_ok=True)
 
     def _write(self, data: bytes) -> None:
         assert self._file is not None
@@ -146,7 +146,7 @@ class Reader:
             _require_regular(self._source)
             file: BinaryIO = self._opened.enter_context(self._source.open("rb"))
         else:  # A pipe can't be read twice.
-            file = self._opened.enter_context(tempfile.TemporaryFile())  # noqa: SIM115
+            file = cast(BinaryIO, self._opened.enter_context(tempfile.TemporaryFile()))  # noqa: SIM115
             shutil.copyfileobj(self._source, file)
         self._file = _unpacked(file)
         try:

@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import contextlib
 import errno
-import fcntl
 import ipaddress
 import itertools
 import logging
@@ -18,10 +17,12 @@ import os
 import re
 from pathlib import Path
 
-from barrel_p2p.disk.files import PRIVATE_FILE, make_directory, read_regular, user_name, write_atomic
+from barrel_p2p.disk.files import make_directory, read_regular, write_atomic
+from barrel_p2p.disk.names import name_clash, require_distinct
 from barrel_p2p.errors import ConfigError
 from barrel_p2p.options import Address
-from barrel_p2p.support.forks import keep_from_children
+from barrel_p2p.support.platform import filesystem, permissions
+from barrel_p2p.support.platform.forks import keep_from_children
 from barrel_p2p.term.node_name import fingerprint_in, has_ephemeral_name
 from barrel_p2p.term.types import Atom
 
@@ -60,6 +61,8 @@ class EndpointFiles:
 
     def read(self, path: Path) -> tuple[str, int] | str:
         """Return the entry of an endpoint file, or a text that says what is wrong."""
+        if clash := name_clash(path):
+            return f"can't be used ({clash})"
         try:
             data = read_regular(path, MAX_ENDPOINT_FILE)
         except FileNotFoundError:
@@ -92,6 +95,8 @@ class EndpointFiles:
             self._forget_killed_clients()
         make_directory(self._directory, "discovery_dir")
         lock = path.with_suffix(LOCK)
+        require_distinct(path)
+        require_distinct(lock)
         try:
             self._held = _lock(lock)
         except BlockingIOError:
@@ -102,7 +107,7 @@ class EndpointFiles:
             ) from None
         text = f'{{"{address[0]}",{address[1]}}}.\n'
         try:  # without ``sync``, because no node runs after a power failure
-            write_atomic(path, text.encode("ascii"), mode=0o644, option="discovery_dir", sync=False)
+            write_atomic(path, text.encode("ascii"), private=False, option="discovery_dir", sync=False)
         except ConfigError:
             self._unlock(lock)
             raise
@@ -112,7 +117,7 @@ class EndpointFiles:
         path = self.path(node)
         if path is not None and self.read(path) == address:
             with contextlib.suppress(OSError):
-                path.unlink()
+                filesystem.remove(path)
         if path is not None:
             self._unlock(path.with_suffix(LOCK))
 
@@ -120,19 +125,19 @@ class EndpointFiles:
         """Remove their files. They would pile up, because each client has a new name."""
         for lock in self._directory.glob(f"client-*{LOCK}"):
             with contextlib.suppress(OSError):
-                if fingerprint_in(lock.name) is None or lock.stat().st_uid != os.geteuid():
+                if fingerprint_in(lock.name) is None or permissions.other_owner(lock):
                     continue
                 handle = _lock(lock)
                 if handle is not None:
-                    lock.with_suffix(".endpoint").unlink(missing_ok=True)
-                    lock.unlink(missing_ok=True)
-                    os.close(handle)
+                    try:
+                        filesystem.remove(lock.with_suffix(".endpoint"))
+                    finally:
+                        filesystem.remove_locked(lock, handle)
 
     def _unlock(self, lock: Path) -> None:
         if self._held is not None:
             with contextlib.suppress(OSError):
-                lock.unlink()
-            os.close(self._held)
+                filesystem.remove_locked(lock, self._held)
             self._held = None
 
 
@@ -148,11 +153,10 @@ def _lock(path: Path) -> int | None:
     while True:
         handle = None
         try:
-            handle = os.open(path, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW | os.O_CLOEXEC, PRIVATE_FILE)
-            status = os.fstat(handle)
-            if status.st_uid != os.geteuid():
-                raise PermissionError(errno.EPERM, f"it belongs to {user_name(status.st_uid)}")
-            fcntl.flock(handle, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            handle = filesystem.open_private(path, follow_links=False)
+            if owner := permissions.other_owner(handle):
+                raise PermissionError(errno.EPERM, f"it belongs to {owner}")
+            filesystem.lock(handle)
             if os.fstat(handle).st_nlink:  # else a node that stopped has removed this file: make a new one
                 locked, handle = handle, None
                 return locked

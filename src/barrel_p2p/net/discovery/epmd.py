@@ -19,7 +19,8 @@ from barrel_p2p.net.discovery.dns import resolve_host
 from barrel_p2p.net.discovery.lookup import Resolver, addresses_of
 from barrel_p2p.options import Address
 from barrel_p2p.support.backoff import Backoff
-from barrel_p2p.support.forks import keep_from_children
+from barrel_p2p.support.platform.forks import keep_from_children
+from barrel_p2p.support.platform.sockets import error_text
 from barrel_p2p.support.shown import printable
 from barrel_p2p.support.tasks import cancel_and_wait, start_task
 from barrel_p2p.term.types import Atom
@@ -260,7 +261,7 @@ class Registration:
 def _why(error: Exception) -> str:
     if isinstance(error, TimeoutError):
         return "no answer in time"
-    return os.strerror(error.errno) if isinstance(error, OSError) and error.errno else str(error)
+    return error_text(error) if isinstance(error, OSError) else str(error)
 
 
 def _framed(request: bytes) -> bytes:

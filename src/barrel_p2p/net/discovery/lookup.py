@@ -27,10 +27,11 @@ from typing import NamedTuple
 
 from msgspec import Struct
 
+from barrel_p2p.disk.files import AccessDenied
 from barrel_p2p.errors import ConfigError, NotConnected
 from barrel_p2p.net.discovery.dns import RESOLVE_TIMEOUT, SERVICE, ServiceRecords, resolve_host
 from barrel_p2p.net.discovery.endpoint_files import EndpointFiles
-from barrel_p2p.options import Address, Backend, Options
+from barrel_p2p.options import DISCOVERY_DIR, Address, Backend, Options
 from barrel_p2p.term.node_name import host_of, validate_node_name
 from barrel_p2p.term.types import Atom
 
@@ -90,6 +91,7 @@ class Discovery:
         resolve: Resolver = resolve_host,
     ) -> None:
         self._port_of = port_of or (lambda _: options.listen_port)
+        self._options = options
         self._backend = options.discover
         self._files = EndpointFiles(Path(directory)) if directory is not None else None
         self._services = ServiceRecords() if options.dns_srv else None
@@ -166,8 +168,22 @@ class Discovery:
         Raises:
             ConfigError: The file can't be written, or another node with this name is running.
         """
-        if self._files is not None:
+        if self._files is None:
+            return
+        try:
             self._files.publish(*_published(name, address))
+        except AccessDenied as error:
+            if self._needs_file():
+                raise
+            level = logging.INFO if self._options.listen_port else logging.WARNING
+            _log.log(level, "%s doesn't publish its port %d to the nodes of this machine: %s", name, address[1], error)
+
+    def _needs_file(self) -> bool:
+        """A node with a ``data_dir`` doesn't depend on its working directory, which may be read-only."""
+        options = self._options
+        if options.slots is not None and not options.listen_port:  # workers have no other way to find each other
+            return True
+        return options.data_dir is None or options.discovery_dir != DISCOVERY_DIR.absolute()
 
     def unpublish(self, name: str, address: Address) -> None:
         """Remove this node's endpoint file, unless a successor has written its own address there meanwhile."""

@@ -15,7 +15,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import fcntl
 import logging
 import os
 import re
@@ -25,10 +24,13 @@ from itertools import count, filterfalse, islice
 from pathlib import Path
 from typing import Final
 
-from barrel_p2p.disk.files import PRIVATE_FILE, alone_in, make_directory, read_file, require_own, unusable, write_atomic
+from barrel_p2p.disk.directory import LOCK_FILE
+from barrel_p2p.disk.files import alone_in, make_directory, read_file, require_own, unusable, write_atomic
+from barrel_p2p.disk.names import require_distinct
 from barrel_p2p.errors import ConfigError
 from barrel_p2p.options import MAX_SLOTS, Options
-from barrel_p2p.support.forks import keep_from_children
+from barrel_p2p.support.platform import filesystem
+from barrel_p2p.support.platform.forks import keep_from_children
 from barrel_p2p.support.waiting import wait_until
 from barrel_p2p.term.node_name import host_of, validate_node_name
 from barrel_p2p.term.types import Atom
@@ -94,7 +96,9 @@ class Slot:
         """Lock a slot until ``release``. Return the name and the options of its node. Raises ConfigError."""
         if self._handle is not None:
             raise ConfigError(f"{self._name(self._number)} runs already")
-        if (self._root / "lock").exists():
+        if not self._options.data_dir:
+            require_distinct(self._root)
+        if (self._root / LOCK_FILE).exists():
             raise ConfigError(
                 f"a node without slots has used the data directory {self._root}, and no slot would have its states: "
                 f"stop that node, and move the content into {self._root / '0'}",
@@ -111,6 +115,7 @@ class Slot:
         # The first worker has nobody to wait for. Each later one finds it.
         contacts = (*options.contact_nodes, SLOTS + self._pattern) if self._earlier or options.contact_nodes else ()
         data_dir = self._data_dir(self._number)
+        require_distinct(data_dir)
         return name, replace(options, contact_nodes=contacts, data_dir=data_dir, listen_port=self.port_of(name))
 
     def _try_to_take(self, waited_s: float) -> bool:
@@ -123,9 +128,9 @@ class Slot:
             if not free:
                 raise ConfigError(f"other workers hold all slots of {self._pattern}: raise the option slots", "slots")
             self._number, self._earlier = free[0], list(held)
-            self._handle = os.open(self._locks / str(free[0]), os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, PRIVATE_FILE)
+            self._handle = filesystem.open_private(self._locks / str(free[0]))
             keep_from_children(self)
-            fcntl.flock(self._handle, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            filesystem.lock(self._handle)
             self._say(STARTING)
             self._write_order()
             return True
@@ -254,14 +259,15 @@ class Slot:
             if self._handle is None or number != self._number:
                 with open(self._locks / str(number), "r+b") as file:
                     try:
-                        fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                        filesystem.lock(file.fileno())
                     except BlockingIOError:
                         held[number] = file.read(len(READY))
         return held
 
     def _say(self, state: bytes) -> None:
         if self._handle is not None:
-            os.pwrite(self._handle, state, 0)
+            os.lseek(self._handle, 0, os.SEEK_SET)
+            os.write(self._handle, state)
 
     def _read_order(self) -> list[int]:
         words = (read_file(self._order, 8 * MAX_SLOTS) or b"").split()

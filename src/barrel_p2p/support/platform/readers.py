@@ -13,25 +13,32 @@ import asyncio
 import select
 import sys
 from collections.abc import Callable
-from typing import Any
+from typing import Any, Protocol
+
+from barrel_p2p.support.platform.sockets import watcher_of
+
+
+class _Epoll(Protocol):
+    def fileno(self) -> int: ...
+    def close(self) -> None: ...
 
 
 class Readers:
     """The watched sockets of one owner, by descriptor."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
-        self._loop = loop
-        self._wraps = sys.platform == "linux" and not isinstance(loop, asyncio.SelectorEventLoop)
-        self._polls: dict[int, select.epoll | None] = {}
+        self._watcher = watcher_of(loop)
+        self._wraps = not isinstance(loop, asyncio.SelectorEventLoop)
+        self._polls: dict[int, _Epoll | None] = {}
 
     def add(self, fd: int, callback: Callable[..., object], *args: Any) -> None:
         """Call ``callback(*args)`` whenever the socket has data or an error."""
         poll = None
-        if self._wraps:
+        if sys.platform == "linux" and self._wraps:
             poll = select.epoll()
             poll.register(fd, select.EPOLLIN)
         self._polls[fd] = poll
-        self._loop.add_reader(fd if poll is None else poll.fileno(), callback, *args)
+        self._watcher.add_reader(fd if poll is None else poll.fileno(), callback, *args)
 
     def remove(self, fd: int) -> None:
         """Forget a socket, before it is closed. Nothing happens if it isn't watched."""
@@ -39,9 +46,9 @@ class Readers:
             return
         poll = self._polls.pop(fd)
         if poll is None:
-            self._loop.remove_reader(fd)
+            self._watcher.remove_reader(fd)
         else:
-            self._loop.remove_reader(poll.fileno())
+            self._watcher.remove_reader(poll.fileno())
             poll.close()
 
     def clear(self) -> None:

@@ -13,8 +13,11 @@ import logging
 import os
 import pwd
 import stat
+import sys
 from collections.abc import Iterator
 from pathlib import Path
+
+assert sys.platform != "win32"
 
 _MOUNTED = stat.S_ISGID | stat.S_IRWXG
 

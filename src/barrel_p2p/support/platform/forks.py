@@ -17,7 +17,7 @@ import socket
 import sys
 import threading
 import weakref
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from typing import Any, Protocol
 
 
@@ -41,6 +41,12 @@ def keep_loop_from_children(loop: asyncio.AbstractEventLoop) -> None:
     """The same for an event loop. Parent and child share what it waits for: a child that closes its loop makes the
     parent's deaf."""
     _loops.add(loop)
+
+
+def call_in_children(function: Callable[[], object]) -> None:
+    """Call a function in each child that is forked from now on. Windows has no ``fork``."""
+    if sys.platform != "win32":
+        os.register_at_fork(after_in_child=function)
 
 
 def reenter_task() -> None:
@@ -72,7 +78,7 @@ def _in_child() -> None:
         return
     import ctypes  # only here, since importing it takes a while
 
-    nothing = os.open(os.devnull, os.O_RDWR | os.O_CLOEXEC)
+    nothing = os.open(os.devnull, os.O_RDWR)
     for owner in owners:
         ctypes.pythonapi.Py_IncRef(ctypes.py_object(owner))
         for descriptor in owner.descriptors():
@@ -87,7 +93,9 @@ def _renew(loop: Any) -> None:
     """Let a loop of asyncio wait for nothing but its own wake-up, so that it can end."""
     parts = [getattr(loop, name, None) for name in ("_selector", "_ssock", "_csock")]
     descriptors = [part.fileno() for part in parts if part is not None and hasattr(part, "fileno")]
-    if len(descriptors) < 3 or -1 in descriptors or sys.platform != "linux":  # it is closed, or another kind of loop
+    if len(descriptors) < 3 or -1 in descriptors:  # it is closed, or another kind of loop
+        return
+    if sys.platform != "linux":
         return
     selector, reader, writer = descriptors
     near, far = socket.socketpair()
@@ -100,4 +108,5 @@ def _renew(loop: Any) -> None:
         waiter.register(reader, select.EPOLLIN)
 
 
-os.register_at_fork(before=_before_fork, after_in_parent=_in_parent, after_in_child=_in_child)
+if sys.platform != "win32":
+    os.register_at_fork(before=_before_fork, after_in_parent=_in_parent, after_in_child=_in_child)

@@ -1,0 +1,99 @@
+"""Opens, locks, flushes and removes files. Descriptors are binary, and no started program inherits them."""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import fcntl
+import os
+import sys
+from pathlib import Path
+from typing import Final
+
+assert sys.platform != "win32"
+
+_PRIVATE_FILE: Final = 0o600
+_PUBLIC_FILE: Final = 0o644
+_PRIVATE_DIRECTORY: Final = 0o700
+
+
+def is_reserved(name: str) -> bool:
+    """Whether the system gives a file name another meaning."""
+    return False
+
+
+def open_to_read(path: Path) -> int:
+    """Open a file without waiting, even if it is a named pipe."""
+    return os.open(path, os.O_RDONLY | os.O_NONBLOCK)
+
+
+def open_private(path: Path, *, follow_links: bool = True) -> int:
+    """Open a file to read and write. If it is missing, create it for this user only."""
+    return os.open(path, os.O_RDWR | os.O_CREAT | (0 if follow_links else os.O_NOFOLLOW), _PRIVATE_FILE)
+
+
+def create(path: Path, *, private: bool = True) -> int:
+    """Open a file to write, which must not exist yet. Other users may read it unless it is private."""
+    descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, _PRIVATE_FILE)
+    # The umask must not apply. Some file systems have no modes, and ``permissions`` reports a secret there.
+    with contextlib.suppress(OSError):
+        os.fchmod(descriptor, _PRIVATE_FILE if private else _PUBLIC_FILE)
+    return descriptor
+
+
+def make_directory(path: Path) -> None:
+    """Create a directory for this user only, and its parents. Raises FileExistsError if it exists."""
+    path.mkdir(mode=_PRIVATE_DIRECTORY, parents=True)
+
+
+def replace(source: Path, target: Path) -> None:
+    """Rename a closed file, in one step that also removes an existing target."""
+    os.rename(source, target)
+
+
+def remove(path: Path) -> None:
+    """Delete a closed file, if it exists."""
+    path.unlink(missing_ok=True)
+
+
+def lock(descriptor: int) -> None:
+    """Lock a file until the descriptor is closed. Others can still read it.
+
+    Raises:
+        BlockingIOError: Another descriptor has the lock, in this or another process.
+    """
+    fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+
+
+def open_directory_lock(directory: Path) -> int:
+    """Return a descriptor whose ``lock`` stands for a directory."""
+    return os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
+
+
+def remove_locked(path: Path, descriptor: int) -> None:
+    """Close and delete a locked file. The file of the next holder is never deleted."""
+    try:
+        path.unlink(missing_ok=True)
+    finally:
+        os.close(descriptor)
+
+
+def flush(descriptor: int) -> None:
+    """Wait until a power failure can't undo the writes to an open file.
+
+    The ``fsync`` of macOS leaves them in the cache of the drive.
+    """
+    full_sync = getattr(fcntl, "F_FULLFSYNC", None)
+    if full_sync is not None:
+        try:
+            fcntl.fcntl(descriptor, full_sync)
+            return
+        except OSError as error:
+            if error.errno not in (errno.ENOTSUP, errno.EINVAL, errno.ENOTTY):  # some file systems have only fsync
+                raise
+    os.fsync(descriptor)
+
+
+def open_to_flush(path: Path) -> int:
+    """Open a file or a directory for ``flush``."""
+    return open_to_read(path)

@@ -1,0 +1,33 @@
+"""The signals that ask a program to stop. Ctrl-C and systemd send them to all its processes, also to its workers."""
+
+from __future__ import annotations
+
+import signal
+import sys
+from collections.abc import Callable
+from typing import Final
+
+assert sys.platform != "win32"
+
+ALL: Final = (signal.SIGINT, signal.SIGTERM)
+
+
+def start_shielded(start: Callable[[], None]) -> None:
+    """Start a process of ``multiprocessing`` that these signals don't end before it calls ``ignore``."""
+    from multiprocessing import resource_tracker  # few programs need it
+
+    resource_tracker.ensure_running()  # else the start of the first worker starts it, which unblocks the signals
+    before = signal.pthread_sigmask(signal.SIG_BLOCK, ALL)  # the worker inherits this
+    try:
+        start()
+    finally:
+        signal.pthread_sigmask(signal.SIG_SETMASK, before)
+
+
+def ignore() -> None:
+    """Let this worker outlive the signals."""
+    signal.signal(signal.SIGINT, signal.SIG_IGN)  # also for a function that unblocks it
+    # Programs that a function starts would inherit an ignored or blocked SIGTERM, but they inherit no handler.
+    signal.signal(signal.SIGTERM, lambda *_: None)
+    signal.siginterrupt(signal.SIGTERM, False)
+    signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGTERM})

@@ -1,0 +1,1 @@
+"""Windows, through the standard library and pywin32."""

@@ -1,0 +1,22 @@
+"""Ctrl-C and Ctrl-Break, which a console sends to all its processes. Only a program itself can raise SIGTERM."""
+
+from __future__ import annotations
+
+import signal
+import sys
+from collections.abc import Callable
+from typing import Final
+
+assert sys.platform == "win32"
+
+ALL: Final = (signal.SIGINT, signal.SIGBREAK, signal.SIGTERM)
+
+
+def start_shielded(start: Callable[[], None]) -> None:
+    """Windows has no signal masks. A signal ends a worker that is still starting, and its job raises WorkerDied."""
+    start()
+
+
+def ignore() -> None:
+    for each in ALL:
+        signal.signal(each, signal.SIG_IGN)

@@ -1,0 +1,112 @@
+"""Programs, clients, the command and ``LocalCluster`` on the default event loop of each system."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+from contextlib import nullcontext
+from pathlib import Path
+
+import pytest
+
+from barrel_p2p import ConfigError, NotSupported, client
+from barrel_p2p.testing import LocalCluster
+from harness.cli.shell import Shell
+from harness.cluster import COOKIE, Cluster
+from harness.waiting import until
+
+WINDOWS = sys.platform == "win32"
+
+SIGNALLED = """
+import asyncio, os, signal, sys
+from barrel_p2p import GenServer, offload, process_flag, receive, run
+
+class Server(GenServer):
+    async def init(self):
+        process_flag("trap_exit", True)
+
+    async def terminate(self, reason):
+        print("terminated")
+
+def signal_all(name):
+    os.kill(0, getattr(signal, name))
+
+async def main(node):
+    await Server.start()
+    await offload(signal_all, sys.argv[1])
+    await receive()
+
+if __name__ == "__main__":
+    if sys.platform == "win32":
+        import ctypes
+        ctypes.windll.kernel32.SetConsoleCtrlHandler(None, False)  # a parent may have switched Ctrl-C off
+    print(run(main, "bob@127.0.0.1", cookie="secret"))
+"""
+
+
+@pytest.mark.parametrize("name", ["CTRL_C_EVENT", "CTRL_BREAK_EVENT"] if WINDOWS else ["SIGINT"])
+def test_a_key_stops_a_node_gracefully(tmp_path: Path, name: str) -> None:
+    (tmp_path / "program.py").write_text(SIGNALLED)
+    # The signal goes to all processes of a console or a session, so the program gets its own.
+    alone = {"creationflags": subprocess.CREATE_NO_WINDOW} if WINDOWS else {"start_new_session": True}
+    words = [sys.executable, "program.py", name]
+    done = subprocess.run(words, cwd=tmp_path, capture_output=True, text=True, timeout=120, **alone)
+    assert (done.stdout, done.stderr, done.returncode) == ("terminated\nNone\n", "", 0)
+
+
+APP = """
+from barrel_p2p import Entity, method, receive
+
+class Cart(Entity):
+    kind = "cart"
+
+    @method
+    async def put(self, item: str) -> None:
+        await self.save(item)
+
+async def main(node):
+    node.entities.register(Cart)
+    await Cart.ref("ann").put("tea")
+    print("saved", flush=True)
+    await receive()
+"""
+
+
+def test_the_command(shell: Shell) -> None:
+    bob = "bob@127.0.0.1"
+    del shell.environ["BARREL_COOKIE"]
+    shell.run("cookie", "shop.cookie")
+    shell.environ["BARREL_COOKIE_FILE"] = "shop.cookie"
+    shell.start(bob, "--observable", "--admin-nodes", "ops@127.0.0.1", "--app", "shop:main", until="saved")
+    assert "round trip" in shell.run("doctor", bob)
+    assert bob in shell.run("keys", "list")
+    assert bob in shell.run("top", bob, "--once", "--interval", "0.1")
+    (shell.directory / "carts").touch()
+    shell.run("entities", "backup", bob, "cart", "carts", "--as", "ops@127.0.0.1")
+    assert b"tea" in (shell.directory / "carts").read_bytes()
+
+
+async def test_a_client_leaves_no_directory(cluster: Cluster) -> None:
+    alice = await cluster.node("alice")
+    async with client(contact_nodes=[alice.name], cookie=COOKIE, discovery_dir=alice.options.discovery_dir) as visitor:
+        assert await visitor.ping(alice.name)
+    assert not visitor._data_dir.path.exists()
+
+
+@pytest.mark.usefixtures("carrier")
+async def test_a_port_belongs_to_one_node(cluster: Cluster) -> None:
+    alice = await cluster.node("alice")
+    with pytest.raises(ConfigError, match="is in use"):
+        await cluster.node("bob", listen_port=alice.listen_address[1])
+
+
+async def test_a_local_cluster_kills_and_restarts() -> None:
+    async with LocalCluster(2) as cluster:
+        alice, bob = cluster.nodes
+        await cluster.kill(bob)
+        await until(lambda: bob.name not in alice.nodes(), 90)
+        bob = await cluster.restart(bob)
+        assert await alice.ping(bob.name)
+        with nullcontext() if sys.platform == "linux" else pytest.raises(NotSupported, match="filters of Linux"):
+            cluster.partition(alice, bob)
+        cluster.heal()
