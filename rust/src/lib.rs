@@ -1,4 +1,4 @@
-//! The native data plane of barrel_p2p. Only `py` knows Python.
+//! The native data plane of barrel_p2p. Only `py` knows Python, and only `platform` knows the operating system.
 
 mod budget;
 mod burst;

@@ -3,6 +3,7 @@
 //! On a busy machine a thread also waits for a processor core. That is no fault of the code that it runs, so these waits
 //! don't count. Linux keeps them for each thread. Elsewhere they are 0.
 
+use crate::platform::{coarse_now, run_queue_delay};
 use std::cell::Cell;
 use std::time::Duration;
 
@@ -27,18 +28,18 @@ thread_local! {
 /// Time from now on.
 #[inline]
 pub fn start() {
-    restart(now());
+    restart(coarse_now());
 }
 
 /// Return the time since the start if that has blocked the loop.
 #[inline]
 pub fn check() -> Option<Duration> {
-    blocked(now())
+    blocked(coarse_now())
 }
 
 /// Do `check` and `start` at once.
 pub fn lap() -> Option<Duration> {
-    let now = now();
+    let now = coarse_now();
     let took = blocked(now);
     restart(now);
     took
@@ -54,7 +55,7 @@ fn restart(now: Duration) {
         _ => Clock {
             begin: now,
             read: now,
-            waited: waited(),
+            waited: run_queue_delay(),
         },
     };
     CLOCK.set(Some(clock));
@@ -64,37 +65,9 @@ fn restart(now: Duration) {
 fn blocked(now: Duration) -> Option<Duration> {
     let clock = CLOCK.get()?;
     let took = now.saturating_sub(clock.begin);
-    (took >= BLOCKED && took.saturating_sub(waited().saturating_sub(clock.waited)) >= BLOCKED)
+    (took >= BLOCKED
+        && took.saturating_sub(run_queue_delay().saturating_sub(clock.waited)) >= BLOCKED)
         .then_some(took)
-}
-
-/// The time of the kernel's last tick, which is at most 10 ms ago. The exact time costs more, twice in each step.
-#[inline]
-fn now() -> Duration {
-    #[cfg(target_os = "linux")]
-    let clock = libc::CLOCK_MONOTONIC_COARSE;
-    #[cfg(not(target_os = "linux"))]
-    let clock = libc::CLOCK_MONOTONIC;
-    // SAFETY: zero is a valid time, and the function only writes to it.
-    unsafe {
-        let mut time = std::mem::zeroed();
-        libc::clock_gettime(clock, &mut time);
-        Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
-    }
-}
-
-/// How long this thread has waited for a core so far.
-#[cold]
-fn waited() -> Duration {
-    if !crate::platform::is_linux() {
-        return Duration::ZERO;
-    }
-    let text = std::fs::read_to_string("/proc/thread-self/schedstat").unwrap_or_default();
-    let nanos = text
-        .split(' ')
-        .nth(1)
-        .and_then(|number| number.parse().ok());
-    Duration::from_nanos(nanos.unwrap_or(0))
 }
 
 #[cfg(test)]

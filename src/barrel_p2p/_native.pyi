@@ -116,6 +116,7 @@ class Backlog:
 class NoMessage: ...
 
 NO_MESSAGE: Final[NoMessage]
+VERSION: Final[str]
 PGO: Final[bool]  # whether it was built with profile-guided optimization
 QUIC_OPTIONS: Final[tuple[str, ...]]
 

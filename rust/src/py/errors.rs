@@ -25,5 +25,10 @@ pub fn error_with<'py>(py: Python<'py>, name: &str, args: impl PyCallArgs<'py>) 
 pub fn os_error(failure: io::Error) -> PyErr {
     let text = failure.to_string();
     let text = text.split(" (os error").next().unwrap_or_default();
-    PyOSError::new_err((failure.raw_os_error(), text.to_owned()))
+    let code = failure.raw_os_error();
+    match crate::platform::CODES_ARE_ERRNO {
+        true => PyOSError::new_err((code, text.to_owned())),
+        // Python derives `errno` from the fourth argument, `winerror`.
+        false => PyOSError::new_err((code, text.to_owned(), None::<String>, code)),
+    }
 }

@@ -38,6 +38,7 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_class::<message::NoMessage>()?;
     module.add("NO_MESSAGE", message::no_message(py)?)?;
     module.add("PGO", cfg!(pgo))?;
+    module.add("VERSION", env!("CARGO_PKG_VERSION"))?;
     fast::add_to(module)?;
     module.add_class::<sql::Sqlite>()?;
     module.add_class::<sql::SqlThread>()?;

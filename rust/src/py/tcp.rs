@@ -17,7 +17,6 @@ use pyo3::prelude::*;
 use pyo3::types::{PyDict, PyList};
 use pyo3::{PyTraverseError, PyVisit};
 use std::io;
-use std::os::fd::{FromRawFd, OwnedFd};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -94,7 +93,7 @@ impl DistStream {
             return Err(pyo3::exceptions::PyValueError::new_err("no descriptor"));
         }
         // SAFETY: the caller gives the descriptor up.
-        let socket = unsafe { OwnedFd::from_raw_fd(fd) };
+        let socket = unsafe { crate::platform::adopt(fd) };
         let tick_every = Duration::from_millis(tick_ms.max(1));
         let link = Arc::new(Link::new(socket, high_water, low_water, tick_every));
         if let Some(tls) = tls {

@@ -8,7 +8,6 @@
 
 pub mod arena;
 pub mod channel;
-pub mod closed_ports;
 pub mod congestion;
 pub mod connection;
 pub mod core;

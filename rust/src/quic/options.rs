@@ -44,7 +44,7 @@ options! {
     keep_alive_ms = 10_000;
     /// The same for peers on this host, where a killed process must be noticed within a second.
     local_keep_alive_ms = 650;
-    /// The same if the kernel reports the end of a peer's process: see `closed_ports.rs`.
+    /// The same if the kernel reports the end of a peer's process: see `platform::ClosedPorts`.
     watched_keep_alive_ms = 10_000;
     /// 0: ask peers on this host for signs of life, even if the kernel can report their end.
     watch_ports = 1;

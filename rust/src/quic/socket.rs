@@ -5,17 +5,16 @@
 //! is simply repeated. The error's number can't tell a report from a failure of the call itself: EMSGSIZE, EACCES and
 //! ENETUNREACH can be either.
 //!
-//! Other systems have no error queue. There a call on a connected socket fails with ECONNREFUSED, which says as much.
-//! A socket that isn't connected learns nothing (see `Connection::has_lost_its_port`).
+//! Other systems have no error queue. There a call on a connected socket fails with `PORT_UNREACHABLE`.
+//! A socket that isn't connected doesn't learn which peer is gone (see `Connection::has_lost_its_port`).
 
 use super::arena::Arena;
-use crate::platform::is_linux;
-use quinn_udp::{Transmit, UdpSockRef, UdpSocketState};
+use crate::platform::{self, is_linux, RawFd, Report};
+use quinn_udp::{RecvMeta, Transmit, UdpSockRef, UdpSocketState};
 use std::collections::VecDeque;
-use std::io::{self, ErrorKind};
+use std::io::{self, ErrorKind, IoSliceMut};
 use std::mem;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
-use std::os::fd::{AsRawFd, RawFd};
 
 /// Bytes of one GSO send. The IP length field covers all segments and their headers.
 pub const MAX_SEND: usize = 65_000;
@@ -48,7 +47,7 @@ pub struct Packet {
 
 impl Socket {
     pub fn bind(address: SocketAddr, buffer: usize) -> io::Result<Self> {
-        Self::new(UdpSocket::bind(address)?, None, buffer)
+        Self::new(platform::bind_udp(address)?, None, buffer)
     }
 
     /// A socket that exchanges packets with `to`, while QUIC calls the address `peer`. It is a new socket, or the
@@ -69,7 +68,7 @@ impl Socket {
                     SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
                     SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
                 };
-                let io = UdpSocket::bind((any, 0))?;
+                let io = platform::bind_udp((any, 0).into())?;
                 io.connect(to)?;
                 io
             }
@@ -92,12 +91,7 @@ impl Socket {
         ask_for(buffer, |size| {
             state.set_send_buffer_size((&io).into(), size)
         });
-        #[cfg(target_os = "linux")]
-        if is_linux() {
-            // Without this, a listening socket never hears of a dead peer.
-            let _ = state.enable_transport_errors(UdpSockRef::from(&io));
-            drop_unused_details(&io);
-        }
+        platform::tune_udp(&io, &state);
         Ok(Self {
             routed_to: io.peer_addr().ok(),
             io,
@@ -111,7 +105,7 @@ impl Socket {
     }
 
     pub fn fd(&self) -> RawFd {
-        self.io.as_raw_fd()
+        platform::fd_of(&self.io)
     }
 
     pub fn local_address(&self) -> io::Result<SocketAddr> {
@@ -139,7 +133,11 @@ impl Socket {
     /// Receives one batch of datagrams. If it fills fewer than `BUFFERS`, the socket is empty. It fails only if the
     /// descriptor is no socket any more.
     pub fn receive(&mut self, arena: &mut Arena) -> io::Result<usize> {
-        let count = self.read(arena)?;
+        let (mut buffers, meta) = arena.room();
+        let count = match is_linux() {
+            true => self.read(&mut buffers, meta)?,
+            false => self.read_one_by_one(&mut buffers, meta)?,
+        };
         // Without a datagram, a report has woken the loop. The queue comes last, because each report that is read makes
         // the one behind it fail a call.
         if count == 0 || self.has_reports {
@@ -148,13 +146,23 @@ impl Socket {
         Ok(count)
     }
 
-    fn read(&mut self, arena: &mut Arena) -> io::Result<usize> {
-        let (mut buffers, meta) = arena.room();
+    /// Fills a batch where a system call reads only one datagram.
+    fn read_one_by_one(
+        &mut self,
+        buffers: &mut [IoSliceMut<'_>],
+        meta: &mut [RecvMeta],
+    ) -> io::Result<usize> {
+        for i in 0..buffers.len() {
+            if self.read(&mut buffers[i..=i], &mut meta[i..=i])? == 0 {
+                return Ok(i);
+            }
+        }
+        Ok(buffers.len())
+    }
+
+    fn read(&mut self, buffers: &mut [IoSliceMut<'_>], meta: &mut [RecvMeta]) -> io::Result<usize> {
         for _ in 0..TRIES {
-            match self
-                .state
-                .recv(UdpSockRef::from(&self.io), &mut buffers, meta)
-            {
+            match self.state.recv(UdpSockRef::from(&self.io), buffers, meta) {
                 Ok(count) => {
                     if let (Some(peer), Some(relay)) = (self.known_as, self.connected_to) {
                         let from_relay = meta[..count].iter_mut();
@@ -165,7 +173,7 @@ impl Socket {
                     return Ok(count);
                 }
                 Err(e) if e.kind() == ErrorKind::WouldBlock => break,
-                Err(e) if is_gone(&e) => return Err(e),
+                Err(e) if platform::is_no_socket(&e) => return Err(e),
                 Err(e) => self.failed(&e),
             }
         }
@@ -175,7 +183,7 @@ impl Socket {
     /// A read or send has failed, perhaps because of a report.
     fn failed(&mut self, error: &io::Error) {
         self.has_reports = true;
-        if !is_linux() && error.kind() == ErrorKind::ConnectionRefused {
+        if !is_linux() && error.kind() == platform::PORT_UNREACHABLE {
             let peer = self.known_as.or(self.routed_to);
             self.unreachable = peer.into_iter().collect();
         }
@@ -201,7 +209,6 @@ impl Socket {
     }
 
     /// Returns how many of the first packets the kernel took. It gets only packets that need no control message.
-    #[cfg(target_os = "linux")]
     fn write_many(&mut self, packets: &[Packet]) -> usize {
         let Some(first) = packets
             .first()
@@ -211,34 +218,14 @@ impl Socket {
         };
         let peer = first.transmit.destination;
         let to = self.next_hop(peer);
-        let address = (self.routed_to != Some(to)).then(|| socket2::SockAddr::from(to));
+        let address = (self.routed_to != Some(to)).then_some(to);
         let plain = packets.iter().take_while(|Packet { transmit: t, .. }| {
             t.destination == peer && t.segment_size.is_none() && t.src_ip.is_none()
         });
-        let mut vectors: Vec<_> = plain.map(|packet| io::IoSlice::new(&packet.data)).collect();
-        let header = |vector: &mut io::IoSlice<'_>| {
-            // SAFETY: this is a C struct of integers and pointers, for which all zeroes is a valid value.
-            let mut header: libc::mmsghdr = unsafe { mem::zeroed() };
-            header.msg_hdr.msg_iov = std::ptr::from_mut(vector).cast();
-            header.msg_hdr.msg_iovlen = 1;
-            if let Some(address) = &address {
-                header.msg_hdr.msg_name = address.as_ptr().cast_mut().cast();
-                header.msg_hdr.msg_namelen = address.len();
-            }
-            header
-        };
-        let mut headers: Vec<_> = vectors.iter_mut().map(header).collect();
-        // SAFETY: the headers point to `vectors` and `address`, which outlive the call. An `IoSlice` is an `iovec`.
-        let sent =
-            unsafe { libc::sendmmsg(self.fd(), headers.as_mut_ptr(), headers.len() as _, 0) };
-        let sent = usize::try_from(sent).unwrap_or(0);
-        self.has_reports |= sent < headers.len(); // sendmmsg doesn't tell why it stopped early
+        let mut datagrams: Vec<_> = plain.map(|packet| io::IoSlice::new(&packet.data)).collect();
+        let sent = platform::send_many(self.fd(), &mut datagrams, address);
+        self.has_reports |= sent < datagrams.len(); // the kernel doesn't tell why it stopped early
         sent
-    }
-
-    #[cfg(not(target_os = "linux"))]
-    fn write_many(&mut self, _packets: &[Packet]) -> usize {
-        0
     }
 
     /// Where a packet for `peer` goes: to the relay, if there is one.
@@ -316,7 +303,7 @@ impl Socket {
     fn read_reports(&mut self) {
         self.has_reports = true;
         for _ in 0..REPORTS {
-            match next_error(self.fd()) {
+            match platform::next_report(self.fd()) {
                 Some(Report::Unreachable(peer)) => {
                     let peer = self.known_as.or(peer).or(self.connected_to);
                     self.unreachable.extend(peer);
@@ -340,132 +327,15 @@ fn ask_for(mut size: usize, set: impl Fn(usize) -> io::Result<()>) {
     }
 }
 
-/// quinn-udp asks for details of each datagram that nobody reads here. The kernel would take time to collect them.
-#[cfg(target_os = "linux")]
-fn drop_unused_details(io: &UdpSocket) {
-    let turn_off = |level, name| {
-        let off: libc::c_int = 0;
-        let size = mem::size_of_val(&off) as _;
-        // SAFETY: the pointer and the size are those of a live local. After a failure the details just keep coming.
-        unsafe { libc::setsockopt(io.as_raw_fd(), level, name, (&raw const off).cast(), size) };
-    };
-    turn_off(libc::SOL_SOCKET, libc::SO_TIMESTAMPNS);
-    turn_off(libc::IPPROTO_IP, libc::IP_RECVTOS);
-}
-
-/// Whether the descriptor was closed behind our back. No report from the network gives these errors.
-fn is_gone(error: &io::Error) -> bool {
-    matches!(error.raw_os_error(), Some(libc::EBADF | libc::ENOTSOCK))
-}
-
 /// Whether a queue of this host is full: that of the socket, or that of the interface.
 fn is_congestion(error: &io::Error) -> bool {
-    error.kind() == ErrorKind::WouldBlock || error.raw_os_error() == Some(libc::ENOBUFS)
-}
-
-#[cfg_attr(not(target_os = "linux"), allow(dead_code))]
-enum Report {
-    Unreachable(Option<SocketAddr>),
-    Other,
-}
-
-/// Other systems have no error queue.
-#[cfg(not(target_os = "linux"))]
-fn next_error(_fd: RawFd) -> Option<Report> {
-    None
-}
-
-/// Reads one entry of the error queue. quinn-udp's own reader drops the destination that failed. A listening socket
-/// with many peers needs the destination.
-#[cfg(target_os = "linux")]
-fn next_error(fd: RawFd) -> Option<Report> {
-    let mut data = [0u8; 64];
-    let mut control = [0u64; 64]; // u64 for the alignment of cmsghdr
-                                  // SAFETY: these are C structs of integers and pointers, for which all zeroes is a
-                                  // valid value.
-    let (mut name, mut header): (libc::sockaddr_storage, libc::msghdr) =
-        unsafe { (mem::zeroed(), mem::zeroed()) };
-    let mut vector = libc::iovec {
-        iov_base: data.as_mut_ptr().cast(),
-        iov_len: data.len(),
-    };
-    header.msg_name = (&raw mut name).cast();
-    header.msg_namelen = mem::size_of_val(&name) as _;
-    header.msg_iov = &mut vector;
-    header.msg_iovlen = 1;
-    header.msg_control = control.as_mut_ptr().cast();
-    header.msg_controllen = mem::size_of_val(&control) as _;
-    // SAFETY: every pointer in `header` points to a live local of the length given beside it.
-    let read = unsafe { libc::recvmsg(fd, &mut header, libc::MSG_ERRQUEUE | libc::MSG_DONTWAIT) };
-    if read < 0 {
-        return None;
-    }
-    // SAFETY: the kernel filled `header`, CMSG_* stay inside msg_controllen, and the reads may be unaligned.
-    unsafe {
-        let mut message = libc::CMSG_FIRSTHDR(&header);
-        while !message.is_null() {
-            let kind = ((*message).cmsg_level, (*message).cmsg_type);
-            let v4 = kind == (libc::SOL_IP, libc::IP_RECVERR);
-            let v6 = kind == (libc::SOL_IPV6, libc::IPV6_RECVERR);
-            if v4 || v6 {
-                let error: libc::sock_extended_err =
-                    std::ptr::read_unaligned(libc::CMSG_DATA(message).cast());
-                let icmp = matches!(
-                    error.ee_origin,
-                    libc::SO_EE_ORIGIN_ICMP | libc::SO_EE_ORIGIN_ICMP6
-                );
-                if icmp && error.ee_errno == libc::ECONNREFUSED as u32 {
-                    // The address of the report's sender follows the error, within this message (SO_EE_OFFENDER).
-                    let mut sender: libc::sockaddr_storage = mem::zeroed();
-                    let start = libc::CMSG_LEN(mem::size_of_val(&error) as _) as usize;
-                    let size = ((*message).cmsg_len as usize).saturating_sub(start);
-                    std::ptr::copy_nonoverlapping(
-                        message.cast::<u8>().add(start),
-                        (&raw mut sender).cast::<u8>(),
-                        size.min(mem::size_of_val(&sender)),
-                    );
-                    return Some(closed_port(socket_address(&name), socket_address(&sender)));
-                }
-            }
-            message = libc::CMSG_NXTHDR(&header, message);
-        }
-    }
-    Some(Report::Other)
-}
-
-/// Only the peer's own host knows that nobody listens. A firewall on the way sends the same report about a living peer.
-#[cfg(target_os = "linux")]
-fn closed_port(peer: Option<SocketAddr>, sender: Option<SocketAddr>) -> Report {
-    match (peer, sender) {
-        (Some(peer), Some(sender)) if peer.ip().to_canonical() != sender.ip().to_canonical() => {
-            Report::Other
-        }
-        _ => Report::Unreachable(peer),
-    }
-}
-
-#[cfg(target_os = "linux")]
-fn socket_address(storage: &libc::sockaddr_storage) -> Option<SocketAddr> {
-    match i32::from(storage.ss_family) {
-        libc::AF_INET => {
-            // SAFETY: the family says that the storage holds a sockaddr_in.
-            let v4: &libc::sockaddr_in = unsafe { &*(&raw const *storage).cast() };
-            let ip = Ipv4Addr::from(u32::from_be(v4.sin_addr.s_addr));
-            Some((ip, u16::from_be(v4.sin_port)).into())
-        }
-        libc::AF_INET6 => {
-            // SAFETY: the family says that the storage holds a sockaddr_in6.
-            let v6: &libc::sockaddr_in6 = unsafe { &*(&raw const *storage).cast() };
-            let ip = Ipv6Addr::from(v6.sin6_addr.s6_addr);
-            Some((ip, u16::from_be(v6.sin6_port)).into())
-        }
-        _ => None,
-    }
+    error.kind() == ErrorKind::WouldBlock || platform::is_out_of_buffers(error)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::quic::arena::BUFFERS;
     use std::time::Duration;
 
     fn listener() -> (UdpSocket, SocketAddr) {
@@ -520,8 +390,25 @@ mod tests {
         assert_eq!(spare.len(), 6);
     }
 
+    #[test]
+    fn single_reads_fill_a_batch_until_the_socket_is_empty() {
+        let (peer, _) = listener();
+        let mut socket = Socket::bind("127.0.0.1:0".parse().unwrap(), 1 << 20).unwrap();
+        let address = socket.local_address().unwrap();
+        let sent: Vec<u8> = (0..BUFFERS as u8 + 3).collect();
+        for byte in &sent {
+            peer.send_to(&[*byte], address).unwrap();
+        }
+        let mut arena = Arena::default();
+        for expected in sent.chunks(BUFFERS) {
+            let (mut buffers, meta) = arena.room();
+            let count = socket.read_one_by_one(&mut buffers, meta).unwrap();
+            let batch: Vec<u8> = arena.take(count).iter().map(|(_, data)| data[0]).collect();
+            assert_eq!(batch, expected);
+        }
+    }
+
     /// A socket with a long queue of reports, and the closed port that they are about.
-    #[cfg(target_os = "linux")]
     fn socket_with_reports() -> (Socket, SocketAddr) {
         // A connected socket keeps its port from other programs, and refuses packets from any other address.
         let (closed, at_closed) = listener();
@@ -535,8 +422,10 @@ mod tests {
     }
 
     #[test]
-    #[cfg(target_os = "linux")]
     fn a_pending_report_costs_no_packet_for_another_peer() {
+        if !is_linux() {
+            return; // no error queue
+        }
         let (peer, at_peer) = listener();
         let (usual, other) = (at_peer.ip(), IpAddr::from([127, 0, 0, 2]));
 
@@ -554,8 +443,10 @@ mod tests {
     }
 
     #[test]
-    #[cfg(target_os = "linux")]
     fn a_busy_socket_reads_its_datagrams_and_its_reports() {
+        if !is_linux() {
+            return; // no error queue
+        }
         let (mut socket, at_closed) = socket_with_reports();
         let (peer, at_peer) = listener();
         let port = socket.local_address().unwrap().port();
@@ -568,7 +459,7 @@ mod tests {
             unreachable.extend(socket.take_unreachable());
         }
         assert!(unreachable.contains(&at_closed));
-        assert!(next_error(socket.fd()).is_none());
+        assert!(platform::next_report(socket.fd()).is_none());
     }
 
     #[test]

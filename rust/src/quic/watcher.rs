@@ -9,9 +9,8 @@
 //! messages stay encoded in the receive buffers, bounded by flow control, until the loop comes back.
 
 use super::core::Core;
+use crate::platform::{fd_of, socket_pair, wait_readable, PairedSocket, RawFd};
 use std::io::{self, Read, Write};
-use std::os::fd::{AsRawFd, RawFd};
-use std::os::unix::net::UnixStream;
 use std::panic::{catch_unwind, AssertUnwindSafe};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, TryLockError};
@@ -50,11 +49,11 @@ pub struct Shared {
 
 struct Pipes {
     /// The watcher waits for this. Others write to `nudge` to wake it.
-    nudged: UnixStream,
-    nudge: UnixStream,
+    nudged: PairedSocket,
+    nudge: PairedSocket,
     /// The loop watches this. The watcher writes to `bell` when there are events.
-    alarm: UnixStream,
-    bell: UnixStream,
+    alarm: PairedSocket,
+    bell: PairedSocket,
 }
 
 /// A step panicked while it held the core, so the core can't be trusted any more.
@@ -87,7 +86,7 @@ impl Shared {
     /// Readable when the watcher has events for the loop. Call `drive` then. -1 after `stop`.
     pub fn alarm_fd(&self) -> RawFd {
         let pipes = self.pipes();
-        pipes.as_ref().map_or(-1, |pipes| pipes.alarm.as_raw_fd())
+        pipes.as_ref().map_or(-1, |pipes| fd_of(&pipes.alarm))
     }
 
     fn pipes(&self) -> MutexGuard<'_, Option<Arc<Pipes>>> {
@@ -151,10 +150,16 @@ impl Shared {
     /// Silences the alarm. Only the holder of the core may answer or ring. Otherwise this could read a new byte with an
     /// old one while `rung` is still set. Then nobody would ever ring again.
     pub fn answer(&self, _core: &mut Core) {
-        if self.rung.swap(false, Ordering::AcqRel) {
-            if let Some(pipes) = &*self.pipes() {
-                drain(&pipes.alarm);
-            }
+        if !self.rung.load(Ordering::Acquire) {
+            return;
+        }
+        // The byte may still be on its way. It then wakes the loop once more, and that answer must read it.
+        if self
+            .pipes()
+            .as_ref()
+            .is_some_and(|pipes| drain(&pipes.alarm))
+        {
+            self.rung.store(false, Ordering::Release);
         }
     }
 
@@ -193,7 +198,7 @@ impl Shared {
             if rest.is_zero() {
                 return true;
             }
-            wait([pipes.nudged.as_raw_fd()].into_iter(), Some(rest));
+            wait_readable([fd_of(&pipes.nudged)], Some(rest));
             drain(&pipes.nudged);
         }
         false
@@ -205,7 +210,7 @@ impl Shared {
             Ok(Some(core)) => (core.fds().collect::<Vec<_>>(), core.timer()),
             _ => return, // the loop has the core
         };
-        fds.push(pipes.nudged.as_raw_fd());
+        fds.push(fd_of(&pipes.nudged));
         self.polls.store(true, Ordering::SeqCst);
         self.asleep.store(true, Ordering::SeqCst);
         let untouched = self.visits.load(Ordering::SeqCst) == seen
@@ -214,7 +219,7 @@ impl Shared {
         if untouched {
             let until = timer.map(|timer| timer + OVERDUE);
             let time = until.map(|until| until.saturating_duration_since(Instant::now()));
-            wait(fds.into_iter(), time);
+            wait_readable(fds, time);
         }
         self.polls.store(false, Ordering::SeqCst);
         self.asleep.store(false, Ordering::SeqCst);
@@ -276,39 +281,23 @@ fn watch(shared: &Shared, pipes: &Pipes, interval: Duration) {
     }
 }
 
-fn pipe() -> io::Result<(UnixStream, UnixStream)> {
-    let (reader, writer) = UnixStream::pair()?;
+fn pipe() -> io::Result<(PairedSocket, PairedSocket)> {
+    let (reader, writer) = socket_pair()?;
     reader.set_nonblocking(true)?;
     writer.set_nonblocking(true)?;
     Ok((reader, writer))
 }
 
-fn drain(mut reader: &UnixStream) {
-    while reader.read(&mut [0; 64]).is_ok_and(|n| n > 0) {}
+/// False if there was nothing to read.
+fn drain(mut reader: &PairedSocket) -> bool {
+    let mut has_read = false;
+    while reader.read(&mut [0; 64]).is_ok_and(|n| n > 0) {
+        has_read = true;
+    }
+    has_read
 }
 
 /// Whether one of the sockets has something to read.
 fn readable(fds: impl Iterator<Item = RawFd>) -> bool {
-    wait(fds, Some(Duration::ZERO))
-}
-
-/// Waits until one of the sockets has something to read. False if `time` passed before that.
-fn wait(fds: impl Iterator<Item = RawFd>, time: Option<Duration>) -> bool {
-    let mut polls: Vec<libc::pollfd> = fds
-        .map(|fd| libc::pollfd {
-            fd,
-            events: libc::POLLIN,
-            revents: 0,
-        })
-        .collect();
-    // Rounded up, or else the last part of a millisecond would be spent in a busy loop.
-    let milliseconds = time.map_or(-1, |time| time.as_nanos().div_ceil(1_000_000) as i32);
-    // SAFETY: the pointer and the count describe the vector above.
-    unsafe {
-        libc::poll(
-            polls.as_mut_ptr(),
-            polls.len() as libc::nfds_t,
-            milliseconds,
-        ) > 0
-    }
+    wait_readable(fds, Some(Duration::ZERO))
 }

@@ -1,9 +1,8 @@
 //! A thread that runs scripts in their order, and makes a socket readable after each.
 
 use super::{Database, Error, Outcome, Statement};
+use crate::platform::{fd_of, socket_pair, PairedSocket, RawFd};
 use std::io::{self, Read, Write};
-use std::os::fd::{AsRawFd, RawFd};
-use std::os::unix::net::UnixStream;
 use std::sync::mpsc::{channel, Receiver, Sender};
 use std::sync::{Arc, Mutex};
 
@@ -18,13 +17,13 @@ pub struct Thread {
 
 /// Both ends live as long as the thread, because a write without a reader would raise SIGPIPE.
 struct Bell {
-    reader: UnixStream,
-    writer: UnixStream,
+    reader: PairedSocket,
+    writer: PairedSocket,
 }
 
 impl Thread {
     pub fn spawn() -> io::Result<Self> {
-        let (reader, writer) = UnixStream::pair()?;
+        let (reader, writer) = socket_pair()?;
         reader.set_nonblocking(true)?;
         let bell = Arc::new(Bell { reader, writer });
         let (scripts, waiting) = channel::<(Arc<Database>, Vec<Statement>)>();
@@ -64,6 +63,6 @@ impl Thread {
 
     /// The first is readable while `take` has a result.
     pub fn descriptors(&self) -> (RawFd, RawFd) {
-        (self.bell.reader.as_raw_fd(), self.bell.writer.as_raw_fd())
+        (fd_of(&self.bell.reader), fd_of(&self.bell.writer))
     }
 }

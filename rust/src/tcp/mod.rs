@@ -11,9 +11,11 @@ mod unsent;
 
 use crate::burst::completes_burst;
 use crate::frame::lanes::{may_pass, LONG};
+use crate::platform::{self, RawFd};
 use outbox::Outbox;
+use socket2::Socket;
 use std::io;
-use std::os::fd::{AsRawFd, OwnedFd, RawFd};
+use std::net::Shutdown;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, Instant};
@@ -36,7 +38,7 @@ pub struct Flushed {
 
 /// A connected, non-blocking socket and its send queue.
 pub struct Link {
-    socket: OwnedFd,
+    socket: Socket,
     queue: Mutex<Queue>,
     queued: AtomicUsize,
     high_water: usize,
@@ -116,7 +118,7 @@ pub struct Pushed {
 }
 
 impl Link {
-    pub fn new(socket: OwnedFd, high_water: usize, low_water: usize, tick_every: Duration) -> Self {
+    pub fn new(socket: Socket, high_water: usize, low_water: usize, tick_every: Duration) -> Self {
         Self {
             socket,
             queue: Mutex::default(),
@@ -268,19 +270,13 @@ impl Link {
 
     fn read_socket(&self, buffer: &mut Vec<u8>) -> io::Result<usize> {
         buffer.clear();
-        // SAFETY: the buffer has that capacity, and `n` says how much of it recv filled.
-        let n = unsafe {
-            let room = buffer.as_mut_ptr().cast();
-            let n = libc::recv(self.fd(), room, buffer.capacity(), libc::MSG_DONTWAIT);
-            buffer.set_len(n.max(0) as usize);
-            n
-        };
-        if n < 0 {
-            return Err(io::Error::last_os_error());
-        }
+        let room = buffer.spare_capacity_mut();
+        let n = self.socket.recv_with_flags(room, platform::RECEIVE_FLAGS)?;
+        // SAFETY: the call has filled that many bytes.
+        unsafe { buffer.set_len(n) };
         self.received_at.store(self.now(), Ordering::Relaxed);
         self.bytes_received.fetch_add(n as u64, Ordering::Relaxed);
-        Ok(n as usize)
+        Ok(n)
     }
 
     /// Bytes sent and received so far.
@@ -305,8 +301,8 @@ impl Link {
         if !std::mem::replace(&mut queue.closed, true) {
             queue.clear();
             self.queued.store(0, Ordering::Relaxed);
-            // SAFETY: the descriptor is open as long as we live. An error means that the connection has ended already.
-            unsafe { libc::shutdown(self.fd(), libc::SHUT_RDWR) };
+            // An error means that the connection has ended already.
+            let _ = self.socket.shutdown(Shutdown::Both);
         }
     }
 
@@ -315,7 +311,7 @@ impl Link {
     }
 
     pub fn fd(&self) -> RawFd {
-        self.socket.as_raw_fd()
+        platform::fd_of(&self.socket)
     }
 
     fn flush_queue(&self, queue: &mut Queue) {
@@ -325,24 +321,20 @@ impl Link {
         while queue.len() > 0 && !queue.broken && !queue.closed {
             let unsent = queue.unsent;
             let rest = queue.next();
-            let mut flags = libc::MSG_DONTWAIT | libc::MSG_NOSIGNAL;
-            if rest.len() > unsent && crate::platform::is_linux() {
-                // Linux checks its bound only when it begins a buffer, which can take 64 KiB.
-                flags |= libc::MSG_EOR;
+            let mut flags = platform::SEND_FLAGS;
+            if rest.len() > unsent {
+                flags |= platform::end_of_buffer_flag();
             }
             let rest = &rest[..rest.len().min(unsent)];
-            // SAFETY: `rest` is alive and has that length.
-            let n = unsafe { libc::send(self.fd(), rest.as_ptr().cast(), rest.len(), flags) };
-            if n >= 0 {
-                queue.advance(n as usize);
-                self.sent_at.store(self.now(), Ordering::Relaxed);
-                self.bytes_sent.fetch_add(n as u64, Ordering::Relaxed);
-                continue;
-            }
-            match io::Error::last_os_error().kind() {
-                io::ErrorKind::Interrupted => {}
-                io::ErrorKind::WouldBlock => break,
-                _ => queue.broken = true,
+            match self.socket.send_with_flags(rest, flags) {
+                Ok(n) => {
+                    queue.advance(n);
+                    self.sent_at.store(self.now(), Ordering::Relaxed);
+                    self.bytes_sent.fetch_add(n as u64, Ordering::Relaxed);
+                }
+                Err(e) if e.kind() == io::ErrorKind::Interrupted => {}
+                Err(e) if e.kind() == io::ErrorKind::WouldBlock => break,
+                Err(_) => queue.broken = true,
             }
         }
         if queue.broken {

@@ -1,13 +1,14 @@
 use super::*;
 use crate::burst::BURST;
+use crate::platform::{socket_pair, PairedSocket};
 use std::io::{Read, Write};
-use std::os::unix::net::UnixStream;
 use std::sync::Arc;
 
-fn link(tick_ms: u64) -> (Arc<Link>, UnixStream) {
-    let (ours, theirs) = UnixStream::pair().unwrap();
+fn link(tick_ms: u64) -> (Arc<Link>, PairedSocket) {
+    let (ours, theirs) = socket_pair().unwrap();
     ours.set_nonblocking(true).unwrap();
-    let link = Link::new(ours.into(), 1000, 100, Duration::from_millis(tick_ms));
+    let ours = socket2::SockRef::from(&ours).try_clone().unwrap();
+    let link = Link::new(ours, 1000, 100, Duration::from_millis(tick_ms));
     (Arc::new(link), theirs)
 }
 

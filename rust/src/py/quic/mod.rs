@@ -16,7 +16,6 @@ use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
-use std::os::fd::BorrowedFd;
 use std::panic::{catch_unwind, AssertUnwindSafe};
 use std::sync::{Arc, Mutex, MutexGuard};
 
@@ -98,6 +97,6 @@ pub fn duplicate(fd: i32) -> PyResult<UdpSocket> {
         return Err(PyValueError::new_err("the socket is closed"));
     }
     // SAFETY: the descriptor is not -1, and is borrowed only during the call. If it isn't open, dup fails.
-    let given = unsafe { BorrowedFd::borrow_raw(fd) };
-    Ok(UdpSocket::from(given.try_clone_to_owned()?))
+    let socket = unsafe { crate::platform::duplicate(fd) }?;
+    Ok(socket.into())
 }

@@ -25,13 +25,13 @@ use super::unread::{Quota, Unread};
 use super::Event;
 use crate::frame::lanes::{Lane, Merger};
 use crate::frame::{Deframer, Limits};
+use crate::platform::RawFd;
 use bytes::Bytes;
 use messages::MessageStream;
 use quinn_proto::{ConnectionError, Dir, StreamEvent};
 use rustls::pki_types::CertificateDer;
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
-use std::os::fd::RawFd;
 use std::sync::Arc;
 use std::time::Instant;
 

@@ -5,7 +5,7 @@
 use super::{Connection, Phase, Suspicion};
 use crate::quic::options::Options;
 use crate::quic::reason::CloseReason;
-use std::net::{SocketAddr, UdpSocket};
+use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 /// How often we ask a suspected peer for a sign of life.
@@ -125,5 +125,5 @@ impl Connection {
 
 pub(super) fn is_port_free(mut address: SocketAddr) -> bool {
     address.set_ip(address.ip().to_canonical());
-    UdpSocket::bind(address).is_ok()
+    crate::platform::bind_udp(address).is_ok()
 }

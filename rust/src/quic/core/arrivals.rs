@@ -1,6 +1,7 @@
 //! Incoming datagrams. Each goes to its connection, or to the gate if it is a dialer's first.
 
 use super::{guarded, Core};
+use crate::platform::RawFd;
 use crate::quic::arena::BUFFERS;
 use crate::quic::connection::Phase;
 use crate::quic::gate::{FirstPacket, Verdict};
@@ -9,7 +10,6 @@ use crate::quic::Event;
 use quinn_proto::{DatagramEvent, Incoming};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::os::fd::RawFd;
 use std::time::{Duration, Instant};
 
 /// Batches read in one call, so that a flood on one socket leaves time for the others.

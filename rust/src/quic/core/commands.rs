@@ -5,6 +5,7 @@ use super::left::LeftSockets;
 use super::schedule::Schedule;
 use super::Core;
 use crate::frame::Limits;
+use crate::platform::RawFd;
 use crate::quic::channel::Form;
 use crate::quic::connection::{Connection, Phase};
 use crate::quic::credit::FlowControl;
@@ -15,7 +16,6 @@ use crate::quic::streams::UserStreams;
 use crate::quic::Link;
 use std::io::{self, ErrorKind};
 use std::net::{SocketAddr, UdpSocket};
-use std::os::fd::RawFd;
 use std::time::Instant;
 
 impl Core {

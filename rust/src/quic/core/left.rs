@@ -1,8 +1,8 @@
 //! Sockets that connections moved away from. Packets that still come there belong to the connection.
 
+use crate::platform::RawFd;
 use crate::quic::socket::Socket;
 use std::collections::BTreeMap;
-use std::os::fd::RawFd;
 use std::time::Instant;
 
 /// Old sockets of one connection that are still read. Older ones are given up at once.

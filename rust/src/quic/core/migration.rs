@@ -1,11 +1,11 @@
 //! Moving a dialed connection to a new socket, and back if nothing comes there.
 
 use super::Core;
+use crate::platform::RawFd;
 use crate::quic::connection::Phase;
 use crate::quic::socket::Socket;
 use std::io;
 use std::net::{SocketAddr, UdpSocket};
-use std::os::fd::RawFd;
 use std::time::Instant;
 
 /// Why a connection can't move.
