@@ -66,6 +66,14 @@ test-upgrade: releases erlang  ## Build the releases from the history; check the
 test-released: releases postgres  ## The last release's own tests of its public API, on today's code
 	@$(BIN)/python tests/upgrade/released.py $(call workers,4)
 
+test-windows: setup erlang  ## Under Wine: the demo, the portable tests, and clusters of Windows and Linux nodes (root only)
+	$(BIN)/mypy --platform win32 --cache-dir .mypy_cache/win32
+	@.ci/wine install
+	@.ci/wine develop
+	.ci/wine python examples/demo/demo.py
+	.ci/wine python -m pytest -m portable -rsfE
+	.ci/wine run $(PYTEST) -m wine
+
 test-as-user: setup programs  ## The Python tests of `make test` for a user without root, on the system's own Python (root only)
 	.ci/as-user /usr/bin/python3 -m "not long" $(call workers,6)
 
@@ -172,7 +180,7 @@ bench-load: setup postgres  ## Three hosts at three times their capacity (some t
 
 release-check:  ## All checks of a release (root only, some hours)
 	.ci/run
-	.ci/run audit docs test-released test-as-user test-tools fuzz sim sim-long sim-sick chaos
+	.ci/run audit docs test-released test-as-user test-windows test-tools fuzz sim sim-long sim-sick chaos
 	$(MAKE) workloads SEEDS=50
 	for seed in 1 2 3 4 5; do $(MAKE) chaos-entities SEED=$$seed || exit; done
 	$(MAKE) optimized
@@ -190,7 +198,7 @@ audit: setup  ## Known vulnerabilities of the Rust and Python packages, from the
 	$(PIP) pip-audit
 	$(BIN)/pip-audit --skip-editable
 
-wheel: $(VENV)/.wheel  ## Build wheels for PyPI into dist/, and try one (some ten minutes; MACHINES="x86_64 aarch64")
+wheel: $(VENV)/.wheel  ## Build wheels for PyPI into dist/, and try them (some ten minutes; MACHINES="x86_64 aarch64", also musl macos windows source, or all)
 	$(BIN)/python .ci/wheel.py
 
 # Parts of the targets above. With `make --keep-going`, one part that fails doesn't hide the next.

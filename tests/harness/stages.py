@@ -25,6 +25,7 @@ FOLDERS = {
         *(f"cluster/{part}" for part in ("term", "process", "streams", "maps", "entities", "portability")),
     ],
     "upgrade": ["upgrade"],
+    "wine": ["windows"],
     "cpu_bound": ["simulation", "property", "model"],
 }
 #: These files don't get the marker of their folder.
@@ -48,6 +49,8 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
     selection = re.fullmatch(r"(\w+)( and (not )?\w+)*", config.getoption("markexpr"))
     stage = selection[1] if selection else None
     if collection_path == TESTS / "upgrade" and stage != "upgrade":  # these tests build old releases
+        return True
+    if collection_path == TESTS / "windows" and stage != "wine":
         return True
     if stage not in FOLDERS:
         return None
