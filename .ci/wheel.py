@@ -1,7 +1,8 @@
-"""Build wheels for PyPI into ``dist/``, install each in a new environment, and run the first example with it.
+"""Build wheels for PyPI into ``dist/``, and run the first example with each wheel that this machine can run.
 
-``make wheel`` calls this. Zig links against glibc 2.17, so a wheel runs on every Linux with glibc since 2014.
-A wheel for aarch64 runs under QEMU on other machines, with Debian's glibc and conda-forge's Python.
+``make wheel`` calls this, on Linux. ``MACHINES`` has names of ``TARGETS``, ``source`` for a source archive, or ``all``.
+Zig links against glibc 2.17, so a wheel runs on every Linux with glibc since 2014. Zig also links for musl and macOS,
+and MinGW for Windows. A wheel for aarch64 is tried under QEMU on other machines, and the wheel for Windows under Wine.
 PyPI can't resolve links within the repository. They get the address of ``REPOSITORY``, or of the git remote ``origin``.
 """
 
@@ -13,8 +14,11 @@ import re
 import shutil
 import subprocess
 import sys
+import tarfile
 import tempfile
+import zipfile
 from pathlib import Path
+from typing import NamedTuple
 
 ROOT = Path(__file__).parents[1]
 DIST = ROOT / "dist"
@@ -23,33 +27,91 @@ ARM_GLIBC = Path("/usr/aarch64-linux-gnu")  # of Debian's package libc6-arm64-cr
 LINK = re.compile(r'(\]\(|src=")(?!https?:|#)')
 
 
+class Target(NamedTuple):
+    triple: str
+    options: list[str]  # of maturin
+    tag: str  # the end of the wheel's name
+    extension: str = "_native.abi3.so"
+
+
+MANYLINUX = ["--zig", "--compatibility", "manylinux2014"]
+TARGETS = {
+    "x86_64": Target("x86_64-unknown-linux-gnu", MANYLINUX, "x86_64"),
+    "aarch64": Target("aarch64-unknown-linux-gnu", MANYLINUX, "aarch64"),
+    "musl": Target("x86_64-unknown-linux-musl", ["--zig", "--compatibility", "musllinux_1_2"], "musllinux_1_2_x86_64"),
+    "macos": Target("aarch64-apple-darwin", ["--zig"], "macosx_11_0_arm64"),
+    "windows": Target("x86_64-pc-windows-gnu", [], "win_amd64", "_native.pyd"),
+}
+
+
 def main() -> None:
-    machines = os.environ.get("MACHINES", "x86_64 aarch64").split()
+    machines = chosen(os.environ.get("MACHINES", "x86_64 aarch64"))
     home = os.environ.get("REPOSITORY") or remote()
     if not home:
         print("no address for the links to the documentation: set REPOSITORY=https://... before you publish the wheels")
-    for old in DIST.glob("*.whl"):  # an image installs all that it finds there
+    if "windows" in machines and not shutil.which("x86_64-w64-mingw32-gcc"):
+        sys.exit("The wheel for Windows needs MinGW. On Debian: apt-get install gcc-mingw-w64-x86-64-win32")
+    DIST.mkdir(exist_ok=True)
+    for old in [*DIST.glob("*.whl"), *DIST.glob("*.tar.gz")]:  # an image or an upload takes all that it finds there
         old.unlink()
     for machine in machines:
-        with tempfile.TemporaryDirectory() as made:
-            wheel = build(machine, Path(made))
-            if home:
-                complete(wheel, home)
-            assert wheel.stat().st_size < MAX_MB << 20, f"{wheel.name} has {wheel.stat().st_size >> 20} MB"
-            DIST.mkdir(exist_ok=True)
-            (DIST / wheel.name).write_bytes(wheel.read_bytes())
-        if machine == platform.machine():
-            try_out(DIST / wheel.name)
-        elif machine == "aarch64":
-            try_under_qemu(DIST / wheel.name)
-        print(f"dist/{wheel.name}")
+        made = make_source_archive() if machine == "source" else make_wheel(machine, home)
+        print(f"dist/{made.name}")
+
+
+def chosen(names: str) -> list[str]:
+    known = [*TARGETS, "source"]
+    machines = known if names == "all" else names.split()
+    if not machines or not set(machines) <= set(known):
+        sys.exit(f"MACHINES is {names!r}. Set it to `all`, or to some of these names: {' '.join(known)}")
+    return machines
+
+
+def make_source_archive() -> Path:
+    with tempfile.TemporaryDirectory() as directory:
+        run("maturin", "sdist", "--out", directory)
+        (archive,) = Path(directory).iterdir()
+        with tarfile.open(archive) as content:
+            check_binaries(content.getnames(), expected=[])
+        return Path(shutil.copy(archive, DIST))
+
+
+def make_wheel(machine: str, home: str) -> Path:
+    with tempfile.TemporaryDirectory() as directory:
+        built = build(machine, Path(directory))
+        if home:
+            complete(built, home)
+        check_wheel(built, TARGETS[machine])
+        wheel = Path(shutil.copy(built, DIST))
+    if machine == platform.machine():
+        try_out(wheel)
+    elif machine == "aarch64":
+        try_under_qemu(wheel)
+    elif machine == "windows":
+        try_under_wine(wheel)
+    else:
+        print(f"{wheel.name} is not tested: this machine can't run it")
+    return wheel
+
+
+def check_wheel(wheel: Path, target: Target) -> None:
+    assert wheel.match(f"*-cp311-abi3-*{target.tag}.whl"), f"{wheel.name} has the wrong tags"
+    assert wheel.stat().st_size < MAX_MB << 20, f"{wheel.name} has {wheel.stat().st_size >> 20} MB"
+    with zipfile.ZipFile(wheel) as content:
+        check_binaries(content.namelist(), expected=[f"barrel_p2p/{target.extension}"])
+
+
+def check_binaries(names: list[str], *, expected: list[str]) -> None:
+    """The builds for development lie among the sources, and must not be published with them."""
+    binaries = [name for name in names if {".so", ".pyd", ".dll", ".dylib"} & set(Path(name).suffixes)]
+    assert binaries == expected, f"the package has the binaries {binaries}, and should have {expected}"
 
 
 def build(machine: str, directory: Path) -> Path:
-    target = f"{machine}-unknown-linux-gnu"
-    run("rustup", "target", "add", target)
+    target = TARGETS[machine]
+    run("rustup", "target", "add", target.triple)
     if machine != platform.machine():
-        print(f"the wheel for {machine} gets no profile-guided optimization: build it on such a machine for that")
+        print(f"the wheel for {machine} gets no profile-guided optimization: only that for this machine does")
         return compile_wheel(target, directory / "wheel")
     # ``maturin --pgo`` has the same phases, but Zig can't link the build that counts its branches.
     run("rustup", "component", "add", "llvm-tools")
@@ -61,14 +123,14 @@ def build(machine: str, directory: Path) -> Path:
     wheel = compile_wheel(target, directory / "wheel", f"-Cprofile-use={directory}/profile")
     # The compiler silently ignores a profile whose symbols differ from its own.
     trained = re.findall(r"_ZN11quinn_proto\w+", output(profdata, "show", "--all-functions", f"{directory}/profile"))
-    built = max(ROOT.glob(f"rust/target/{target}/release/deps/libquinn_proto-*.rlib"), key=os.path.getmtime)
+    built = max(ROOT.glob(f"rust/target/{target.triple}/release/deps/libquinn_proto-*.rlib"), key=os.path.getmtime)
     symbols = built.read_bytes()
     assert any(name.encode() in symbols for name in trained if name.endswith("E")), "the profile doesn't fit"
     return wheel
 
 
-def compile_wheel(target: str, directory: Path, flags: str = "") -> Path:
-    how = ["--release", "--locked", "--strip", "--zig", "--compatibility", "manylinux2014", "--target", target]
+def compile_wheel(target: Target, directory: Path, flags: str = "") -> Path:
+    how = ["--release", "--locked", "--strip", *target.options, "--target", target.triple]
     if "-Clinker" in flags:  # it links against the glibc of this machine, and is never published
         how += ["--auditwheel", "skip"]
     run(f"RUSTFLAGS={flags}", "maturin", "build", *how, "--interpreter", sys.executable, "--out", str(directory))
@@ -114,6 +176,18 @@ def try_under_qemu(wheel: Path) -> None:
         tags = ["--platform", "manylinux2014_aarch64", "--python-version", "3.11"]
         install(sys.executable, wheel, *tags, "--target", f"{prefix}/lib/python3.11/site-packages")
         run_example(["qemu-aarch64", "-L", str(ARM_GLIBC), f"{prefix}/bin/python"], directory)
+
+
+def try_under_wine(wheel: Path) -> None:
+    if not (shutil.which("wine") and shutil.which("micromamba") and os.geteuid() == 0):
+        print(f"{wheel.name} is not tested: that needs Wine, micromamba and root")
+        return
+    wine = str(ROOT / ".ci" / "wine")
+    run(wine, "install")
+    with tempfile.TemporaryDirectory() as directory:
+        run(wine, "python", "-m", "venv", "--without-pip", f"Z:{directory}")
+        run(wine, "pip", "--target", f"{directory}/Lib/site-packages", str(wheel))
+        run_example([wine, "exe", f"{directory}/Scripts/python.exe"], directory)
 
 
 def install(python: str, wheel: Path, *options: str) -> None:

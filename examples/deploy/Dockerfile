@@ -2,7 +2,7 @@ FROM python:3.13-slim
 
 # `make wheel` builds it. Your own project would install its requirements here. `srv:` contacts need the extra.
 COPY dist/*.whl /tmp/dist/
-RUN pip install --no-cache-dir "$(echo /tmp/dist/*_$(uname -m).whl)[dns]" && rm -r /tmp/dist
+RUN pip install --no-cache-dir "$(echo /tmp/dist/*-manylinux*_$(uname -m).whl)[dns]" && rm -r /tmp/dist
 
 # Keys and certificates of the node are written to /srv/data. With a cluster secret, nobody misses them later.
 WORKDIR /srv

@@ -6,6 +6,7 @@ import re
 import runpy
 import subprocess
 import sys
+import zipfile
 from pathlib import Path
 
 import pytest
@@ -16,11 +17,11 @@ from harness.paths import ROOT
 pytestmark = pytest.mark.slow
 
 HOME = "https://git.example/shop/barrel"
+SCRIPT = runpy.run_path(str(ROOT / ".ci" / "wheel.py"))
 
 
 def test_all_links_of_the_readme_work_outside_the_repository() -> None:
-    published = runpy.run_path(str(ROOT / ".ci" / "wheel.py"))["published"]
-    page = published("Name: barrel-p2p\n\n" + (ROOT / "README.md").read_text(), HOME)
+    page = SCRIPT["published"]("Name: barrel-p2p\n\n" + (ROOT / "README.md").read_text(), HOME)
     assert page.startswith(f"Name: barrel-p2p\nProject-URL: Repository, {HOME}\n")
     links = re.findall(r'\]\(([^)]*)\)|src="([^"]*)"', page)
     assert len(links) > 10
@@ -28,6 +29,24 @@ def test_all_links_of_the_readme_work_outside_the_repository() -> None:
         assert (link or image).startswith(("https://", "#"))
         path = re.sub(f"^{HOME}/(blob|raw)/HEAD/", "", link or image).partition("#")[0]
         assert path.startswith("https://") or (ROOT / path).exists()
+
+
+@pytest.mark.parametrize("stray", ["_native.abi3.so", "bcryptprimitives.dll", "net/_native.pyd", "libgcc_s.so.1"])
+def test_a_wheel_with_a_second_binary_is_refused(tmp_path: Path, stray: str) -> None:
+    wheel = tmp_path / "barrel_p2p-1.0-cp311-abi3-win_amd64.whl"
+    target = SCRIPT["TARGETS"]["windows"]
+    with zipfile.ZipFile(wheel, "w") as content:
+        content.writestr("barrel_p2p/_native.pyd", "")
+    SCRIPT["check_wheel"](wheel, target)
+    with zipfile.ZipFile(wheel, "a") as content:
+        content.writestr(f"barrel_p2p/{stray}", "")
+    with pytest.raises(AssertionError, match=stray):
+        SCRIPT["check_wheel"](wheel, target)
+
+
+def test_an_unknown_machine_is_refused_with_the_known_names() -> None:
+    with pytest.raises(SystemExit, match="x86_64 aarch64 musl macos windows source"):
+        SCRIPT["chosen"]("x86_64 win32")
 
 
 def test_the_training_of_an_optimized_build_runs() -> None:
