@@ -185,9 +185,11 @@ def try_under_wine(wheel: Path) -> None:
     wine = str(ROOT / ".ci" / "wine")
     run(wine, "install")
     with tempfile.TemporaryDirectory() as directory:
-        run(wine, "python", "-m", "venv", "--without-pip", f"Z:{directory}")
+        # A copy without packages, because ``venv`` needs a function that Wine 8 lacks.
+        left_out = shutil.ignore_patterns("site-packages", "*.pdb")
+        shutil.copytree(ROOT / ".cache/wine/python", directory, ignore=left_out, dirs_exist_ok=True)
         run(wine, "pip", "--target", f"{directory}/Lib/site-packages", str(wheel))
-        run_example([wine, "exe", f"{directory}/Scripts/python.exe"], directory)
+        run_example([wine, "exe", f"{directory}/python.exe"], directory)
 
 
 def install(python: str, wheel: Path, *options: str) -> None:

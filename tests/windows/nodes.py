@@ -33,7 +33,8 @@ async def windows_node(directory: Path, **options: Any) -> AsyncIterator[None]:
     """Run ``program.py`` in a working directory. The end of the block kills it with SIGKILL."""
     assert "TEST_WINDOWS_PYTHON" in os.environ, "these tests need Wine: run them with `make test-windows`"
     settings = json.dumps({"name": WINDOWS, "cookie": COOKIE, **options})
-    command = ["wine", os.environ["TEST_WINDOWS_PYTHON"], f"Z:{program.__file__}", settings]
+    # Debian's Wine looks for its server in TMPDIR, which the tests have changed.
+    command = ["env", "-u", "TMPDIR", "wine", os.environ["TEST_WINDOWS_PYTHON"], f"Z:{program.__file__}", settings]
     # Wine needs pipes as the standard streams, and uvloop would give it sockets.
     with await asyncio.to_thread(Popen, command, cwd=directory, stdin=PIPE, stdout=PIPE, stderr=PIPE) as process:
         log = asyncio.create_task(asyncio.to_thread(process.stderr.read))

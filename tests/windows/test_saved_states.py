@@ -7,12 +7,25 @@ import itertools
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 
+import pytest
+
 from barrel_p2p import CallError, Node
+from harness.async_tests import async_fixture
+from harness.cluster import new_cluster
 from harness.waiting import until
 from windows.nodes import PATIENCE, WINDOWS, addresses, ask, windows_node
 from windows.program import Ledger
 
+pytestmark = pytest.mark.timeout(660)
+
 KEYS = range(12)
+
+
+@async_fixture
+async def cluster(tmp_path):
+    """Each start under Wine can take a minute on a busy machine."""
+    async with new_cluster(tmp_path, limit=600) as cluster:
+        yield cluster
 
 
 class Writers:
