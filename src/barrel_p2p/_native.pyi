@@ -26,6 +26,7 @@ __all__ = [
     "STREAM_REST",
     "STREAM_STOPPED",
     "STREAM_WRITABLE",
+    "VERSION",
     "WRITABLE",
     "Backlog",
     "Codec",
