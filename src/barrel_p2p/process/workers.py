@@ -114,6 +114,9 @@ class _Worker:
 
     def ask(self, job: bytes) -> bytes:
         if not self.ready:
+            # On Windows the pipe stays open if the worker ends before it has taken its end from this process.
+            if self._pipe not in wait([self._pipe, self.process.sentinel]):
+                raise EOFError
             self._pipe.recv_bytes()
             self.ready = True
         self._pipe.send_bytes(job)

@@ -67,14 +67,13 @@ def remove(path: Path) -> None:
 
 
 def lock(descriptor: int) -> None:
-    position = os.lseek(descriptor, 0, os.SEEK_CUR)
-    os.lseek(descriptor, _LOCKED_BYTE, os.SEEK_SET)
     try:
-        msvcrt.locking(descriptor, msvcrt.LK_NBLCK, 1)
-    except PermissionError:
-        raise BlockingIOError(errno.EAGAIN, "The file is locked") from None
-    finally:
-        os.lseek(descriptor, position, os.SEEK_SET)
+        with as_os_error(descriptor):
+            win32file.LockFile(msvcrt.get_osfhandle(descriptor), _LOCKED_BYTE, 0, 1, 0)
+    except OSError as error:
+        if error.winerror == winerror.ERROR_LOCK_VIOLATION:
+            raise BlockingIOError(errno.EAGAIN, error.strerror) from None
+        raise
 
 
 def open_directory_lock(directory: Path) -> int:

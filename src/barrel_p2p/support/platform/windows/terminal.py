@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import msvcrt
 import os
 import sys
 from collections.abc import Callable, Iterator
@@ -17,8 +16,8 @@ assert sys.platform == "win32"
 
 POLL_INTERVAL_S: Final = 0.05  # feels immediate
 _ENABLE_VIRTUAL_TERMINAL_PROCESSING: Final = 0x4
-_PREFIXES: Final = ("\x00", "\xe0")  # a special key is one of these and a scan code
-_SEQUENCES: Final = {"H": "\x1b[A", "P": "\x1b[B", "I": "\x1b[5~", "Q": "\x1b[6~", "G": "\x1b[H", "O": "\x1b[F"}
+#: By virtual-key code: Enter, Page Up, Page Down, End, Home, Up and Down.
+_KEYS: Final = {13: "\n", 33: "\x1b[5~", 34: "\x1b[6~", 35: "\x1b[F", 36: "\x1b[H", 38: "\x1b[A", 40: "\x1b[B"}
 
 
 @contextlib.contextmanager
@@ -40,9 +39,8 @@ def keys(on_typed: Callable[[str], None]) -> Iterator[None]:
     def poll() -> None:
         nonlocal timer
         timer = loop.call_later(POLL_INTERVAL_S, poll)
-        while msvcrt.kbhit():
-            if key := _read_key():
-                on_typed(key)
+        if typed := "".join(_read_keys()):
+            on_typed(typed)
 
     timer = loop.call_soon(poll)
     try:
@@ -51,12 +49,13 @@ def keys(on_typed: Callable[[str], None]) -> Iterator[None]:
         timer.cancel()
 
 
-def _read_key() -> str:
-    # ``kbhit`` doesn't know a scan code that ``getwch`` has left over, but it knows that of ``getch``.
-    key = msvcrt.getch().decode("latin-1")
-    if key in _PREFIXES and msvcrt.kbhit():
-        return _SEQUENCES.get(msvcrt.getch().decode("latin-1"), "")
-    return key.replace("\r", "\n")
+def _read_keys() -> Iterator[str]:
+    with contextlib.suppress(pywintypes.error):  # NUL has no keys
+        console = win32console.GetStdHandle(win32console.STD_INPUT_HANDLE)
+        while count := console.GetNumberOfConsoleInputEvents():
+            for event in console.ReadConsoleInput(count):
+                if event.EventType == win32console.KEY_EVENT and event.KeyDown:
+                    yield _KEYS.get(event.VirtualKeyCode, event.Char.strip("\0"))
 
 
 async def read_line() -> str:
