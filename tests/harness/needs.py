@@ -15,6 +15,10 @@ from typing import NoReturn
 
 import pytest
 
+from harness.wine import WINE
+
+#: The stack of a thread on macOS. The extension for Wine is unoptimized, and has far larger frames.
+SMALL_STACK = 16 << 20 if WINE else 512 << 10
 PREFIX = "this machine lacks "
 ROOT_USER, NAMESPACES = "root", "network namespaces"
 #: The name for people and the Debian packages of each program.
@@ -47,6 +51,13 @@ def unix(reason: str) -> None:
 def pytest_runtest_setup(item: pytest.Item) -> None:
     for marker in item.iter_markers("unix"):
         unix(*marker.args)
+
+
+@pytest.fixture
+def closed_ports() -> None:
+    """For a test in which a node must learn that a peer which it has dialled over QUIC was killed."""
+    if WINE:
+        pytest.skip("Wine reports no closed UDP ports")
 
 
 def lacking(what: str) -> NoReturn:

@@ -29,7 +29,10 @@ FOLDERS = {
     "cpu_bound": ["simulation", "property", "model"],
 }
 #: These files don't get the marker of their folder.
-EXCEPTIONS = {TESTS / "property" / "test_tls_carrier.py": "cpu_bound"}  # its nodes have real sockets and timeouts
+EXCEPTIONS = {
+    TESTS / "property" / "test_tls_carrier.py": "cpu_bound",  # its nodes have real sockets and timeouts
+    TESTS / "cluster" / "entities" / "test_rolling_update.py": "portable",  # the harness of tests/upgrade needs Unix
+}
 
 
 @cache
@@ -52,7 +55,7 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
         return True
     if collection_path == TESTS / "windows" and stage != "wine":
         return True
-    if stage not in FOLDERS:
+    if stage not in FOLDERS or not collection_path.is_relative_to(TESTS):  # pytest also asks about .venv and .cache
         return None
     files = collection_path.rglob("test_*.py") if collection_path.is_dir() else [collection_path]
     if any(stage in markers_by_folder(file) or f"mark.{stage}".encode() in file.read_bytes() for file in files):

@@ -7,7 +7,10 @@ import inspect
 import time
 from collections.abc import Callable
 
-LIMIT = 20.0  # seconds: what nodes do among themselves takes a few seconds at most, on a busy machine longer
+from harness.wine import WINE
+
+#: Seconds. What nodes do among themselves takes a few, on a busy machine more. Under Wine, a kill can take 60 to show.
+LIMIT = 90.0 if WINE else 20.0
 STEP = 0.01
 
 

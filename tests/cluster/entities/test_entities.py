@@ -105,6 +105,7 @@ async def test_casts_keep_their_order_while_the_entity_moves(cluster: Cluster) -
         assert await call(entity(KIND, key), "lines", node=guest) == [str(number) for number in range(sent)]
 
 
+@pytest.mark.usefixtures("closed_ports")
 async def test_what_was_saved_survives_kill_9_and_a_key_that_always_runs_is_back(cluster: Cluster) -> None:
     (alice,) = await hosts(cluster, "alice", always=("main",))
     bob = await cluster.member("bob", lease_ms=1000)

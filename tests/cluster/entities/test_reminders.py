@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 from pathlib import Path
 
+import pytest
+
 from barrel_p2p import Entity, method
 from barrel_p2p.storage import due
 from barrel_p2p.storage.postgres import PostgresStore
@@ -76,6 +78,8 @@ async def test_postgres_finds_due_records_by_an_index_that_it_makes_later(caplog
 
 
 def test_a_postgres_store_that_writes_other_bytes_has_no_index() -> None:
+    pytest.importorskip("asyncpg")
+
     class Encrypted(PostgresStore):
         async def write(self, claim, state):
             await super().write(claim, state[::-1])

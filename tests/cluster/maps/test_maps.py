@@ -152,11 +152,11 @@ async def test_a_late_joiner_gets_all_there_is(cluster: Cluster) -> None:
         m[key] = nth(number, STATES) if number < 60 else f"value {number}"
     await asyncio.sleep(1)  # what was broadcast, and asked of bob, is gone by
     late = bob.maps.open(NAME)
-    await until(lambda: len(late) == 3000, 10)
+    await until(lambda: len(late) == 3000)
     carol = await cluster.node("carol")
     later = carol.maps.open(NAME)
     await carol.join(bob.name)
-    await until(lambda: len(later) == 3000, 10)
+    await until(lambda: len(later) == 3000)
     assert dict(m) == dict(late) == dict(later)
 
 

@@ -41,6 +41,7 @@ def told(written: int) -> Iterator[dict[int, int]]:
             content[key] = number
 
 
+@pytest.mark.usefixtures("closed_ports")
 async def test_acknowledged_writes_survive_kill_9(tmp_path: Path) -> None:
     """A member writes without end and reports each write that returned. It is killed in the middle, and started again
     alone: its disk must hold all that was reported, and nothing out of order."""
@@ -78,6 +79,7 @@ async def test_acknowledged_writes_survive_kill_9(tmp_path: Path) -> None:
         assert len(items) == size and items in (content for _, content in zip(range(5000), told(written), strict=False))
 
 
+@pytest.mark.usefixtures("closed_ports")
 async def test_a_whole_cluster_that_is_killed_in_mid_write_has_it_all_again(tmp_path: Path) -> None:
     """Three members put without end; all are killed at once, some before they have told anybody, and started again."""
 

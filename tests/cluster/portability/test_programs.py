@@ -14,6 +14,7 @@ from barrel_p2p.testing import LocalCluster
 from harness.cli.shell import Shell
 from harness.cluster import COOKIE, Cluster
 from harness.waiting import until
+from harness.wine import WINE
 
 WINDOWS = sys.platform == "win32"
 
@@ -28,12 +29,14 @@ class Server(GenServer):
     async def terminate(self, reason):
         print("terminated")
 
-def signal_all(name):
-    os.kill(0, getattr(signal, name))
-
 async def main(node):
     await Server.start()
-    await offload(signal_all, sys.argv[1])
+    number = getattr(signal, sys.argv[1])
+    if sys.argv[1] == "SIGBREAK":  # what the C library makes of Ctrl-Break, in each process
+        await offload(signal.raise_signal, number)
+        await asyncio.to_thread(signal.raise_signal, number)
+    else:
+        await offload(os.kill, 0, number)
     await receive()
 
 if __name__ == "__main__":
@@ -44,14 +47,17 @@ if __name__ == "__main__":
 """
 
 
-@pytest.mark.parametrize("name", ["CTRL_C_EVENT", "CTRL_BREAK_EVENT"] if WINDOWS else ["SIGINT"])
+@pytest.mark.parametrize("name", ["CTRL_C_EVENT", "CTRL_BREAK_EVENT", "SIGBREAK"] if WINDOWS else ["SIGINT"])
 def test_a_key_stops_a_node_gracefully(tmp_path: Path, name: str) -> None:
+    if WINE and name == "CTRL_BREAK_EVENT":
+        pytest.skip("Wine's console can't send Ctrl-Break")
     (tmp_path / "program.py").write_text(SIGNALLED)
     # The signal goes to all processes of a console or a session, so the program gets its own.
     alone = {"creationflags": subprocess.CREATE_NO_WINDOW} if WINDOWS else {"start_new_session": True}
     words = [sys.executable, "program.py", name]
     done = subprocess.run(words, cwd=tmp_path, capture_output=True, text=True, timeout=120, **alone)
-    assert (done.stdout, done.stderr, done.returncode) == ("terminated\nNone\n", "", 0)
+    assert (done.stdout, done.returncode) == ("terminated\nNone\n", 0), done.stderr
+    assert "Traceback" not in done.stderr
 
 
 APP = """
@@ -104,7 +110,7 @@ async def test_a_local_cluster_kills_and_restarts() -> None:
     async with LocalCluster(2) as cluster:
         alice, bob = cluster.nodes
         await cluster.kill(bob)
-        await until(lambda: bob.name not in alice.nodes(), 90)
+        await until(lambda: bob.name not in alice.nodes())
         bob = await cluster.restart(bob)
         assert await alice.ping(bob.name)
         with nullcontext() if sys.platform == "linux" else pytest.raises(NotSupported, match="filters of Linux"):

@@ -28,6 +28,7 @@ from barrel_p2p.process import system
 from barrel_p2p.process.current import current_process
 from harness.cluster import Cluster, Member
 from harness.waiting import until
+from harness.wine import WINE
 
 pytestmark = [pytest.mark.usefixtures("carrier"), pytest.mark.slow_path]
 ADD = (Atom("add"), 1)
@@ -35,6 +36,8 @@ LIMIT = 20_000_000  # more than a kernel takes from a sender
 
 
 async def test_one_answers_one_is_slow_one_has_no_name_one_is_dead(cluster: Cluster, alice: Node) -> None:
+    if WINE and not alice.options.over_tcp:
+        pytest.skip("Wine reports no closed UDP ports")
     admins = [alice.name]
     bob, carol, dave = [await cluster.member(name, admin_nodes=admins) for name in ("bob", "carol", "dave")]
     for member in (bob, carol):

@@ -75,7 +75,7 @@ async def test_programs_exchange_their_classes(cluster: Cluster, tmp_path: Path)
     (tmp_path / "customer.py").write_text(CUSTOMER)
     shop = await start("shop")
     try:
-        assert await shop.stdout.readline() == b"ready\n"
+        assert (await shop.stdout.readline()).strip() == b"ready"
         customer = await start("customer")
         assert await customer.wait() == 0
     finally:

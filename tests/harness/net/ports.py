@@ -53,7 +53,7 @@ def _lock(ports: range) -> bool:
             msvcrt.locking(_lock_file(), msvcrt.LK_NBLCK, len(ports))
         else:
             fcntl.lockf(_lock_file(), fcntl.LOCK_EX | fcntl.LOCK_NB, len(ports), ports.start)
-    except (BlockingIOError, PermissionError):
+    except OSError:
         return False
     _reserved.update(ports)
     return True

@@ -13,6 +13,7 @@ from barrel_p2p.process.names import Resolver
 from barrel_p2p.process.process import Process
 from barrel_p2p.process.runtime import Runtime
 from barrel_p2p.process.signals import Monitor
+from harness.wine import WINE
 
 
 def new_runtime(name: str = "a@127.0.0.1") -> Runtime:
@@ -24,7 +25,7 @@ async def process_block(exit_grace: float = 5.0) -> AsyncIterator[None]:
     """Run a block as a process, then stop the runtime and check that it left nothing behind."""
     runtime = new_runtime()
     runtime.exit_grace = exit_grace
-    async with asyncio.timeout(10):
+    async with asyncio.timeout(90 if WINE else 10):
         with runtime.block():
             yield
             await runtime.stop(timeout=2.0)

@@ -15,6 +15,7 @@ import pytest
 from barrel_p2p.errors import DecodeError, EncodeError
 from barrel_p2p.term.codec import Codec
 from barrel_p2p.term.types import Atom, Fun, ImproperList, NativeRecord
+from harness import needs
 from harness.term.reference_codec import ReferenceCodec
 
 codecs = pytest.mark.parametrize("codec", [Codec, ReferenceCodec])
@@ -23,7 +24,7 @@ codecs = pytest.mark.parametrize("codec", [Codec, ReferenceCodec])
 def in_small_stack(run: Callable[[], Any]) -> Any:
     """Runs a function in a thread with a stack of 512 KiB. An overflow would end the whole test run."""
     result: list[Any] = []
-    before = threading.stack_size(512 * 1024)
+    before = threading.stack_size(needs.SMALL_STACK)
     try:
         thread = threading.Thread(target=lambda: result.append(run()))
         thread.start()

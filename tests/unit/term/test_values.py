@@ -25,6 +25,7 @@ from barrel_p2p.term.codec import Codec
 from barrel_p2p.term.keys import term_key
 from barrel_p2p.term.maps import TermMap
 from barrel_p2p.term.size import fits, weigh
+from harness import needs
 from harness.costs import work_of
 
 PYTHON, ERLANG = Codec(exact_empty_str=True), Codec()  # for readers of this library, and for others
@@ -420,7 +421,7 @@ def test_deep_values_fit_a_small_stack() -> None:
     def in_order(value: Any) -> Any:
         return Order("x", notes=value)
 
-    threading.stack_size(512 * 1024)
+    threading.stack_size(needs.SMALL_STACK)
     try:
         threads = [threading.Thread(target=nest, args=[wrap]) for wrap in (in_set, in_order)]
         for thread in threads:
