@@ -5,9 +5,10 @@ from __future__ import annotations
 import asyncio
 import json
 import os
+import signal
 import sys
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from subprocess import PIPE, Popen
 from typing import Any
@@ -15,6 +16,7 @@ from typing import Any
 from barrel_p2p import Node
 from harness.cluster import COOKIE
 from harness.net.ports import reserve_port
+from harness.paths import ROOT
 from windows import program
 
 WINDOWS = "windows@127.0.0.1"
@@ -33,16 +35,19 @@ async def windows_node(directory: Path, **options: Any) -> AsyncIterator[None]:
     """Run ``program.py`` in a working directory. The end of the block kills it with SIGKILL."""
     assert "TEST_WINDOWS_PYTHON" in os.environ, "these tests need Wine: run them with `make test-windows`"
     settings = json.dumps({"name": WINDOWS, "cookie": COOKIE, **options})
-    # Debian's Wine looks for its server in TMPDIR, which the tests have changed.
-    command = ["env", "-u", "TMPDIR", "wine", os.environ["TEST_WINDOWS_PYTHON"], f"Z:{program.__file__}", settings]
+    # Wine's server can keep the sockets of a killed process open. So the node gets a server that ends with it.
+    script = 'echo $$; exec wine "$TEST_WINDOWS_PYTHON" "$@"'
+    command = [ROOT / ".ci" / "wine", "in-namespace", "sh", "-c", script, "-", f"Z:{program.__file__}", settings]
     # Wine needs pipes as the standard streams, and uvloop would give it sockets.
     with await asyncio.to_thread(Popen, command, cwd=directory, stdin=PIPE, stdout=PIPE, stderr=PIPE) as process:
         log = asyncio.create_task(asyncio.to_thread(process.stderr.read))
+        pid = int(await asyncio.to_thread(process.stdout.readline))
         try:
             assert await asyncio.to_thread(process.stdout.readline), "the Windows node didn't start"
             yield
         finally:
-            process.kill()
+            with suppress(ProcessLookupError):
+                os.kill(pid, signal.SIGKILL)
             print((await log).decode(errors="replace"), file=sys.stderr)
 
 
