@@ -1,7 +1,7 @@
 """What one idle node costs among 100 and among 1,000 whole nodes, with default options, in the simulator.
 
 All nodes join one contact at once. They settle for twelve seconds, and the next ten are counted. The traffic is that of
-encoded messages, without QUIC's headers and acknowledgements. The large cluster needs some 7 GB of memory.
+encoded messages, without QUIC's headers and acknowledgements. The large cluster needs some 9 GB of memory.
 """
 
 from __future__ import annotations
