@@ -7,8 +7,8 @@ import io
 import sys
 from collections.abc import Sequence
 
+import barrel_p2p
 from barrel_p2p.cli.exits import FAILED, OK, USAGE
-from barrel_p2p.support.version import __version__
 
 #: Each command with its summary and the module that has its ``parser(name)`` and ``run(arguments)``, which may be
 #: ``async``. ``run`` fails by raising an error. It may also return an exit status, if it has reported the failure.
@@ -72,7 +72,7 @@ def main(argv: Sequence[str] | None = None) -> int:
             print(HELP.format(commands=commands), end="")
             return OK if words else USAGE
         if words[0] == "--version":
-            print(f"barrel {__version__}")
+            print(f"barrel {barrel_p2p.__version__}")
             return OK
         if argv is None:  # else a program has called us, and the collector is its business
             gc.disable()

@@ -1,3 +1,5 @@
-"""The version of this package. A test compares it with ``pyproject.toml``: reading it from there takes too long."""
+"""The version of this package, from ``rust/Cargo.toml``. Importing ``importlib.metadata`` would take too long."""
 
-__version__ = "0.6.0"
+from barrel_p2p._native import VERSION
+
+__version__ = VERSION

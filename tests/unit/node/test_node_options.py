@@ -23,8 +23,8 @@ def test_editors_know_every_option_and_its_type() -> None:
 
 
 def test_the_version_is_that_of_the_package() -> None:
-    project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
-    assert barrel_p2p.__version__ == project["version"]
+    package = tomllib.loads((ROOT / "rust" / "Cargo.toml").read_text())["package"]
+    assert barrel_p2p.__version__ == package["version"]
 
 
 def test_a_node_warns_of_the_default_cookie(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
