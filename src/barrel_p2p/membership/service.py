@@ -391,7 +391,7 @@ class Membership(PeerListener, NodeService):
                 self._context.carrier.node_restarted(peer.name)
         if peer.is_connected and change.before.is_connected and peer.path is not change.before.path:
             self._overlay.path_changed(peer.name, answers=peer.path is PathState.ANSWERS)
-            self._replication.link_changed(peer.name, answers=peer.path is PathState.ANSWERS)
+            self._replication.path_changed(peer.name, answers=peer.path is PathState.ANSWERS)
 
 
 class _LastListener(PeerListener):

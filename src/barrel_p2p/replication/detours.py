@@ -1,4 +1,4 @@
-"""Carries a pull through a third node, the *relay*, while the direct link is silent.
+"""Carries a pull through a third node, the *relay*, while the direct path is silent.
 
 ::
 
@@ -7,7 +7,7 @@
 
 ``Number`` tells detours apart. ``Count`` counts the messages in each direction, and a gap ends the detour. So a detour
 loses nothing in silence, like a channel, and the relay keeps no state. Replicas see it as a peer with a name of its
-own, so its messages never mix with those that are stuck on the direct link.
+own, so its messages never mix with those that are stuck on the direct path.
 """
 
 from __future__ import annotations

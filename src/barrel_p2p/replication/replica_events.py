@@ -55,7 +55,7 @@ class PeerDown(Struct, frozen=True):
 
 
 class PeerSilent(Struct, frozen=True):
-    """The link to ``peer`` is silent, so no pull waits for it."""
+    """The path to ``peer`` is silent, so no pull waits for it."""
 
     peer: Atom
 

@@ -86,7 +86,7 @@ class Replication(PeerListener, NodeService):
             self._broadcasts.handle(name, None)
             replica.stop()
 
-    def link_changed(self, peer: Atom, *, answers: bool) -> None:
+    def path_changed(self, peer: Atom, *, answers: bool) -> None:
         """A channel has fallen silent, or answers again."""
         if not answers:
             self._detours.relay_lost(peer)

@@ -13,10 +13,10 @@ A client, or a member that has just joined, may not be on that list. So each nod
 waves, and these must answer too. If the waves of two nodes pass any common node, the later one thus reaches the origin
 of the earlier one.
 
-A wave leaves out each link that is silent, and so reaches the node behind it by other ways.
+A wave leaves out each path that is silent, and so reaches the node behind it by other ways.
 
-All links of a busy node are silent, and it may answer no wave in time. So beside its retries, the origin sends one
-*patient* wave at a time, which waits for silent links too. A negative number marks it.
+All paths of a busy node are silent, and it may answer no wave in time. So beside its retries, the origin sends one
+*patient* wave at a time, which waits for silent paths too. A negative number marks it.
 """
 
 from __future__ import annotations
@@ -74,7 +74,7 @@ class Waves:
     async def ask_all(self, question: Any, also: Iterable[Atom] = (), *, insists: bool = True) -> Answers:
         """Return the answers of all living members, of ``also``, and of the clients that the waves have reached.
 
-        Unless it ``insists``, it leaves out the nodes that two waves have missed, and whose links are silent.
+        Unless it ``insists``, it leaves out the nodes that two waves have missed, and whose paths are silent.
         """
         answers: Answers = {}
         missing: list[Atom] = []
