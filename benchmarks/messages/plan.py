@@ -101,7 +101,7 @@ ROWS: Final = {row.name: row for group in WORKS.values() for row in group}
 OTHER_BUILDS: Final = {
     "ours_plain_uvloop": "without PGO",
     "ours_plain": "without PGO and uvloop",
-    "ours_baseline": "earlier release",
+    "ours_baseline": "earlier build",
 }
 
 #: The heading of each system's column.

@@ -129,7 +129,7 @@ def _options() -> argparse.Namespace:
     parser.add_argument("--one-core", action="store_true", help="all systems share one core: a slow machine")
     parser.add_argument("--loop", choices=["asyncio", "uvloop"], help="of all Python programs (default uvloop)")
     parser.add_argument("--plain", type=Path, help="between hosts, also measure this directory's build without PGO")
-    parser.add_argument("--baseline", type=Path, help="between hosts, also measure this directory's earlier release")
+    parser.add_argument("--baseline", type=Path, help="between hosts, also measure this directory's earlier build")
     parser.add_argument("--runs", type=int, help="rounds (default 3, with --quick 1)")
     parser.add_argument("--json", type=Path, help="for one table; default in results/, of a part in results/local/")
     options = parser.parse_args()
