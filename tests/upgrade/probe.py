@@ -164,7 +164,7 @@ def routes(node: Node) -> Iterator[str]:
 
 def loggers() -> Iterator[str]:
     for module in pkgutil.walk_packages(barrel_p2p.__path__, "barrel_p2p."):
-        if not module.name.endswith("__main__"):
+        if not module.name.endswith("__main__") and ".platform.windows" not in module.name:
             importlib.import_module(module.name)
     for name, logger in logging.root.manager.loggerDict.items():
         if name.startswith("barrel_p2p.") and isinstance(logger, logging.Logger):

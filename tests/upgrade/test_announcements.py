@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 
 from barrel_p2p import Atom, HandshakeError, call
-from barrel_p2p.distribution.announcement import OURS, Feature
+from barrel_p2p.distribution.announcement import OURS
 from harness.cluster import Cluster, run
 from harness.logs import apart_from_pauses
 from harness.waiting import until
@@ -63,8 +63,11 @@ async def started(release: Release, options: dict[str, Any]) -> AsyncIterator[as
 
 
 def features_asked_for(release: Release) -> set[str]:
+    """By their values, which travel. Their names are private to a release."""
     sources = "".join(file.read_text() for file in (release.tree / "src").rglob("*.py"))
-    return set(re.findall(r"\bFeature\.([A-Z_]+)", sources))
+    definition = (release.tree / "src/barrel_p2p/distribution/announcement.py").read_text()
+    values = dict(re.findall(r'([A-Z_]+) = "(\w+)"', definition))
+    return {values[name] for name in re.findall(r"\bFeature\.([A-Z_]+)", sources)}
 
 
 def warnings(caplog: pytest.LogCaptureFixture) -> list[str]:
@@ -85,7 +88,7 @@ def test_a_node_of_the_last_release_serves_what_it_announces(
             await until(lambda: BILLING in orders.active_view())
             theirs = orders._kernel.connections.open[BILLING].announcement
             assert theirs.newest == OURS.newest - 1
-            assert features_asked_for(last_release) <= set(Feature.__members__)
+            assert features_asked_for(last_release) <= OURS.features
             await until(lambda: BILLING in orders.members())
             assert set(await call(("names", BILLING), sorted(OURS.features), timeout=30)) <= theirs.features
             assert warnings(caplog) == []
