@@ -91,11 +91,24 @@ class Malice:
             member.pose_as_erlang()  # to test how honest nodes treat Erlang nodes
         cluster.world.links.tap = self._overhear
         cluster.clock.after(0, self._exceed_share)
+        cluster.clock.after(0, self._send_malformed_entries)
         cluster.clock.after(0, self._act)
 
     def _exceed_share(self) -> None:
         """Begin with more services than one node may have. Random messages would reach that bound only by chance."""
         delta = dict(self._bender.heavy_service(number) for number in range(MAX_BYTES // SHARES // HEAVY + 1))
+        self._offer_services(delta)
+
+    def _send_malformed_entries(self) -> None:
+        """Random changes hit the frame of an entry only by chance, too."""
+        delta = {
+            "no shape": (Atom("value"),),
+            "no dots": (Atom("value"), 1, 1),
+            "no stamp": (Atom("tombstone"), 1),
+        }
+        self._offer_services(delta)
+
+    def _offer_services(self, delta: dict[Any, Any]) -> None:
         for peer in list(self._member.ends):
             self._member.post(peer, REGISTRY, (REPLICA, (Atom("full_sync"), self._member.name, delta)))
 
