@@ -195,6 +195,9 @@ class Entities:
     async def state(self, kind: Kind, key: Any, *, raw: bool = False, through: str | None = None) -> Any:
         """Return the state that a key has last saved, or None. Its process is neither started nor disturbed.
 
+        A save that has failed can show while another host takes the key over, and be gone when that host has finished.
+        To decide something, call the entity instead.
+
         Args:
             raw: Return the stored bytes, in Erlang's external term format. This needs none of the state's classes.
 
