@@ -77,7 +77,10 @@ def main(argv: Sequence[str] | None = None) -> int:
         if argv is None:  # else a program has called us, and the collector is its business
             gc.disable()
         from barrel_p2p.cli.dispatch import run  # with most of the library, which the help doesn't need
+        from barrel_p2p.support.platform import terminal
 
+        if argv is None:
+            terminal.set_pipe_encoding()
         modules = {name: module for name, (_, module) in COMMANDS.items()}
         return run(words, modules, imported=_spare_collector if argv is None else lambda: None)
     except KeyboardInterrupt:

@@ -232,6 +232,11 @@ def require_private(path: Path, what: str = "private key") -> None:
 
 def unusable(path: Path, attempt: str, error: OSError, option: str = "data_dir") -> ConfigError:
     """Describe a file operation that failed in the directory that ``option`` names."""
+    if error.errno == errno.EINVAL and not str(path).isprintable():
+        return ConfigError(
+            f"could not {attempt} {str(path)!r}: a backslash in {option} seems to have become a control character; "
+            "write the path with forward slashes"
+        )
     kind = AccessDenied if error.errno in (errno.EACCES, errno.EPERM, errno.EROFS) else ConfigError
     return kind(f"could not {attempt} {path}: {error.strerror or error}; {remedy(error.errno, option)}")
 

@@ -304,6 +304,7 @@ async def test_the_keys_of_a_dead_node_are_pruned_if_wanted(cluster: Cluster) ->
     assert await receive(timeout=5) == (MAP, Atom(NAME), (REMOVE, "of bob"))
     assert dict(pruned) == {"of both": 2, "of alice": 3} and len(kept) == 2
     again = await cluster.member("bob", contact_nodes=[alice.name])
+    await until(lambda: again.name in alice.members())  # or the call could take the connection of the killed node
     await alice.rpc(again.name, "member", "open_map", [NAME, {}])
     await alice.rpc(again.name, "member", "map_put", [NAME, "of bob", 4])
     await until(lambda: pruned.get("of bob") == 4)

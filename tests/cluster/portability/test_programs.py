@@ -11,7 +11,7 @@ import pytest
 
 from barrel_p2p import ConfigError, NotSupported, client
 from barrel_p2p.testing import LocalCluster
-from harness.cli.shell import Shell
+from harness.cli.shell import BARREL, Shell
 from harness.cluster import COOKIE, Cluster
 from harness.waiting import until
 from harness.wine import WINE
@@ -31,6 +31,8 @@ class Server(GenServer):
 
 async def main(node):
     await Server.start()
+    if "WINEPREFIX" in os.environ:  # Wine calls a socket full while another thread sends on it
+        signal.set_wakeup_fd(signal.set_wakeup_fd(-1), warn_on_full_buffer=False)
     number = getattr(signal, sys.argv[1])
     if sys.argv[1] == "SIGBREAK":  # what the C library makes of Ctrl-Break, in each process
         await offload(signal.raise_signal, number)
@@ -90,6 +92,15 @@ def test_the_command(shell: Shell) -> None:
     (shell.directory / "carts").touch()
     shell.run("entities", "backup", bob, "cart", "carts", "--as", "ops@127.0.0.1")
     assert b"tea" in (shell.directory / "carts").read_bytes()
+
+
+def test_pipes_of_the_command_keep_all_characters(shell: Shell) -> None:
+    bob = "bob@127.0.0.1"
+    shell.start(bob)
+    program = "print(len('größe 茶'), '\\u8336')".encode()
+    command = [*BARREL, "shell", bob]
+    output = subprocess.check_output(command, input=program, cwd=shell.directory, env=shell.environ, timeout=60)
+    assert output.decode().split() == ["7", "茶"]
 
 
 async def test_a_client_leaves_no_directory(cluster: Cluster) -> None:

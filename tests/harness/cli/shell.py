@@ -41,7 +41,7 @@ class Shell:
             env=environ,
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
-            text=True,
+            encoding="utf-8",
             timeout=60,
         )
         return done.returncode, done.stdout
@@ -54,7 +54,7 @@ class Shell:
             env=self.environ,
             stdout=subprocess.PIPE,
             stderr=subprocess.DEVNULL,
-            text=True,
+            encoding="utf-8",
         )
         self.nodes.append(node)
         assert node.stdout is not None

@@ -27,6 +27,11 @@ def test_the_advice_fits_the_cause(code: int, advice: str) -> None:
     assert "data/lock" in text and os.strerror(code) in text and advice in text
 
 
+def test_a_path_of_windows_with_unescaped_backslashes_gets_its_own_advice() -> None:
+    text = str(unusable(Path("C:\temp\new"), "write", OSError(errno.EINVAL, "Invalid name")))
+    assert r"C:\temp\new" in text and "forward slashes" in text
+
+
 def write_often(path: Path) -> None:
     for _ in range(100):
         write_atomic(path, b"pin")

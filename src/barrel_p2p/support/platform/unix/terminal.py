@@ -13,6 +13,10 @@ from collections.abc import Callable, Iterator
 assert sys.platform != "win32"
 
 
+def set_pipe_encoding() -> None:
+    """Let redirected standard streams carry the characters that the terminal does. Here the locale sets both."""
+
+
 def escape_sequences() -> contextlib.AbstractContextManager[None]:
     """Let the terminal obey ANSI escape sequences within a block."""
     return contextlib.nullcontext()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import io
 import os
 import sys
 from collections.abc import Callable, Iterator
@@ -18,6 +19,15 @@ POLL_INTERVAL_S: Final = 0.05  # feels immediate
 _ENABLE_VIRTUAL_TERMINAL_PROCESSING: Final = 0x4
 #: By virtual-key code: Enter, Page Up, Page Down, End, Home, Up and Down.
 _KEYS: Final = {13: "\n", 33: "\x1b[5~", 34: "\x1b[6~", 35: "\x1b[F", 36: "\x1b[H", 38: "\x1b[A", 40: "\x1b[B"}
+
+
+def set_pipe_encoding() -> None:
+    """Python uses Unicode for a console, but the ANSI code page for pipes and files, which lacks most characters."""
+    if os.environ.get("PYTHONIOENCODING"):
+        return
+    for stream in (sys.stdin, sys.stdout, sys.stderr):
+        if isinstance(stream, io.TextIOWrapper):
+            stream.reconfigure(encoding="utf-8", errors=stream.errors)
 
 
 @contextlib.contextmanager
