@@ -20,6 +20,9 @@ are Erlang nodes, one Python node also *reaps* the entries of a dead Python node
 node is alive after all, it hears of that and writes its entries again. ``erlang_entries`` treats dead Erlang nodes.
 
 An Erlang node doesn't remove the entries of its former run. Python nodes do that for it, by its ``Inventory``.
+
+A host that has slept may offer entries of a former run of a Python node, when their tombstones are gone and no version
+vector covers them. They are refused by their pids, and the sender gets tombstones.
 """
 
 from __future__ import annotations
@@ -34,7 +37,7 @@ from barrel_p2p.options import MAX_SHARE_BYTES
 from barrel_p2p.replication.crdt import Applied
 from barrel_p2p.replication.entry import Entry, tombstone
 from barrel_p2p.replication.hlc import Clock, pack, successor
-from barrel_p2p.replication.map_state import MapState, Put, Remove
+from barrel_p2p.replication.map_state import TOMBSTONE_TTL_MS, MapState, Put, Remove
 from barrel_p2p.replication.ormap import Change
 from barrel_p2p.replication.wire import Rules, delta_parts
 from barrel_p2p.support.bounded import put_newest
@@ -55,6 +58,7 @@ MAX_OVERRULED: Final = 1000  # The most entries overruled per ``tidy``, so that 
 RAISE_LIMIT: Final = "or raise max_share_bytes on all nodes"
 
 Alive = Callable[[Atom], bool]
+IsSuperseded = Callable[[Pid, int], bool]
 
 
 class Reap(Struct, frozen=True):
@@ -105,6 +109,7 @@ class OwnedMap:
         is_name: Whether a term that a peer sent is a valid name.
         is_valid: Whether a value may be stored under a name by a node. It gets these three.
         alive: Whether another node has a lease. None: no node has. ``apply`` must hear of each change.
+        is_superseded: See ``Membership.is_superseded``. It gets the pid in a value, which must be a tuple.
         clock: The node's clock.
         share: What the entries of one node may take in memory, in bytes.
         shares: How many times as much all entries may take.
@@ -119,6 +124,7 @@ class OwnedMap:
         is_name: Callable[[Any], bool] = lambda _: True,
         is_valid: Callable[[Any, Any, Atom], bool],
         alive: Alive | None = None,
+        is_superseded: IsSuperseded | None = None,
         clock: Clock | None = None,
         share: int = MAX_SHARE_BYTES,
         shares: int = SHARES,
@@ -129,6 +135,7 @@ class OwnedMap:
         self._is_name = is_name
         self._is_valid = is_valid
         self._alive: Alive = alive or (lambda _: False)
+        self._is_superseded = is_superseded
         self.state: Final = MapState(
             node,
             wall_ms,
@@ -149,6 +156,7 @@ class OwnedMap:
         self._overruled = 0
         self._inventories: dict[Atom, Inventory] = {}  # of living Erlang nodes. Other nodes may still send old entries.
         self._refuted: list[Entry] = []  # such entries in the present delta
+        self._superseded: list[Entry] = []  # likewise, the entries of former runs of Python nodes
 
     # --- looking up ---------------------------------------------------------------------------------------------------
 
@@ -222,6 +230,7 @@ class OwnedMap:
         """Merge a delta of another node."""
         self._disputed = []
         self._refuted = []
+        self._superseded = []
         applied = self.state.merge(delta, wall_ms)
         applied.changes = self._indexed(applied.changes, wall_ms)
         for name, stamp in self._disputed:
@@ -231,11 +240,12 @@ class OwnedMap:
             self.overwrite(name, stamp, applied, wall_ms)
         if self._refuted:
             self._remove_refuted(self._refuted, applied, wall_ms)
+        if self._superseded:
+            applied.corrections += _removals(self._superseded)
         return applied
 
     def _remove_refuted(self, entries: Sequence[Entry], applied: Applied, wall_ms: int) -> None:
-        """Each tombstone is just above its entry, so it can't remove what the new run writes under the same name."""
-        for delta in delta_parts(tombstone(entry.key, successor(entry.stamp)) for entry in entries):
+        for delta in _removals(entries):
             removed = self.state.merge(delta, wall_ms)
             applied.changes += self._indexed(removed.changes, wall_ms)
             applied.broadcast.append(delta)
@@ -259,7 +269,19 @@ class OwnedMap:
         if node in self._inventories and self._inventories[node].refutes(entry):
             self._refuted.append(entry)
             return "removed_before"
+        if self._is_of_former_run(entry):
+            self._superseded.append(entry)
+            return "removed_before"
         return "dead_node" if node in self._gone else None
+
+    def _is_of_former_run(self, entry: Entry) -> bool:
+        """A younger entry is left to its tombstone. It may also have overtaken the first heartbeat of its run."""
+        if self._is_superseded is None:
+            return False
+        for part in reversed(entry.value):  # the name of a service comes first, and may be a pid too
+            if type(part) is Pid and part.node == entry.node:
+                return self._is_superseded(part, (entry.stamp >> 32) + TOMBSTONE_TTL_MS)
+        return False
 
     def _check_ours(self, entry: Entry, name: Any) -> str | None:
         """Check an entry in our name. It is an echo, a removal that we know, or something to overrule."""
@@ -397,6 +419,11 @@ class OwnedMap:
         for node in filter(wanted, self._entries_of):
             entries += self._entries_of[node].values()
         return delta_parts(entries)
+
+
+def _removals(entries: Sequence[Entry]) -> Iterator[Any]:
+    """Each tombstone is just above its entry, so it can't remove what a new run writes under the same name."""
+    return delta_parts(tombstone(entry.key, successor(entry.stamp)) for entry in entries)
 
 
 class PythonTable:

@@ -39,7 +39,7 @@ from barrel_p2p.support.clock import Timers
 from barrel_p2p.support.deprecated import DeprecatedLogger
 from barrel_p2p.support.machine import next_beat
 from barrel_p2p.term.node_name import has_ephemeral_name
-from barrel_p2p.term.types import Atom
+from barrel_p2p.term.types import Atom, Pid
 
 log = logging.getLogger("barrel_p2p.leases")
 OLD_LOG: Final = DeprecatedLogger("barrel_p2p.lives", log)
@@ -128,6 +128,12 @@ class Membership(PeerListener, NodeService):
         replica = self._replication.open(name, PythonTable(entries), notify=notify, slices=delta_slices)
         self.watch(OnLease(replica.write))
         return entries, replica
+
+    def is_superseded(self, pid: Pid, after_ms: int) -> bool:
+        """Whether another run of the pid's node has sent a heartbeat after this time, by its clock and by ours."""
+        if pid.creation in (self._node_leases.creation(pid.node), self.table[pid.node].creation):
+            return False
+        return min(self._node_leases.heartbeat(pid.node), self._context.wall_ms()) > after_ms
 
     def watch(self, watcher: Watcher) -> None:
         """Call ``watcher`` for each change of a record from now on."""

@@ -73,7 +73,12 @@ class RegistryService(PeerListener, NodeService):
         self._context = context
         share = context.options.max_share_bytes
         self.state = RegistryState(
-            context.name, context.wall_ms(), alive=membership.table.alive, clock=replication.clock, share=share
+            context.name,
+            context.wall_ms(),
+            alive=membership.table.alive,
+            is_superseded=membership.is_superseded,
+            clock=replication.clock,
+            share=share,
         )
         self._providers: dict[Pid, _Provider] = {}  # the processes of our services
         self.local: dict[Any, Service] = {}  # our services, by the key of the name

@@ -16,7 +16,7 @@ from typing import Any, Final
 from msgspec import Struct, field
 
 from barrel_p2p.errors import EncodeError, NameTaken
-from barrel_p2p.membership.owned_map import RAISE_LIMIT, Alive, EntryChanged, NodeOperation, OwnedMap
+from barrel_p2p.membership.owned_map import RAISE_LIMIT, Alive, EntryChanged, IsSuperseded, NodeOperation, OwnedMap
 from barrel_p2p.options import MAX_SHARE_BYTES
 from barrel_p2p.replication.crdt import Applied
 from barrel_p2p.replication.entry import Entry
@@ -118,12 +118,15 @@ class RegistryState:
         wall_ms: int,
         *,
         alive: Alive | None = None,
+        is_superseded: IsSuperseded | None = None,
         clock: Clock | None = None,
         share: int = MAX_SHARE_BYTES,
     ) -> None:
         self._node = node
         self._share = share
-        self.entries: Final = OwnedMap(node, wall_ms, is_valid=_is_service, alive=alive, clock=clock, share=share)
+        self.entries: Final = OwnedMap(
+            node, wall_ms, is_valid=_is_service, alive=alive, is_superseded=is_superseded, clock=clock, share=share
+        )
 
     def lookup(self, name: Any) -> list[Service]:
         """The services of a name, ours first, the others by the names of their nodes."""

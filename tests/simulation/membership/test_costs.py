@@ -4,8 +4,9 @@ import asyncio
 
 import pytest
 
-from barrel_p2p import Atom, GenServer, NoProc, call, via
+from barrel_p2p import Atom, GenServer, NoProc, Pid, call, receive, via
 from barrel_p2p.membership.heartbeats import PACKED
+from barrel_p2p.membership.service import Membership
 from harness.logs import warnings_of
 from harness.pubsub import tap
 from harness.stories import story
@@ -91,6 +92,56 @@ async def test_a_past_member_is_forgotten_and_a_sleeper_does_not_bring_it_back(w
         assert not newcomer.node.registry.lookup("shop")
     assert sleeper.name in alice.node.members()
     assert not sleeper.node.registry.lookup("shop")
+
+
+async def serve_and_lead(node):
+    await serve(node)
+    node.election.lead("billing", priority=5)
+    await asyncio.Event().wait()
+
+
+async def lead_and_listen(node, events):
+    node.registry.subscribe("shop")
+    node.election.lead("billing")
+    while True:
+        events.append(await receive())
+
+
+@story
+async def test_a_sleeper_does_not_bring_back_the_entries_of_an_earlier_run(world):
+    alice, owner, sleeper = await world.cluster(3)
+    owner.run(serve_and_lead, owner.node)
+    await asyncio.sleep(40)
+    sleeper.unplug()
+    sleeper.freeze(430)
+    owner.kill()
+    await owner.start()
+    till = await owner.run(lambda: Shop.start(name=via("registry", "till")))
+    events = []
+    alice.run(lead_and_listen, alice.node, events)
+    await pass_two_days(world)
+
+    events.clear()
+    sleeper.plug_in()
+    world.partition([sleeper], [owner])  # so that the owner can't overrule them first
+    await asyncio.sleep(120)
+    assert events == []
+    for host in (alice, sleeper):
+        assert not host.node.registry.lookup("shop")
+        assert [service.pid for service in host.node.registry.lookup("till")] == [till]
+        assert host.node.election.leader("billing").node == alice.name
+
+
+@story
+async def test_a_run_whose_clock_was_ahead_does_not_supersede_the_next_one(world):
+    alice, owner = await world.cluster(2)
+    owner.jump_clock(2 * 3600)
+    await asyncio.sleep(10)
+    now_ms = alice.node._kernel.wall_ms()
+    of_another_run = Pid(Atom(owner.name), 1, 0, owner.node._kernel.creation + 1)
+    membership = alice.node._service(Membership)
+    assert membership.is_superseded(of_another_run, now_ms - 60_000)
+    assert not membership.is_superseded(of_another_run, now_ms + 60_000)
 
 
 @story

@@ -67,7 +67,11 @@ class ElectionService(NodeService):
         self._ours: dict[Hashable, _Candidate] = {}
         self._listeners: dict[Hashable, Callable[[bool], None]] = {}  # of the candidacies that last for a block
         self.state = candidates.Candidates(
-            context.name, context.wall_ms(), alive=membership.table.alive, clock=replication.clock
+            context.name,
+            context.wall_ms(),
+            alive=membership.table.alive,
+            is_superseded=membership.is_superseded,
+            clock=replication.clock,
         )
         self._replica = replication.open(
             CANDIDATES, self.state, notify=self._changed, slices=candidates.candidate_slices, tells_erlang=True
