@@ -32,6 +32,8 @@ Departures from ``erlang_leases``:
   it was due, because the heartbeats of the others may be waiting to be read.
 - A dead node's number is remembered for ``REMEMBER_MS``. Otherwise late copies and broadcasts would revive the node.
   Clients are many, and own nothing. So they are forgotten as soon as all copies of their leases have ended.
+- A host that has slept for longer still offers the leases of that time. So an old heartbeat of an unknown node counts
+  only when a greater one follows. A living node whose clock is behind sends that, and a dead one doesn't.
 """
 
 from __future__ import annotations
@@ -44,6 +46,7 @@ from msgspec import Struct
 from barrel_p2p.membership.lease_table import MAX_NODES, LeaseTable, NodeAlive, NodeDead, NodeRestarted
 from barrel_p2p.replication.crdt import Applied
 from barrel_p2p.replication.map_state import HARD_HORIZONS, TOMBSTONE_TTL_MS
+from barrel_p2p.support.bounded import put_newest
 from barrel_p2p.term.node_name import has_ephemeral_name, is_node_name
 from barrel_p2p.term.types import Atom
 
@@ -54,6 +57,8 @@ MAX_AHEAD_MS: Final = 86_400_000  # A heartbeat is refused if its number is more
 MAX_AGE_MS: Final = HARD_HORIZONS * TOMBSTONE_TTL_MS
 MAX_INTEGER: Final = (1 << 64) - 1  # of a field that is kept as it came
 REMEMBER_MS: Final = 300_000  # How long a dead node is remembered. Plumtree keeps messages equally long.
+#: A heartbeat is old if its lease has ended this long ago by our clock. The minute is for clocks that differ.
+OLD_AFTER_MS: Final = REMEMBER_MS - 60_000
 REMEMBER_CLIENT_MS: Final = 30_000  # How long a dead client is remembered: three default leases.
 #: A creation has 32 bits. This bit above them marks the heartbeats of a ``barrel`` command whose name doesn't show
 #: what it is. The mark arrives with the lease, so the command never owns a key.
@@ -131,6 +136,7 @@ class NodeLeases(LeaseTable):
         self._leases = {node: self._own}
         self._renewed: dict[Atom, None] = {}  # since ``heartbeats`` was called
         self._to_broadcast: dict[Atom, None] = {}  # neighbours told of these since our last heartbeat
+        self._unconfirmed: dict[Atom, int] = {}  # the number of the first old heartbeat of each unknown node
 
     def alive(self, node: Atom) -> bool:
         lease = self._leases.get(node)
@@ -288,11 +294,22 @@ class NodeLeases(LeaseTable):
         passed = self._passed_ms()
         for node, heartbeat in delta.items():
             reason = _fault(node, heartbeat, wall_ms)
-            if reason is None and (node in self._leases or heartbeat[0] >= wall_ms - MAX_AGE_MS):
+            if reason is None and (node in self._leases or self._introduces(node, heartbeat, wall_ms)):
                 reason = self._take(node, heartbeat, passed, changes, renewed, peer)
             if reason is not None:
                 refused[reason] = refused.get(reason, 0) + 1
         return Applied(changes=changes, refused=refused)
+
+    def _introduces(self, node: Atom, heartbeat: Heartbeat, wall_ms: int) -> bool:
+        """Whether the heartbeat of an unknown node counts. An old one is noted."""
+        number, lease_ms, _ = heartbeat
+        if number < wall_ms - MAX_AGE_MS:
+            return False
+        first = self._unconfirmed.pop(node, number)
+        if number > first or number + lease_ms >= wall_ms - OLD_AFTER_MS:
+            return True
+        put_newest(self._unconfirmed, node, first, self._max)
+        return False
 
     def _take(
         self,
@@ -352,7 +369,9 @@ class NodeLeases(LeaseTable):
             yield self._heartbeats_of(self.nodes()) | self._beat(wall_ms)
 
     def tidy(self, wall_ms: int) -> Applied:
-        """Do nothing: leases end by ``Tick``."""
+        """Forget old heartbeats. Leases end by ``Tick``."""
+        oldest = wall_ms - MAX_AGE_MS
+        self._unconfirmed = {node: number for node, number in self._unconfirmed.items() if number >= oldest}
         return Applied()
 
 

@@ -21,7 +21,7 @@ node is alive after all, it hears of that and writes its entries again. ``erlang
 
 An Erlang node doesn't remove the entries of its former run. Python nodes do that for it, by its ``Inventory``.
 
-A host that has slept may offer entries of a former run of a Python node, when their tombstones are gone and no version
+A host that has slept may offer entries of a former run of a Python node, where no tombstone and no version
 vector covers them. They are refused by their pids, and the sender gets tombstones.
 """
 
@@ -36,8 +36,8 @@ from barrel_p2p.membership.lease_table import NodeAlive, NodeDead
 from barrel_p2p.options import MAX_SHARE_BYTES
 from barrel_p2p.replication.crdt import Applied
 from barrel_p2p.replication.entry import Entry, tombstone
-from barrel_p2p.replication.hlc import Clock, pack, successor
-from barrel_p2p.replication.map_state import TOMBSTONE_TTL_MS, MapState, Put, Remove
+from barrel_p2p.replication.hlc import MAX_AHEAD_MS, Clock, pack, successor
+from barrel_p2p.replication.map_state import MapState, Put, Remove
 from barrel_p2p.replication.ormap import Change
 from barrel_p2p.replication.wire import Rules, delta_parts
 from barrel_p2p.support.bounded import put_newest
@@ -275,12 +275,12 @@ class OwnedMap:
         return "dead_node" if node in self._gone else None
 
     def _is_of_former_run(self, entry: Entry) -> bool:
-        """A younger entry is left to its tombstone. It may also have overtaken the first heartbeat of its run."""
+        """The margin is for the entry of a new run with a slower clock, which may overtake its first heartbeat."""
         if self._is_superseded is None:
             return False
         for part in reversed(entry.value):  # the name of a service comes first, and may be a pid too
             if type(part) is Pid and part.node == entry.node:
-                return self._is_superseded(part, (entry.stamp >> 32) + TOMBSTONE_TTL_MS)
+                return self._is_superseded(part, (entry.stamp >> 32) + MAX_AHEAD_MS)
         return False
 
     def _check_ours(self, entry: Entry, name: Any) -> str | None:

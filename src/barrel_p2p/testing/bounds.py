@@ -91,6 +91,7 @@ def of_tables(scenario: Scenario, members: int) -> dict[str, int]:
         "leases._leases": nodes + 1,
         "leases._to_broadcast": nodes + 1,
         "leases._renewed": nodes + 1,
+        "leases._unconfirmed": nodes,
         "erlang_leases._emitted": nodes,
         "_search._searches": search.MAX_SEARCHES + len(KEYS),
         "._gone": MAX_GONE,

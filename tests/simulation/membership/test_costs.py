@@ -132,6 +132,34 @@ async def test_a_sleeper_does_not_bring_back_the_entries_of_an_earlier_run(world
         assert host.node.election.leader("billing").node == alice.name
 
 
+@pytest.mark.parametrize("asleep_s", [100, 320, 600])
+@story
+async def test_a_sleeper_does_not_revive_a_killed_node(world, asleep_s):
+    alice, owner, sleeper = await world.cluster(3)
+    owner.run(serve_and_lead, owner.node)
+    events = []
+    alice.run(lead_and_listen, alice.node, events)
+    await asyncio.sleep(40)
+    sleeper.freeze(asleep_s)
+    owner.kill()
+    await asyncio.sleep(asleep_s - 1)
+
+    events.clear()
+    await asyncio.sleep(60)
+    assert events == []
+    assert alice.node.members() == sleeper.node.members() == [alice.name, sleeper.name]
+
+
+@story
+async def test_a_newcomer_learns_of_a_member_whose_clock_has_fallen_behind(world):
+    alice, slow = await world.cluster(2)
+    slow.jump_clock(-3600)
+    await asyncio.sleep(600)
+    newcomer = await world.start("new", contact_nodes=(alice.name,))
+    await asyncio.sleep(10)
+    assert slow.name in newcomer.node.members()
+
+
 @story
 async def test_a_run_whose_clock_was_ahead_does_not_supersede_the_next_one(world):
     alice, owner = await world.cluster(2)
