@@ -119,12 +119,17 @@ async def frozen_host(cluster: Cluster, rng: Random) -> None:
 
 
 async def two_hosts(cluster: Cluster, rng: Random) -> None:
+    """A stopped host keeps its vote in the embedded store. So that has no majority until this host is back."""
     stopped, killed = rng.sample(cluster.hosts, 2)
     cluster.phase(f"{stopped.name} stops and leaves two hosts", without=[stopped])
     await stopped.stop()
     await cluster.recover()
-    cluster.phase(f"{killed.name}, one of two hosts, is killed", without=[killed])
+    unserved = cluster.hosts if cluster.database is None else [killed]
+    cluster.phase(f"{killed.name}, one of two hosts, is killed", without=unserved)
     await killed.kill()
+    await asyncio.sleep(LASTS)
+    await stopped.start()
+    cluster.phase(f"{stopped.name} is back, and {killed.name} isn't")
     await asyncio.sleep(LASTS)
     await cluster.start()
     cluster.phase("three hosts run again")
