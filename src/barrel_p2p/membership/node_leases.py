@@ -32,7 +32,7 @@ Departures from ``erlang_leases``:
   it was due, because the heartbeats of the others may be waiting to be read.
 - A dead node's number is remembered for ``REMEMBER_MS``. Otherwise late copies and broadcasts would revive the node.
   Clients are many, and own nothing. So they are forgotten as soon as all copies of their leases have ended.
-- A host that has slept for longer still offers the leases of that time. So an old heartbeat of an unknown node counts
+- A host that wakes from sleep may offer leases of forgotten nodes. So an old heartbeat of an unknown node counts
   only when a greater one follows. A living node whose clock is behind sends that, and a dead one doesn't.
 """
 
