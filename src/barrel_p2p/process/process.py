@@ -30,6 +30,7 @@ if TYPE_CHECKING:
     from barrel_p2p.process.runtime import Block, Runtime
     from barrel_p2p.process.signals import Monitor
     from barrel_p2p.process.steps import Steps
+    from barrel_p2p.process.timers import Timer
 
 logger = logging.getLogger("barrel_p2p.process")
 
@@ -90,6 +91,7 @@ class Process(StepRunner):
     monitors: dict[bytes, Monitor] | None = None  # those that this process has set
     monitored_by: dict[Monitor, None] | None = None
     aliases: dict[bytes, bool] | None = None  # true: the first message deactivates the alias
+    timers: dict[Timer, None] | None = None  # those that will send to this process, and so end with it
     gates: dict[Gate, None] | None = None
     name: Atom | None = None
     group_leader: Pid | None = None

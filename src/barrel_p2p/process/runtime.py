@@ -387,6 +387,9 @@ class Runtime(Signals):
             for alias in process.aliases:
                 self.aliases.pop(alias, None)
             process.aliases = None
+        while process.timers:
+            timer, _ = process.timers.popitem()
+            timer.cancel()
         if process.gates:
             process.leave_gates()
         if process.bounded:

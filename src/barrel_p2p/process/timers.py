@@ -12,6 +12,7 @@ from barrel_p2p.support.clock import Timer as Handle
 from barrel_p2p.term.types import Pid
 
 if TYPE_CHECKING:
+    from barrel_p2p.process.process import Process
     from barrel_p2p.process.runtime import Runtime
 
 
@@ -19,7 +20,7 @@ if TYPE_CHECKING:
 class Timer:
     """A message that ``send_after`` will send."""
 
-    __slots__ = ("_due", "_handle", "_own", "_runtime", "has_fired", "message")
+    __slots__ = ("_due", "_handle", "_own", "_receiver", "_runtime", "has_fired", "message")
 
     def __init__(self, runtime: Runtime, seconds: float, to: Any, message: Any, setter: Pid | None = None) -> None:
         self._runtime = runtime
@@ -27,13 +28,27 @@ class Timer:
         self.has_fired = False
         self._own = runtime.own_timers.get(to) if type(to) is Pid and to == setter else None
         self._due = self._now() + seconds
-        self._handle: Handle | None
+        self._handle: Handle | None = None
+        self._receiver: Process | None = None
         if self._own is None:
+            if type(to) is Pid and to.node == runtime.name and not self._attach_to(to):
+                return
             self._handle = runtime.loop.call_later(seconds, self._fire, to)
         else:
             self._handle = runtime.calendar.call_at(self._due, self._fire, to)
             self._own[self] = None
         runtime.timers[self._handle] = None
+
+    def _attach_to(self, pid: Pid) -> bool:
+        """Let the timer end with a process of this node. The result is false if that process has ended already."""
+        receiver = self._runtime.find(pid)
+        if receiver is None:
+            return False
+        if receiver.timers is None:
+            receiver.timers = {}
+        receiver.timers[self] = None
+        self._receiver = receiver
+        return True
 
     def _now(self) -> float:
         return self._runtime.loop.time() if self._own is None else self._runtime.calendar.now()
@@ -50,6 +65,9 @@ class Timer:
             self._handle = None
         if self._own is not None:
             self._own.pop(self, None)
+        if self._receiver is not None and self._receiver.timers:
+            self._receiver.timers.pop(self, None)
+        self._receiver = None
 
     def cancel(self) -> float | None:
         """Don't send the message. The result is as for ``cancel_timer``."""
@@ -69,8 +87,9 @@ def send_after(seconds: float, to: Any, message: Any) -> Timer:
 
     Args:
         seconds: the delay.
-        to: as for ``send``. If the receiver is gone by then, the message is dropped. The timers that an entity
-            sets for its own pid follow it to its next process.
+        to: as for ``send``. A timer for a pid of this node ends with that process. For any other receiver that is
+            gone by then, the message is dropped. The timers that an entity sets for its own pid follow it to its next
+            process.
         message: any value.
 
     Returns:
@@ -89,6 +108,6 @@ def cancel_timer(timer: Timer) -> float | None:
     1.2
 
     Returns:
-        The seconds that were left. ``None`` if the message was sent or the timer was cancelled before.
+        The seconds that were left. ``None`` if the message was sent, the timer was cancelled, or its process has ended.
     """
     return timer.cancel()

@@ -130,6 +130,7 @@ impl<'py> Process<'py> {
             self.links(),
             self.monitors(),
             self.monitored_by(),
+            self.timers(),
         ];
         require(ties.iter().all(|tie| tie.is_none()) && self.has_no_messages()?)?;
         let supervised = runtime.supervisors().dict()?;

@@ -16,7 +16,7 @@ record!(BusyWait in "net.busy_wait": _is_on);
 
 record!(Process in "process.process":
     aliases, attention, bounded, coro, exit_reason, gates, group_leader, handler, has_begun, links, mailbox,
-    monitored_by, monitors, name, pid, reductions, runtime, status, steps, task, waiter, wakes);
+    monitored_by, monitors, name, pid, reductions, runtime, status, steps, task, timers, waiter, wakes);
 record!(Runtime in "process.runtime":
     _last_id, _last_serial, _max_id, _newborn, _task_options, aliases, creation, deadlines, r#loop, name, names,
     peers, processes, reference, remote, supervisors, thread, watching);
