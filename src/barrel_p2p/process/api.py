@@ -173,15 +173,18 @@ def _scan(mailbox: deque[Any], match: Callable[[Any], Any], position: int, end: 
 
 
 async def _wait(process: Process, waiter: Waiter, deadline: float | None, selective: bool) -> bool:
-    """Wait for the next message. The result is true if the deadline came first."""
+    """Wait for the next message. The result is true if the deadline has passed."""
+    loop = process.runtime.loop
     timer = None
     if deadline is not None:
-        timer = process.runtime.loop.call_at(deadline, waiter.set_result, TimeoutError)
+        timer = loop.call_at(deadline, waiter.set_result, TimeoutError)
     if selective:
         process.begin_selective_receive()
     try:
         await waiter
-        return waiter.result() is not None
+        if waiter.result() is TimeoutError:
+            return True
+        return deadline is not None and loop.time() >= deadline  # Steady messages would always beat the timer.
     finally:
         process.waiter = None
         if selective:
