@@ -100,7 +100,7 @@ async def test_a_death_may_come_before_the_reply_to_its_spawn(tmp_path: Path) ->
         assert await receive(timeout=5) == ("EXIT", born, "quick")
 
 
-async def test_an_exit_that_crossed_our_unlink_is_ignored(tmp_path: Path) -> None:
+async def test_a_link_and_an_exit_that_crossed_our_unlink_are_ignored(tmp_path: Path) -> None:
     async with beside_foreign(tmp_path) as (_, erl, channel):
         process_flag("trap_exit", True)
         theirs = erl.pid()
@@ -108,14 +108,25 @@ async def test_an_exit_that_crossed_our_unlink_is_ignored(tmp_path: Path) -> Non
         await channel.recv_until(LINK)
         unlink(theirs)
         (_, number, ours, _), _ = await channel.recv_until(UNLINK_ID)
-        link(theirs)
-        await channel.recv_until(LINK)
+        channel.send((LINK, theirs, ours))
         channel.send((EXIT, theirs, ours, Atom("old")))
         channel.send((UNLINK_ID_ACK, number, theirs, ours))
-        with pytest.raises(TimeoutError):
-            await receive(timeout=0.2)
+        channel.send((EXIT, theirs, ours, Atom("of half a link")))
+        channel.send((LINK, theirs, ours))
         channel.send((EXIT, theirs, ours, Atom("new")))
         assert await receive(timeout=5) == ("EXIT", theirs, "new")
+
+
+async def test_a_new_link_is_active_before_the_unlink_is_acknowledged(tmp_path: Path) -> None:
+    async with beside_foreign(tmp_path) as (_, erl, channel):
+        process_flag("trap_exit", True)
+        theirs = erl.pid()
+        link(theirs)
+        unlink(theirs)
+        link(theirs)
+        (_, _, ours, _), _ = await channel.recv_until(UNLINK_ID)
+        channel.send((EXIT, theirs, ours, Atom("crash")))
+        assert await receive(timeout=5) == ("EXIT", theirs, "crash")
 
 
 # --- what a newer or a published node sends ---------------------------------------------------------------------------

@@ -174,6 +174,8 @@ class SignalsIn(PeerListener):
 
     def _link(self, channel: Channel, control: Control, message: Any) -> None:
         remote, local = _theirs(channel, control[1]), control[2]
+        if (local, remote) in channel.unlinks:
+            return  # It has crossed our UNLINK_ID, which removes the other half of the link.
         if excess := self._excess_bond(channel):
             self._runtime.unlink_in(remote, local)  # the two may have been linked already
             channel.send(None, (int(Op.PAYLOAD_EXIT), local, remote), excess)

@@ -102,7 +102,9 @@ class SignalsOut:
             way.pass_on()
 
     def link(self, local: Pid, remote: Pid) -> None:
-        self._to(remote.node).send(None, (int(Op.LINK), local, remote))
+        way = self._to(remote.node)
+        way.unlinks.pop((local, remote), None)  # The new link is active at once, as in OTP's link protocol.
+        way.send(None, (int(Op.LINK), local, remote))
 
     def unlink(self, local: Pid, remote: Pid) -> None:
         way = self._to(remote.node)
