@@ -5,7 +5,8 @@ signals have stricter rules, because the library or its users rely on more order
 
 - The messages of the library's services pass nothing. Neither do a ping and its answer, which are barriers.
 - Code outside of any process may act for a process, as the router of entities does. So no signal passes one of its
-  signals to the same receiver. In turn, only its calls pass other signals to the same receiver.
+  signals to the same receiver. In turn, only its calls pass other signals to the same receiver. A spawn or an rpc may
+  reach any process, so it passes none of its signals.
 - The end of a process passes no signal to the same receiver, and no reply. A helper may have sent that for it.
 """
 
@@ -32,6 +33,7 @@ _ENDS: Final[dict[int, tuple[int | None, int | None]]] = {
     Op.SPAWN_REPLY: (4, 2),
     Op.ANSWER: (None, 1),
 }
+_SPAWNS: Final = frozenset((Op.SPAWN_REQUEST, Op.SPAWN_REQUEST_TT))
 _DEATHS: Final = frozenset((Op.PAYLOAD_EXIT, Op.PAYLOAD_MONITOR_P_EXIT))
 
 
@@ -65,6 +67,8 @@ class Passing:
             return False
         if ("from", sender) in waiting or ("anonymous to", receiver) in waiting:
             return False
+        if op in _SPAWNS:
+            return ("from", self._anonymous) not in waiting
         if op in _DEATHS:
             return ("to", receiver) not in waiting and "reply" not in waiting
         return sender != self._anonymous or op == Op.CALL or ("to", receiver) not in waiting

@@ -37,7 +37,7 @@ from barrel_p2p.errors import (
     RemoteError,
 )
 from barrel_p2p.process.call import note_call
-from barrel_p2p.process.current import current
+from barrel_p2p.process.current import caller_in, current
 from barrel_p2p.process.process import RUNNING, Process, check_bound
 from barrel_p2p.process.reasons import NOPROC
 from barrel_p2p.process.runtime import Runtime
@@ -57,10 +57,11 @@ MAX_EARLY_EXITS: Final = 16  # kept for one request; an honest peer sends one
 
 
 class _Request(Struct):
-    """A spawn on another node whose reply has not come."""
+    """A spawn on another node whose reply has not come. ``caller`` keeps its exit reason for a late reply."""
 
     node: Atom
     owner: Pid
+    caller: Process | None
     future: asyncio.Future[Pid]
     monitor: Monitor | None = None
     early_exits: dict[Pid, Any] = field(default_factory=dict)
@@ -94,6 +95,8 @@ class Spawner:
         """Ask ``node`` to spawn. The future returns the pid.
 
         Args:
+            caller: The process to link, and to suspend on a busy channel. With None, the request is still a signal of
+                the current process, and keeps its place among the messages of that process.
             function: ``"module:function"``, a pair, or a Python function.
             down: Gets the exit reason of the monitored process. Default: ``caller`` gets a DOWN message.
         """
@@ -111,8 +114,9 @@ class Spawner:
                     "spawn without max_mailbox"
                 )
         ref = options.monitor or self.runtime.reference()
-        owner = caller.pid if caller is not None else self.runtime.pid
-        request = _Request(node, owner, asyncio.get_running_loop().create_future())
+        sender = caller or caller_in(self.runtime)
+        owner = self.runtime.pid if sender is None else sender.pid
+        request = _Request(node, owner, caller, asyncio.get_running_loop().create_future())
         request.future.add_done_callback(lambda future: future.cancelled() or future.exception())
         way = self._connections.to(node)
         leader = self.runtime.group_leader_of(caller if caller is not None else current.get())
@@ -149,8 +153,12 @@ class Spawner:
         """SPAWN_REPLY ``{31, ReqId, To, Flags, Result}``."""
         _, ref, owner, flags, result, *_ = control
         request = self._requests.get(ref)
-        if request is None or request.node != channel.name or request.owner != owner:
-            return  # an abandoned request, or none of ours
+        if request is None:  # Its caller has left, as after the timeout of an rpc.
+            if flags & SPAWN_FLAG_MONITOR and isinstance(result, Pid) and owner.node == self.runtime.name:
+                channel.send(None, (int(Op.DEMONITOR_P), owner, result, ref))
+            return
+        if request.node != channel.name or request.owner != owner:
+            return
         if not isinstance(result, Pid):
             error = RemoteError("error", result)
             error.add_note(f"{channel.name} could not spawn")
@@ -161,12 +169,27 @@ class Spawner:
         del self._requests[ref]
         self._linking.pop(ref, None)
         if request.monitor is not None:
-            request.monitor.reported_as = result
+            self._complete_monitor(channel, request.monitor, result)
         if flags & SPAWN_FLAG_LINK:
-            self.runtime.add_link(owner, result)
-            if result in request.early_exits:
-                self.runtime.exit_in(result, owner, request.early_exits[result], linked=True)
+            self._complete_link(request, result)
         set_result(request.future, result)
+
+    def _complete_monitor(self, channel: Channel, monitor: Monitor, child: Pid) -> None:
+        """A monitor that has ended before the reply had no pid for its DEMONITOR."""
+        has_ended = monitor.ref._etf not in self.runtime.watching
+        has_fired = monitor.reported_as == child
+        monitor.reported_as = child
+        if has_ended and not has_fired:
+            channel.send(None, (int(Op.DEMONITOR_P), monitor.watcher, child, monitor.ref))
+
+    def _complete_link(self, request: _Request, child: Pid) -> None:
+        """Deliver the exit signal of whichever process has ended before the reply."""
+        runtime = self.runtime
+        if runtime.add_link(request.owner, child):
+            if child in request.early_exits:
+                runtime.exit_in(child, request.owner, request.early_exits[child], linked=True)
+        elif request.caller is not None and runtime.remote is not None:
+            runtime.remote.exit_link(request.owner, child, request.caller.exit_reason)
 
     def early_exit(self, node: Atom, remote: Pid, local: Pid, reason: Any) -> None:
         """Keep an EXIT for an unknown link. It may belong to a spawn whose reply is still on its way."""
