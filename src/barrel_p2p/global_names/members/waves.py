@@ -10,8 +10,8 @@ The overlay can change under a wave, so the origin checks who has answered. It s
 answered or is dead. These also go directly to a few of the missing nodes.
 
 A client, or a member that has just joined, may not be on that list. So each node also reports the origins of recent
-waves, and these must answer too. If the waves of two nodes pass any common node, the later one thus reaches the origin
-of the earlier one.
+waves, and these must answer too, or be gone. If the waves of two nodes pass any common node, the later one thus reaches
+the origin of the earlier one.
 
 A wave leaves out each path that is silent, and so reaches the node behind it by other ways.
 
@@ -93,7 +93,8 @@ class Waves:
                 else:
                     if is_overdue and insists and patient is None:
                         patient = self._requests.start(self._send(question, missing, is_patient=True))
-                    heard, origins = await self._send(question, missing if is_overdue else [])
+                    heard, later_origins = await self._send(question, missing if is_overdue else [])
+                    origins |= later_origins  # A retry may reach none of the nodes that have reported a rival.
                 # The first echo fixes the members to wait for, so that steady joins can't keep this from ending.
                 awaited = set(missing) if len(answers) > 1 else None
                 answers |= heard
