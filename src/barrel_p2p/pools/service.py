@@ -96,5 +96,8 @@ class PoolsService(NodeService, Resolver):
         self.offers.offer(name)
         return True
 
+    def local_holder(self, name: Any) -> Pid | None:
+        return self.offers.holder(name)
+
     def unregister_name(self, name: Any) -> None:
         self.offers.withdraw(name)

@@ -363,14 +363,18 @@ def register(name: str, pid: Pid | None = None) -> None:
 
 
 def unregister(name: str) -> None:
-    """Free a name of this node.
+    """Free a name of this node. A process loses its name by itself, as soon as it begins to exit.
 
     >>> unregister("counter")
 
     Raises:
         NoProc: no process has the name.
     """
-    current_process().runtime.unregister(name)
+    process = current_process()
+    if process.status != RUNNING and process.name == name:
+        process.name = None  # Its exit has freed the name, and a successor may have it by now.
+    else:
+        process.runtime.unregister(name)
 
 
 def whereis(name: str | ServerName) -> Pid | None:

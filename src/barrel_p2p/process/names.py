@@ -54,6 +54,10 @@ class Resolver(ABC):
             found = await found
         return None if found in missed else found
 
+    def local_holder(self, name: Any) -> Pid | None:
+        """The process that keeps this node from giving the name to another one, even if it is exiting."""
+        return None
+
     def known_pid(self, name: Any) -> Pid | None:
         """The process of a name, if the registry has found it before."""
         return None
@@ -137,8 +141,10 @@ class ServerName:
         return await self.resolver(runtime).find_name(self.name, dead, timeout)
 
     async def register(self, runtime: Runtime, pid: Pid) -> bool:
-        """Register ``pid``. The result is false if another process has the name."""
-        done = self.resolver(runtime).register_name(self.name, pid)
+        """Register ``pid``, after the cleanup of an exiting holder. The result is false if the name is in use."""
+        resolver = self.resolver(runtime)
+        await runtime.wait_if_exiting(resolver.local_holder(self.name))
+        done = resolver.register_name(self.name, pid)
         return done if isinstance(done, bool) else await done
 
     async def unregister(self, runtime: Runtime) -> None:

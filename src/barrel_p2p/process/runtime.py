@@ -381,7 +381,7 @@ class Runtime(Signals):
         if self.supervisors:
             self.supervisors.pop(pid, None)
         process.task = process.steps = process.handler = None  # breaks cycles, so that the collector has no work
-        if process.name is not None:
+        if process.name is not None and self.names.get(process.name) is process:
             del self.names[process.name]
         if process.aliases:
             for alias in process.aliases:

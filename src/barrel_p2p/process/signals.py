@@ -18,6 +18,7 @@ from msgspec import Struct, field
 
 from barrel_p2p._native import Waiter
 from barrel_p2p.errors import BarrelError, EncodeError
+from barrel_p2p.process.current import current
 from barrel_p2p.process.deadlines import Entry
 from barrel_p2p.process.process import DEAD, EXITING, RUNNING, Process
 from barrel_p2p.process.reasons import DOWN, EXIT, KILL, KILLED, NOCONNECTION, NOPROC, NORMAL, PROCESS
@@ -278,7 +279,9 @@ class Signals:
         return steps
 
     def begin_exit(self, process: Process, reason: Any) -> None:
-        """Fix the exit reason. The caller must also interrupt the process."""
+        """Fix the exit reason, and free the name. The caller must also interrupt the process."""
+        if process.name is not None:
+            del self.names[process.name]  # The process keeps the attribute, for logs and for ``unregister``.
         process.status = EXITING
         process.exit_reason = reason
         process.attention = True
@@ -391,6 +394,18 @@ class Signals:
     def watch(self, target: Pid | NameOnNode, sink: Sink) -> Monitor:
         """Monitor a process for the library itself. No process is the watcher."""
         return self.monitor(self.pid, sink, target, self.reference())
+
+    async def wait_if_exiting(self, pid: Pid | None) -> None:
+        """Wait for the cleanup of a process of this node, if it has begun to exit. No process waits for itself."""
+        process = None if pid is None else self.find(pid)
+        if process is None or process.status != EXITING or process is current.get():
+            return
+        gone: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
+        monitor = self.watch(process.pid, gone)
+        try:
+            await gone
+        finally:
+            self.end_monitor(monitor)
 
     def call_remote(self, caller: Process | None, monitor: Monitor, request: Any) -> None:
         """Set a new monitor on a server of another node, and send the server a request (``Remote.call``)."""

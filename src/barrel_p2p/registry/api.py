@@ -70,7 +70,7 @@ class Registry:
             meta: Anything that clients may want to know, up to 64 KiB as a term.
 
         Raises:
-            NameTaken: This node already offers a service of that name.
+            NameTaken: A live process of this node already offers a service of that name. An exiting one is replaced.
             NoProc: There is no such process on this node.
             ValueError: ``meta`` is no mapping, or it or the name is too large.
             EncodeError: The name or ``meta`` has no form as a term.
@@ -250,6 +250,10 @@ class _Names(Resolver):
         except (NameTaken, NoProc):
             return False
         return True
+
+    def local_holder(self, name: Any) -> Pid | None:
+        service = self._service.local.get(name_key(name))
+        return None if service is None else service.pid
 
     def unregister_name(self, name: Any) -> None:
         self._registry.unregister(name)

@@ -20,6 +20,7 @@ from barrel_p2p.membership.peer import PeerChanged
 from barrel_p2p.membership.reaper import Reaper
 from barrel_p2p.membership.service import Membership
 from barrel_p2p.overlay.service import Overlay
+from barrel_p2p.process.current import caller_in
 from barrel_p2p.process.process import RUNNING, Process
 from barrel_p2p.process.signals import Monitor
 from barrel_p2p.registry.metadata import Metadata
@@ -113,6 +114,7 @@ class RegistryService(PeerListener, NodeService):
             meta = dict(meta)
             self._context.check_size(len(encode(meta)) + 2 * len(encode(name)))  # the key has the name, too
             name, meta = copied(name), copied(meta)
+        self._replace_if_exiting(name)
         self._replica.write(Register(name, pid, meta))
         key = name_key(name)
         service = self.local[key] = self.state.lookup(name)[0]
@@ -125,6 +127,24 @@ class RegistryService(PeerListener, NodeService):
             died = partial(self._died, service.pid, provider)
             provider.monitor = self._runtime.watch(service.pid, died)
 
+    def _replace_if_exiting(self, name: Any) -> None:
+        """End our service of that name ahead of its monitor, if its process has begun to exit."""
+        key = name_key(name)
+        service = self.local.get(key)
+        process = None if service is None else self._runtime.find(service.pid)
+        if process is None or process.status == RUNNING:
+            return
+        provider = self._providers[process.pid]
+        provider.replaced += (key,)
+        del provider.names[key], self.local[key]
+        self._replica.write(ProcessDown([name], process.exit_reason))
+
+    def _was_replaced(self, key: Hashable) -> bool:
+        """Whether the current process has lost the name to a successor, whose service it must not remove."""
+        caller = caller_in(self._runtime)
+        provider = None if caller is None else self._providers.get(caller.pid)
+        return provider is not None and key in provider.replaced
+
     def update(self, name: Any, meta: Mapping[Any, Any]) -> None:
         """Change the metadata of a service of ours in one step, so that no node sees it gone. Others are skipped."""
         service = self.local.get(key := name_key(name))
@@ -134,11 +154,13 @@ class RegistryService(PeerListener, NodeService):
 
     def unregister(self, name: Any) -> None:
         key = name_key(name)
+        if self._was_replaced(key):
+            return
         service = self.local.pop(key, None)
         if service is not None:
             provider = self._providers[service.pid]
             del provider.names[key]
-            if not provider.names:
+            if not provider.names and not provider.replaced:
                 del self._providers[service.pid]
                 self._runtime.end_monitor(provider.monitor)
             self._replica.write(Unregister([name]))
@@ -275,12 +297,13 @@ class RegistryService(PeerListener, NodeService):
 class _Provider:
     """A process that offers services of this node."""
 
-    __slots__ = ("monitor", "names")
+    __slots__ = ("monitor", "names", "replaced")
 
     monitor: Monitor
 
     def __init__(self, names: dict[Hashable, Any]) -> None:
         self.names = names  # by their keys
+        self.replaced: tuple[Hashable, ...] = ()  # the keys that successors have taken during its cleanup
 
 
 async def _erlang_services(context: ServiceContext, node: Atom) -> list[tuple[Any, Pid]] | None:

@@ -114,6 +114,7 @@ class PooledLoop(ServerLoop):
         return f"{name_text(self._service, MAX_SUBJECT)} ({self.server._title})"
 
     async def _take_name(self, name: ServerName) -> None:
+        await self.process.runtime.wait_if_exiting(self._offering.holder(self._service))
         holder = self._offering.reserve(self._service, self.process.pid)
         if holder != self.process.pid:
             raise Stop((ALREADY_STARTED, holder))

@@ -210,6 +210,8 @@ class MemberNames(PeerListener):
     async def register(self, holder: Holder, *, replace: bool) -> bool:
         """Give a process a name. Return False if that is taken, unless ``replace`` is set."""
         change = partial(ChangeAsked, name=holder.name, pid=holder.pid, method=holder.method, replace=replace)
+        if not replace:  # An exiting holder keeps the name, so that no standby overlaps with its cleanup.
+            await self._context.runtime.wait_if_exiting(self.whereis(holder.name))
         if self._driver.mesh:
             return await self._driver.operate(change)
         await self._joining.settled()  # a member that this node is about to meet may have the name
