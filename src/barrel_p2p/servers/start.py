@@ -3,17 +3,15 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 from typing import TYPE_CHECKING, Any
 
 from barrel_p2p.errors import NameTaken, StartError
 from barrel_p2p.process.api import demonitor
 from barrel_p2p.process.current import current, current_process, runtime_of
 from barrel_p2p.process.names import ServerName
-from barrel_p2p.process.process import RUNNING
-from barrel_p2p.process.reasons import (
-    KILL,
-    TIMEOUT,
-)
+from barrel_p2p.process.process import EXITING, RUNNING, Process
+from barrel_p2p.process.reasons import KILL, TIMEOUT, is_orderly, user_traceback
 from barrel_p2p.process.runtime import Runtime
 from barrel_p2p.servers.pooled import POOL, PooledLoop
 from barrel_p2p.servers.server_loop import ALREADY_STARTED, ServerLoop, StartFailure
@@ -22,6 +20,8 @@ from barrel_p2p.term.types import Atom, Pid
 
 if TYPE_CHECKING:
     from barrel_p2p.servers.gen_server import GenServer
+
+logger = logging.getLogger("barrel_p2p.process")
 
 
 async def start_server(
@@ -66,18 +66,21 @@ async def start_server(
     process.label = server._title
     pid = process.pid
     watch = runtime.watch(pid, lambda reason: loop._finish_start(StartFailure(reason)))
+    starter = caller if caller is not None and caller.status == RUNNING else None
     try:
         async with asyncio.timeout(timeout):
             outcome = await loop.started
     except BaseException as error:
-        if process.status == RUNNING:
+        if starter is not None and starter.status == EXITING and isinstance(error, asyncio.CancelledError):
+            _go_on_alone(loop, process)
+        elif process.status == RUNNING:
             if parent is not None:
                 runtime.unlink(process, parent.pid)
             runtime.exit_signal(process, pid, KILL, linked=False)
         if ref is not None:
             demonitor(ref)
         if isinstance(error, TimeoutError):
-            await _ended(runtime, pid)  # its name is free then, for another attempt
+            await runtime.wait_if_exiting(pid)  # its name is free then, for another attempt
             raise StartError(TIMEOUT, f"{server._title}.init was not done within {timeout} s") from None
         raise
     finally:
@@ -90,11 +93,17 @@ async def start_server(
     raise StartError(outcome.reason, f"{server._title} did not start: {why}") from outcome.error
 
 
-async def _ended(runtime: Runtime, pid: Pid) -> None:
-    """Wait until a killed process is gone, which takes a second at most."""
-    gone: asyncio.Future[Any] = runtime.loop.create_future()
-    runtime.watch(pid, gone)
-    await gone
+def _go_on_alone(loop: ServerLoop, process: Process) -> None:
+    """The starter has got an exit signal. As in OTP, only their link tells the server, which then ends in order."""
+
+    def report(started: asyncio.Future[StartFailure | None]) -> None:
+        failure = started.result()
+        if failure is not None and failure.error is not None and not is_orderly(failure.reason):
+            text = "server %s did not start, and its starter has ended: %r"
+            logger.error(text, process, failure.error, exc_info=user_traceback(failure.error))
+
+    loop.started = process.runtime.loop.create_future()
+    loop.started.add_done_callback(report)
 
 
 def _split_name(name: Any) -> tuple[str | None, ServerName | None]:
