@@ -13,6 +13,7 @@ from __future__ import annotations
 import asyncio
 import math
 from collections.abc import Coroutine
+from numbers import Real
 from typing import Any, Final
 
 from msgspec import Struct
@@ -52,6 +53,7 @@ NAMES: Final = Atom("names")
 WITHIN: Final = Atom("$within")  # see ``entities/overload/admission.py``
 OVERLOADED: Final = Atom("$overloaded")  # the reason of a refusal that the caller gets as a ``CallTimeout``
 INFINITY: Final = Atom("infinity")
+CALLING_SELF: Final = Atom("calling_self")
 _ALIAS: Final = (ALIAS,)
 _new: Final = object.__new__
 MOST_MISSED: Final = 16  # processes of one name that a call tries. Each is dead, so the registry is far behind
@@ -122,7 +124,7 @@ async def gen_call(
     Only ``NamedCall.attempt`` passes ``attempt_of``.
     """
     if timeout is not None and not isinstance(timeout, (float, int)):
-        raise TypeError(f"timeout must be seconds or None, not {timeout!r}")
+        raise _bad_timeout(timeout)
     if type(to) is ServerName:
         deadline = math.inf if timeout is None else runtime.loop.time() + timeout
         return await to.resolver(runtime).call(NamedCall(kind, to, request, timeout, runtime, names, deadline))
@@ -140,7 +142,7 @@ async def gen_call(
         if type(target) is Pid and caller is not None and target.id == caller.pid.id and _is_running(caller, target):
             text = "a process can't call itself: it would wait for ever. A server can await its own methods on `self`"
             location = _call_location(to, request, timeout) if attempt_of is None else attempt_of.location()
-            raise CallError(Atom("calling_self"), text, call=location)
+            raise CallError(CALLING_SELF, text, call=location)
         if caller is not None and caller.bounded:
             caller.begin_selective_receive()  # it takes no message before the reply is here
     try:
@@ -452,8 +454,11 @@ async def stop(to: Any, reason: Any = "normal", timeout: float | None = None, *,
     Raises:
         NoProc: the server doesn't exist.
         CallTimeout: the server didn't end in time.
-        CallError: the server ended with another reason, which is in ``reason``.
+        CallError: the server ended with another reason, which is in ``reason``. The reason is ``calling_self`` if a
+            process would wait for its own end without a timeout.
     """
+    if timeout is not None and not isinstance(timeout, Real):
+        raise _bad_timeout(timeout)
     runtime = runtime_of(node)
     reason = as_reason(reason)
     location = _location("stop", to, reason)
@@ -461,6 +466,9 @@ async def stop(to: Any, reason: Any = "normal", timeout: float | None = None, *,
     if target is None:
         raise _unknown(to, location)
     caller = caller_in(runtime)
+    if timeout in (None, math.inf) and caller is not None and type(target) is Pid and _is_running(caller, target):
+        text = "a process can't stop itself: it would wait for ever. A server ends by returning or raising Stop"
+        raise CallError(CALLING_SELF, text, call=location)
     pid = runtime.pid if caller is None else caller.pid
     ended: asyncio.Future[Any] = runtime.loop.create_future()
     monitor = runtime.monitor(pid, ended, target, runtime.reference())
@@ -540,6 +548,10 @@ def _location(function: str, to: Any, *arguments: Any) -> tuple[Any, ...]:
 def _call_location(to: Any, request: Any, timeout: float | None) -> tuple[Any, ...]:
     milliseconds = INFINITY if timeout is None or timeout == math.inf else round(timeout * 1000)
     return _location("call", to, request, milliseconds)
+
+
+def _bad_timeout(timeout: object) -> TypeError:
+    return TypeError(f"timeout must be seconds or None, not {timeout!r}")
 
 
 def _unknown(to: Any, location: Any) -> NoProc:

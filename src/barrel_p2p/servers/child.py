@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import inspect
 from dataclasses import dataclass
+from math import isfinite
 from typing import Any, Final
 
 from msgspec import Struct
@@ -28,7 +29,7 @@ class ChildSpec:
     >>> ChildSpec("ticker", (tick_for_ever, (0.5,)), restart="transient", shutdown="brutal_kill")
 
     Args:
-        id: identifies the child in its supervisor. Any term.
+        id: identifies the child in its supervisor. Any hashable term.
         start: ``(what, arguments)``, or only ``what`` if there are no arguments. ``what`` is one of three. A
             ``GenServer`` or ``Supervisor`` class is started by its ``start_link``. A class method such as
             ``Counter.start_link`` must return the pid of a process that is linked to the caller. An async function runs
@@ -93,16 +94,22 @@ class ChildSpec:
         owner = function if inspect.isclass(function) else getattr(function, "__self__", None)
         module = getattr(owner, "__name__", None) or getattr(function, "__module__", None) or "undefined"
         name = "start_link" if inspect.isclass(function) else getattr(function, "__name__", "undefined")
-        shutdown = self.shutdown
         return {
             Atom("id"): self.id,
             Atom("start"): (Atom(module), Atom(name), list(args)),
             Atom("restart"): Atom(self.restart),
             Atom("significant"): self.significant,
-            Atom("shutdown"): Atom(shutdown) if isinstance(shutdown, str) else round(float(shutdown or 0) * 1000),
+            Atom("shutdown"): self._shutdown_term(),
             Atom("type"): Atom(str(self.type)),
             Atom("modules"): self.modules,
         }
+
+    def _shutdown_term(self) -> Atom | int:
+        if isinstance(self.shutdown, str):
+            return Atom(self.shutdown)
+        if isinstance(self.shutdown, (int, float)) and isfinite(self.shutdown):
+            return round(self.shutdown * 1000)
+        return Atom("infinity")
 
     async def launch(self) -> Pid:
         """Start the child, linked with the current process.

@@ -125,7 +125,7 @@ class Supervisor:
 
         Raises:
             StartError: the child didn't start, or its id is taken. Then the reason is ``already_present`` or
-                ``(already_started, pid)``.
+                ``(already_started, pid)``. It is ``(invalid_child_id, id)`` if the id isn't hashable.
         """
         return started_pid(await call(supervisor, (Atom("start_child"), spec), None))
 
@@ -285,7 +285,10 @@ class _SupervisorServer(GenServer):
             return (ERROR, (Atom("invalid_child_spec"), spec))
         if spec.significant and self._auto_shutdown == "never":
             return bad_significance()
-        known = self._children.get(spec.id)
+        try:
+            known = self._children.get(spec.id)
+        except TypeError:  # The id isn't hashable.
+            return (ERROR, (Atom("invalid_child_id"), spec.id))
         if known is not None:
             return (ERROR, Atom("already_present") if known.pid is None else (Atom("already_started"), known.pid))
         child = self._children[spec.id] = Child(spec)

@@ -37,10 +37,8 @@ def handle_system(loop: ServerLoop, message: tuple[Any, Any, Any]) -> None:
     if what == "terminate":
         reply_safely(from_, OK)
         raise Stop(argument)
-    if what == "get_state":
-        reply_safely(from_, (OK, loop.server.get_state()))
-    elif what == "replace_state":
-        reply_safely(from_, _replace(loop, argument))
+    if what in ("get_state", "replace_state", "get_status"):
+        reply_safely(from_, _inspect(loop, what, argument))
     elif what == "suspend":
         _suspend(loop, asking.node)
         reply_safely(from_, OK)
@@ -48,8 +46,6 @@ def handle_system(loop: ServerLoop, message: tuple[Any, Any, Any]) -> None:
         forget_suspender(loop)
         loop.suspended = False
         reply_safely(from_, OK)
-    elif what == "get_status":
-        reply_safely(from_, _status(loop))
     else:
         reply_safely(from_, (ERROR, (Atom("unknown_system_msg"), request)))
 
@@ -81,15 +77,19 @@ def forget_suspender(loop: ServerLoop) -> None:
         loop.suspender = None
 
 
-def _replace(loop: ServerLoop, function: Any) -> Any:
-    if not callable(function):
+def _inspect(loop: ServerLoop, what: str, function: Any) -> Any:
+    """Answer a request that runs the program's code. An exception fails only the request."""
+    if what == "replace_state" and not callable(function):
         return (ERROR, Atom("not_supported"))  # a fun of an Erlang node can't run here
     try:
-        loop.server.set_state(function(loop.server.get_state()))
+        if what == "get_status":
+            return _status(loop)
+        if what == "replace_state":
+            loop.server.set_state(function(loop.server.get_state()))
+        return (OK, loop.server.get_state())
     except Exception as error:
-        logger.warning("replace_state of %s failed", loop.process, exc_info=error)
+        logger.warning("%s of %s failed", what, loop.process, exc_info=error)
         return (ERROR, (Atom("callback_failed"), repr(error)))
-    return (OK, loop.server.get_state())
 
 
 def _status(loop: ServerLoop) -> Any:
