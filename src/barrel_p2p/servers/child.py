@@ -13,6 +13,7 @@ from barrel_p2p.errors import ConfigError, ExitReason, NameTaken, StartError
 from barrel_p2p.process.api import exit, unlink
 from barrel_p2p.process.current import current_process
 from barrel_p2p.process.names import ServerName
+from barrel_p2p.process.process import Gate
 from barrel_p2p.process.reasons import KILL, is_orderly, reason_of
 from barrel_p2p.process.spawning import spawn_link
 from barrel_p2p.process.steps import is_unwinding
@@ -142,14 +143,18 @@ class ChildSpec:
 
 
 async def _register(pid: Pid, name: ServerName) -> None:
-    """Give a function child its name in a registry, or else end the child."""
+    """Give a function child its name in a registry before its first step, or else end the child."""
+    runtime = current_process().runtime
+    until_named = Gate()
+    runtime.processes[pid.id].suspend(until_named)
     try:
-        if not await name.register(current_process().runtime, pid):
+        if not await name.register(runtime, pid):
             raise NameTaken(f"can't register {name!r}: the name is in use")
     except BaseException:
         unlink(pid)
         exit(pid, KILL)
         raise
+    until_named.open()
 
 
 class Child(Struct):
