@@ -115,6 +115,11 @@ class Steps:
         if process.status != EXITING:
             return
         if not self._hard:
+            text = (
+                "the cleanup of process %s is cut off, because it takes too long after the exit signal %s. For more "
+                "time, raise the shutdown of its ChildSpec. Without a supervisor on its own node, it has to trap exits"
+            )
+            logger.warning(text, process, ReasonText(process.exit_reason), extra=fields_of(process.label))
             self.unwind(hard=True)
             return
         # It waits for something that ignores cancellation. Its links and monitors must fire nevertheless.

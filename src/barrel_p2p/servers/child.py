@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import inspect
+import logging
 from dataclasses import dataclass
 from math import isfinite
+from types import MethodType
 from typing import Any, Final
 
 from msgspec import Struct
@@ -19,7 +21,10 @@ from barrel_p2p.process.spawning import spawn_link
 from barrel_p2p.process.steps import is_unwinding
 from barrel_p2p.term.types import Atom, Pid
 
+logger = logging.getLogger("barrel_p2p.process")
+
 RESTARTS: Final = ("permanent", "transient", "temporary")
+SLOW_START_S: Final = 5.0  # the default timeout of a call
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,7 +39,7 @@ class ChildSpec:
         start: ``(what, arguments)``, or only ``what`` if there are no arguments. ``what`` is one of three. A
             ``GenServer`` or ``Supervisor`` class is started by its ``start_link``. A class method such as
             ``Counter.start_link`` must return the pid of a process that is linked to the caller. An async function runs
-            as a linked process.
+            as a linked process. So does the method of an object, if you wrap it in ``functools.partial``.
         name: the name to register the child as, such as ``"till"`` or ``via("pool", "thumbnails")``.
         restart: ``permanent`` (always restart), ``transient`` (restart after an abnormal end) or ``temporary`` (never).
         shutdown: seconds that the child has to end after ``exit(pid, "shutdown")``. Then it is killed.
@@ -124,7 +129,7 @@ class ChildSpec:
             if inspect.isclass(function):
                 pid = await function.start_link(*args, **options)  # type: ignore[attr-defined]
             elif inspect.ismethod(function):
-                pid = await function(*args, **options)
+                pid = await _call_start_method(function, args, options)
             elif isinstance(self.name, ServerName):
                 pid = spawn_link(function, *args)
                 await _register(pid, self.name)
@@ -140,6 +145,23 @@ class ChildSpec:
         if not isinstance(pid, Pid):
             raise StartError((Atom("bad_return"), pid), f"child {self.id!r}: its start returned {pid!r}, not a pid")
         return pid
+
+
+async def _call_start_method(method: MethodType, args: tuple[Any, ...], options: dict[str, Any]) -> Any:
+    """The method of an object is easily taken for the child's own code, so a slow start gets a warning."""
+    if inspect.isclass(method.__self__):
+        return await method(*args, **options)
+    process = current_process()
+    text = (
+        "supervisor %s waits for the method %s to return the pid of a child. To run a method as the child itself, "
+        "wrap it in functools.partial"
+    )
+    name = getattr(method, "__qualname__", method)
+    warning = process.runtime.loop.call_later(SLOW_START_S, logger.warning, text, process, name)
+    try:
+        return await method(*args, **options)
+    finally:
+        warning.cancel()
 
 
 async def _register(pid: Pid, name: ServerName) -> None:
