@@ -7,7 +7,7 @@ import logging
 from dataclasses import dataclass
 from math import isfinite
 from types import MethodType
-from typing import Any, Final
+from typing import Any, Final, Literal, get_args
 
 from msgspec import Struct
 
@@ -19,11 +19,13 @@ from barrel_p2p.process.process import Gate
 from barrel_p2p.process.reasons import KILL, is_orderly, reason_of
 from barrel_p2p.process.spawning import spawn_link
 from barrel_p2p.process.steps import is_unwinding
+from barrel_p2p.process.timers import Timer
 from barrel_p2p.term.types import Atom, Pid
 
 logger = logging.getLogger("barrel_p2p.process")
 
-RESTARTS: Final = ("permanent", "transient", "temporary")
+Restart = Literal["permanent", "transient", "temporary"]
+RESTARTS: Final = get_args(Restart)
 SLOW_START_S: Final = 5.0  # the default timeout of a call
 
 
@@ -33,6 +35,7 @@ class ChildSpec:
 
     >>> ChildSpec("counter", (Counter, (10,)))
     >>> ChildSpec("ticker", (tick_for_ever, (0.5,)), restart="transient", shutdown="brutal_kill")
+    >>> ChildSpec("poll", poll_database, max_backoff=30)
 
     Args:
         id: identifies the child in its supervisor. Any hashable term.
@@ -48,6 +51,9 @@ class ChildSpec:
         type: ``worker`` or ``supervisor`` (default: derived from the class).
         significant: whether the end of the child counts for ``auto_shutdown`` of its supervisor. A permanent child
             can't be significant.
+        max_backoff: the longest pause before a restart, in seconds. The pause doubles from 0.1 s, and starts afresh
+            once the child has run for this long. These restarts don't count towards ``intensity``, so the supervisor
+            outlasts an outage of what the child needs. By default a child restarts at once.
 
     Raises:
         ConfigError: an argument makes no sense.
@@ -56,10 +62,11 @@ class ChildSpec:
     id: Any
     start: Any
     name: Any = None
-    restart: str = "permanent"
+    restart: Restart = "permanent"
     shutdown: float | str | None = None
     type: str | None = None
     significant: bool = False
+    max_backoff: float | None = None
 
     def __post_init__(self) -> None:
         function, args = self.start if isinstance(self.start, tuple) and len(self.start) == 2 else (self.start, ())
@@ -86,6 +93,8 @@ class ChildSpec:
             raise ConfigError(f"child {self.id!r}: shutdown must be seconds, brutal_kill or infinity")
         if self.significant and self.restart == "permanent":
             raise ConfigError(f"child {self.id!r}: a permanent child never ends for good, so it can't be significant")
+        if self.max_backoff is not None and not _is_duration(self.max_backoff):
+            raise ConfigError(f"child {self.id!r}: max_backoff must be seconds above 0, not {self.max_backoff!r}")
 
     @property
     def modules(self) -> list[Any]:
@@ -147,6 +156,10 @@ class ChildSpec:
         return pid
 
 
+def _is_duration(value: object) -> bool:
+    return isinstance(value, (int, float)) and not isinstance(value, bool) and isfinite(value) and value > 0
+
+
 async def _call_start_method(method: MethodType, args: tuple[Any, ...], options: dict[str, Any]) -> Any:
     """The method of an object is easily taken for the child's own code, so a slow start gets a warning."""
     if inspect.isclass(method.__self__):
@@ -180,11 +193,31 @@ async def _register(pid: Pid, name: ServerName) -> None:
 
 
 class Child(Struct):
-    """A child and its process. ``restarting`` means that a restart failed and will be tried again."""
+    """A child and its process.
+
+    Attributes:
+        restarting: It waits for another try, or for the end of a pause: its own, or that of a sibling.
+        started_at: The time of its last start, if it has had no pause since.
+        last_pause: The seconds of its last pause.
+        pause: The timer that ends its own pause.
+    """
 
     spec: ChildSpec
     pid: Pid | None = None
     restarting: bool = False
+    started_at: float | None = None
+    last_pause: float = 0.0
+    pause: Timer | None = None
+
+    @property
+    def is_due(self) -> bool:
+        """Whether its pause is over. The message of an earlier pause may arrive during a later one."""
+        return self.pause is not None and self.pause.has_fired
+
+    def end_pause(self) -> None:
+        if self.pause is not None:
+            self.pause.cancel()
+            self.pause = None
 
     def entry(self) -> Any:
         """The entry in ``which_children``: ``{Id, Child, Type, Modules}``."""

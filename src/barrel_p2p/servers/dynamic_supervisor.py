@@ -11,12 +11,13 @@ from typing import Any, ClassVar
 from barrel_p2p.errors import ConfigError, StartError
 from barrel_p2p.process.call import call, stop
 from barrel_p2p.process.reasons import EXIT, is_signal, is_word
-from barrel_p2p.servers.child import Child, ChildSpec
+from barrel_p2p.servers.child import Child, ChildSpec, Restart
 from barrel_p2p.servers.gen_server import GenServer
 from barrel_p2p.servers.start import start_server
 from barrel_p2p.servers.supervision import (
     ERROR,
     OK,
+    PAUSE_OVER,
     TRY_AGAIN,
     UNDEFINED,
     Supervision,
@@ -77,7 +78,7 @@ class DynamicSupervisor:
 
     @staticmethod
     async def start_child(
-        supervisor: Any, what: ChildSpec | Callable[..., Any], *args: Any, restart: str | None = None
+        supervisor: Any, what: ChildSpec | Callable[..., Any], *args: Any, restart: Restart | None = None
     ) -> Pid:
         """Start a child and return its pid. If its ``init`` returns ``IGNORE``, the result is the atom ``undefined``.
 
@@ -175,7 +176,9 @@ class _DynamicServer(GenServer):
     async def _terminate_child(self, pid: Any) -> Any:
         if not self._is_child(pid):
             return (ERROR, Atom("not_found"))
-        await self._supervision.end([self._children.pop(pid)])
+        child = self._children.pop(pid)
+        child.end_pause()
+        await self._supervision.end([child])
         return OK
 
     def _is_child(self, pid: Any) -> bool:
@@ -204,9 +207,19 @@ class _DynamicServer(GenServer):
             _, pid = request
             if self._is_child(pid) and self._children[pid].restarting:
                 await self._restart(self._children.pop(pid), pid)
+        elif is_signal(request, PAUSE_OVER, 2):
+            _, pid = request
+            if self._is_child(pid) and self._children[pid].is_due:
+                await self._start_again(self._children.pop(pid), pid)
 
     async def _restart(self, child: Child, last_pid: Pid) -> None:
         self._supervision.count_restart(child)
+        if self._supervision.begin_pause(child, last_pid):
+            self._children[last_pid] = child
+        else:
+            await self._start_again(child, last_pid)
+
+    async def _start_again(self, child: Child, last_pid: Pid) -> None:
         try:
             await self._start(child)
         except StartError as error:

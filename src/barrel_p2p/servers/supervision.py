@@ -23,7 +23,9 @@ from barrel_p2p.process.reasons import KILL, SHUTDOWN, is_orderly, is_word
 from barrel_p2p.process.signals import Monitor
 from barrel_p2p.process.steps import Steps
 from barrel_p2p.process.system import sendable
+from barrel_p2p.process.timers import send_after
 from barrel_p2p.servers.child import Child, ChildSpec
+from barrel_p2p.support.backoff import Backoff
 from barrel_p2p.support.futures import set_result
 from barrel_p2p.support.reason_text import ReasonText, reason_text
 from barrel_p2p.support.shown import Shown
@@ -35,6 +37,8 @@ OK: Final = Atom("ok")
 ERROR: Final = Atom("error")
 UNDEFINED: Final = Atom("undefined")
 TRY_AGAIN: Final = Atom("try_again_restart")
+PAUSE_OVER: Final = Atom("pause_over")
+FIRST_PAUSE_S: Final = 0.1  # A crash without an outage costs hardly more than without ``max_backoff``.
 
 
 class _Ending(Struct):
@@ -84,6 +88,7 @@ class Supervision:
     async def start(self, child: Child) -> None:
         """Start one child, or raise ``StartError``. If its ``init`` returns ``IGNORE``, it stays without a process."""
         child.pid = None
+        child.end_pause()
         try:
             child.pid = await child.spec.launch()
         except StartError as error:
@@ -91,6 +96,7 @@ class Supervision:
                 raise
         child.restarting = False
         runtime = self._process.runtime
+        child.started_at = runtime.loop.time()
         if child.pid is not None and runtime.find(child.pid) is not None:
             runtime.supervisors[child.pid] = self._process
 
@@ -106,16 +112,39 @@ class Supervision:
 
     def count_restart(self, child: Child) -> None:
         """End the supervisor after too many restarts in too short a time. Its own supervisor decides what is next."""
+        if child.spec.max_backoff is None:
+            self._check_intensity(child)
+        self._add_to_metric(1)
+
+    def _check_intensity(self, child: Child) -> None:
         now = self._process.runtime.loop.time()
         self._restarts.append(now)
         while self._restarts[0] < now - self._period:
             self._restarts.popleft()
         if len(self._restarts) > self._intensity:
-            text = "supervisor %s gives up: more than %d restarts in %g s"
-            logger.error(text, self._process, self._intensity, self._period)
+            text = (
+                "supervisor %s gives up: more than %d restarts in %g s. If the child %r should outlast an outage, set "
+                "max_backoff in its ChildSpec"
+            )
+            logger.error(text, self._process, self._intensity, self._period, child.spec.id)
             self._process.ended_by = f"its child {child.spec.id!r} crashed too often"
             raise Exit(SHUTDOWN)
-        self._add_to_metric(1)
+
+    def begin_pause(self, child: Child, key: Any) -> bool:
+        """Put off the restart of a child until the cast ``(PAUSE_OVER, key)``. False: it has no ``max_backoff``."""
+        longest = child.spec.max_backoff
+        if longest is None:
+            return False
+        process = self._process
+        if child.started_at is not None and process.runtime.loop.time() - child.started_at >= longest:
+            child.last_pause = 0.0
+        child.end_pause()
+        child.pid = None
+        child.started_at = None
+        child.restarting = True
+        child.last_pause = Backoff(FIRST_PAUSE_S, longest).after(child.last_pause)
+        child.pause = send_after(child.last_pause, process.pid, (GEN_CAST, (PAUSE_OVER, key)))
+        return True
 
     def retry_later(self, child: Child, key: Any, error: StartError) -> None:
         """A restart has failed. The cast ``(TRY_AGAIN, key)`` follows the requests that wait."""

@@ -21,6 +21,7 @@ from barrel_p2p.servers.start import start_server
 from barrel_p2p.servers.supervision import (
     ERROR,
     OK,
+    PAUSE_OVER,
     TRY_AGAIN,
     UNDEFINED,
     Supervision,
@@ -50,7 +51,8 @@ class Supervisor:
     >>> pid = await Shop.start_link(100, name="shop")
 
     A supervisor allows ``intensity`` restarts within ``period`` seconds (3 in 5 s, Elixir's defaults). After one more,
-    it ends its children and itself with reason ``shutdown``.
+    it ends its children and itself with reason ``shutdown``. A child with ``max_backoff`` restarts after a pause, and
+    doesn't count.
 
     Don't use a supervisor to retry work. It is for processes that should always exist.
     """
@@ -298,8 +300,11 @@ class _SupervisorServer(GenServer):
         return answer
 
     async def _terminate_child(self, child: Child) -> Any:
+        has_paused = child.pause is not None
         child.restarting = False
         await self._end(child)
+        if has_paused:  # Its siblings have nothing to wait for any more.
+            await self._resume(child)
         if child.spec.restart == "temporary":
             self._children.pop(child.spec.id, None)
         return OK
@@ -326,6 +331,10 @@ class _SupervisorServer(GenServer):
             child = self._find(request[1])
             if child is not None and child.restarting:
                 await self._restart(child)
+        elif is_signal(request, PAUSE_OVER, 2):
+            child = self._find(request[1])
+            if child is not None and child.is_due:
+                await self._resume(child)
 
     async def _ended(self, child: Child, reason: Any) -> None:
         self._forget_process(child)
@@ -340,25 +349,42 @@ class _SupervisorServer(GenServer):
 
     async def _restart(self, child: Child) -> None:
         self._supervision.count_restart(child)
-        if self._strategy == "one_for_one":
-            group = [child]
-        elif self._strategy == "one_for_all":
-            group = list(self._children.values())
-        else:
-            children = list(self._children.values())
-            group = children[children.index(child) :]
+        group = self._group_of(child)
         for other in reversed(group):
             await self._end(other)
             if other is not child and other.spec.restart == "temporary":
                 self._children.pop(other.spec.id, None)
                 group.remove(other)
-        for other in group:
+        if self._supervision.begin_pause(child, child.spec.id):
+            self._set_restarting(group, True)
+        else:
+            await self._start_in_order(group)
+
+    def _group_of(self, child: Child) -> list[Child]:
+        """A child, and those that the strategy restarts with it."""
+        if self._strategy == "one_for_one":
+            return [child]
+        children = list(self._children.values())
+        return children if self._strategy == "one_for_all" else children[children.index(child) :]
+
+    async def _resume(self, child: Child) -> None:
+        """Start the children that have waited for the pause of ``child``."""
+        await self._start_in_order([other for other in self._group_of(child) if other.restarting])
+
+    async def _start_in_order(self, group: list[Child]) -> None:
+        for position, child in enumerate(group):
             try:
-                await self._start(other)
+                await self._start(child)
             except StartError as error:
-                self._supervision.retry_later(other, other.spec.id, error)
-                self._index(other)
+                self._set_restarting(group[position + 1 :], False)  # as in OTP, until the next try starts them
+                self._supervision.retry_later(child, child.spec.id, error)
+                self._index(child)
                 return
+
+    def _set_restarting(self, children: list[Child], restarting: bool) -> None:
+        for child in children:
+            child.restarting = restarting
+            self._index(child)
 
     async def terminate(self, reason: Any) -> Any:
         await self._end_all()
@@ -368,5 +394,6 @@ class _SupervisorServer(GenServer):
             await self._end(child)
 
     async def _end(self, child: Child) -> None:
+        child.end_pause()
         await self._supervision.end([child])
         self._forget_process(child)
