@@ -2,7 +2,11 @@
 
 import asyncio
 
+import pytest
+
+from barrel_p2p import receive, spawn
 from barrel_p2p.global_names.service import GlobalService
+from barrel_p2p.testing.world import World
 from harness.stories import story
 
 
@@ -30,3 +34,27 @@ async def test_a_late_echo_does_not_hide_a_client_that_a_later_wave_has_reported
     monkeypatch.setattr(waves, "_send", echo)
     answers = await origin.run(waves.ask_all, "scheduler")
     assert answers == {origin.name: "free", busy.name: "free", client.name: "taken"}
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_of_two_clients_beside_a_busy_member_only_one_gets_a_name(seed):
+    async def register(node):
+        return await node.global_.register_name("scheduler", spawn(receive))
+
+    async def race(world):
+        member = await world.start("member")
+        await asyncio.sleep(6)
+        first = await world.client(contact_nodes=[member.name])
+        await asyncio.sleep(world.rng.uniform(3, 5))
+        await first.run(first.node.global_.sync)
+        earlier = first.run(register, first.node)
+        await asyncio.sleep(0.002)
+        first.block(7)
+        await asyncio.sleep(0.1)
+        second = await world.client(contact_nodes=[member.name])
+        later = second.run(register, second.node)
+        await asyncio.sleep(world.rng.uniform(2, 4))
+        member.block(4)
+        return [await earlier, await later]
+
+    assert sorted(World(seed).play(race)) == [False, True]

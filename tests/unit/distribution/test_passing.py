@@ -60,6 +60,7 @@ def test_all_signals_of_others_pass_a_message():
     ("first", "later"),
     [
         ((Op.SEND_SENDER, NOBODY, SINK), (Op.CALL, BOB, SINK, REF)),
+        ((Op.SEND_SENDER, NOBODY, SINK), (Op.SPAWN_REQUEST, REF, BOB, NOBODY, (Atom("m"), Atom("f"), 0), [])),
         ((Op.SEND_SENDER, ANN, SINK), (Op.SEND_SENDER, NOBODY, SINK)),
         ((Op.SEND_SENDER, ANN, SINK), (Op.PAYLOAD_EXIT, BOB, SINK)),
         ((Op.ALIAS_SEND, ANN, REF), (Op.PAYLOAD_MONITOR_P_EXIT, BOB, SINK, REF)),

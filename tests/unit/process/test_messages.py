@@ -178,11 +178,11 @@ async def test_messages_that_do_not_match_do_not_extend_the_timeout(as_process: 
     async def chatter() -> None:
         while True:
             send(me, "noise")
-            await asyncio.sleep(0.001)
+            await asyncio.sleep(0)  # so that a message comes before the timer in each turn
 
     pid = spawn(chatter)
     async with asyncio.timeout(10):
-        with pytest.raises(TimeoutError):
+        with pytest.raises(TimeoutError, match="no message within"):
             await receive(match=lambda m: m == "music", timeout=0.05)
     exit(pid, "kill")
 
