@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections import deque
+from collections import defaultdict, deque
 from itertools import pairwise
 from random import Random
 from typing import Any
@@ -11,6 +11,7 @@ import pytest
 
 from barrel_p2p.cluster.election.votes import (
     ATTEMPT_S,
+    MAX_ATTEMPTS,
     MAX_RAISES,
     PAUSE_S,
     SHORT_LEASE_S,
@@ -48,14 +49,15 @@ class Network:
 
     def __init__(self) -> None:
         self.now = 100.0
-        self.nodes = {
-            node: Votes(node, lease_s=LEASE, clock=Clock(), voters=VOTERS.__getitem__, rng=Random(node), now=0.0)
-            for node in NODES
-        }
+        self.voters = defaultdict(lambda: NODES, VOTERS)
+        self.nodes = {node: self.new_votes(node, now=0.0) for node in NODES}
         self.cut: set[Atom] = set()
         self.timers: dict[tuple[Atom, Any], float] = {}
         self.news: list[tuple[float, Atom, Won | Lost]] = []
         self.sent: list[tuple[float, Atom, Atom, str]] = []
+
+    def new_votes(self, node: Atom, now: float) -> Votes:
+        return Votes(node, lease_s=LEASE, clock=Clock(), voters=self.voters.__getitem__, rng=Random(node), now=now)
 
     def tell(self, node: Atom, event: Any) -> None:
         events = deque([(node, event)])
@@ -203,10 +205,75 @@ def test_a_candidate_asks_again_only_when_the_votes_of_the_leader_may_have_ended
 def test_a_candidate_without_answers_tries_again_soon(network: Network) -> None:
     network.cut = {A}
     network.stand(A)
-    network.run(30.0)
+    network.run(15 * LEASE)
     times = network.asked(A)
-    pauses = [later - earlier - ATTEMPT_S for earlier, later in pairwise(times)]
+    assert max(later - earlier for earlier, later in pairwise(times)) < ATTEMPT_S + PAUSE_S
+    ends = sorted({at for at, *_, kind in network.sent if kind == "free"})
+    pauses = [min(at for at in times if at > end) - end for end in ends[:-1]]
     assert 0 < min(pauses) < PAUSE_S / 2 < max(pauses) < PAUSE_S, "random, so that rivals don't ask together"
+
+
+def test_a_candidate_does_not_wait_for_a_restarted_voter_that_it_does_not_need(network: Network) -> None:
+    network.nodes[B] = network.new_votes(B, network.now)
+    network.cut = {C, D, E}
+    network.stand(A)
+    network.run(ATTEMPT_S)
+    network.cut = set()
+    network.run(PAUSE_S)
+    assert network.story() == [(A, Won, REPORT)]
+
+
+def test_a_new_node_does_not_wait_for_its_own_vote_while_it_learns_of_other_voters(network: Network) -> None:
+    network.nodes[A] = network.new_votes(A, network.now)
+    network.voters[REPORT] = [A]
+    network.stand(A)
+    network.voters[REPORT] = NODES
+    network.run(PAUSE_S)
+    assert network.story() == [(A, Won, REPORT)]
+
+
+def test_a_candidate_pauses_until_a_quorum_may_be_free(network: Network) -> None:
+    for voter, age in zip(NODES[1:], (5.0, 5.0, 0.0, 0.0), strict=True):
+        network.nodes[voter] = network.new_votes(voter, network.now - age)
+    network.stand(A)
+    network.run(LEASE - 5.0 + PAUSE_S)
+    assert network.story() == [(A, Won, REPORT)] and len(network.asked(A)) == 2
+
+
+@pytest.mark.parametrize(("voters", "blocked_s"), [(NODES, LEASE), ([A, B], SHORT_LEASE_S)])
+def test_only_a_candidate_that_lacks_answers_asks_for_a_full_lease(voters, blocked_s, network: Network) -> None:
+    network.voters[REPORT] = voters
+    network.cut = {C, D, E}
+    network.stand(A)
+    network.run(ATTEMPT_S + PAUSE_S)
+    question = (Atom("ask"), REPORT, pid(C), 1, 1000, 0)
+    [refusal] = network.nodes[B].handle(Heard(C, question), now=network.asked(A)[-1], wall_ms=WALL_MS)
+    assert refusal.message[4] == blocked_s * 1000
+
+
+def test_a_refusal_ends_the_patience_of_a_candidate(network: Network) -> None:
+    network.cut = {C, D, E}
+    network.stand(A)
+    network.run(ATTEMPT_S + PAUSE_S)
+    network.nodes[B] = network.new_votes(B, network.now)
+    network.sent.clear()
+    network.run(2 * ATTEMPT_S)
+    assert "free" in [kind for *_, kind in network.sent]
+
+
+def test_a_node_runs_a_bounded_number_of_attempts_and_the_others_follow_in_order(network: Network) -> None:
+    names = list(range(2 * MAX_ATTEMPTS + 2))
+    network.cut = {A}
+    for name in names:
+        network.stand(A, name)
+    assert len(network.sent) == 4 * MAX_ATTEMPTS
+    network.tell(A, LeaderLost(names[-2]))
+    network.tell(A, Resigned(names.pop()))
+    network.cut = set()
+    network.run(ATTEMPT_S + PAUSE_S)
+    winners = [name for *_, name in network.story()]
+    assert sorted(winners) == names
+    assert [name for name in winners if name >= MAX_ATTEMPTS] == names[MAX_ATTEMPTS:]
 
 
 def test_a_candidate_that_dies_in_its_attempt_holds_the_others_up_for_a_short_lease(network: Network) -> None:

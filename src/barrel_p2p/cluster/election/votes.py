@@ -24,6 +24,10 @@ These rules make it safe:
 A candidate first asks for a short lease, and for a full one as soon as it leads. A failed attempt therefore doesn't
 block the next one for long. A candidate that knows a leader asks nobody until ``LeaderLost``.
 
+A short lease ends before a voter with a busy event loop answers. So if nobody has refused a failed attempt, the next
+one is *patient*: it asks for a full lease, and waits that long unless a voter refuses. If the candidate dies during a
+patient attempt, it blocks its rivals for a lease, as a leader would.
+
 All candidates hear of a leader's end at once, and would split the votes. So they first *scout*: each asks only the
 first voter, and the one that gets its vote asks the others. This only changes who is asked when, so safety doesn't rest
 on it. If the first voter doesn't answer, all candidates ask all voters after ``ATTEMPT_S``.
@@ -31,8 +35,9 @@ on it. If the first voter doesn't answer, all candidates ask all voters after ``
 
 from __future__ import annotations
 
-from collections import Counter
+from collections import Counter, OrderedDict
 from collections.abc import Callable, Hashable, Sequence
+from math import ceil
 from random import Random
 from typing import Any, Final
 
@@ -52,6 +57,7 @@ SHORT_LEASE_S: Final = 2.0  # asked for by a candidate that doesn't lead yet
 PAUSE_S: Final = 1.0  # at most, between two attempts; random, so that one candidate is the first
 VACANT_S: Final = 0.2  # likewise, after a leader has resigned
 HURRY_S: Final = 2.0  # for which that shorter pause holds: the leader's votes may come back after the news of its end
+MAX_ATTEMPTS: Final = 100  # of a node at a time; with many more, votes would end in the queues of the voters
 MAX_RAISES: Final = 8  # of the token in one attempt; two are enough among honest nodes
 NEXT_ATTEMPTS_MS: Final = 4000  # whose tokens a voter reserves too; else a slow disk would be late for each of them
 MAX_LEASE_MS: Final = 3_600_000  # an hour, as for the leases of nodes
@@ -166,6 +172,8 @@ class _Bid(Struct):
     fence: int = 0
     leads: bool = False
     short_until: float | None = None  # the end of the lease with which it has won, until ``Confirmed``
+    is_patient: bool = False  # in this attempt, or in the next one
+    began: float = 0.0  # this attempt
     hurries_until: float = 0.0
     scouts_until: float = 0.0
     last_leader: Atom | None = None
@@ -173,6 +181,17 @@ class _Bid(Struct):
     raises: int = 0  # of the token, in this attempt
     voters: dict[Atom, None] = field(default_factory=dict)  # who was asked in this attempt
     refusals: dict[Atom, float] = field(default_factory=dict)  # for how long each voter is busy
+
+    def quorum_busy_s(self) -> float:
+        """The seconds until a quorum of the voters may be free. Short votes of rivals are usually returned sooner."""
+        if len(self.voters) < self.quorum:  # More voters may appear at any moment.
+            return 0.0
+        busy = sorted(self.refusals.get(voter, 0.0) for voter in self.voters)[self.quorum - 1]
+        return busy if busy > SHORT_LEASE_S else 0.0
+
+    def lacks_only_answers(self) -> bool:
+        """Whether enough voters were asked, and none has refused."""
+        return len(self.voters) >= self.quorum and not self.refusals and not self.scouted
 
 
 class Votes(TableMachine[Event, Action]):
@@ -218,12 +237,17 @@ class Votes(TableMachine[Event, Action]):
         self._waiting: dict[tuple[Hashable, Atom], Any] = {}  # questions that wait for the disk, by name and asker
         self._ballots: dict[Hashable, _Ballot] = {}
         self._bids: dict[Hashable, _Bid] = {}
+        self._attempts: set[Hashable] = set()  # the bids that ask for votes, and don't lead yet
+        self._queued: OrderedDict[Hashable, _Bid] = OrderedDict()  # the bids that wait until an attempt ends
         self.refused: Counter[str] = Counter()
 
     def handle(self, event: Event, *, now: float, wall_ms: int) -> list[Action]:  # type: ignore[override]
         """As for every machine. ``wall_ms`` is the wall time in Unix milliseconds."""
         self._wall_ms = wall_ms
-        return super().handle(event, now=now)
+        super().handle(event, now=now)
+        while self._queued and len(self._attempts) < MAX_ATTEMPTS:
+            self._attempt(*self._queued.popitem(last=False))
+        return self._out
 
     def fence(self, name: Any, now: float) -> int | None:
         """The token of our candidate, if it leads at this very moment."""
@@ -241,7 +265,7 @@ class Votes(TableMachine[Event, Action]):
         key = term_key(event.name)
         lease = MajorityLease(event.quorum, self._lease)
         self._bids[key] = _Bid(event.name, event.pid, event.quorum, lease, event.confirms)
-        self._attempt(key, self._bids[key])
+        self._queued[key] = self._bids[key]
 
     def _on_resigned(self, event: Resigned) -> None:
         key = term_key(event.name)
@@ -249,6 +273,7 @@ class Votes(TableMachine[Event, Action]):
         if bid is not None:
             self._return_votes(key, bid)
             del self._bids[key]
+            self._queued.pop(key, None)
             self._out += [StopTimer((what, key)) for what in ("attempt", "end", "renew")]
 
     def _on_leader_lost(self, event: LeaderLost) -> None:
@@ -258,13 +283,16 @@ class Votes(TableMachine[Event, Action]):
             bid.hurries_until = self._now + HURRY_S
             bid.last_leader = event.node
             bid.scouts_until = self._now + ATTEMPT_S
-            if not bid.voters:
+            if key not in self._attempts and key not in self._queued:
                 self._out.append(StartTimer(("attempt", key), self._now))
 
     def _attempt(self, key: Hashable, bid: _Bid) -> None:
         if self._has_leader(bid.name):
+            bid.is_patient = False
             self._out.append(Waiting())
             return
+        self._attempts.add(key)
+        bid.began = self._now
         bid.raises = 0
         bid.scouted = self._voters_to_scout(bid)
         bid.fence = self._token_above(bid.fence)
@@ -300,8 +328,8 @@ class Votes(TableMachine[Event, Action]):
     def _ask(self, key: Hashable, bid: _Bid) -> None:
         self._number += 1
         number = self._number
-        bid.lease.ask(number, self._now, remember=2 * RENEWALS)
-        lease = self._lease if bid.leads else min(SHORT_LEASE_S, self._lease)
+        bid.lease.ask(number, self._now, remember=max(2 * RENEWALS, ceil(self._lease / ATTEMPT_S)))
+        lease = self._lease if bid.leads or bid.is_patient else min(SHORT_LEASE_S, self._lease)
         question = (ASK, bid.name, bid.pid, number, round(lease * 1000), bid.fence)
         voters = bid.scouted[:1] or self._electorate(bid)
         for voter in voters:
@@ -343,6 +371,7 @@ class Votes(TableMachine[Event, Action]):
         self._out.append(StartTimer(("end", key), deadline))
         if not bid.leads:
             bid.leads = True
+            self._attempts.remove(key)
             bid.short_until = deadline if bid.confirms else None
             self._out.append(Won(bid.name, bid.pid, bid.fence))
             self._renew(key, bid)
@@ -365,8 +394,9 @@ class Votes(TableMachine[Event, Action]):
         self._ask(key, bid)
 
     def _give_up(self, key: Hashable, bid: _Bid) -> None:
-        """Try again after a pause, or when the votes of a present leader may end."""
-        busy = min((left for left in bid.refusals.values() if left > SHORT_LEASE_S), default=0.0)
+        """Try again after a pause, or when a quorum of the voters may be free."""
+        busy = bid.quorum_busy_s()
+        bid.is_patient = not bid.leads and bid.lacks_only_answers()
         self._return_votes(key, bid)
         self._try_again(key, bid, busy)
 
@@ -376,6 +406,7 @@ class Votes(TableMachine[Event, Action]):
         self._out.append(StartTimer(("attempt", key), self._now + pause))
 
     def _return_votes(self, key: Hashable, bid: _Bid) -> None:
+        self._attempts.discard(key)
         if bid.leads:
             bid.leads = False
             self._out.append(Lost(bid.name))
@@ -393,13 +424,20 @@ class Votes(TableMachine[Event, Action]):
         what, key = event.timer
         bid = self._bids[key]
         if what == "attempt":
-            self._attempt(key, bid)
+            self._queued[key] = bid
         elif what == "renew":
             self._renew(key, bid)
+        elif self._waits_for_voters(bid):
+            self._out.append(StartTimer(("end", key), self._now + ATTEMPT_S))
+            self._ask(key, bid)  # The last question may be lost, or its votes may come too late to count.
         elif bid.lease.until <= self._now:
             self._give_up(key, bid)
         else:
             self._out.append(StartTimer(("end", key), bid.lease.until))
+
+    def _waits_for_voters(self, bid: _Bid) -> bool:
+        has_time = self._now < bid.began + self._lease
+        return bid.is_patient and not bid.leads and has_time and bid.lacks_only_answers()
 
     # --- voters -------------------------------------------------------------------------------------------------------
 
