@@ -74,6 +74,7 @@ class EntitiesService(PeerListener, NodeService):
         self._overlay = overlay
         self._start = self._context.now()
         self.hosts: dict[str, HostDriver] = {}
+        self._is_leaving = False
         self._stores = stores
         self._reminders = reminders
         self._joining: dict[str, float] = {}  # These kinds may join at these times.
@@ -101,6 +102,9 @@ class EntitiesService(PeerListener, NodeService):
 
     def host(self, kind: str, server: Callable[[], GenServer], options: KindOptions) -> None:
         """Begin to run the entities of a kind. ``Entities.register`` has checked the arguments."""
+        if self._is_leaving:
+            log.warning("%s has stopped or is stopping, so it doesn't host %r", self.name, kind)
+            return
         states = StateStore(
             self._context,
             kind,
@@ -183,6 +187,7 @@ class EntitiesService(PeerListener, NodeService):
 
     async def drain(self) -> None:
         """Hand all entities of this node over to others, because it stops."""
+        self._is_leaving = True
         for host in self.hosts.values():
             host.health.begin_stop()
         self._joins.close()
@@ -200,6 +205,7 @@ class EntitiesService(PeerListener, NodeService):
 
     async def stop(self) -> None:
         """The processes have ended."""
+        self._is_leaving = True
         self._joins.close()
         await self._stop_probes()
         self.table.stop()

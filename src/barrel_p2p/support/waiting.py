@@ -1,10 +1,11 @@
-"""Waits until a condition holds."""
+"""Waits until a condition holds, or for a turn of the event loop."""
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress
+from typing import NoReturn
 
 
 async def wait_until(
@@ -26,3 +27,9 @@ async def wait_until(
                     await asyncio.sleep(wake)
             return True
     return bool(condition())  # after a pause of the process, the change and the timeout come in the same turn
+
+
+async def raise_next_turn(error: Exception) -> NoReturn:
+    """Raise an error that invites a retry, such as a timeout. If it came at once, a loop of retries would block all."""
+    await asyncio.sleep(0)
+    raise error

@@ -10,6 +10,7 @@ from barrel_p2p.distribution.connect.arbiter_events import DownReason
 from barrel_p2p.distribution.connect.connections import Connections, PeerListener
 from barrel_p2p.errors import NotConnected
 from barrel_p2p.support.clock import LoopClock, Timers
+from barrel_p2p.support.waiting import wait_until
 from barrel_p2p.term.types import Atom
 
 CAUSE: Final = "kept_peers"
@@ -21,6 +22,7 @@ class KeptPeers(PeerListener):
         self._dials = Timers(LoopClock(asyncio.get_running_loop()))
         self._connections = connections
         self._kept: set[Atom] = set()
+        self._stopped = asyncio.Event()
         connections.listen(self)
 
     async def connect(self, peer: Atom) -> None:
@@ -28,6 +30,7 @@ class KeptPeers(PeerListener):
 
         Raises:
             AuthError, HandshakeError: The node refuses this one, or this one refuses it.
+            NotConnected: This node has stopped.
         """
         self._kept.add(peer)
         try:
@@ -36,7 +39,8 @@ class KeptPeers(PeerListener):
                     await self._connections.connect(peer, CAUSE)
                     return
                 except NotConnected:
-                    await asyncio.sleep(REDIAL_S)
+                    if await wait_until(self._stopped.is_set, self._stopped, REDIAL_S):
+                        raise
         except BaseException:
             self.forget(peer)
             raise
@@ -47,6 +51,7 @@ class KeptPeers(PeerListener):
         self._dials.cancel(peer)
 
     def stop(self) -> None:
+        self._stopped.set()
         self._dials.close()
 
     def peer_down(self, channel: Channel, reason: DownReason, *, lost: bool) -> None:

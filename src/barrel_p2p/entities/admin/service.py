@@ -28,7 +28,7 @@ from barrel_p2p.entities.service import EntitiesService
 from barrel_p2p.errors import DecodeError, Refused, StaleEpoch, StateUnavailable
 from barrel_p2p.membership.service import Membership
 from barrel_p2p.storage.contract import unavailable
-from barrel_p2p.support.waiting import wait_until
+from barrel_p2p.support.waiting import raise_next_turn, wait_until
 from barrel_p2p.term.node_name import validate_node_name
 from barrel_p2p.term.types import Atom
 
@@ -51,8 +51,10 @@ class StateAdmin(NodeService):
         self._keys = Listings[bytes](context.rng, len)
         self._reminders = Listings[wire.Reminder](context.rng, lambda reminder: len(wire.encode(reminder)))
         self._turns = asyncio.Semaphore(AT_ONCE)
+        self._is_stopped = False
 
     async def stop(self) -> None:
+        self._is_stopped = True
         await self._exchange.stop()
         await self._keys.close()
         await self._reminders.close()
@@ -67,7 +69,10 @@ class StateAdmin(NodeService):
         if kind in self._entities.hosts:
             return self.context.name
         table = self._entities.table
-        if not await wait_until(lambda: table.living(kind), POLL_INTERVAL_S, FIND_S):
+        await wait_until(lambda: table.living(kind) or self._is_stopped, POLL_INTERVAL_S, FIND_S)
+        if not table.living(kind):
+            if self._is_stopped:
+                await raise_next_turn(unavailable(f"{self.context.name} has stopped"))
             raise unavailable(f"{self.context.name} knows no living host of {kind!r}: check the name, or start one")
         return min(table.living(kind), key=lambda host: (not self.context.is_connected(host), host))
 

@@ -49,6 +49,7 @@ from barrel_p2p.support.reason_text import reason_text
 from barrel_p2p.support.shown import Shown
 from barrel_p2p.support.tasks import Tasks
 from barrel_p2p.support.traces import outside_of_traces
+from barrel_p2p.support.waiting import raise_next_turn
 from barrel_p2p.term.size import weigh
 from barrel_p2p.term.types import Atom, Pid
 
@@ -140,7 +141,7 @@ class Router(Driver, Resolver):
             CallError: It didn't start.
         """
         if self._stopped:
-            raise self._stopped_error()
+            await raise_next_turn(self._stopped_error())
         pid = self.known_pid(name)
         if pid is not None and pid not in missed:
             return pid

@@ -12,6 +12,7 @@ from typing import Any, Final
 from barrel_p2p.distribution.channel import Urgency
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.membership.table import MembershipTable
+from barrel_p2p.storage.contract import unavailable
 from barrel_p2p.storage.embedded import wire
 from barrel_p2p.storage.embedded.file import StateFile
 from barrel_p2p.storage.embedded.roster import events, plan
@@ -20,6 +21,7 @@ from barrel_p2p.storage.embedded.roster.peers import SILENT_S
 from barrel_p2p.storage.embedded.rounds import BATCH_BYTES, Round, Rounds
 from barrel_p2p.storage.embedded.wire import Replies, Reply, Requests
 from barrel_p2p.support.machine import Driver
+from barrel_p2p.support.waiting import raise_next_turn
 from barrel_p2p.term.node_name import host_of
 from barrel_p2p.term.types import Atom
 
@@ -83,10 +85,21 @@ class RosterDriver(Driver):
         self.file.wake()
 
     async def next_change(self, seconds: float) -> None:
-        """Wait for the next event of the roster, for at most ``seconds``."""
+        """Wait for the next event of the roster, for at most ``seconds``. Raises StateUnavailable after ``stop``."""
+        await self._require_running()
         with suppress(TimeoutError):
             async with self.context.timeout(seconds):
                 await self._change.wait()
+
+    def stop(self) -> None:
+        """Tasks of the program may still be reading states. Their waits end."""
+        super().stop()
+        self.rounds.abandon()
+        self._change.set()
+
+    async def _require_running(self) -> None:
+        if self._stopped:
+            await raise_next_turn(unavailable(f"{self.context.name} has stopped"))
 
     def awaited_hosts(self) -> list[str]:
         """The living hosts that may have states which the roster lacks."""
@@ -208,7 +221,8 @@ class RosterDriver(Driver):
     async def ask(
         self, request: wire.Request, *, part: int | None = None, only: int | None = None, copies: int = 1
     ) -> Round:
-        """Return the round of a request when it has ended."""
+        """Return the round of a request when it has ended. Raises StateUnavailable after ``stop``."""
+        await self._require_running()
         round = Round(request, self.context.runtime.loop.create_future(), part, only, copies)
         self.rounds.begin(round)
         self._flush_soon()
@@ -217,6 +231,8 @@ class RosterDriver(Driver):
         except BaseException:
             self.rounds.cancel(round)
             raise
+        if round.result == "no_quorum":
+            await self._require_running()
         return round
 
     def _flush_soon(self) -> None:

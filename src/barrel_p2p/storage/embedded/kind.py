@@ -145,6 +145,8 @@ class KindStore:
         self.founding.stop()
         self.driver.tell(events.Stop())
         self.driver.stop()
+        if self._catching_up is not None:
+            self._catching_up.cancel()  # in this turn, before it notices the stop
         await self.repair.close()
         await cancel_and_wait(self._catching_up)
         await self.driver.file.close()

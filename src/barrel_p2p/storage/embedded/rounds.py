@@ -165,6 +165,11 @@ class Rounds:
             round.groups = self._groups[round.part]
             self._ask(round)
 
+    def abandon(self) -> None:
+        """End all rounds, because this host has stopped."""
+        for round in list(self._rounds.values()):
+            self._end(round, "no_quorum")
+
     def cancel(self, round: Round) -> None:
         if self._rounds.pop(round.number, None) is not None:
             self._unchecked.pop(round.number, None)

@@ -16,6 +16,7 @@ from barrel_p2p.storage.postgres.session import Outage, Refusal, Session
 from barrel_p2p.storage.postgres.sql import PrimaryKey
 from barrel_p2p.support.backoff import Backoff
 from barrel_p2p.support.tasks import cancel_and_wait, start_task
+from barrel_p2p.support.waiting import raise_next_turn
 
 log = logging.getLogger("barrel_p2p.storage")
 
@@ -54,7 +55,7 @@ class Batches:
     async def ask(self, request: Request, deadline: float) -> list[Any]:
         """Return the rows for a request. ``deadline`` is a time of the event loop."""
         if self._closed:
-            raise unavailable(f"The store for {self._address} is closed.")
+            await raise_next_turn(unavailable(f"The store for {self._address} is closed."))
         timer = asyncio.get_running_loop().call_at(deadline, self._expire, request)
         self._waiting.add(request)
         self._enqueue(request)
