@@ -122,28 +122,23 @@ class Client(Visitor):
             if self._directory is not None:
                 raise ConfigError("this client was started before a fork: start it in the child, or make a new one")
             self.name = self._new_identity(host_of(self.name))
-            self._process = os.getpid()
+        await super().start()
+
+    async def _start(self, stack: contextlib.AsyncExitStack) -> None:
         _remove_left()
         try:
             self._directory = Path(tempfile.mkdtemp(prefix=PREFIX))
         except OSError as error:
             raise ConfigError(f"a client needs a temporary directory: {error.strerror}; set TMPDIR") from None
-        try:
-            self._data_dir = DataDir(self._directory)
-            if self.options.cluster_secret is None:
-                KeyStore(self._data_dir.keys).create(self._identity)
-            await super().start()
-        except BaseException:
-            await self.stop()
-            raise
+        stack.callback(self._remove_directory, self._directory)
+        self._data_dir = DataDir(self._directory)
+        if self.options.cluster_secret is None:
+            KeyStore(self._data_dir.keys).create(self._identity)
+        await super()._start(stack)
 
-    async def stop(self) -> None:
-        try:
-            await super().stop()
-        finally:
-            if self._directory is not None and self._process == os.getpid():
-                shutil.rmtree(self._directory, ignore_errors=True)
-                self._directory = None
+    def _remove_directory(self, directory: Path) -> None:
+        shutil.rmtree(directory, ignore_errors=True)
+        self._directory = None
 
 
 async def await_services_and_groups(node: Node) -> None:

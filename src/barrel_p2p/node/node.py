@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, Final, Unpack
 
 from barrel_p2p.auth.keys import NodeKeys
 from barrel_p2p.cluster.election.api import Election
+from barrel_p2p.cluster.election.locks import Locks
 from barrel_p2p.cluster.placement.api import Placement
 from barrel_p2p.cluster.reminders.api import Reminders
 from barrel_p2p.disk.directory import DataDir
@@ -36,19 +37,21 @@ from barrel_p2p.metrics.telemetry import Telemetry
 from barrel_p2p.net.discovery.lookup import checked_address
 from barrel_p2p.net.discovery.slots import Slot, name_before_start
 from barrel_p2p.node.environment import LocalEnvironment
+from barrel_p2p.node.lifetime import Lifetime
 from barrel_p2p.node.node_options import NodeOptions
 from barrel_p2p.node.old_overlay import OldOverlay
 from barrel_p2p.node.ready_file import ReadyFile
 from barrel_p2p.node.services import Service, Services, assemble
 from barrel_p2p.node.settings import options_of
-from barrel_p2p.node.stop_deadline import Step
+from barrel_p2p.node.stop_deadline import CLOSING_S, Step
 from barrel_p2p.node.task_processes import TaskProcesses
 from barrel_p2p.options import Address, Options
 from barrel_p2p.overlay.api import Gossip
 from barrel_p2p.overlay.service import Overlay
-from barrel_p2p.process.current import current_process, runtime_of
+from barrel_p2p.process.current import caller_in, current_process, runtime_of
 from barrel_p2p.process.guard import refuse_in_worker
 from barrel_p2p.process.multi_call import warn_of_missed_members
+from barrel_p2p.process.process import DEAD
 from barrel_p2p.process.runtime import Block, Runtime
 from barrel_p2p.process.threads import loop_only
 from barrel_p2p.pubsub.api import PubSub
@@ -106,7 +109,7 @@ class Node:
         self._data_dir = DataDir(directory, is_named_after_node=not self.options.data_dir)
         self._addresses: dict[Atom, Address] = {}  # of peers, from the user and from contact nodes
         self._process = os.getpid()  # the node belongs to it, not to its children
-        self._stack = AsyncExitStack()  # what a stop has to undo
+        self._lifetime = Lifetime()
         self._block: Block | None = None
         self._task_processes: TaskProcesses | None = None  # None unless the node runs
         self._serves = False
@@ -138,11 +141,19 @@ class Node:
                 await self.stop()
 
     async def start(self) -> None:
-        """Load the keys, bind the port and join the cluster. ``async with`` calls this."""
+        """Load the keys, bind the port and join the cluster. ``async with`` calls this.
+
+        Raises:
+            ConfigError: The node has started already, and its stop has not ended. Nothing has changed.
+        """
         refuse_in_worker()
+        if self._lifetime.is_open and self._process == os.getpid():
+            raise ConfigError(f"{self.name} runs already: start it only once, or await node.stop() first")
         self._process = os.getpid()
+        self._lifetime = Lifetime()
         try:
-            await self._start(self._stack)
+            async with self._lifetime.starting() as stack:
+                await self._start(stack)
         except BaseException:
             await self.stop()
             raise
@@ -193,27 +204,46 @@ class Node:
 
         Other nodes get ``drain_timeout_ms`` for the results of their calls, and busy entities get their
         ``drain_timeout``. Without such calls there is no wait. With default options all steps end within 115 seconds.
-        Idempotent. Does nothing in a forked child.
+
+        It waits for a start or an earlier stop that is under way. In a forked child it does nothing.
         """
         if self._process != os.getpid():
             reenter_task()
             return
-        async with self._stack.pop_all():  # takes each step, even if one before it fails or is cancelled
-            if self._started is not None:
-                deadline = self._services.deadline(self._started)
-                try:
-                    await self._drain()
-                    blocks, self._task_processes = self._task_processes, None
-                    if blocks is not None:
-                        await deadline.take(Step("blocks of node.process()", blocks.stop, 12))
-                finally:
-                    await self._started.runtime.stop(timeout=deadline.for_processes())
-                await self._started.deliver()
+        lifetime = self._lifetime
+        if lifetime.is_busy and self._is_caller_awaited():
+            return
+        async with lifetime.stopping():
+            if lifetime is self._lifetime and self._started is not None:  # The node may have restarted meanwhile.
+                await self._stop(self._started, self._services)
+
+    def _is_caller_awaited(self) -> bool:
+        """A stop waits for the processes that it ends. They can't wait for that stop, as in a ``finally`` block."""
+        caller = None if self._started is None else caller_in(self._runtime)
+        if caller is None or caller.status == DEAD or caller is self._lifetime.stopper:
+            return False
+        return self._block is None or caller is not self._block.process
+
+    async def _stop(self, kernel: Kernel, services: Services) -> None:
+        deadline = services.deadline(kernel)
+        try:
+            await self._drain()
+            blocks, self._task_processes = self._task_processes, None
+            if blocks is not None:
+                await deadline.take(Step("blocks of node.process()", blocks.stop, 12))
+        finally:
+            await kernel.runtime.stop(timeout=deadline.for_processes())
+        if self._running and (locks := services.find(Locks)) is not None:
+            await deadline.take(Step("blocks of locks", locks.drain, CLOSING_S))
+        await kernel.deliver()
 
     async def _drain(self) -> None:
-        if self._serves and self._process == os.getpid():
-            self._serves = False
-            await self._services.drain(self._kernel)
+        if self._process != os.getpid():
+            return
+        async with self._lifetime.draining:
+            if self._serves:
+                self._serves = False
+                await self._services.drain(self._kernel)
 
     def lifespan(self, *kinds: type[Entity]) -> Callable[[object], AbstractAsyncContextManager[None]]:
         """Return a lifespan for FastAPI or Starlette, which runs this node as long as the web server.

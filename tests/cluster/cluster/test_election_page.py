@@ -82,6 +82,22 @@ async def test_a_leader_whose_work_raises_gives_way(world):
     assert any("a bad item" in line.text for line in world.log)
 
 
+@pytest.mark.parametrize("size", [1, 3])
+@story
+async def test_the_loop_ends_with_its_node_as_a_plain_task_too(world, size):
+    async def consume(database, fence):
+        await asyncio.Event().wait()
+
+    example = {"LockLost": LockLost, "consume": consume}
+    exec(block("python", "read_feed"), example)
+    host, *_ = await world.cluster(size)
+    [task] = await host.run(lambda: [asyncio.create_task(example["read_feed"](host.node, None), context=Context())])
+    await asyncio.sleep(15)
+    assert host.node.election.is_leader("feed") == (size == 3)
+    await host.stop()
+    assert task.result() is None
+
+
 async def test_a_stop_of_the_node_ends_holders_and_waiters_that_are_no_processes(cluster):
     node = await cluster.node("alice", lease_ms=1000)
     entered = asyncio.Event()

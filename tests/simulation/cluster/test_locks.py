@@ -3,6 +3,7 @@
 import asyncio
 import os
 from contextlib import suppress
+from contextvars import Context
 from random import Random
 
 import pytest
@@ -150,6 +151,78 @@ async def test_mistakes_are_reported(world):
 
     await host.run(mistakes)
     assert sum("two nodes can hold it" in line.text for line in world.log) == 1
+
+
+@pytest.mark.parametrize("cleanup_s", [0, 3])
+@story
+async def test_a_stop_lets_the_block_of_a_task_unwind_and_then_the_next_holder_follows(world, cleanup_s):
+    first, second, _ = await voters(world)
+    unwound = []
+
+    async def hold():
+        with suppress(LockLost):
+            async with first.node.election.lock("job", 2):
+                try:
+                    await asyncio.Future()
+                finally:
+                    await asyncio.sleep(cleanup_s)
+                    unwound.append(world.now)
+
+    await first.run(lambda: [asyncio.create_task(hold(), context=Context())])
+    await world.until(lambda: first.node.election.is_leader("job"))
+    successor = second.run(turn, second)
+    await asyncio.sleep(1)
+    stop = asyncio.create_task(first.stop())
+    await successor
+    assert unwound[0] < world.now < unwound[0] + 1
+    await stop
+
+
+@story
+async def test_a_block_that_does_not_unwind_keeps_its_lock_but_not_its_node(world):
+    first, second, _ = await voters(world)
+
+    async def hold():
+        async with first.node.election.lock("job", 2):
+            with suppress(asyncio.CancelledError):
+                await asyncio.Future()
+            await asyncio.sleep(1000)
+
+    _holder = await first.run(lambda: [asyncio.create_task(hold(), context=Context())])
+    await world.until(lambda: first.node.election.is_leader("job"))
+    await asyncio.sleep(1)
+    async with asyncio.timeout(7):
+        await first.stop()
+    with pytest.raises(CallTimeout):
+        await second.run(turn, second, timeout=5)
+    await second.run(turn, second, timeout=10)
+
+
+@pytest.mark.parametrize("rivals", [1, 3])
+@story
+async def test_nodes_whose_jobs_block_their_event_loops_get_a_lock(world, rivals):
+    hosts = await voters(world)
+
+    async def work_off_backlog(host):
+        while True:
+            seconds = world.rng.uniform(2.4, 3.6)
+            host.block(seconds)
+            await asyncio.sleep(seconds + 0.002)
+
+    backlogs = [asyncio.create_task(work_off_backlog(host)) for host in hosts]
+    fences = await asyncio.gather(*(host.run(turn, host, timeout=600) for host in hosts[:rivals]))
+    assert len(set(fences)) == rivals and not any(task.done() for task in backlogs)
+
+
+@pytest.mark.long
+@story
+async def test_a_batch_of_free_locks_on_a_slow_link_starves_neither_itself_nor_a_held_lock(world):
+    host, *others = await voters(world)
+    held = await holding(world, host)
+    for other in others:
+        world.link(host, other).bandwidth = 30_000  # The questions of the whole batch outlast a short lease.
+    await host.run(lambda: asyncio.gather(*(turn(host, name=number, timeout=60) for number in range(1000))))
+    assert not held.done()
 
 
 async def random_faults(world):

@@ -23,6 +23,7 @@ from barrel_p2p.process.current import caller_in
 from barrel_p2p.process.reasons import TIMEOUT
 from barrel_p2p.support.clock import Timers
 from barrel_p2p.support.shown import Shown
+from barrel_p2p.support.waiting import raise_next_turn, wait_until
 from barrel_p2p.term.keys import term_key
 
 log = logging.getLogger("barrel_p2p.election")
@@ -60,14 +61,28 @@ class Locks(NodeService):
         self._timers = Timers(context)
         self._has_warned = False
         self._is_stopped = False
+        self._turn_ended = asyncio.Event()
+
+    async def drain(self) -> None:
+        """Cancel the blocks of tasks that are no processes, and let them unwind while their votes can be returned.
+
+        A lock is never released before its block has ended. So the lock of a slower block ends with its lease.
+        """
+        self._is_stopped = True
+        caller = asyncio.current_task()
+        for turn in self._turns(but=caller):
+            turn.set_leads(False)
+        await wait_until(lambda: not self._turns(but=caller), self._turn_ended, self._context.runtime.exit_grace)
 
     def stop(self) -> None:
-        """Tasks that are no processes outlive their node."""
         self._is_stopped = True
         self._timers.close()
-        for queue in self._queues.values():
-            if queue.turn is not None:
-                queue.turn.set_leads(False)
+        for turn in self._turns():
+            turn.set_leads(False)
+
+    def _turns(self, but: asyncio.Task[Any] | None = None) -> list[_Turn]:
+        turns = (queue.turn for queue in self._queues.values())
+        return [turn for turn in turns if turn is not None and turn.task is not but]
 
     @asynccontextmanager
     async def hold(self, name: Any, quorum: int, timeout: float | None) -> AsyncIterator[int]:
@@ -108,13 +123,14 @@ class Locks(NodeService):
         try:
             async with queue.order:
                 if self._is_stopped:
-                    raise self._lost(name)
+                    await raise_next_turn(self._lost(name))
                 with self._election.candidacy(name, pid, quorum, turn.set_leads):
                     queue.turn = turn
                     yield
         finally:
             if queue.turn is turn:
                 queue.turn = None
+                self._turn_ended.set()
             queue.length -= 1
             if not queue.length:
                 del self._queues[key]
