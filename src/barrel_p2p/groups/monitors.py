@@ -8,7 +8,7 @@ from typing import Any, Final
 from msgspec import Struct
 
 from barrel_p2p.groups.members import Change, group_key
-from barrel_p2p.process.process import Process
+from barrel_p2p.process.process import DEAD, Process
 from barrel_p2p.process.runtime import Runtime
 from barrel_p2p.process.signals import Monitor
 from barrel_p2p.support.tables import remove_inner
@@ -37,6 +37,8 @@ class Monitors:
     def add(self, process: Process, scope: Atom, group: Any = _ALL) -> Reference:
         """Tell a process of one group or of all groups of a scope. Return the reference in the messages."""
         ref = self._runtime.reference()
+        if process.status == DEAD:
+            return ref
         end = self._runtime.monitor(self._runtime.pid, lambda _: self._forget(ref), process.pid, ref)
         watched = (scope, None) if group is _ALL else group_key(scope, group)
         watcher = self._watchers[ref._etf] = _Watcher(process, watched, group, end)

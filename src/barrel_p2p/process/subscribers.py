@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from barrel_p2p.process.process import RUNNING, Process
+from barrel_p2p.process.process import DEAD, RUNNING, Process
 
 
 class Subscribers:
@@ -15,7 +15,8 @@ class Subscribers:
 
     def add(self, process: Process) -> None:
         """Subscribe ``process``. Subscribing twice has no further effect."""
-        self._processes[process] = None
+        if process.status != DEAD:
+            self._processes[process] = None
 
     def remove(self, process: Process) -> None:
         self._processes.pop(process, None)

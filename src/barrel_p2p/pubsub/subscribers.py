@@ -15,7 +15,7 @@ from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.errors import EncodeError
 from barrel_p2p.metrics.instruments import PUBSUB_DROPPED
 from barrel_p2p.process.current import current_process
-from barrel_p2p.process.process import BoundedProcess, Gate, Process
+from barrel_p2p.process.process import DEAD, BoundedProcess, Gate, Process
 from barrel_p2p.process.runtime import Runtime
 from barrel_p2p.process.signals import Monitor
 from barrel_p2p.process.threads import loop_only
@@ -52,6 +52,8 @@ class Subscribers:
         self.topics: dict[bytes, dict[Process, float]] = {}  # since when, the earliest first
 
     def subscribe(self, key: bytes, process: Process) -> None:
+        if process.status == DEAD:
+            return
         subscriber = self._subscribers.get(process)
         if subscriber is None:
             end = self._runtime.watch(process.pid, lambda _: self._forget(process))

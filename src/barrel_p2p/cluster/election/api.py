@@ -10,6 +10,7 @@ from barrel_p2p.cluster.election.locks import Locks
 from barrel_p2p.cluster.election.service import ElectionService
 from barrel_p2p.cluster.placement import rendezvous
 from barrel_p2p.process.current import current_process
+from barrel_p2p.process.process import DEAD
 from barrel_p2p.process.runtime import Runtime
 from barrel_p2p.process.threads import loop_only
 from barrel_p2p.term.keys import term_key
@@ -96,7 +97,8 @@ class Election:
             _check_quorum(quorum)
         if quorum is not None and priority:
             raise ValueError("a candidate has either a priority or a quorum: nodes vote for the first one that asks")
-        self._service.start_candidacy(name, process, priority, quorum)
+        if process.status != DEAD:  # A task can outlive its process.
+            self._service.start_candidacy(name, process, priority, quorum)
 
     def resign(self, name: Any) -> None:
         """End the candidacy of this node, whoever of its processes began it. The process gets no message.
