@@ -41,7 +41,7 @@ class LocalWorker:
     async def run(self, work: Callable[..., Result], *args: Any) -> Result:
         result = asyncio.get_running_loop().run_in_executor(self._functions, work, *args)
         make_way(result.done)
-        return await result
+        return await asyncio.shield(result)  # The work may be the cleanup of a cancelled task.
 
     def execute(self, database: Database, script: Sequence[Statement]) -> Awaitable[list[Outcome]]:
         if self._scripts is None:

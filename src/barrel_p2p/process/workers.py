@@ -45,9 +45,9 @@ class Workers:
         self.stopped = False
 
     def stop(self) -> None:
-        """Kill all workers."""
+        """Kill all workers. Running and waiting jobs raise ``WorkerDied``."""
         self.stopped = True
-        self.threads.shutdown(wait=False, cancel_futures=True)
+        self.threads.shutdown(wait=False)
         for worker in [*self.busy, *self.idle]:
             worker.process.kill()
         for worker in self.idle:
@@ -72,6 +72,8 @@ class Job:
         except Exception as error:
             raise TypeError(f"offload can't send {name} to a worker: {error}. {_PICKLING}") from error
         workers = self._workers
+        if workers.stopped:
+            raise WorkerDied(f"{name} has not run, because its node has stopped", 0)
         worker = workers.idle.pop() if workers.idle else _Worker()
         workers.busy.add(worker)
         with self._lock:
@@ -87,7 +89,11 @@ class Job:
             workers.busy.discard(worker)
             with self._lock:
                 self._worker = None
-        workers.idle.append(worker)
+                is_killed = self._cancelled
+        if is_killed:  # The cancellation has come just after the answer.
+            worker.process.join()
+        else:
+            workers.idle.append(worker)
         returned, value = pickle.loads(answer)
         if returned:
             return value

@@ -14,6 +14,7 @@ from pathlib import Path
 import pytest
 
 from barrel_p2p import Atom, WorkerDied, exit, offload, spawn_monitor
+from barrel_p2p.process import workers
 from barrel_p2p.process.api import receive
 from barrel_p2p.process.runtime import Runtime
 from harness.process import jobs
@@ -35,6 +36,24 @@ def is_alive(pid: int) -> bool:
         return Path(f"/proc/{pid}/stat").read_text().split()[2] != "Z"
     except (FileNotFoundError, ProcessLookupError):
         return False
+
+
+async def test_a_job_that_is_cancelled_just_after_its_answer_spares_the_next_job(monkeypatch) -> None:
+    pool = workers.Workers(1)
+    late = workers.Job(pool, abs, (-1,))
+    ask = workers._Worker.ask
+
+    def ask_and_cancel(worker, job):
+        answer = ask(worker, job)
+        late.cancel()
+        return answer
+
+    monkeypatch.setattr(workers._Worker, "ask", ask_and_cancel)
+    try:
+        assert await asyncio.to_thread(late.run) == 1
+        assert await asyncio.to_thread(workers.Job(pool, abs, (-2,)).run) == 2
+    finally:
+        pool.stop()
 
 
 async def test_jobs_and_their_ends(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
