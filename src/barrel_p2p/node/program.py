@@ -11,6 +11,7 @@ import os
 import signal
 import sys
 import threading
+import traceback
 from collections.abc import Awaitable, Callable
 from types import FrameType
 from typing import Any, Final, TypeVar, Unpack
@@ -64,7 +65,8 @@ def run(main: Main[Result], name: str, **options: Unpack[NodeOptions]) -> Result
         The result of ``main``. None after a signal.
 
     Raises:
-        Exception: What ``main`` raises.
+        Exception: What ``main`` raises, once the node and the threads of ``asyncio.to_thread`` have ended. It
+            is logged at once.
         Exit: An exit signal ended ``main``, such as that of a linked process which crashed.
         ConfigError: As for ``Node``.
     """
@@ -137,10 +139,19 @@ class Work:
             self._result = await self._main(self._node)
         except Exit:
             raise
-        except (Exception, SystemExit) as error:  # the caller of ``run`` gets it
+        except SystemExit as error:
             self._error = error
+        except Exception as error:
+            self._error = error
+            self._log_failure(error)
         if self._process.status == RUNNING:
             await self._outlive_calls(self._process)
+
+    def _log_failure(self, error: Exception) -> None:
+        """The caller of ``run`` gets the error with its traceback, but the stop or a thread may delay that for long."""
+        place = traceback.extract_tb(error.__traceback__)[-1]
+        text = "%s stops, because its main function has raised %r in %s, line %s"
+        log.error(text, self._node.name, error, place.filename, place.lineno)
 
     async def _outlive_calls(self, process: Process) -> None:
         """Keep only the links of the process until the node has finished its calls. Its supervisors end with it."""

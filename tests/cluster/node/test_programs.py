@@ -43,6 +43,9 @@ async def main(node):
             case "wait": await barrel_p2p.receive()
             case "blocked": time.sleep(60)
             case "thread": await asyncio.to_thread(input)
+            case "raise beside a thread":
+                asyncio.get_running_loop().run_in_executor(None, input)
+                raise ValueError("bad day")
     finally:
         await asyncio.sleep(0.01)
         print("cleaned up", flush=True)
@@ -114,6 +117,15 @@ def test_a_thread_that_waits_for_input_does_not_hold_up_the_end(tmp_path: Path) 
     assert program.wait(30) == 0
     out, errors = output_of(program)
     assert out == "cleaned up\n" and "a function of asyncio.to_thread still runs" in errors
+
+
+def test_an_exception_of_main_is_logged_while_a_thread_still_runs(tmp_path: Path) -> None:
+    program = started(tmp_path, "asyncio", "raise beside a thread")
+    assert "its main function has raised ValueError('bad day') in <string>, line" in program.stderr.readline()
+    assert program.poll() is None
+    program.stdin.close()
+    output_of(program)
+    assert program.returncode == 1
 
 
 def test_sigterm_stops_the_first_process_of_a_container(tmp_path: Path) -> None:
