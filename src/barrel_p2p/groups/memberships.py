@@ -9,12 +9,12 @@ A process can join a group several times, as in OTP.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from typing import Any, Final
 
 from msgspec import Struct
 
-from barrel_p2p.membership.owned_map import RAISE_LIMIT, Alive, NodeOperation, OwnedMap, PythonTable
+from barrel_p2p.membership.owned_map import RAISE_LIMIT, Alive, NodeOperation, OwnedMap, PythonTable, Runs
 from barrel_p2p.options import MAX_SHARE_BYTES
 from barrel_p2p.replication.crdt import Applied
 from barrel_p2p.replication.hlc import Clock
@@ -55,21 +55,27 @@ class Memberships(PythonTable):
         wall_ms: int,
         *,
         alive: Alive | None = None,
+        runs: Runs | None = None,
         clock: Clock | None = None,
         share: int = MAX_SHARE_BYTES,
     ) -> None:
-        super().__init__(
-            OwnedMap(node, wall_ms, is_name=_is_name, is_valid=_is_count, alive=alive, clock=clock, share=share)
+        entries = OwnedMap(
+            node,
+            wall_ms,
+            is_name=_is_name,
+            is_valid=_is_count,
+            pid_of=lambda entry: entry.key[0][2],
+            alive=alive,
+            runs=runs,
+            clock=clock,
+            share=share,
         )
+        super().__init__(entries)
 
     def times(self, name: Name) -> int:
-        """How often the process is in the group. 0 if its node is dead."""
+        """How often the process is in the group. 0 if its node is dead or has restarted."""
         entries = self.entries.shown(name)
         return entries[0].value if entries else 0
-
-    def of_node(self, node: Atom) -> Iterator[Name]:
-        """The memberships of the processes of a node, even of a dead node."""
-        return (entry.key[0] for entry in self.entries.of_node(node).values())
 
     # --- writing ------------------------------------------------------------------------------------------------------
 

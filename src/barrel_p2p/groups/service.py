@@ -15,7 +15,7 @@ from barrel_p2p.groups.monitors import Monitors
 from barrel_p2p.groups.pg import GroupList
 from barrel_p2p.groups.scope import Scope
 from barrel_p2p.membership.owned_map import EntryChanged
-from barrel_p2p.membership.peer import OnLease, PeerChanged
+from barrel_p2p.membership.peer import OnRun
 from barrel_p2p.membership.service import Membership
 from barrel_p2p.process.signals import Monitor
 from barrel_p2p.replication.service import Replication
@@ -40,17 +40,20 @@ class GroupsService(NodeService):
     def __init__(self, context: ServiceContext, replication: Replication, membership: Membership) -> None:
         self._context = context
         self._runtime = context.runtime
-        self._table = membership.table
         share = context.options.max_share_bytes
         self._state = Memberships(
-            context.name, context.wall_ms(), alive=membership.table.alive, clock=replication.clock, share=share
+            context.name,
+            context.wall_ms(),
+            alive=membership.table.alive,
+            runs=membership,
+            clock=replication.clock,
+            share=share,
         )
         self.members = Members()
         self.monitors = Monitors(context.runtime)
         self._ours: dict[Pid, _Ours] = {}
         self._replica = replication.open(GROUPS, self._state, notify=self._changed, slices=delta_slices)
-        membership.watch(OnLease(self._replica.write))
-        membership.watch(self._count_again)
+        membership.watch(OnRun(self._replica.write))
         self._scopes: dict[Atom, Scope] = {}
         self.scope(DEFAULT)
 
@@ -120,7 +123,7 @@ class GroupsService(NodeService):
         return groups.values()
 
     def _changed(self, changes: Sequence[EntryChanged]) -> None:
-        self._update(OVERLAY, [(change.name, self._times(change.name)) for change in changes])
+        self._update(OVERLAY, [(change.name, self._state.times(change.name)) for change in changes])
 
     def _told_by_pg(self, scope: Atom, members: list[tuple[Any, Pid, int]]) -> None:
         self._update(PG, [((scope, group, pid), times) for group, pid, times in members])
@@ -128,15 +131,6 @@ class GroupsService(NodeService):
     def _update(self, source: int, told: Iterable[tuple[Name, int]]) -> None:
         changes: list[Change] = self.members.update(source, told)
         self.monitors.tell(changes)
-
-    def _times(self, name: Name) -> int:
-        """How often a process is in a group. 0 if its node has restarted since."""
-        pid = name[2]
-        return self._state.times(name) if self._table[pid.node].creation in (None, pid.creation) else 0
-
-    def _count_again(self, change: PeerChanged) -> None:
-        if change.before.creation != change.after.creation:
-            self._update(OVERLAY, [(name, self._times(name)) for name in self._state.of_node(change.node)])
 
     # --- stopping -----------------------------------------------------------------------------------------------------
 

@@ -77,7 +77,7 @@ class ErlangRuns:
 
         if node in self._unchecked and change.after.runs_erlang:
             self._patience.ensure(node, PATIENCE_S, self._give_up, node)
-        elif change.after.is_alive and (change.lease is not None or node in self._unchecked):
+        elif change.has_arrived or (change.after.is_alive and node in self._unchecked):
             self._show(node)
 
     def _hide(self, node: Atom, *, runs_erlang: bool) -> None:

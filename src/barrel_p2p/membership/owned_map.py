@@ -10,7 +10,15 @@ last start, and gets a tombstone.
 
 **Dead nodes.** When the lease of a node ends, its entries are hidden. They stay, and are shown again as soon as the
 node is back. After ``KEEP_DEAD_MS`` the entries are dropped, and refused until the node is back. It is then asked for
-them. Leaving a view changes nothing here, while the Erlang library then drops the entries of the node.
+them. Version vectors carry the end of the lease, so a node that joins later drops the entries at the same time.
+Leaving a view changes nothing here, while the Erlang library then drops the entries of the node.
+
+**Former runs.** When a new run of a node takes the lease, the entries of its former run are hidden until its
+tombstones arrive. A host that has slept may offer such entries later, when no tombstone and no version vector covers
+them. They are refused by their pids, and the sender gets tombstones.
+
+**Reviews.** A node may have 100,000 entries. So an event only changes what is known of the node, and begins a *review*
+of its entries. The review goes through them in slices, and treats each by what is known at that time.
 
 Entries may come from a node that has no lease here. If the first one is fresh, it may have overtaken the lease, and the
 node has ``GRACE_MS`` to get one. Otherwise the node probably died before this one joined, and is hidden at once.
@@ -20,19 +28,18 @@ are Erlang nodes, one Python node also *reaps* the entries of a dead Python node
 node is alive after all, it hears of that and writes its entries again. ``erlang_entries`` treats dead Erlang nodes.
 
 An Erlang node doesn't remove the entries of its former run. Python nodes do that for it, by its ``Inventory``.
-
-A host that has slept may offer entries of a former run of a Python node, where no tombstone and no version
-vector covers them. They are refused by their pids, and the sender gets tombstones.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Hashable, Iterator, Mapping, Sequence
-from typing import Any, Final, Literal, Required, TypedDict
+from itertools import islice
+from typing import Any, Final, Literal, Protocol, Required, TypedDict
 
 from msgspec import Struct
 
-from barrel_p2p.membership.lease_table import NodeAlive, NodeDead
+from barrel_p2p.membership.lease_table import NodeAlive, NodeDead, NodeRestarted
+from barrel_p2p.membership.owned_index import OwnedIndex
 from barrel_p2p.options import MAX_SHARE_BYTES
 from barrel_p2p.replication.crdt import Applied
 from barrel_p2p.replication.entry import Entry, tombstone
@@ -41,8 +48,6 @@ from barrel_p2p.replication.map_state import MapState, Put, Remove
 from barrel_p2p.replication.ormap import Change
 from barrel_p2p.replication.wire import Rules, delta_parts
 from barrel_p2p.support.bounded import put_newest
-from barrel_p2p.support.tables import remove_inner
-from barrel_p2p.term.codec import untrack
 from barrel_p2p.term.keys import is_same, term_key
 from barrel_p2p.term.node_name import has_ephemeral_name
 from barrel_p2p.term.types import Atom, Pid
@@ -50,15 +55,26 @@ from barrel_p2p.term.types import Atom, Pid
 GRACE_MS: Final = 20_000  # How long the first heartbeat of an entry's owner is awaited: ten Erlang heartbeats.
 FRESH_MS: Final = 5_000  # The age up to which an entry gets that grace: half of the default lease.
 KEEP_DEAD_MS: Final = 3_600_000  # How long a dead node's entries are kept hidden. Most partitions end sooner.
+MIN_HIDDEN_MS: Final = 60_000  # Time to hear when a lease has ended elsewhere: two rounds of anti-entropy.
 MAX_GONE: Final = 4096  # The most dead nodes remembered after their entries were dropped. The oldest goes first.
 SHARES: Final = 4  # The memory budget of all nodes together, as a multiple of one node's budget.
 MAX_TOMBSTONES: Final = 50_000  # some 30 MB. The owners of the entries need none, so more would only cost memory
-MAX_OVERRULED: Final = 1000  # The most entries overruled per ``tidy``, so that two nodes of one name stop fighting.
+#: How often living entries are written again per ``tidy``, beyond once each. So two nodes of one name stop fighting.
+MAX_OVERRULED: Final = 1000
+REVIEWED_AT_ONCE: Final = 200  # entries; with their events, they take about two milliseconds
 
 RAISE_LIMIT: Final = "or raise max_share_bytes on all nodes"
 
 Alive = Callable[[Atom], bool]
-IsSuperseded = Callable[[Pid, int], bool]
+Fate = Literal["keep", "reap", "drop"]
+
+
+class Runs(Protocol):
+    """Tells the runs of a Python node apart. ``Membership`` does that."""
+
+    def is_former(self, pid: Pid, after_ms: int) -> bool: ...
+
+    def is_superseded(self, pid: Pid, after_ms: int) -> bool: ...
 
 
 class Reap(Struct, frozen=True):
@@ -80,11 +96,17 @@ class Inventory(Struct, frozen=True):
         return entry.stamp < self.stamp and (pid is None or pid not in entry.value)
 
 
-NodeOperation = NodeAlive | NodeDead | Reap | Inventory
+class Review(Struct, frozen=True):
+    """Go on with the review of a node's entries."""
+
+    node: Atom
+
+
+NodeOperation = NodeAlive | NodeDead | NodeRestarted | Reap | Inventory | Review
 
 
 class EntryChanged(Struct, frozen=True):
-    """An entry is shown with a new value, was removed, or is hidden because its node is dead."""
+    """An entry is shown with a new value, has ended, or is hidden because its node is dead."""
 
     name: Any
     node: Atom
@@ -96,9 +118,17 @@ class TableOptions(TypedDict, total=False):
 
     is_name: Callable[[Any], bool]
     is_valid: Required[Callable[[Any, Any, Atom], bool]]
+    pid_of: Callable[[Entry], Pid]
     share: int
     shares: int
     max_value_bytes: int
+
+
+class _Review(Struct):
+    """The entries of a node that are still to be shown or hidden. ``then`` removes them everywhere, or only here."""
+
+    indexes: Iterator[Hashable]
+    then: Fate
 
 
 class OwnedMap:
@@ -108,8 +138,9 @@ class OwnedMap:
         wall_ms: The time now, in Unix milliseconds.
         is_name: Whether a term that a peer sent is a valid name.
         is_valid: Whether a value may be stored under a name by a node. It gets these three.
+        pid_of: Returns the process of a valid entry, which tells the run that wrote it. None: entries have no process.
         alive: Whether another node has a lease. None: no node has. ``apply`` must hear of each change.
-        is_superseded: See ``Membership.is_superseded``. It gets the pid in a value, which must be a tuple.
+        runs: None: no node restarts. ``apply`` must hear of each new run.
         clock: The node's clock.
         share: What the entries of one node may take in memory, in bytes.
         shares: How many times as much all entries may take.
@@ -123,8 +154,9 @@ class OwnedMap:
         *,
         is_name: Callable[[Any], bool] = lambda _: True,
         is_valid: Callable[[Any, Any, Atom], bool],
+        pid_of: Callable[[Entry], Pid] | None = None,
         alive: Alive | None = None,
-        is_superseded: IsSuperseded | None = None,
+        runs: Runs | None = None,
         clock: Clock | None = None,
         share: int = MAX_SHARE_BYTES,
         shares: int = SHARES,
@@ -135,7 +167,8 @@ class OwnedMap:
         self._is_name = is_name
         self._is_valid = is_valid
         self._alive: Alive = alive or (lambda _: False)
-        self._is_superseded = is_superseded
+        self._pid_of = pid_of
+        self._runs = runs
         self.state: Final = MapState(
             node,
             wall_ms,
@@ -147,42 +180,38 @@ class OwnedMap:
             max_tombstones=MAX_TOMBSTONES,
             writer=lambda key: key[1],
         )
-        self._nodes_of: dict[Hashable, dict[Atom, Entry]] = {}  # term_key of a name -> node -> entry
-        self._entries_of: dict[Atom, dict[Hashable, Entry]] = {}  # node -> term_key of a name -> entry
+        self._index = OwnedIndex()
         self._awaited: dict[Atom, int] = {}  # nodes that never had a lease, and until when their entries are shown
         self._hidden: dict[Atom, int] = {}  # nodes with hidden entries, and since when
         self._gone: dict[Atom, None] = {}  # nodes whose entries were dropped
+        self._reviews: dict[Atom, _Review] = {}
         self._disputed: list[tuple[Any, int]] = []  # names of ours, each with the stamp to write above
         self._overruled = 0
         self._inventories: dict[Atom, Inventory] = {}  # of living Erlang nodes. Other nodes may still send old entries.
         self._refuted: list[Entry] = []  # such entries in the present delta
         self._superseded: list[Entry] = []  # likewise, the entries of former runs of Python nodes
+        self._abandoned: list[Entry] = []  # likewise, the entries of clients that are gone
 
     # --- looking up ---------------------------------------------------------------------------------------------------
 
     def shown(self, name: Any) -> list[Entry]:
         """The entries of a name, ours first, the others by the names of their nodes."""
-        found = self._nodes_of.get(term_key(name))
-        if not found:
-            return []
-        shown = [node for node in found if node not in self._hidden]
-        shown.sort(key=lambda node: (node != self._node, node))
-        return [found[node] for node in shown]
+        return self._index.first_of(self._node, term_key(name))
 
     def has(self, name: Any) -> bool:
-        """Whether ``shown`` has an entry. This doesn't sort them."""
-        return any(node not in self._hidden for node in self._nodes_of.get(term_key(name), ()))
+        """Whether ``shown`` has an entry."""
+        return term_key(name) in self._index.shown
 
     def of_node(self, node: Atom) -> dict[Hashable, Entry]:
         """The entries of a node, even of a dead one, by the ``term_key`` of their names. Don't change the result."""
-        return self._entries_of.get(node, {})
+        return self._index.of_node.get(node, {})
+
+    def checksum(self, node: Atom) -> int:
+        """It is the same in two copies that have the same entries of a node."""
+        return self._index.checksums.get(node, 0)
 
     def names(self) -> list[Any]:
-        return [
-            next(iter(found.values())).key[0]
-            for found in self._nodes_of.values()
-            if any(node not in self._hidden for node in found)
-        ]
+        return [entries[0].key[0] for entries in self._index.shown.values()]
 
     def __len__(self) -> int:
         return len(self.state.map)
@@ -199,30 +228,32 @@ class OwnedMap:
         """Remove entries of this node. Each name comes once. Names without an entry are skipped."""
         ours = self.of_node(self._node)
         removed = [name for name in names if term_key(name) in ours]
-        applied = self._remove([(name, self._node) for name in removed], wall_ms)
-        applied.changes = [EntryChanged(name, self._node, "removed") for name in removed]
+        applied = Applied(changes=[EntryChanged(name, self._node, "removed") for name in removed])
+        self._remove([(name, self._node) for name in removed], applied, wall_ms)
         return applied
 
-    def _remove(self, keys: Sequence[Any], wall_ms: int) -> Applied:
-        removals = [self.state.prepare(Remove(key), wall_ms) for key in keys]
-        self._indexed([self.state.map.store(removal) for removal in removals], wall_ms)
-        parts = list(delta_parts(removals))
-        return Applied(broadcast=parts, merged=list(parts))
+    def _remove(self, keys: Sequence[Any], applied: Applied, wall_ms: int) -> None:
+        removals = [self.state.map.store(self.state.prepare(Remove(key), wall_ms)) for key in keys]
+        self._announce(removals, applied, wall_ms)
 
     def overwrite(self, name: Any, stamp: int, applied: Applied, wall_ms: int) -> None:
         """Write our entry or tombstone again with a stamp above ``stamp``, as a part of ``applied``."""
+        self._announce([self._written_over(name, stamp, wall_ms)], applied, wall_ms)
+
+    def _written_over(self, name: Any, stamp: int, wall_ms: int) -> Change:
         key = (name, self._node)
         mine = self.state.map.entry(key)
-        fresh = self.state.stamp_over(max(self.state.map.stamp_of(key), stamp), wall_ms)
+        fresh = self.state.stamp_over(stamp if mine is None else max(mine.stamp, stamp), wall_ms)
         if mine is not None and mine.live:
-            change = self.state.map.put(key, mine.value, self._node, fresh)
-        else:
-            change = self.state.map.remove(key, fresh)
-        self._indexed([change], wall_ms)
-        assert change.new is not None
-        delta = next(delta_parts([change.new]))
-        applied.broadcast.append(delta)
-        applied.merged.append(delta)
+            return self.state.map.put(key, mine.value, self._node, fresh)
+        return self.state.map.remove(key, fresh)
+
+    def _announce(self, written: list[Change], applied: Applied, wall_ms: int) -> None:
+        """Index and broadcast what this node has stored. Its users are told nothing."""
+        self._indexed(written, wall_ms)
+        parts = list(delta_parts(change.new for change in written if change.new is not None))
+        applied.broadcast += parts
+        applied.merged += parts
 
     # --- merging ------------------------------------------------------------------------------------------------------
 
@@ -231,17 +262,18 @@ class OwnedMap:
         self._disputed = []
         self._refuted = []
         self._superseded = []
+        self._abandoned = []
         applied = self.state.merge(delta, wall_ms)
         applied.changes = self._indexed(applied.changes, wall_ms)
-        for name, stamp in self._disputed:
-            if self._overruled >= MAX_OVERRULED:
-                break
-            self._overruled += 1
-            self.overwrite(name, stamp, applied, wall_ms)
+        if self._disputed:
+            overruled = [self._written_over(name, stamp, wall_ms) for name, stamp in self._disputed]
+            self._announce(overruled, applied, wall_ms)
         if self._refuted:
             self._remove_refuted(self._refuted, applied, wall_ms)
         if self._superseded:
             applied.corrections += _removals(self._superseded)
+        if self._abandoned:
+            applied.answers += _removals(self._abandoned)
         return applied
 
     def _remove_refuted(self, entries: Sequence[Entry], applied: Applied, wall_ms: int) -> None:
@@ -269,19 +301,28 @@ class OwnedMap:
         if node in self._inventories and self._inventories[node].refutes(entry):
             self._refuted.append(entry)
             return "removed_before"
-        if self._is_of_former_run(entry):
+        if self._is_superseded(entry):
             self._superseded.append(entry)
             return "removed_before"
-        return "dead_node" if node in self._gone else None
+        if node not in self._gone:
+            return None
+        if has_ephemeral_name(node):  # No version vector tells the nodes that joined later when its lease has ended.
+            self._abandoned.append(entry)
+        return "dead_node"
 
-    def _is_of_former_run(self, entry: Entry) -> bool:
+    def _is_superseded(self, entry: Entry) -> bool:
         """The margin is for the entry of a new run with a slower clock, which may overtake its first heartbeat."""
-        if self._is_superseded is None:
+        if self._runs is None or self._pid_of is None:
             return False
-        for part in reversed(entry.value):  # the name of a service comes first, and may be a pid too
-            if type(part) is Pid and part.node == entry.node:
-                return self._is_superseded(part, (entry.stamp >> 32) + MAX_AHEAD_MS)
-        return False
+        pid = self._pid_of(entry)
+        return pid.node == entry.node and self._runs.is_superseded(pid, (entry.stamp >> 32) + MAX_AHEAD_MS)
+
+    def _is_former(self, entry: Entry, after_ms: int) -> bool:
+        """Whether another run has the lease of the entry's node, and has renewed it after this time."""
+        if self._runs is None or self._pid_of is None or entry.node == self._node:
+            return False
+        pid = self._pid_of(entry)
+        return pid.node == entry.node and self._runs.is_former(pid, after_ms)
 
     def _check_ours(self, entry: Entry, name: Any) -> str | None:
         """Check an entry in our name. It is an echo, a removal that we know, or something to overrule."""
@@ -295,11 +336,15 @@ class OwnedMap:
                 return None
         if entry.node is None and (mine is None or mine.node is None):
             return None
+        if mine is not None and mine.live:  # A fight needs a living entry, so removals need no limit.
+            self._overruled += 1
+            if self._overruled > MAX_OVERRULED + len(self.of_node(self._node)):
+                return "own_entry"
         self._disputed.append((name, entry.stamp))
         return "own_entry"
 
     def _indexed(self, changes: list[Change], wall_ms: int) -> list[Any]:
-        """Update the indexes, and return the changes that show."""
+        """Update the index, and return the changes that show."""
         told: list[EntryChanged] = []
         for change in changes:
             name, node = change.key
@@ -308,98 +353,134 @@ class OwnedMap:
             if new is not None and new.node is not None:
                 if node != self._node and not self._alive(node) and node not in self._hidden:
                     self._await_lease(node, new.stamp, wall_ms)
-                self._nodes_of.setdefault(index, {})[node] = new
-                self._entries_of.setdefault(node, {})[index] = new
-                # None of these is in a cycle. With 100,000 entries, the collector would walk over them for 0.2 s.
-                for container in (self._nodes_of, self._nodes_of[index], self._entries_of[node], new.value):
-                    untrack(container)
-                old = change.old.value if change.old is not None else None
-                if node not in self._hidden and not is_same(old, new.value):
-                    told.append(EntryChanged(name, node, "shown"))
+                self._index.add(index, node, new)
+                # An entry that is newer than the last heartbeat may be of a new run, whose heartbeat it has overtaken.
+                self._show_or_hide(index, new, told, is_former=self._is_former(new, new.stamp >> 32))
             elif change.removed:
-                self._unindex(index, node)
-                if node not in self._hidden:
+                self._index.remove(index, node)
+                if self._index.hide(index, node):
                     told.append(EntryChanged(name, node, "removed"))
         return told
 
+    def _show_or_hide(self, index: Hashable, entry: Entry, told: list[EntryChanged], *, is_former: bool) -> None:
+        name, node = entry.key
+        is_dead = node in self._hidden or node in self._gone
+        if not (is_dead or is_former):
+            if self._index.show(index, node, entry):
+                told.append(EntryChanged(name, node, "shown"))
+        elif self._index.hide(index, node):
+            told.append(EntryChanged(name, node, "hidden" if is_dead else "removed"))
+
     def _await_lease(self, node: Atom, stamp: int, wall_ms: int) -> None:
         """An entry of a node without a lease is about to be indexed."""
-        if node in self._awaited or node in self._entries_of or stamp >= pack(wall_ms - FRESH_MS):
+        if node in self._awaited or node in self._index.of_node or stamp >= pack(wall_ms - FRESH_MS):
             self._awaited.setdefault(node, wall_ms + GRACE_MS)
         else:
             self._hidden[node] = wall_ms
 
-    def _unindex(self, index: Hashable, node: Atom) -> None:
-        remove_inner(self._nodes_of, index, node)
-        remove_inner(self._entries_of, node, index)
-
     # --- nodes that come and go ---------------------------------------------------------------------------------------
 
     def apply(self, operation: NodeOperation, wall_ms: int) -> Applied:
+        applied = Applied()
         match operation:
             case NodeAlive(node):
-                return self._show(node)
-            case Inventory():
-                return self._take_inventory(operation, wall_ms)
+                self._show(node, applied, wall_ms)
             case NodeDead(node):
                 self._inventories.pop(node, None)
-                return Applied(changes=self._hide(node, wall_ms))
+                if self._hide(node, applied, wall_ms):
+                    self.state.meet(node, wall_ms)
+            case NodeRestarted(node) if node not in self._hidden:
+                self._begin_review(node, applied, wall_ms)
+            case Inventory(node):
+                self._inventories[node] = operation
+                self._begin_review(node, applied, wall_ms)
+                if not operation.pids.keys() <= self.of_node(node).keys():
+                    applied.ask.append(node)
             case Reap(nodes):
-                hidden = [node for node in nodes if node in self._hidden]
-                return self._remove([entry.key for node in hidden for entry in self.of_node(node).values()], wall_ms)
-
-    def _take_inventory(self, inventory: Inventory, wall_ms: int) -> Applied:
-        node = inventory.node
-        self._inventories[node] = inventory
-        applied = Applied()
-        self._remove_refuted(list(filter(inventory.refutes, self.of_node(node).values())), applied, wall_ms)
-        if inventory.pids.keys() - self.of_node(node).keys():
-            applied.ask = [node]
+                for node in filter(self.is_hidden, nodes):
+                    self._begin_review(node, applied, wall_ms, then="reap")
+            case Review(node):
+                self._review(node, applied, wall_ms)
         return applied
 
-    def _show(self, node: Atom) -> Applied:
+    def _show(self, node: Atom, applied: Applied, wall_ms: int) -> None:
         self._awaited.pop(node, None)
-        applied = Applied()
-        if self._hidden.pop(node, None) is not None:
-            applied.changes = [EntryChanged(e.key[0], node, "shown") for e in self.of_node(node).values()]
+        self._hidden.pop(node, None)
         if node in self._gone:
             del self._gone[node]
-            applied.ask = [node]
-        return applied
+            applied.ask.append(node)
+        self._begin_review(node, applied, wall_ms)
 
-    def _hide(self, node: Atom, wall_ms: int) -> list[Any]:
-        if node == self._node or node in self._hidden:
-            return []
+    def _hide(self, node: Atom, applied: Applied, wall_ms: int) -> bool:
+        """Return whether the node had entries to hide. If not, later entries start the wait for a lease."""
         self._awaited.pop(node, None)
-        entries = self.of_node(node)
-        if not entries:
-            return []  # entries that come later start the wait for a lease
+        if node == self._node or node in self._hidden or node in self._gone or not self.of_node(node):
+            return False
         self._hidden[node] = wall_ms
-        return [EntryChanged(entry.key[0], node, "hidden") for entry in entries.values()]
+        self._begin_review(node, applied, wall_ms)
+        return True
+
+    def _drop(self, node: Atom, applied: Applied, wall_ms: int) -> None:
+        del self._hidden[node]
+        if self.of_node(node) or not has_ephemeral_name(node):
+            put_newest(self._gone, node, None, MAX_GONE)
+            self._begin_review(node, applied, wall_ms, then="drop")
 
     def is_hidden(self, node: Atom) -> bool:
         return node in self._hidden
 
     def hidden_nodes(self) -> list[Atom]:
         """The nodes with hidden entries."""
-        return [node for node in self._hidden if node in self._entries_of]
+        return [node for node in self._hidden if node in self._index.of_node]
 
     def tidy(self, wall_ms: int) -> Applied:
         """Collect tombstones, hide entries of nodes that got no lease, and drop those of nodes long dead."""
         self._overruled = 0
         applied = self.state.tidy(wall_ms)
         for node in [node for node, until in self._awaited.items() if wall_ms >= until]:
-            applied.changes += self._hide(node, wall_ms)
-        for node in [node for node, since in self._hidden.items() if wall_ms - since >= KEEP_DEAD_MS]:
-            entries = self.of_node(node).copy()
-            for index in entries:
-                self._unindex(index, node)
-            applied.dropped |= self.state.drop(entries.values(), node).dropped
-            del self._hidden[node]
-            if not entries and has_ephemeral_name(node):
-                continue
-            put_newest(self._gone, node, None, MAX_GONE)
+            self._hide(node, applied, wall_ms)
+        for node in [node for node in self._hidden if wall_ms >= self._kept_until(node)]:
+            self._drop(node, applied, wall_ms)
         return applied
+
+    def _kept_until(self, node: Atom) -> int:
+        hidden_at = self._hidden[node]
+        if node not in self.state.seen:
+            return hidden_at + KEEP_DEAD_MS
+        alive_at = self.state.seen.heard(node) >> 32
+        return max(alive_at + KEEP_DEAD_MS, hidden_at + MIN_HIDDEN_MS)
+
+    # --- reviews ------------------------------------------------------------------------------------------------------
+
+    def _begin_review(self, node: Atom, applied: Applied, wall_ms: int, then: Fate = "keep") -> None:
+        """Review the first slice now. A review that is under way begins again instead."""
+        is_under_way = node in self._reviews
+        self._reviews[node] = _Review(iter(list(self.of_node(node))), then)
+        if not is_under_way:
+            self._review(node, applied, wall_ms)
+
+    def _review(self, node: Atom, applied: Applied, wall_ms: int) -> None:
+        review = self._reviews[node]
+        indexes = list(islice(review.indexes, REVIEWED_AT_ONCE))
+        if len(indexes) == REVIEWED_AT_ONCE:
+            applied.later.append(Review(node))
+        else:
+            del self._reviews[node]
+        present = self.of_node(node)
+        entries = {index: present[index] for index in indexes if index in present}
+
+        if node in self._inventories:
+            refuted = [index for index, entry in entries.items() if self._inventories[node].refutes(entry)]
+            self._remove_refuted([entries.pop(index) for index in refuted], applied, wall_ms)
+        for index, entry in entries.items():
+            self._show_or_hide(index, entry, applied.changes, is_former=self._is_former(entry, after_ms=0))
+        if review.then == "reap":
+            self._remove([entry.key for entry in entries.values()], applied, wall_ms)
+        elif review.then == "drop":
+            for index in entries:
+                self._index.hide(index, node)
+                self._index.remove(index, node)
+            applied.dropped |= self.state.drop(entries.values(), node).dropped
 
     # --- copies -------------------------------------------------------------------------------------------------------
 
@@ -416,8 +497,8 @@ class OwnedMap:
     def _deltas_of(self, wanted: Callable[[Atom], bool]) -> Iterator[Any]:
         """The entries of some nodes, tombstones first. A look at each entry would block the event loop."""
         entries = [entry for entry in self.state.map.removals if wanted(entry.key[1])]
-        for node in filter(wanted, self._entries_of):
-            entries += self._entries_of[node].values()
+        for node in filter(wanted, self._index.of_node):
+            entries += self.of_node(node).values()
         return delta_parts(entries)
 
 

@@ -18,7 +18,7 @@ from typing import Literal
 
 from msgspec import Struct
 
-from barrel_p2p.membership.lease_table import NodeAlive, NodeDead
+from barrel_p2p.membership.lease_table import NodeAlive, NodeDead, NodeRestarted
 from barrel_p2p.term.types import Atom
 
 #: Why a dial has failed: nobody listens, nothing came back, the name has no address, the node has too many handshakes,
@@ -158,6 +158,11 @@ class PeerChanged(Struct, frozen=True):
             return NodeAlive(self.node)
         return NodeDead(self.node)
 
+    @property
+    def run(self) -> NodeAlive | NodeDead | NodeRestarted | None:
+        """The same as ``lease``, but also if a new run has taken the lease over."""
+        return self.lease or (NodeRestarted(self.node) if self.has_arrived else None)
+
 
 Watcher = Callable[[PeerChanged], None]
 
@@ -171,3 +176,14 @@ class OnLease(Struct, frozen=True):
         lease = change.lease
         if lease is not None:
             self.callback(lease)
+
+
+class OnRun(Struct, frozen=True):
+    """A ``Watcher`` for a table whose entries end with the run of their node."""
+
+    callback: Callable[[NodeAlive | NodeDead | NodeRestarted], object]
+
+    def __call__(self, change: PeerChanged) -> None:
+        run = change.run
+        if run is not None:
+            self.callback(run)

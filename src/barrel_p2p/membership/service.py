@@ -26,7 +26,7 @@ from barrel_p2p.membership.lease_table import NodeAlive, NodeDead, NodeRestarted
 from barrel_p2p.membership.node_leases import Goodbye, Heard, NodeLeases, Tick, Vouched
 from barrel_p2p.membership.owned_map import EntryChanged, OwnedMap, PythonTable, TableOptions
 from barrel_p2p.membership.path_checks import PathChecks
-from barrel_p2p.membership.peer import DialFailure, OnLease, PathState, Peer, PeerChanged, State, Watcher
+from barrel_p2p.membership.peer import DialFailure, OnRun, PathState, Peer, PeerChanged, State, Watcher
 from barrel_p2p.membership.relays import Relays
 from barrel_p2p.membership.repairs import OverlayRepairs
 from barrel_p2p.membership.table import MembershipTable
@@ -123,11 +123,17 @@ class Membership(PeerListener, NodeService):
         self, name: Atom, notify: Callable[[Sequence[EntryChanged]], None], **options: Unpack[TableOptions]
     ) -> tuple[OwnedMap, ReplicaDriver]:
         """Replicate an ``OwnedMap`` with these options among the Python nodes. Its entries follow the leases."""
-        clock = self._replication.clock
-        entries = OwnedMap(self._context.name, self._context.wall_ms(), alive=self.table.alive, clock=clock, **options)
+        node, clock = self._context.name, self._replication.clock
+        entries = OwnedMap(node, self._context.wall_ms(), alive=self.table.alive, runs=self, clock=clock, **options)
         replica = self._replication.open(name, PythonTable(entries), notify=notify, slices=delta_slices)
-        self.watch(OnLease(replica.write))
+        self.watch(OnRun(replica.write))
         return entries, replica
+
+    def is_former(self, pid: Pid, after_ms: int) -> bool:
+        """Whether another run of the pid's node has the lease, and has renewed it after this time by its own clock."""
+        if self.table[pid.node].lease_creation in (None, pid.creation):
+            return False
+        return self._node_leases.heartbeat(pid.node) > after_ms
 
     def is_superseded(self, pid: Pid, after_ms: int) -> bool:
         """Whether another run of the pid's node has sent a heartbeat after this time, by its clock and by ours."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import re
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final
 
@@ -18,6 +18,7 @@ from barrel_p2p.process.reasons import NOPROC
 from barrel_p2p.process.threads import loop_only
 from barrel_p2p.registry.service import RegistryService, Services, copied, name_key
 from barrel_p2p.registry.state import Service
+from barrel_p2p.registry.subscribers import ALL_NAMES, Filter
 from barrel_p2p.support.backoff import Backoff
 from barrel_p2p.support.deprecated import aliases
 from barrel_p2p.term.types import Pid
@@ -180,11 +181,11 @@ class Registry:
         """
         if name is not None and pattern is not None:
             raise ValueError("a subscription is for one name or for a pattern, not both")
-        self._service.subscribers[current_process()] = _filter(name, pattern)
+        self._service.subscribers.add(current_process(), _filter(name, pattern))
 
     def unsubscribe(self) -> None:
         """Send the current process no more events."""
-        self._service.subscribers.pop(current_process(), None)
+        self._service.subscribers.remove(current_process())
 
     # --- proxies ------------------------------------------------------------------------------------------------------
 
@@ -293,15 +294,7 @@ def _for_program(service: Service) -> Service:
     return Service(copied(service.name), service.pid, service.node, copied(service.meta))
 
 
-def _filter(name: Any, pattern: str | None) -> Callable[[Any], bool]:
-    """Whether the service is wanted whose name has a certain key."""
+def _filter(name: Any, pattern: str | None) -> Filter:
     if pattern is not None:
-        search = re.compile(pattern).search
-
-        def matches(key: Any) -> bool:
-            text = key.decode("utf-8", "replace") if isinstance(key, bytes) else key
-            return isinstance(text, str) and search(text) is not None
-
-        return matches
-    wanted = name_key(name)
-    return lambda key: name is None or key == wanted
+        return re.compile(pattern)
+    return ALL_NAMES if name is None else name_key(name)

@@ -24,7 +24,15 @@ from barrel_p2p.process.runtime import Runtime
 from barrel_p2p.process.signals import Monitor
 from barrel_p2p.process.system import is_refused
 from barrel_p2p.registry.search import MAX_NAME
-from barrel_p2p.registry.state import Service, ServiceChange, ServiceDown, ServiceRegistered, ServiceUnregistered
+from barrel_p2p.registry.state import (
+    NODEDOWN,
+    Service,
+    ServiceChange,
+    ServiceDown,
+    ServiceRegistered,
+    ServiceUnregistered,
+)
+from barrel_p2p.replication.entry import Entry
 from barrel_p2p.term.keys import term_key
 from barrel_p2p.term.size import fits
 from barrel_p2p.term.types import Atom, Pid
@@ -167,6 +175,11 @@ class Proxies:
         if known is None or known.process.status != RUNNING:
             known = self._proxies[key] = _Proxy(self._runtime, service, self._lookup)
         return known.process.pid
+
+    def node_connected(self, node: Atom, entries: Mapping[Hashable, Entry]) -> None:
+        """A node may have restarted, so the proxies of its ``entries`` look for their services again."""
+        for key in [key for key in self._proxies if key in entries]:
+            self.changed(ServiceDown(entries[key].key[0], node, NODEDOWN))
 
     def changed(self, change: ServiceChange) -> None:
         """Move the proxy of a service to another instance when its own ends. End the proxy with the last instance."""

@@ -21,7 +21,7 @@ from barrel_p2p.membership.reaper import Reaper
 from barrel_p2p.membership.service import Membership
 from barrel_p2p.overlay.service import Overlay
 from barrel_p2p.process.current import caller_in
-from barrel_p2p.process.process import RUNNING, Process
+from barrel_p2p.process.process import RUNNING
 from barrel_p2p.process.signals import Monitor
 from barrel_p2p.registry.metadata import Metadata
 from barrel_p2p.registry.meters import Meters
@@ -29,7 +29,6 @@ from barrel_p2p.registry.proxies import Proxies
 from barrel_p2p.registry.search import PeerLost, Where
 from barrel_p2p.registry.search_driver import SearchDriver
 from barrel_p2p.registry.state import (
-    NODEDOWN,
     ProcessDown,
     Register,
     RegistryState,
@@ -39,8 +38,10 @@ from barrel_p2p.registry.state import (
     ServiceRegistered,
     ServiceUnregistered,
     Unregister,
+    is_internal,
     service_slices,
 )
+from barrel_p2p.registry.subscribers import ServiceSubscribers
 from barrel_p2p.replication.service import Replication
 from barrel_p2p.support.clock import Timers
 from barrel_p2p.support.slices import in_slices
@@ -77,7 +78,7 @@ class RegistryService(PeerListener, NodeService):
             context.name,
             context.wall_ms(),
             alive=membership.table.alive,
-            is_superseded=membership.is_superseded,
+            runs=membership,
             clock=replication.clock,
             share=share,
         )
@@ -85,7 +86,8 @@ class RegistryService(PeerListener, NodeService):
         self.local: dict[Any, Service] = {}  # our services, by the key of the name
         self._withdrawn: dict[Any, Service] = {}  # our services that only this node still finds, likewise
         self.found: dict[Any, Services] = {}  # the results of look-ups, until they change
-        self.subscribers: dict[Process, Callable[[Any], bool]] = {}  # each with its filter for keys of names
+        self._internal: set[Atom] = set()  # the names of the library's own services
+        self.subscribers = ServiceSubscribers()
         self._watchers: list[Callable[[Sequence[ServiceChange]], None]] = []
         self._replica = replication.open(
             REGISTRY, self.state, notify=self._changed, slices=service_slices, tells_erlang=True
@@ -196,6 +198,10 @@ class RegistryService(PeerListener, NodeService):
     def names(self) -> list[Any]:
         return sorted(self.state.entries.names(), key=_order)
 
+    def internal_names(self, prefix: str) -> list[Atom]:
+        """The sorted names of some of the library's own services. The number of other services doesn't matter."""
+        return sorted(name for name in self._internal if name.startswith(prefix))
+
     def lookup(self, name: Any) -> Services:
         found = self.found.get(name_key(name))
         return self._find(name) if found is None else found.copy()
@@ -236,6 +242,8 @@ class RegistryService(PeerListener, NodeService):
     def _changed(self, changes: Sequence[ServiceChange]) -> None:
         for change in changes:
             self.found.pop(name_key(change.name), None)
+            if is_internal(change.name):
+                self._note_internal(change.name)
         for watcher in self._watchers:
             watcher(changes)
         for change in changes:
@@ -243,14 +251,20 @@ class RegistryService(PeerListener, NodeService):
                 self._tell_subscribers(change)
             self.proxies.changed(change)
 
+    def _note_internal(self, name: Atom) -> None:
+        if self.state.entries.has(name):
+            self._internal.add(name)
+        else:
+            self._internal.discard(name)
+
     def _tell_subscribers(self, change: ServiceChange) -> None:
+        processes = self.subscribers.of(name_key(change.name))
+        if not processes:
+            return
         what = (KIND[type(change)], copied(change.name), change.node)
         message = (EVENT, (*what, change.reason) if isinstance(change, ServiceDown) else what)
-        for process, wanted in list(self.subscribers.items()):
-            if process.status != RUNNING:
-                del self.subscribers[process]
-            elif wanted(name_key(change.name)):
-                process.put(message)
+        for process in processes:
+            process.put(message)
 
     # --- nodes that come and go ---------------------------------------------------------------------------------------
 
@@ -258,8 +272,7 @@ class RegistryService(PeerListener, NodeService):
         """If the node has restarted, its former services are gone, though nobody has removed them yet."""
         self._tell_later(channel.name)
         self._look_up_again(channel.name)
-        for entry in list(self.state.entries.of_node(channel.name).values()):
-            self.proxies.changed(ServiceDown(entry.key[0], channel.name, NODEDOWN))
+        self.proxies.node_connected(channel.name, self.state.entries.of_node(channel.name))
 
     def peer_down(self, channel: Channel, reason: DownReason, *, lost: bool) -> None:
         self.search.tell(PeerLost(channel.name))
@@ -283,8 +296,8 @@ class RegistryService(PeerListener, NodeService):
             self._replica.send([node], self.state.entries.own_entries())
 
     def _look_up_again(self, node: Atom) -> None:
-        for key in self.state.entries.of_node(node):
-            self.found.pop(key, None)
+        if self.state.entries.of_node(node):
+            self.found.clear()
 
     async def stop(self) -> None:
         self.search.stop()

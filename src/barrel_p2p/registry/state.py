@@ -16,7 +16,7 @@ from typing import Any, Final
 from msgspec import Struct, field
 
 from barrel_p2p.errors import EncodeError, NameTaken
-from barrel_p2p.membership.owned_map import RAISE_LIMIT, Alive, EntryChanged, IsSuperseded, NodeOperation, OwnedMap
+from barrel_p2p.membership.owned_map import RAISE_LIMIT, Alive, EntryChanged, NodeOperation, OwnedMap, Runs
 from barrel_p2p.options import MAX_SHARE_BYTES
 from barrel_p2p.replication.crdt import Applied
 from barrel_p2p.replication.entry import Entry
@@ -118,14 +118,21 @@ class RegistryState:
         wall_ms: int,
         *,
         alive: Alive | None = None,
-        is_superseded: IsSuperseded | None = None,
+        runs: Runs | None = None,
         clock: Clock | None = None,
         share: int = MAX_SHARE_BYTES,
     ) -> None:
         self._node = node
         self._share = share
         self.entries: Final = OwnedMap(
-            node, wall_ms, is_valid=_is_service, alive=alive, is_superseded=is_superseded, clock=clock, share=share
+            node,
+            wall_ms,
+            is_valid=_is_service,
+            pid_of=lambda entry: entry.value[2],
+            alive=alive,
+            runs=runs,
+            clock=clock,
+            share=share,
         )
 
     def lookup(self, name: Any) -> list[Service]:

@@ -35,6 +35,7 @@ class Applied(Struct):
         forgotten: Parts that a copy on disk can delete, by key or whatever names them.
         refused: How many parts of the input were refused, by reason.
         corrections: As ``answers``, but no other node needs them.
+        later: Writes that continue lengthy work, when other work has had its turn.
     """
 
     changes: list[Any] = field(default_factory=list)
@@ -47,6 +48,7 @@ class Applied(Struct):
     forgotten: list[Any] = field(default_factory=list)
     refused: Mapping[str, int] = field(default_factory=dict)
     corrections: list[Any] = field(default_factory=list)
+    later: list[Any] = field(default_factory=list)
 
 
 class Comparable(Protocol):

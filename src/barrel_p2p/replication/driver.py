@@ -281,6 +281,8 @@ class ReplicaDriver(PeerDriver):
                 self._detours.send(peer, COPIES, (Atom("pull"), self._name, number, sums))
             case events.Pulled(ticket, outcome):
                 set_result(ticket, outcome)
+            case events.WriteLater(operation):
+                self._context.defer(partial(self.tell, events.WriteAsked(operation)))
 
     def _send_or_batch(self, peer: Atom, message: tuple[Any, ...]) -> None:
         channel = self._context.channel(peer)

@@ -458,9 +458,14 @@ class MapState:
         }
 
     def heed(self, vector: Any, wall_ms: int) -> Applied:
-        latest = wall_ms + self._rules.max_ahead_ms
-        ours = {self.node: vector.get(self.node)} if isinstance(vector, Mapping) else None
-        told = max((span[1] for _, span, _ in _read_vector(ours, latest)), default=0)
+        told = 0
+        for node, span, heard in _read_vector(vector, wall_ms + self._rules.max_ahead_ms):
+            if node == self.node:
+                told = span[1]
+            elif self._writer is not None and node in self.seen:
+                self.seen.meet(
+                    node, heard
+                )  # The entries of a dead node end by this time, and busy copies always differ.
         return self._stamp_above(told, wall_ms) if told > self._claimed else Applied()
 
     def believe(self, vector: Any, wall_ms: int) -> None:

@@ -98,6 +98,7 @@ from barrel_p2p.replication.replica_events import (
     SendTo,
     Started,
     WriteAsked,
+    WriteLater,
 )
 from barrel_p2p.replication.send_queues import MAX_QUEUED, Message, SendQueues
 from barrel_p2p.replication.values_only import ValuesOnly
@@ -288,6 +289,8 @@ class Replica(TableMachine[Event, Action]):
             self._rounds.clear()  # our copy is no longer equal to one that was found equal
         if applied.changes:
             self._out.append(Notify(applied.changes))
+        for operation in applied.later:
+            self._out.append(WriteLater(operation))
 
     def _meet(self, node: Any) -> None:
         ours = self._state.comparable()

@@ -192,4 +192,10 @@ class Dial(Struct, frozen=True):
     peer: Atom
 
 
-Action = Dial | Persist | Broadcast | SendTo | AwaitDrain | Notify | Pull | Pulled | StartTimer
+class WriteLater(Struct, frozen=True):
+    """Report ``WriteAsked`` when other work has had its turn."""
+
+    operation: Any
+
+
+Action = Dial | Persist | Broadcast | SendTo | AwaitDrain | Notify | Pull | Pulled | WriteLater | StartTimer

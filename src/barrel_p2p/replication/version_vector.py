@@ -90,6 +90,10 @@ class VersionVector:
         since, until = self._spans.get(node, NOTHING)
         return until if since <= hard else -1
 
+    def heard(self, node: Atom) -> int:
+        """The latest stamp at which a known writer was alive."""
+        return self._heard[node]
+
     def items(self) -> Iterator[tuple[Atom, Span, int]]:
         """Each writer with its span, which may be ``NOTHING``, and its last sign of life."""
         return ((node, span, self._heard[node]) for node, span in self._spans.items())

@@ -108,7 +108,7 @@ def of_tables(scenario: Scenario, members: int) -> dict[str, int]:
         ".map._buckets": BUCKETS,
         SHARE: MAX_BYTES // SHARES,
         **dict.fromkeys((".map._live", ".map._dead", ".map._bytes_of", ".map._live_of"), MAX_ENTRIES),
-        **dict.fromkeys(("._nodes_of", "._nodes_of[]", "._entries_of", "._awaited", "._hidden"), MAX_ENTRIES),
+        **dict.fromkeys(("._index.shown", "._index.of_node", "._awaited", "._hidden", "._reviews"), MAX_ENTRIES),
         **dict.fromkeys((f"{SHARED}].map._live", f"{SHARED}].map._dead"), SHARED_ENTRIES),
         **dict.fromkeys((f"{TIGHT}].map._live", f"{TIGHT}].map._dead"), TIGHT_ENTRIES),
     }

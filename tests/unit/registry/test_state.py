@@ -472,3 +472,14 @@ def test_a_bounded_number_of_dead_nodes_is_remembered(monkeypatch: pytest.Monkey
         here.write(NodeDead(node), NOW)
     here.tidy(NOW + KEEP_DEAD_MS)
     assert [here.write(NodeAlive(node), NOW + KEEP_DEAD_MS).ask for node in (B, C)] == [[], [C]]
+
+
+def test_any_number_of_services_of_a_former_run_is_removed_at_once() -> None:
+    former, there = registry(A), registry(B)
+    for number in range(MAX_OVERRULED + 100):
+        there.merge(former.write(Register(number, pid(A)), NOW).broadcast[0], NOW)
+    here = registry(A, NOW + 9000)
+    for part in there.snapshot(NOW, python=True):
+        [removals] = here.merge(part, NOW + 9000).broadcast
+        there.merge(removals, NOW + 9000)
+    assert len(there.entries) == 0

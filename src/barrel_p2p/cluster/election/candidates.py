@@ -25,7 +25,7 @@ from msgspec import Struct
 
 from barrel_p2p.cluster.election.tokens import is_plausible
 from barrel_p2p.errors import NameTaken
-from barrel_p2p.membership.owned_map import Alive, IsSuperseded, OwnedMap
+from barrel_p2p.membership.owned_map import Alive, OwnedMap, Runs
 from barrel_p2p.replication.crdt import Applied
 from barrel_p2p.replication.entry import Entry
 from barrel_p2p.replication.hlc import Clock, from_term, successor, to_term
@@ -133,14 +133,15 @@ class Candidates:
         *,
         clock: Clock,
         alive: Alive | None = None,
-        is_superseded: IsSuperseded | None = None,
+        runs: Runs | None = None,
     ) -> None:
         self.entries: Final = OwnedMap(
             node,
             wall_ms,
             is_valid=_is_candidacy,
+            pid_of=lambda entry: entry.value[0],
             alive=alive,
-            is_superseded=is_superseded,
+            runs=runs,
             clock=clock,
             max_entries=MAX_CANDIDATES,
             share=MAX_BYTES // SHARES,

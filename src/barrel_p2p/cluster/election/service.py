@@ -70,7 +70,7 @@ class ElectionService(NodeService):
             context.name,
             context.wall_ms(),
             alive=membership.table.alive,
-            is_superseded=membership.is_superseded,
+            runs=membership,
             clock=replication.clock,
         )
         self._replica = replication.open(

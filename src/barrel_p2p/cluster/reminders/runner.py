@@ -175,8 +175,8 @@ class Runner(Driver):
     def schedules(self) -> list[ScheduleInfo]:
         """The schedules for which a living node has a function, by name."""
         found = []
-        for name in self._registry.names():
-            if isinstance(name, Atom) and name.startswith(OFFER + SCHEDULE) and (offers := self._registry.lookup(name)):
+        for name in self._registry.internal_names(OFFER + SCHEDULE):
+            if offers := self._registry.lookup(name):
                 self._copy.replicate()  # only the map has the next run
                 key = (name.removeprefix(OFFER),)
                 when = {service.node: service.meta.get("when") for service in offers}

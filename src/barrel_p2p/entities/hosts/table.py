@@ -150,7 +150,8 @@ class HostTable:
 
     def _known_hosts(self) -> Mapping[str, list[tuple[Atom, int]]]:
         """The answer to a node that has just come."""
-        kinds = [name.removeprefix(f"{ENTITIES}:") for name in self._registry.names() if is_host_service(name)]
+        prefix = f"{ENTITIES}:"
+        kinds = [name.removeprefix(prefix) for name in self._registry.internal_names(prefix)]
         return {kind: list(self.living(kind).items()) for kind in kinds}
 
 

@@ -45,7 +45,13 @@ class NameTable:
         self._nodes = membership.table
         # An entry is larger here than in the table that admits it.
         self._entries, self.replica = membership.open_table(
-            REPLICA, changed, is_valid=_is_holder, share=2 * MAX_TOTAL, shares=2, max_value_bytes=2 * MAX_BYTES
+            REPLICA,
+            changed,
+            is_valid=_is_holder,
+            pid_of=lambda entry: entry.value[1],
+            share=2 * MAX_TOTAL,
+            shares=2,
+            max_value_bytes=2 * MAX_BYTES,
         )
 
     def holders(self, key: bytes) -> list[Holder]:
@@ -69,7 +75,7 @@ class NameTable:
 
     def checksum(self, node: Atom) -> int:
         """It is the same in two copies that have the same names of a node."""
-        return sum(entry.stamp for entry in self._entries.of_node(node).values())
+        return self._entries.checksum(node)
 
     def delta(self, key: bytes) -> Any:
         """The entry or tombstone of this node for a name, for ``learn`` on another node."""

@@ -1,0 +1,90 @@
+"""The live entries of an ``OwnedMap`` by their nodes, and the shown ones by their names.
+
+An *index* is the ``term_key`` of a name. No table here is in a cycle, so the garbage collector needn't know them. With
+100,000 entries, it would walk over them for 0.2 s.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections.abc import Hashable
+from operator import attrgetter
+from typing import Final
+
+from barrel_p2p.replication.entry import Entry
+from barrel_p2p.support.tables import add_count, remove_inner
+from barrel_p2p.term.codec import untrack
+from barrel_p2p.term.keys import is_same
+from barrel_p2p.term.types import Atom
+
+_node_of: Final = attrgetter("node")
+
+
+class OwnedIndex:
+    """Only the methods may change the attributes.
+
+    Attributes:
+        of_node: All entries, by node and index.
+        shown: The entries that users see, by index. The entries of a name are sorted by node.
+        checksums: The sum of the stamps of each node's entries.
+    """
+
+    def __init__(self) -> None:
+        self.of_node: dict[Atom, dict[Hashable, Entry]] = {}
+        self.shown: dict[Hashable, tuple[Entry, ...]] = {}
+        self.checksums: dict[Atom, int] = {}
+
+    def add(self, index: Hashable, node: Atom, entry: Entry) -> None:
+        """Add or replace an entry. The caller then shows or hides it."""
+        entries = self.of_node.setdefault(node, {})
+        old = entries.get(index)
+        entries[index] = entry
+        add_count(self.checksums, node, entry.stamp if old is None else entry.stamp - old.stamp)
+        untrack(entries)
+        untrack(entry.value)
+
+    def remove(self, index: Hashable, node: Atom) -> None:
+        """Remove an entry. The caller hides it."""
+        add_count(self.checksums, node, -self.of_node[node][index].stamp)
+        remove_inner(self.of_node, node, index)
+
+    def show(self, index: Hashable, node: Atom, entry: Entry) -> bool:
+        """Return whether users see another value than before."""
+        if index not in self.shown:
+            self._set(index, (entry,))
+            return True
+        before, old, after = _split(self.shown[index], node)
+        self._set(index, (*before, entry, *after))
+        return old is None or not is_same(old.value, entry.value)
+
+    def hide(self, index: Hashable, node: Atom) -> bool:
+        """Return whether the entry was shown."""
+        before, old, after = _split(self.shown.get(index, ()), node)
+        if old is None:
+            return False
+        if before or after:
+            self._set(index, before + after)
+        else:
+            del self.shown[index]
+        return True
+
+    def _set(self, index: Hashable, entries: tuple[Entry, ...]) -> None:
+        untrack(entries)
+        self.shown[index] = entries
+        untrack(self.shown)
+
+    def first_of(self, node: Atom, index: Hashable) -> list[Entry]:
+        """The shown entries of a name, with that of ``node`` first."""
+        entries = self.shown.get(index, ())
+        if len(entries) < 2:
+            return list(entries)
+        before, own, after = _split(entries, node)
+        return list(entries) if own is None else [own, *before, *after]
+
+
+def _split(entries: tuple[Entry, ...], node: Atom) -> tuple[tuple[Entry, ...], Entry | None, tuple[Entry, ...]]:
+    """The entries before that of a node, its own, and those after it."""
+    at = bisect_left(entries, node, key=_node_of)
+    if at < len(entries) and entries[at].node == node:
+        return entries[:at], entries[at], entries[at + 1 :]
+    return entries[:at], None, entries[at:]
