@@ -13,7 +13,7 @@ from barrel_p2p._native import Waiter
 from barrel_p2p.errors import Exit, ReceiveConflict
 from barrel_p2p.process.current import caller_in, current, current_process, running_task, runtime_anywhere
 from barrel_p2p.process.names import ServerName
-from barrel_p2p.process.process import RUNNING, SLICE_S, Process
+from barrel_p2p.process.process import DEAD, RUNNING, SLICE_S, Process
 from barrel_p2p.process.reasons import DOWN, KILLED, NORMAL, as_reason, is_signal
 from barrel_p2p.support import fast
 from barrel_p2p.term import types as _types
@@ -195,7 +195,8 @@ async def _wait(process: Process, waiter: Waiter, deadline: float | None, select
 
 async def _give_way(process: Process) -> None:
     """Let other tasks run once, then wait for the gates. Raise if the process is exiting."""
-    process.reductions = process.budget
+    if process.status != DEAD:  # Without reductions, each later ``receive`` comes here too.
+        process.reductions = process.budget
     await _pause()
     if process.gates:
         await process.wait_for_gates()

@@ -71,7 +71,9 @@ async def start_server(
         async with asyncio.timeout(timeout):
             outcome = await loop.started
     except BaseException as error:
-        if starter is not None and starter.status == EXITING and isinstance(error, asyncio.CancelledError):
+        is_cancelled = isinstance(error, asyncio.CancelledError)
+        is_abandoned = is_cancelled and starter is not None and starter.status == EXITING
+        if is_abandoned:
             _go_on_alone(loop, process)
         elif process.status == RUNNING:
             if parent is not None:
@@ -79,8 +81,9 @@ async def start_server(
             runtime.exit_signal(process, pid, KILL, linked=False)
         if ref is not None:
             demonitor(ref)
+        if isinstance(error, TimeoutError) or (is_cancelled and not is_abandoned):
+            await runtime.wait_if_exiting(pid)  # its names and those of its children are free then, for another attempt
         if isinstance(error, TimeoutError):
-            await runtime.wait_if_exiting(pid)  # its name is free then, for another attempt
             raise StartError(TIMEOUT, f"{server._title}.init was not done within {timeout} s") from None
         raise
     finally:
