@@ -65,6 +65,7 @@ class Groups:
         if not fits(group, MAX_NAME):
             raise ValueError(f"a group is a term of at most {MAX_NAME} bytes, not {group!r:.200}")
         group = self._context.codec.decode(self._context.codec.encode(group))  # a copy, since a list may change later
+        self._runtime.warn_if_stopped("nobody sees the members of its groups")
         self._service.join(scope, group, pid)
 
     def leave(self, group: Any, pid: Pid | None = None, *, scope: str = DEFAULT) -> bool:

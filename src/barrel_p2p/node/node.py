@@ -176,6 +176,7 @@ class Node:
         )
         self._set_running(kernel.runtime)
         stack.callback(self._set_running, None)
+        stack.callback(kernel.runtime.mark_stopped)
         stack.callback(kernel.runtime.deadlines.cancel_unused)
         stack.push_async_callback(kernel.connections.close)
         stack.callback(kernel.kept_peers.stop)
@@ -794,4 +795,5 @@ class Node:
             EncodeError: An argument can't be sent.
             TypeError: ``args`` is neither a list nor a tuple.
         """
+        self._runtime.warn_if_stopped("its messages to other nodes are lost")
         remote.cast(self._kernel.spawner, validate_node_name(peer), module, function, remote.argument_list(args))

@@ -105,6 +105,8 @@ class Runtime(Signals):
         #: The worker processes of ``offload``, once it was used.
         self.workers: Workers | None = None
         self.worker_count: int | None = None  # see the option ``offload_workers``
+        self._has_stopped = False
+        self._warnings: set[str] = set()  # of ``warn_if_stopped``
         self.loop: Final = asyncio.get_running_loop()
         self.now: Final = precise_clock(self.loop)
         self.calendar: Clock = LoopClock(self.loop)  # the clock of ``own_timers``
@@ -290,6 +292,8 @@ class Runtime(Signals):
         return process.put(message)
 
     def _send_remote(self, sender: Process | None, to: Any, message: Any) -> None:
+        if self._has_stopped:
+            self.warn_if_stopped("its messages to other nodes are lost")
         if self.remote is not None:
             self.remote.send(sender, to, message)
 
@@ -345,7 +349,10 @@ class Runtime(Signals):
             coro.close()
             raise
         process.coro = coro
+        self.warn_if_stopped("nothing ends the processes that start on it")
         if link_to is not None:
+            if link_to.status == DEAD:
+                logger.warning("%s has ended, so a process that its task starts is linked with nobody", link_to)
             self.link(link_to, process.pid)
         if monitor_by is not None:
             watcher, ref = monitor_by
@@ -424,14 +431,36 @@ class Runtime(Signals):
         if mine is not None and mine.runtime is self:
             for pid in list(mine.links or ()):
                 self.unlink(mine, pid)
-        for last in (False, True):
-            await self._end_all(reason, timeout, last)
-        for timer in self.timers:
-            timer.cancel()
-        self.timers.clear()
-        if self.workers is not None:
-            self.workers.stop()
-            self.workers = None
+        try:
+            for last in (False, True):
+                await self._end_all(reason, timeout, last)
+        except asyncio.CancelledError:
+            self._signal_all(reason)
+            raise
+        finally:
+            for timer in self.timers:
+                timer.cancel()
+            self.timers.clear()
+            if self.workers is not None:
+                self.workers.stop()
+                self.workers = None
+
+    def mark_stopped(self) -> None:
+        """The node has stopped. Tasks that are no processes may still use it."""
+        self._has_stopped = True
+
+    def warn_if_stopped(self, consequence: str) -> None:
+        """Warn once of an operation that a stopped node accepts in vain. An error would break a program's cleanup."""
+        if self._has_stopped and consequence not in self._warnings:
+            self._warnings.add(consequence)
+            logger.warning("%s has stopped, so %s. End your tasks before their node", self.name, consequence)
+
+    def _signal_all(self, reason: Any) -> None:
+        """The processes must end although nobody waits for them. Supervisors end their own children."""
+        mine = current.get()
+        for process in list(self.processes.values()):
+            if process is not mine and process.coro is not None and process.pid not in self.supervisors:
+                self.exit_signal(process, self.pid, reason, linked=False)
 
     async def _end_all(self, reason: Any, timeout: float, last: bool) -> None:
         told: dict[int, Any] = {}  # the last signal to each process, by id

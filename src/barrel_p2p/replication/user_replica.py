@@ -67,6 +67,7 @@ class Replica:
         """
         if self._closed:
             raise ConfigError(f"the replica {self.name} is closed")
+        self._context.runtime.warn_if_stopped("writes to its replicas reach nobody")
         self._replica.write(operation)
 
     @property

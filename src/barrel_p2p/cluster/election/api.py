@@ -97,6 +97,7 @@ class Election:
             _check_quorum(quorum)
         if quorum is not None and priority:
             raise ValueError("a candidate has either a priority or a quorum: nodes vote for the first one that asks")
+        self._runtime.warn_if_stopped("its candidates are never elected")
         if process.status != DEAD:  # A task can outlive its process.
             self._service.start_candidacy(name, process, priority, quorum)
 

@@ -194,6 +194,7 @@ class Router(Driver, Resolver):
         return CallTimeout._unsent(TIMEOUT, what, self._why_not(kind, owner))
 
     def send_name(self, name: Any, sender: Process | None, message: Any) -> None:
+        self._runtime.warn_if_stopped("its messages to entities are lost")
         pid = self.known_pid(name)
         if pid is not None:
             self._send_to(pid, sender, message)
