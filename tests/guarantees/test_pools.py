@@ -6,7 +6,7 @@ from collections import Counter
 
 import pytest
 
-from barrel_p2p import CallError, CallTimeout, GenServer, NodeDown, NoProc, call, cast, spawn
+from barrel_p2p import CallError, CallTimeout, GenServer, NodeDown, NoProc, call, cast, spawn, whereis
 from barrel_p2p.observe.findings import problems_of
 from guarantees.promises import promise
 from harness.pools import POOL, Worker, failures, fleet, pid_on, series, traffic
@@ -53,6 +53,32 @@ async def test_the_last_choice_is_still_called(world):
     with pytest.raises(CallTimeout, match=only.name):
         await caller.run(call, POOL, 7)
     assert await caller.run(call, POOL, 0) == only.name
+
+
+@promise("pools", "last-choice")
+@pytest.mark.parametrize("answered", [0.5, "refuse"])
+@story
+async def test_any_answer_ends_the_suspicion_of_an_instance(world, answered):
+    caller, (slow,), log = await fleet(world, 1)
+    calls = [caller.run(call, POOL, 2, 1), caller.run(call, POOL, answered)]
+    await asyncio.sleep(0.1)
+    await caller.run(cast, POOL, 20)  # The probe waits behind it.
+    await failures(calls)
+    await caller.run(Worker.start, caller.node, log, name=POOL)
+    await world.until(lambda: len(caller.node.registry.lookup("work")) == 2)
+    assert {await caller.run(whereis, POOL) for _ in range(30)} == {pid_on(slow), pid_on(caller)}
+
+
+@promise("pools", "without-lease")
+@story
+async def test_an_instance_without_a_lease_comes_after_one_that_has_timed_out(world):
+    caller, (hung, slow), _ = await fleet(world, 2)
+    await caller.run(call, POOL, 0)
+    hung.block(100)
+    await world.until(lambda: hung.name not in caller.node.members())
+    with pytest.raises(CallTimeout, match=slow.name):
+        await caller.run(call, POOL, 10)
+    assert await asyncio.gather(*(caller.run(call, POOL, 0, 30) for _ in range(10))) == [slow.name] * 10
 
 
 @promise("pools", "at-most-once")

@@ -17,11 +17,11 @@ def test_it_picks_a_best_instance_after_any_history():
     picker, calls, suspects = Picker(rng), [], set()
 
     def rank(instance):
-        return instance in suspects, calls.count(instance)
+        return not instance.has_lease, instance in suspects, calls.count(instance)
 
     for step in range(5000):
         instances = list(picker.instances.values())
-        match rng.randrange(12) if instances else 0:
+        match rng.randrange(13) if instances else 0:
             case 0:
                 add(picker, rng.randrange(12), step)
             case 1:
@@ -32,6 +32,8 @@ def test_it_picks_a_best_instance_after_any_history():
             case 3:
                 picker.trust(one := rng.choice(instances))
                 suspects.discard(one)
+            case 12:
+                picker.set_lease(rng.choice(instances), has_lease=rng.random() < 0.5)
             case 4 | 5 | 6 | 7 if calls:
                 picker.shift(calls.pop(rng.randrange(len(calls))), -1)
             case _:
