@@ -57,16 +57,24 @@ class Moves:
             if not self._waiting[source]:
                 del self._waiting[source]
         move = self._moving.pop(ref, None)
-        return None if move is None else move.target
+        if move is None:
+            return None
+        self._picker.shift(move.target, -1)
+        return move.target
 
-    def move_to(self, target: Instance) -> Move | None:
+    def move_to(self, target: Instance, may_move: Callable[[Reference], bool]) -> Move | None:
         """A wanted instance is free. Choose the call that has waited longest."""
         del self.wanted[target]
         if not self._is_useful(target):
             return None
-        source = min(self._sources_for(target), key=lambda each: next(iter(self._waiting[each].values())))
-        ref = next(iter(self._waiting[source]))
+        oldest = {source: next(iter(self._waiting[source])) for source in self._sources_for(target)}
+        sources = [source for source, ref in oldest.items() if may_move(ref)]
+        if not sources:
+            return None
+        source = min(sources, key=lambda each: self._waiting[each][oldest[each]])
+        ref = oldest[source]
         self.remove(ref, source)
+        self._picker.shift(target, 1)  # New calls must not take the target while the source gives the call up.
         move = self._moving[ref] = Move(ref, source, target)
         return move
 

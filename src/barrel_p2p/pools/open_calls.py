@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from contextvars import Context
+from functools import partial
 from itertools import islice
 from typing import Any, Final
 
@@ -41,6 +42,7 @@ class _Slow(Struct):
     key: _Key
     instance: Instance
     since: float
+    is_retry: bool
 
 
 class OpenCalls:
@@ -50,7 +52,7 @@ class OpenCalls:
         self._context = context
         self._wire = wire
         self._timers = Timers(context)
-        self._young: Final[dict[NamedCall, tuple[Picker, Instance]]] = {}
+        self._young: Final[dict[NamedCall, tuple[Picker, Instance, bool]]] = {}  # with ``is_retry``
         self._is_ticking = False
         self._oldest: set[Monitor | None] = set()  # of the young calls at the last tick
         self._slow: dict[Reference, _Slow] = {}
@@ -62,9 +64,9 @@ class OpenCalls:
         self._timers.close()
         self._moves.clear()
 
-    def begin(self, call: NamedCall, picker: Picker, instance: Instance) -> None:
+    def begin(self, call: NamedCall, picker: Picker, instance: Instance, is_retry: bool) -> None:
         picker.shift(instance, 1)
-        self._young[call] = (picker, instance)
+        self._young[call] = (picker, instance, is_retry)
         if not self._is_ticking:
             self._start_ticking()
 
@@ -82,7 +84,7 @@ class OpenCalls:
 
     def calls_to(self, node: Atom) -> list[NamedCall]:
         slow = [each.call for each in self._slow.values() if each.instance.node == node]
-        return slow + [call for call, (_, instance) in self._young.items() if instance.node == node]
+        return slow + [call for call, (_, instance, _) in self._young.items() if instance.node == node]
 
     def fail_calls_to(self, node: Atom) -> None:
         """Let them raise ``NodeDown``, although the connection is open."""
@@ -113,10 +115,10 @@ class OpenCalls:
         now = self._context.now()
         questions: defaultdict[Pid, list[tuple[Reference, float]]] = defaultdict(list)
         for call, ref in self._due_calls(now):
-            picker, instance = self._young.pop(call)
+            picker, instance, is_retry = self._young.pop(call)
             name = name_in(call.request)
             method = name if type(name) is Atom else NO_METHOD  # A plain text may be data.
-            self._slow[ref] = _Slow(call, (picker, method), instance, now)
+            self._slow[ref] = _Slow(call, (picker, method), instance, now, is_retry)
             questions[instance.pid].append((ref, min(NO_TIMEOUT_S, call.deadline - now)))
         self._oldest = {call.monitor for call in islice(self._young, ASKS_PER_TICK)}
         self._is_ticking = False
@@ -173,10 +175,20 @@ class OpenCalls:
         for (picker, method), moves in self._moves.items():
             target = picker.instances.get(pid.node)
             if method == free_method and target is not None and target.pid == pid and target in moves.wanted:
-                move = moves.move_to(target)
+                move = moves.move_to(target, partial(self._may_move, target))
                 if move is not None:
                     self._wire.send(move.source.node, WITHDRAW, move.source.pid, move.ref)
                 self.update_wants()
+
+    def _may_move(self, target: Instance, ref: Reference) -> bool:
+        """A ``free`` may have crossed a young call, which then runs first. A call takes that risk only once.
+
+        A caller that keeps calls open sends its next one to the instance that has just answered. A waiting call would
+        lose each such race, and move from queue to queue until it times out.
+        """
+        if not self._slow[ref].is_retry:
+            return True
+        return all(instance is not target for _, instance, _ in self._young.values())
 
     def _update_wants(self) -> None:
         self._will_update = False

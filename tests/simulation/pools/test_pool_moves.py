@@ -215,3 +215,21 @@ async def test_malformed_messages_change_nothing(world):
     await worker.run(talk_nonsense, caller.name)
     assert not await failures(calls) and len(log) == 3
     assert not [line for line in world.log if line.level >= 40]
+
+
+@story
+async def test_a_waiting_call_does_not_lose_each_free_instance_to_callers_that_keep_calls_open(world):
+    caller, _, _ = await fleet(world, 6)
+
+    async def keep_calling():
+        while True:
+            await call(POOL, 0.25)
+
+    for _ in range(6):
+        caller.run(keep_calling)
+        await asyncio.sleep(0.04)
+    calls = []
+    for _ in range(50):
+        calls.append(caller.run(call, POOL, 0.05, 0.8))
+        await asyncio.sleep(0.17)
+    assert not await failures(calls)
