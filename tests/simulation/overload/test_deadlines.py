@@ -136,9 +136,14 @@ async def test_an_error_shows_no_deadline_in_the_way_to_a_value(world):
 async def test_a_hot_key_stays_at_its_capacity_and_recovers(world, place, load):
     _, caller, begun = await shop(world, place)
     rate = load / SERVICE_S
-    outcomes = await caller.run(offer, int(60 * rate), rate)
+    rush = caller.run(offer, int(60 * rate), rate)
+    await asyncio.sleep(30)
+    in_first_half = len(begun)
+    await asyncio.sleep(30)
+    in_second_half = begun[in_first_half:]
+    outcomes = await rush
+    assert sum(type(outcomes[number]) is int for number in in_second_half) >= 0.95 * 30 / SERVICE_S
     late = outcomes[len(outcomes) // 2 :]
-    assert sum(type(each) is int for each in late) >= 0.95 * 30 / SERVICE_S
     errors = [each for each in late if type(each) is not int]
     assert all(
         isinstance(each, Overloaded) and "overloaded" in str(each) and "not sent" in str(each) for each in errors

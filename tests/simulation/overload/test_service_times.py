@@ -1,10 +1,11 @@
-"""An idle entity isn't slow, and a slow method says nothing about another one."""
+"""An idle entity isn't slow, and a slow method says nothing about another one, or about its own future."""
 
 import asyncio
+from contextlib import suppress
 
 import pytest
 
-from barrel_p2p import Entity, method
+from barrel_p2p import CallTimeout, Entity, Overloaded, method
 from harness.stories import story
 
 
@@ -17,6 +18,10 @@ class Room(Entity):
 
     @method
     async def think(self, seconds):
+        await asyncio.sleep(seconds)
+
+    @method
+    async def rest(self, seconds):
         await asyncio.sleep(seconds)
 
     @method
@@ -57,3 +62,27 @@ async def test_quick_calls_are_answered_after_slow_ones(world, polls, slow_calls
     calls += [caller.run(Room.ref("lobby", timeout=60).think, seconds) for _ in range(slow_calls)]
     assert (await reads(caller, 180, 0.05))[-40:] == ["read"] * 40
     await asyncio.gather(*calls)
+
+
+@story
+async def test_a_method_that_was_rejected_for_its_slowness_is_measured_again(world):
+    caller, _ = await caller_with_polls(world, 0)
+    lobby = Room.ref("lobby")
+
+    async def keep_busy():
+        while True:
+            with suppress(CallTimeout):
+                await lobby.rest(0.05)
+
+    async def think(count, seconds):
+        calls = []
+        for _ in range(count):
+            calls.append(caller.run(lobby.think, seconds))
+            await asyncio.sleep(1)
+        return await asyncio.gather(*calls, return_exceptions=True)
+
+    for _ in range(4):
+        caller.run(keep_busy)
+    assert Overloaded in map(type, await think(15, seconds=3))
+    await think(30, seconds=0.05)
+    assert not any(await think(20, seconds=0.05))

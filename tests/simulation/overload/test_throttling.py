@@ -94,7 +94,8 @@ async def test_several_nodes_share_a_hot_key_at_its_capacity(world):
     rushes = [caller.run(offer, lambda _: Till.ref(0).work(0.1), 300, 10) for caller in callers]
     late = [rush[150:] for rush in await asyncio.gather(*rushes)]
     assert sum(each.count(None) for each in late) >= 0.9 * 150
-    assert all(is_refusal(error) for each in late for error in filter(None, each))
+    errors = [error for each in late for error in filter(None, each)]
+    assert sum(map(is_refusal, errors)) >= 0.98 * len(errors)  # A few time out whenever the full queue is tried again.
 
 
 @pytest.mark.parametrize("blocked", ["host", "caller"])
@@ -176,6 +177,19 @@ async def test_the_limit_grows_with_the_latency_of_a_store(world):
     caller.run(offer, lambda _: Till.ref(0).add(), 2, 10)
     await asyncio.sleep(2)  # The host knows the latency now, so no probe overtakes a save.
     assert not any(await caller.run(offer, lambda number: Till.ref(number % 700).add(), 3000, 250))
+
+
+@pytest.mark.long
+@story
+async def test_the_limit_of_a_host_recovers_although_its_store_is_never_as_quick_again(world):
+    database, _, _, caller = await shop(world, 300)
+    database.latency_s = 0.1
+    calls = caller.run(offer, lambda number: Till.ref(number % 300).add(), 50 * 100, 100)
+    for database.latency_s, seconds in (0.7, 3), (4, 10), (1, 0):
+        await asyncio.sleep(seconds)
+    outcomes = await calls
+    assert any(outcomes)
+    assert not any(outcomes[40 * 100 :])
 
 
 @pytest.mark.long

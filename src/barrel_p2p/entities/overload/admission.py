@@ -14,6 +14,7 @@ from itertools import islice
 from typing import Any, Final
 
 from barrel_p2p.entities.overload.estimator import ANY_METHOD, EVIDENCE_FRACTION, Estimator, InFlight
+from barrel_p2p.entities.overload.throttle import SLOW_FRACTION
 from barrel_p2p.entities.request import Call, call_in
 from barrel_p2p.errors import Refused
 from barrel_p2p.process.call import OVERLOADED
@@ -21,6 +22,9 @@ from barrel_p2p.process.process import Process
 from barrel_p2p.servers.results import NOREPLY
 
 SCAN_INTERVAL_S: Final = 0.05  # A mailbox that drains more quickly than this is never scanned.
+#: An overloaded mailbox begins no call whose answer would count as slow. With less in reserve, each long job makes the
+#: calls behind it time out, and their retries keep the overload alive.
+RESERVE: Final = 1 - SLOW_FRACTION
 
 SHED: Final = Refused(OVERLOADED)
 
@@ -103,7 +107,7 @@ class Backlog:
             return NOREPLY
         estimator.resume(now)
         is_late = self._has_queue and estimator.rejects(
-            {}, timeout, now, method=call.method, waited=waited, delay=waited
+            {}, timeout, now, method=call.method, waited=waited, delay=waited, reserve=RESERVE
         )
         if is_late or store.rejects(timeout, now, waited):
             return SHED

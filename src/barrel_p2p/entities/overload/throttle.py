@@ -3,7 +3,8 @@
 The limit keeps the queues of the target short. It grows while calls wait here although answers are quick. It shrinks
 while answers are slow or rejections, so several nodes share a target without knowing of each other. A lowered limit
 recovers with any answer that takes less time than the queue may. Otherwise a short queue of other nodes would hold it
-down, and this node alone would reject calls.
+down, and this node alone would reject calls. A host's store may need longer than that without any queue. So one timeout
+after a host's limit was last lowered, it recovers with any answer that isn't slow.
 
 A call is cheapest to reject when it arrives. So an overloaded throttle keeps its queue short, as CoDel does (Nichols
 and Jacobson, 2012): it admits only calls that it expects to send within ``QUEUE_FRACTION`` of their timeout.
@@ -83,6 +84,7 @@ class Throttle:
         "_first_limit",
         "_is_key",
         "_limit",
+        "_lowered_at",
         "_methods_in_flight",
         "_methods_in_queue",
         "_quickest_answer_s",
@@ -95,6 +97,7 @@ class Throttle:
         self._is_key = is_key
         self._first_limit = KEY_LIMIT if is_key else HOST_LIMIT
         self._limit: float = self._first_limit
+        self._lowered_at = -inf
         self._quickest_answer_s = inf  # A distant target needs this time without any queue.
         self._quickest_probe_s = inf
         self._estimator = Estimator(now)
@@ -175,7 +178,7 @@ class Throttle:
         if is_blamed and outcome is Outcome.LATE:
             self._on_late(call, now)
         elif is_blamed and had_permit and seconds > call.timeout * SLOW_FRACTION:
-            self._on_slow()
+            self._on_slow(now)
 
     def sent(self) -> list[LimitedCall]:
         """The calls that a probe would follow."""
@@ -218,24 +221,32 @@ class Throttle:
     def _on_served(self, call: LimitedCall, seconds: float, quickest_s: float, now: float) -> None:
         """An answer or a probe shows that a call has left the queues within ``seconds``."""
         self._measure(call, now)
-        fraction = QUEUE_FRACTION if self._limit < self._first_limit else QUICK_FRACTION
-        if self.queue and seconds < max(call.timeout * fraction, quickest_s * JITTER):
+        if self.queue and seconds < max(self._quick_s(call.timeout, now), quickest_s * JITTER):
             self._limit += 1  # It doubles in one round trip.
+
+    def _quick_s(self, timeout: float, now: float) -> float:
+        """An answer within this time raises the limit."""
+        if self._limit >= self._first_limit:
+            return timeout * QUICK_FRACTION
+        if self._is_key or now < self._lowered_at + timeout:
+            return timeout * QUEUE_FRACTION
+        return timeout * SLOW_FRACTION
 
     def _on_late(self, call: LimitedCall, now: float) -> None:
         if self.queue and call.timeout < inf:
             self._estimator.missed(call.timeout, now)
         self._drop_unused_permits()
-        self._lower_limit()
+        self._lower_limit(now)
 
-    def _on_slow(self) -> None:
+    def _on_slow(self, now: float) -> None:
         if self._is_key:  # A host with a slow store needs its permits, because they fill the batches.
             self._drop_unused_permits()
-        self._lower_limit()
+        self._lower_limit(now)
 
     def _drop_unused_permits(self) -> None:
         """They would delay the effect of a lower limit."""
         self._limit = min(self._limit, len(self.in_flight) + 1)
 
-    def _lower_limit(self) -> None:
+    def _lower_limit(self, now: float) -> None:
+        self._lowered_at = now
         self._limit = max(self._first_limit * MIN_LIMIT_FRACTION, self._limit - 0.5)  # It halves in one round trip.
