@@ -115,6 +115,9 @@ sim-long: setup  ## The long forms, for a release: 200 whole nodes, a day beside
 sim-sick: setup  ## Each feature beside a sick node, and after random faults (SEEDS=200: some twenty minutes of CPU time)
 	TEST_SEEDS=$(or $(SEEDS),200) $(PYTEST) -n auto tests/simulation/membership/test_sick_node.py
 
+sim-recovery: setup  ## Pools and entities after a passing disturbance (SEEDS=200: some ten minutes of CPU time)
+	TEST_SEEDS=$(or $(SEEDS),200) $(PYTEST) -n auto tests/simulation/overload/test_recovery.py
+
 workloads: setup  ## Clusters that work hard and have no faults, with their counts and budgets (SEEDS=1; as root, on real nodes too)
 	TEST_SEEDS=$(or $(SEEDS),1) $(PYTEST) -rP --show-capture=stdout $(call workers,auto) tests/workloads
 
@@ -180,7 +183,7 @@ bench-load: setup postgres  ## Three hosts at three times their capacity (some t
 
 release-check:  ## All checks of a release (root only, some hours)
 	.ci/run
-	.ci/run audit docs test-released test-as-user test-windows test-tools fuzz sim sim-long sim-sick chaos
+	.ci/run audit docs test-released test-as-user test-windows test-tools fuzz sim sim-long sim-sick sim-recovery chaos
 	$(MAKE) workloads SEEDS=50
 	for seed in 1 2 3 4 5; do $(MAKE) chaos-entities SEED=$$seed || exit; done
 	$(MAKE) optimized
