@@ -13,26 +13,116 @@ from collections import deque
 from collections.abc import Callable
 from concurrent.futures import Executor, Future
 from contextvars import copy_context
-from functools import partial
-from typing import Any, TypeVar
+from functools import cache, partial
+from typing import Any, Final, TypeVar
+
+from msgspec import Struct
 
 Result = TypeVar("Result")
 
+IDLE_S: Final = 0.1  # An idle thread ends after this time, so it delays the exit of the program by no more.
+
+
+class _Job(Struct):
+    future: Future[Any]
+    call: Callable[[], Any]
+
+    def run(self) -> None:
+        if self.future.set_running_or_notify_cancel():
+            try:
+                self.future.set_result(self.call())
+            except BaseException as error:
+                self.future.set_exception(error)
+
 
 def in_thread(work: Callable[..., Result], *args: Any) -> asyncio.Future[Result]:
-    """Like ``asyncio.to_thread``, but the work starts at once, in a new thread. The caller bounds their number."""
+    """Like ``asyncio.to_thread``, but the work never waits for other work. The caller bounds the number of threads."""
     call = partial(copy_context().run, work, *args)
-    return asyncio.get_running_loop().run_in_executor(SerialExecutor("barrel_p2p-io"), call)
+    return asyncio.get_running_loop().run_in_executor(_threads_of(os.getpid()), call)
+
+
+class _Threads(Executor):
+    """A thread for each job under way, and a spare one.
+
+    ``Thread.start`` waits until the new thread has had the GIL, which takes long beside threads that compute. So the
+    event loop starts only the first thread. After that, the spare starts its own successor when it takes a job.
+    """
+
+    def __init__(self) -> None:
+        self._changed = threading.Condition()
+        self._queue: deque[_Job] = deque()
+        self._free = 0  # It includes a thread that is starting.
+        self._busy = 0
+
+    def submit(self, work: Callable[..., Result], /, *args: Any, **kwargs: Any) -> Future[Result]:
+        job = _Job(Future(), partial(work, *args, **kwargs))
+        with self._changed:
+            self._queue.append(job)
+            self._changed.notify()
+            if self._free:
+                return job.future
+            self._free = 1
+        if not self._start_thread():
+            self._serve_here()
+        return job.future
+
+    def _start_thread(self) -> bool:
+        """The thread already counts as free."""
+        try:
+            threading.Thread(target=self._serve, name="barrel_p2p-io", daemon=False).start()
+        except RuntimeError:  # The process may start no more threads.
+            with self._changed:
+                self._free -= 1
+            return False
+        return True
+
+    def _serve(self) -> None:
+        while self._serve_one():
+            pass
+
+    def _serve_one(self) -> bool:
+        """Return False if this thread should end."""
+        with self._changed:
+            while not self._changed.wait_for(lambda: self._queue, IDLE_S):
+                if self._free > 1 or not self._busy:
+                    self._free -= 1
+                    return False
+            job = self._queue.popleft()
+            self._busy += 1
+            needs_successor = self._free == 1
+            if not needs_successor:
+                self._free -= 1
+        if needs_successor:
+            self._start_thread()
+        job.run()
+        with self._changed:
+            self._busy -= 1
+            self._free += 1
+        return True
+
+    def _serve_here(self) -> None:
+        """Run the waiting jobs in the caller's thread. Other callers may have added some, and rely on this one."""
+        with self._changed:
+            jobs = list(self._queue)
+            self._queue.clear()
+        for job in jobs:
+            job.run()
+
+
+@cache
+def _threads_of(pid: int) -> _Threads:
+    """A forked child has none of its parent's threads."""
+    return _Threads()
 
 
 class SerialExecutor(Executor):
-    """Runs functions in order. Its thread ends with the queue, so an idle executor doesn't delay the program's exit."""
+    """Runs functions in order. It holds a thread only while it has work."""
 
     def __init__(self, name: str) -> None:
         self._name = name
         self._pid = os.getpid()
         self._changed = threading.Condition()
-        self._queue: deque[tuple[Future[Any], Callable[[], Any]]] = deque()  # The first entry is running.
+        self._queue: deque[_Job] = deque()  # The first entry is running.
         self._is_shut_down = False
 
     def submit(self, work: Callable[..., Result], /, *args: Any, **kwargs: Any) -> Future[Result]:
@@ -40,13 +130,10 @@ class SerialExecutor(Executor):
         with self._changed:
             if self._is_shut_down:
                 raise RuntimeError(f"{self._name} takes no work after its shutdown")
-            self._queue.append((future, partial(work, *args, **kwargs)))
+            self._queue.append(_Job(future, partial(work, *args, **kwargs)))
             if len(self._queue) > 1:
                 return future
-        try:
-            threading.Thread(target=self._drain, name=self._name, daemon=False).start()
-        except RuntimeError:  # The process may start no more threads.
-            self._drain()
+        _threads_of(os.getpid()).submit(self._drain)
         return future
 
     def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:
@@ -55,19 +142,14 @@ class SerialExecutor(Executor):
         with self._changed:
             self._is_shut_down = True
             if cancel_futures:
-                for future, _ in self._queue:
-                    future.cancel()
+                for job in self._queue:
+                    job.future.cancel()
             if wait:
                 self._changed.wait_for(lambda: not self._queue)
 
     def _drain(self) -> None:
         while True:
-            future, call = self._queue[0]
-            if future.set_running_or_notify_cancel():
-                try:
-                    future.set_result(call())
-                except BaseException as error:
-                    future.set_exception(error)
+            self._queue[0].run()
             with self._changed:
                 self._queue.popleft()
                 if not self._queue:

@@ -10,6 +10,7 @@ from barrel_p2p.disk.formats import Format
 from barrel_p2p.disk.threads import in_thread
 from barrel_p2p.net.discovery.dns import HostResolver
 from barrel_p2p.storage.postgres.resolving import ResolvingLoop
+from harness.waiting import until
 
 
 @contextmanager
@@ -31,6 +32,30 @@ async def test_files_and_host_names_need_no_thread_of_asyncio():
             assert await in_thread(abs, -1) == 1
             transport, _ = await ResolvingLoop(HostResolver()).create_connection(asyncio.Protocol, "localhost", port)
             transport.close()
+
+
+async def test_jobs_wait_for_no_other_job_and_the_event_loop_starts_at_most_one_thread(monkeypatch):
+    starters = []
+    start = threading.Thread.start
+
+    def noted_start(thread):
+        starters.append(threading.current_thread())
+        start(thread)
+
+    monkeypatch.setattr(threading.Thread, "start", noted_start)
+    everybody = threading.Barrier(20, timeout=30)
+    jobs = []
+    for count in range(1, everybody.parties):
+        jobs.append(in_thread(everybody.wait))
+        await until(lambda count=count: everybody.n_waiting == count)
+    await asyncio.gather(*jobs, in_thread(everybody.wait))
+    assert starters.count(threading.current_thread()) <= 1
+
+
+async def test_threads_are_reused_and_end_when_they_are_idle():
+    threads = {await in_thread(threading.current_thread) for _ in range(300)}
+    assert len(threads) < 100
+    await until(lambda: not any(thread.is_alive() for thread in threads))
 
 
 async def test_writers_share_the_next_flush_and_never_a_running_one(tmp_path, monkeypatch):

@@ -6,7 +6,7 @@ import threading
 
 import pytest
 
-from barrel_p2p.disk.threads import SerialExecutor
+from barrel_p2p.disk.threads import SerialExecutor, _threads_of
 
 
 def test_work_runs_in_order_past_errors_and_cancellations_and_shutdown_waits_for_it():
@@ -36,6 +36,7 @@ def test_the_caller_does_the_work_if_no_thread_can_start(monkeypatch):
     def refuse(_):
         raise RuntimeError("can't start new thread")
 
+    _threads_of.cache_clear()  # Earlier tests may have left a spare thread.
     monkeypatch.setattr(threading.Thread, "start", refuse)
     assert SerialExecutor("test").submit(threading.current_thread).result(0) is threading.current_thread()
 
