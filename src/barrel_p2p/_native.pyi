@@ -205,7 +205,6 @@ class QuicConnection:
         long_frames: bool = False,
         lanes: bool = False,
         credits: bool = False,
-        grants: bool = False,
         max_frame: int,
     ) -> None: ...
     def send(self, control: tuple[Any, ...], message: Any = ...) -> int: ...

@@ -24,30 +24,19 @@ pub enum FlowControl {
     /// Only QUIC's windows, as with Erlang.
     #[default]
     Quic,
-    /// `Feature.CREDITS`: the sender stays within `WINDOW` of what the receiver has read.
-    Fixed,
-    /// `Feature.GRANTS`: the sender begins with `BASE_WINDOW`, and `grants/ledger.rs` decides about the rest.
-    Grants,
+    /// A lane of messages stays within `WINDOW` of what the receiver has read. A user stream begins with `BASE_WINDOW`,
+    /// and `grants/ledger.rs` decides about the rest.
+    Credits,
 }
 
-impl FlowControl {
-    /// Messages never wait for the budget of the user streams.
-    pub fn of_messages(self) -> Self {
-        match self {
-            Self::Grants => Self::Fixed,
-            other => other,
-        }
-    }
-}
-
-/// All but `Read` need `FlowControl::Grants`.
+/// `Read` is for lanes of messages, and the others are for user streams.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
     /// The receiver has read `bytes` in all.
     Read = 0,
     /// The receiver raises the limit by `bytes`.
     Grant = 1,
-    /// The receiver asks for one `Release`, as soon as the sender is idle.
+    /// The receiver asks for one `Release`, as soon as the sender has room that it can't use.
     Recall = 2,
     /// The sender lowers its limit by `bytes`.
     Release = 3,
@@ -97,7 +86,7 @@ impl Decoder {
     }
 }
 
-/// The receiver's side of one stream with `FlowControl::Fixed`.
+/// The receiver's side of one lane of messages.
 #[derive(Default)]
 pub struct Reporter {
     reported: u64,
@@ -113,6 +102,16 @@ impl Reporter {
     }
 }
 
+/// How much room a sender needs.
+#[derive(Clone, Copy)]
+pub enum Demand {
+    Idle,
+    /// It can send `usable` bytes before a new grant could reach it.
+    Busy {
+        usable: u64,
+    },
+}
+
 /// The sender's side of one stream.
 #[derive(Default)]
 pub struct Allowance {
@@ -121,11 +120,10 @@ pub struct Allowance {
 }
 
 impl Allowance {
-    pub fn new(flow: FlowControl) -> Self {
+    pub fn new(flow: FlowControl, first_window: u64) -> Self {
         let limit = match flow {
             FlowControl::Quic => u64::MAX,
-            FlowControl::Fixed => WINDOW,
-            FlowControl::Grants => BASE_WINDOW,
+            FlowControl::Credits => first_window,
         };
         Self { sent: 0, limit }
     }
@@ -144,11 +142,20 @@ impl Allowance {
         self.limit = limit.min(self.sent + WINDOW).max(self.limit);
     }
 
-    /// Gives up all room beyond `BASE_WINDOW`, and returns its size.
-    pub fn release(&mut self) -> u64 {
-        let unused = self.limit.saturating_sub(self.sent + BASE_WINDOW);
+    /// Answers a recall: gives up the room beyond `BASE_WINDOW` that the sender can't use, and returns its size.
+    ///
+    /// A busy sender with nothing to spare leaves the recall open. An empty release would tell the ledger that it is
+    /// idle, so its loan would shrink although it uses all of it.
+    pub fn release(&mut self, demand: Demand) -> Option<u64> {
+        let room = self.limit - self.sent;
+        let unused = match demand {
+            Demand::Idle => room.saturating_sub(BASE_WINDOW),
+            Demand::Busy { usable } => room
+                .checked_sub(usable.max(BASE_WINDOW))
+                .filter(|&unused| unused >= BASE_WINDOW)?,
+        };
         self.limit -= unused;
-        unused
+        Some(unused)
     }
 }
 
@@ -172,7 +179,7 @@ mod tests {
 
     #[test]
     fn no_credit_takes_room_away_or_gives_more_than_the_window() {
-        let mut allowance = Allowance::new(FlowControl::Fixed);
+        let mut allowance = Allowance::new(FlowControl::Credits, WINDOW);
         allowance.sent = WINDOW;
         for (read, left) in [(0, 0), (100, 100), (7, 100), (u64::MAX, WINDOW)] {
             allowance.raise(Credit::new(Kind::Read, 4, read));

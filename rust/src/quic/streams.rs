@@ -11,7 +11,7 @@
 //! Erlang's stack keeps a broken record of a stream whose first frame is a RESET_STREAM or STOP_SENDING. On our own
 //! streams both frames therefore wait until the peer has acknowledged something that we wrote.
 
-use super::credit::{Allowance, Credit, FlowControl, Kind, BASE_WINDOW};
+use super::credit::{Allowance, Credit, Demand, FlowControl, Kind, BASE_WINDOW};
 use super::grants::{Grants, Key};
 use super::meter::Meter;
 use super::options::{varint, Options};
@@ -255,9 +255,6 @@ impl UserStreams {
             found.chunks.push(bytes);
         }
         let transmit = known.unread.settle();
-        if self.flow == FlowControl::Fixed {
-            self.due_credits.extend(known.unread.take_report());
-        }
         if found.end.is_some() {
             known.receiving.phase = ReceivePhase::Done;
             self.forget_if_done(stream);
@@ -342,7 +339,7 @@ impl UserStreams {
         let Some(known) = self.streams.get_mut(&stream) else {
             return;
         };
-        if self.flow == FlowControl::Grants {
+        if self.flow == FlowControl::Credits {
             self.due_credits.push(credit);
             return;
         }
@@ -493,20 +490,34 @@ impl UserStreams {
         }
     }
 
-    /// Answers the recalls of streams that have become idle.
-    pub fn release_idle(&mut self) {
+    /// Releases the room that recalled streams can't use.
+    pub fn answer_recalls(&mut self, quic: &Connection) {
+        if self.recalled.is_empty() {
+            return;
+        }
+        let usable = self.usable_room(quic);
         self.recalled.retain(|&stream| {
             let Some(known) = self.streams.get_mut(&stream) else {
                 return false;
             };
-            if known.sending.is_busy() {
+            let demand = match known.sending.is_busy() {
+                true => Demand::Busy { usable },
+                false => Demand::Idle,
+            };
+            let Some(unused) = known.sending.allowance.release(demand) else {
                 return true;
-            }
-            let unused = known.sending.allowance.release();
+            };
             self.due_credits
                 .push(Credit::new(Kind::Release, stream, unused));
             false
         });
+    }
+
+    /// A busy stream's share of two congestion windows. A new grant takes one round trip, in which the window may double.
+    fn usable_room(&self, quic: &Connection) -> u64 {
+        let senders = self.streams.values().map(|known| &known.sending);
+        let rivals = senders.filter(|s| s.is_busy() && !s.blocked).count();
+        2 * quic.congestion_state().window() / rivals.max(1) as u64
     }
 
     fn schedule(&mut self, stream: u64) {
@@ -604,7 +615,7 @@ impl UserStreams {
             ours: self.is_ours(stream),
             unread: Unread::new(stream, &self.quota, Some(account)),
             sending: Sending {
-                allowance: Allowance::new(self.flow),
+                allowance: Allowance::new(self.flow, BASE_WINDOW),
                 ..Sending::default()
             },
             receiving: Receiving::default(),
@@ -617,7 +628,7 @@ impl UserStreams {
         let _ = quic.send_stream(stream_id(stream)).set_priority(PRIORITY);
         // Bytes that wait in quinn must not use up the window of the messages, so each such stream brings its own.
         let streams = (self.streams.len() as u64).min(options.roomy_streams);
-        if self.flow != FlowControl::Grants && streams > self.roomy_for {
+        if self.flow == FlowControl::Quic && streams > self.roomy_for {
             self.roomy_for = streams;
             let window = options.receive_window + streams * options.stream_receive_window;
             quic.set_receive_window(varint(window));

@@ -152,7 +152,7 @@ impl Unread {
         std::mem::take(&mut self.wants_transmit)
     }
 
-    /// The next credit for a sender with `FlowControl::Fixed`.
+    /// The next credit for the sender of a lane of messages.
     pub fn take_report(&mut self) -> Option<Credit> {
         self.reporter.take_due(self.stream, self.read)
     }

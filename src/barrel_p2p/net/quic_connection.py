@@ -98,7 +98,6 @@ class QuicConnection(Connection):
             long_frames=agreed.python_peer,
             lanes=agreed.lanes,
             credits=agreed.credits,
-            grants=agreed.grants,
             max_frame=agreed.max_frame,
         )
         self._lanes = agreed.lanes and agreed.fragments

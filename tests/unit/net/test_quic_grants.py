@@ -10,6 +10,7 @@ from random import Random
 import pytest
 
 from barrel_p2p.net.quic_stream import WINDOW
+from barrel_p2p.support.tasks import cancel_and_wait
 from harness.net.quic_peers import CONTROL, LossyPath, Site
 from harness.waiting import until
 
@@ -57,7 +58,7 @@ async def server_with(budget):
         server = await Site(max_unread_bytes=budget).listen()
         stack.push_async_callback(server.transport.close)
 
-        async def connect(*, credits=True, grants=True, losses=None):
+        async def connect(*, credits=True, losses=None):
             client = await Site().listen()
             stack.push_async_callback(client.transport.close)
             target = server
@@ -65,7 +66,7 @@ async def server_with(budget):
                 path = LossyPath(server.address, losses)
                 target = await path.open()
                 stack.callback(path.transport.close)
-            return Peer(await client.dial(target), await server.accepted.get(), credits=credits, grants=grants)
+            return Peer(await client.dial(target), await server.accepted.get(), credits=credits)
 
         yield connect
 
@@ -79,6 +80,16 @@ async def upload(writer, size):
 async def expect(reader, size):
     is_whole = await reader.read(size + 1, size + 1) == DATA[:size]
     assert is_whole
+
+
+async def write_for_ever(writer):
+    while True:
+        await writer.write(DATA)
+
+
+async def read_for_ever(reader):
+    while await reader.read(MiB, 1):
+        pass
 
 
 @pytest.mark.long
@@ -116,10 +127,10 @@ async def test_no_more_arrives_than_the_budget_and_the_base_windows():
         assert peer.client.connection.stats()["queued"] >= excess
 
 
-@pytest.mark.parametrize("grants", [True, False])
-async def test_idle_streams_leave_the_budget_to_a_writer_whose_reader_has_not_begun(grants):
+@pytest.mark.parametrize("credits", [True, False], ids=["Python", "Erlang"])
+async def test_idle_streams_leave_the_budget_to_a_writer_whose_reader_has_not_begun(credits):
     async with server_with(WINDOW) as connect:
-        idle = await connect(grants=grants)
+        idle = await connect(credits=credits)
         for _ in range(5):
             writer, reader = await idle.open()
             await writer.write(DATA[:MiB])
@@ -128,6 +139,24 @@ async def test_idle_streams_leave_the_budget_to_a_writer_whose_reader_has_not_be
         writer, reader = await busy.open()
         await upload(writer, WINDOW - 100)
         await expect(reader, WINDOW - 100)
+
+
+async def test_busy_streams_on_a_slow_path_leave_the_budget_to_another_peer():
+    async with server_with(2 * WINDOW) as connect:
+        slow = await connect(losses=Random(1))
+        tasks = []
+        for _ in range(8):
+            writer, reader = await slow.open()
+            tasks.append(asyncio.create_task(write_for_ever(writer)))
+            await reader.read(BASE_WINDOW, BASE_WINDOW)
+            tasks.append(asyncio.create_task(read_for_ever(reader)))
+        fast = await connect()
+        writer, reader = await fast.open()
+        await writer.write(DATA[:BASE_WINDOW])
+        await reader.read(BASE_WINDOW, BASE_WINDOW)
+        await upload(writer, WINDOW // 2)
+        await cancel_and_wait(*tasks)
+        await expect(reader, WINDOW // 2)
 
 
 @pytest.mark.parametrize("end", ["reset", "stop", "disconnect"])
@@ -161,11 +190,10 @@ async def test_the_upload_of_a_peer_that_has_left_counts_until_it_is_read():
         assert witness.lent == 0
 
 
-@pytest.mark.parametrize("credits", [True, False], ids=["0.5.0", "Erlang"])
-async def test_free_room_takes_the_waiting_bytes_of_a_peer_without_grants(credits):
+async def test_free_room_takes_the_waiting_bytes_of_a_peer_without_credits():
     size = 6 * MiB
     async with server_with(4 * MiB) as connect:
-        peer = await connect(credits=credits, grants=False)
+        peer = await connect(credits=False)
         streams = [await peer.open() for _ in range(8)]
         for writer, _ in streams:
             await upload(writer, size)

@@ -72,14 +72,14 @@ class Feed:
 
 
 @asynccontextmanager
-async def new_feed(rng, *, mtu=64_000, is_lossy=False, credits=True, grants=False):
+async def new_feed(rng, *, mtu=64_000, is_lossy=False, credits=True):
     async with sites(local_mtu=mtu) as (left, right):
         path = LossyPath(right.address, rng)
         port = await path.open()
         try:
             ends = [await left.dial(port if is_lossy else right), await right.accepted.get()]
             for end in ends:
-                end.start(python_peer=True, lanes=True, credits=credits, grants=grants)
+                end.start(python_peer=True, lanes=True, credits=credits)
             feed = Feed(*rng.sample(ends, 2), rng)
             await feed.open()
             yield feed
@@ -90,7 +90,7 @@ async def new_feed(rng, *, mtu=64_000, is_lossy=False, credits=True, grants=Fals
 @pytest.mark.parametrize("seed", SEEDS)
 async def test_a_receiver_that_is_a_whole_window_behind_loses_nothing(seed):
     rng = Random(seed)
-    async with new_feed(rng, mtu=rng.choice([1400, 64_000]), is_lossy=seed % 3 == 0, grants=seed % 5 != 2) as feed:
+    async with new_feed(rng, mtu=rng.choice([1400, 64_000]), is_lossy=seed % 3 == 0) as feed:
         writing = asyncio.create_task(feed.write(MIXTURES[seed % len(MIXTURES)], WINDOW + 3 * MiB))
         await until(lambda: (feed.writer.flushing and len(feed.sent) > WINDOW) or writing.done(), 60)
         assert await feed.sender.connection.probe(30)

@@ -9,7 +9,7 @@ from commands import obey, settings, until
 from barrel_p2p import Node
 
 DATA = Random(0).randbytes(10_000_000)
-AHEAD = 8_000_000
+FIRST_PART = 200_000  # It needs no loan, but makes the receiver offer one.
 
 
 class Uploads:
@@ -17,13 +17,13 @@ class Uploads:
         self.node = node
         self.turns = asyncio.Semaphore(0)
         self.uploads = []
-        self.ahead = 0
+        self.begun = 0
         node.streams.register_acceptor("store", self._store)
 
     async def begin(self, peer, count):
-        """Return once each upload is far ahead of its reader."""
+        """Return once each upload is under way. Nobody reads it yet."""
         self.uploads = [asyncio.create_task(self._upload(peer)) for _ in range(count)]
-        await until(lambda: self.ahead == count, "the uploads are ahead")
+        await until(lambda: self.begun == count, "the uploads have begun")
 
     async def ping(self, peer):
         return await self.node.ping(peer, timeout=30)
@@ -37,9 +37,9 @@ class Uploads:
 
     async def _upload(self, peer):
         async with await self.node.streams.open("store", peer, timeout=60) as stream:
-            await stream.write(DATA[:AHEAD])
-            self.ahead += 1
-            await stream.write(DATA[AHEAD:])
+            await stream.write(DATA[:FIRST_PART])
+            self.begun += 1
+            await stream.write(DATA[FIRST_PART:])
             await stream.close()
             return int(await stream.read()) == zlib.crc32(DATA)
 

@@ -159,9 +159,9 @@ impl QuicConnection {
 
     /// Ends the handshake: data streams are deframed and decoded from now on, and `send` works. `long_frames`: the peer
     /// reads frames of any size well, so messages need no fragments. `lanes`: it also knows lanes and fences.
-    /// `credits`: both sides send those of `credit.rs`. `grants`: they also know grants.
+    /// `credits`: both sides send those of `credit.rs`.
     #[allow(clippy::too_many_arguments)]
-    #[pyo3(signature = (codec=None, *, fragments, long_frames=false, lanes=false, credits=false, grants=false, max_frame))]
+    #[pyo3(signature = (codec=None, *, fragments, long_frames=false, lanes=false, credits=false, max_frame))]
     fn start_dist(
         &self,
         py: Python<'_>,
@@ -170,14 +170,12 @@ impl QuicConnection {
         long_frames: bool,
         lanes: bool,
         credits: bool,
-        grants: bool,
         max_frame: usize,
     ) -> PyResult<()> {
         let id = self.id();
-        let flow = match (credits, grants) {
-            (false, _) => FlowControl::Quic,
-            (true, false) => FlowControl::Fixed,
-            (true, true) => FlowControl::Grants,
+        let flow = match credits {
+            true => FlowControl::Credits,
+            false => FlowControl::Quic,
         };
         let result = self.handle.with_core(py, |core| {
             core.start_dist(id, fragments, long_frames, lanes, flow, max_frame)

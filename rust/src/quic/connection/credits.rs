@@ -6,7 +6,7 @@ use crate::quic::stream_id::stream_id;
 
 impl Connection {
     pub(super) fn write_credits(&mut self) {
-        self.user.release_idle();
+        self.user.answer_recalls(&self.quic);
         self.due_credits.append(&mut self.user.due_credits);
         for credit in std::mem::take(&mut self.due_credits) {
             if self.credit_decoder.is_some() {

@@ -2,7 +2,7 @@
 
 use crate::frame::lanes::Lane;
 use crate::quic::channel::Channel;
-use crate::quic::credit::{Allowance, FlowControl};
+use crate::quic::credit::{Allowance, FlowControl, WINDOW};
 use crate::quic::reason::CloseReason;
 use crate::quic::stream_id::stream_id;
 use crate::quic::streams::QUANTUM;
@@ -30,7 +30,7 @@ impl MessageStream {
         Self {
             lane,
             id: stream_id(id),
-            allowance: Allowance::new(flow.of_messages()),
+            allowance: Allowance::new(flow, WINDOW),
             rest: Bytes::new(),
             blocked: false,
         }

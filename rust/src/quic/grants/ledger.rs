@@ -10,7 +10,8 @@
 //! reads.
 //!
 //! A receiver can't take a grant back, since the bytes may be on their way. So while a stream waits for a loan, the
-//! other loans are *recalled*, and each writer *releases* its unused room once it is idle.
+//! other loans are *recalled*, and each writer *releases* the room that it can't use. A busy writer keeps what its path
+//! can carry. It is recalled again, and gives up the rest once it is idle.
 
 use crate::quic::credit::{Credit, Kind, BASE_WINDOW, WINDOW};
 use std::collections::{BTreeMap, BTreeSet};
@@ -55,7 +56,8 @@ struct Entry {
     limit: u64,
     loan: u64,
     writer: Writer,
-    has_grants_since_recall: bool,
+    /// The writer has got a grant since the last recall, or may have kept room when it answered.
+    may_have_room: bool,
     /// While a recall is open: the least limit that its release may leave. Later bytes can overtake the release.
     recall_floor: Option<u64>,
 }
@@ -87,7 +89,7 @@ impl Ledger {
             limit: BASE_WINDOW,
             loan: 0,
             writer: Writer::Idle { until: STEP },
-            has_grants_since_recall: false,
+            may_have_room: false,
             recall_floor: None,
         });
     }
@@ -116,7 +118,9 @@ impl Ledger {
         self.change(key, |entry| {
             if let Some(floor) = entry.recall_floor.take() {
                 let unused = entry.limit.saturating_sub(floor.max(entry.received));
-                entry.limit -= bytes.min(unused);
+                let released = bytes.min(unused);
+                entry.limit -= released;
+                entry.may_have_room |= released > 0;
                 let until = entry.limit.min(entry.received + STEP);
                 entry.writer = Writer::Idle { until };
             }
@@ -168,7 +172,7 @@ impl Ledger {
     fn recall_all(&mut self) {
         while let Some(key) = self.recallable.pop_first() {
             self.change(key, |entry| {
-                entry.has_grants_since_recall = false;
+                entry.may_have_room = false;
                 entry.recall_floor = Some(entry.received + BASE_WINDOW);
             });
             self.send(key, Kind::Recall, 0);
@@ -229,12 +233,12 @@ impl Entry {
             return 0;
         }
         self.limit += room;
-        self.has_grants_since_recall = true;
+        self.may_have_room = true;
         room
     }
 
     fn is_recallable(&self) -> bool {
-        let may_have_room = self.loan > 0 && self.has_grants_since_recall;
-        may_have_room && self.recall_floor.is_none() && self.writer != Writer::Finished
+        let may_have_loaned_room = self.loan > 0 && self.may_have_room;
+        may_have_loaned_room && self.recall_floor.is_none() && self.writer != Writer::Finished
     }
 }

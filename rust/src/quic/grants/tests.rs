@@ -2,7 +2,7 @@
 //! apart, so either may overtake the other.
 
 use super::ledger::{Key, Ledger, STEP};
-use crate::quic::credit::{Allowance, Credit, FlowControl, Kind, BASE_WINDOW, WINDOW};
+use crate::quic::credit::{Allowance, Credit, Demand, FlowControl, Kind, BASE_WINDOW, WINDOW};
 use std::collections::{BTreeMap, VecDeque};
 
 const SEEDS: u64 = 500;
@@ -31,6 +31,8 @@ struct Stream {
     read: u64,
     is_finished: bool,
     is_recalled: bool,
+    /// What its path carries in two round trips.
+    usable: u64,
     to_writer: VecDeque<Credit>,
     releases: VecDeque<u64>,
 }
@@ -46,17 +48,21 @@ struct World {
 }
 
 impl World {
-    fn after_random_use(seed: u64) -> Self {
-        let mut random = Random(seed);
-        let budget = [0, 100_000, WINDOW, 3 * WINDOW, 20 * WINDOW][random.below(5) as usize];
-        let mut world = Self {
+    fn new(seed: u64, budget: u64) -> Self {
+        Self {
             seed,
             budget,
             ledger: Ledger::new(budget),
             streams: BTreeMap::new(),
             opened: 0,
             traffic: 0,
-        };
+        }
+    }
+
+    fn after_random_use(seed: u64) -> Self {
+        let mut random = Random(seed);
+        let budget = [0, 100_000, WINDOW, 3 * WINDOW, 20 * WINDOW][random.below(5) as usize];
+        let mut world = Self::new(seed, budget);
         for _ in 0..random.below(3000) {
             world.take_random_step(&mut random);
             world.check_bounds();
@@ -66,7 +72,8 @@ impl World {
 
     fn take_random_step(&mut self, random: &mut Random) {
         let Some(&key) = self.keys().get(random.below(10) as usize) else {
-            self.open();
+            let key = self.open();
+            self.stream(key).usable = random.size();
             return;
         };
         match random.below(100) {
@@ -112,7 +119,8 @@ impl World {
             stream: self.opened / 3,
         };
         self.ledger.open(key);
-        self.streams.entry(key).or_default().allowance = Allowance::new(FlowControl::Grants);
+        self.streams.entry(key).or_default().allowance =
+            Allowance::new(FlowControl::Credits, BASE_WINDOW);
         key
     }
 
@@ -131,20 +139,30 @@ impl World {
     fn send(&mut self, key: Key, most: u64) {
         let stream = self.stream(key);
         let queued = stream.written - stream.allowance.sent;
+        let demand = match queued > 0 || stream.allowance.sent - stream.received >= BASE_WINDOW {
+            true => Demand::Busy {
+                usable: stream.usable,
+            },
+            false => Demand::Idle,
+        };
+        if stream.is_recalled {
+            let unused = stream.allowance.release(demand);
+            stream.is_recalled = unused.is_none();
+            stream.releases.extend(unused);
+        }
         let bytes = most.min(queued).min(stream.allowance.left() as u64);
         stream.allowance.sent += bytes;
-        if bytes == queued && std::mem::take(&mut stream.is_recalled) {
-            stream.releases.push_back(stream.allowance.release());
-        }
         self.traffic += bytes;
     }
 
     fn receive(&mut self, key: Key, most: u64) {
         let stream = self.stream(key);
-        stream.received += most.min(stream.allowance.sent - stream.received);
+        let bytes = most.min(stream.allowance.sent - stream.received);
+        stream.received += bytes;
         let total = stream.received;
         let is_complete = stream.is_finished && total == stream.written;
         self.ledger.received(key, total, is_complete);
+        self.traffic += bytes;
     }
 
     fn read(&mut self, key: Key, most: u64) {
@@ -177,18 +195,36 @@ impl World {
         }
     }
 
+    /// One round trip, in which the path carries at most `most` bytes. Returns their number.
+    fn round_trip(&mut self, key: Key, most: u64, is_read: bool) -> u64 {
+        let before = self.stream(key).received;
+        self.send(key, most);
+        self.deliver_release(key);
+        self.receive(key, u64::MAX);
+        if is_read {
+            self.read(key, u64::MAX);
+        }
+        self.deliver_credit(key);
+        while !self.stream(key).to_writer.is_empty() {
+            self.deliver_credit(key);
+        }
+        self.stream(key).received - before
+    }
+
+    /// A stream that never runs out of bytes, on a path that carries `per_round_trip` of them.
+    fn open_upload(&mut self, per_round_trip: u64) -> Key {
+        let key = self.open();
+        self.write(key, 1000 * WINDOW);
+        self.stream(key).usable = 2 * per_round_trip;
+        key
+    }
+
     /// Runs the network until it is silent. Only `readers` read.
     fn settle(&mut self, readers: &[Key]) {
         for _ in 0..100_000 {
             let before = self.traffic;
             for key in self.keys() {
-                self.send(key, u64::MAX);
-                self.deliver_release(key);
-                self.receive(key, u64::MAX);
-                if readers.contains(&key) {
-                    self.read(key, u64::MAX);
-                }
-                self.deliver_credit(key);
+                self.round_trip(key, u64::MAX, readers.contains(&key));
             }
             self.check_bounds();
             if self.traffic == before {
@@ -247,6 +283,40 @@ fn the_budget_is_whole_once_all_streams_are_read_or_closed() {
         }
         world.settle(&world.keys());
         assert_eq!(world.ledger.lent(), 0, "seed {seed}");
+    }
+}
+
+#[test]
+fn slow_uploads_leave_the_budget_to_a_fast_one() {
+    let (slow_pace, fast_pace) = (STEP / 8, WINDOW / 4);
+    let mut world = World::new(0, 10 * WINDOW);
+    let slow: Vec<Key> = (0..20).map(|_| world.open_upload(slow_pace)).collect();
+    let fast = world.open_upload(fast_pace);
+    let mut carried = 0;
+    for round in 0..120 {
+        for &key in &slow {
+            assert_eq!(world.round_trip(key, slow_pace, true), slow_pace);
+        }
+        if round >= 20 {
+            carried += world.round_trip(fast, fast_pace, true);
+        }
+        world.check_bounds();
+    }
+    assert!(carried >= 90 * fast_pace, "{}", carried / fast_pace);
+}
+
+#[test]
+fn a_fast_upload_keeps_its_pace_while_unread_streams_wait_for_the_budget() {
+    let pace = WINDOW / 4;
+    let mut world = World::new(0, 3 * WINDOW);
+    let fast = world.open_upload(pace);
+    world.round_trip(fast, pace, true);
+    let unread: Vec<Key> = (0..10).map(|_| world.open_upload(WINDOW)).collect();
+    for _ in 0..1000 {
+        assert_eq!(world.round_trip(fast, pace, true), pace);
+        for &key in &unread {
+            world.round_trip(key, WINDOW, false);
+        }
     }
 }
 
