@@ -40,6 +40,7 @@ from barrel_p2p.disk.files import (
     make_backup_directory,
     make_private_directory,
     read_file,
+    refuse_dangling_links,
     remove_file,
     require_private,
     restore_modes,
@@ -126,6 +127,8 @@ class KeyStore:
         """
         make_private_directory(self.directory)
         seed, public = self._read(self._key), self._read(self._pub)
+        if seed is None:
+            refuse_dangling_links(self._key, self._pub)
         if seed is None and public is None:
             identity = Identity.generate()
             self._write(identity)

@@ -55,6 +55,16 @@ def read_file(path: Path, limit: int) -> bytes | None:
         raise unusable(path, "read", error) from None
 
 
+def refuse_dangling_links(*paths: Path) -> None:
+    """Refuse to make a key in the place of a link whose target is missing, as on a volume that isn't mounted yet."""
+    for path in paths:
+        if path.is_symlink() and not path.exists():
+            raise ConfigError(
+                f"{path} is a link to {path.readlink()}, which is missing. Mount or restore that file, or delete the "
+                "link to get a new key"
+            )
+
+
 def write_atomic(path: Path, data: bytes, *, private: bool = True, option: str = "data_dir", sync: bool = True) -> None:
     """Replace the content of a file. A crash at any point leaves the old file or the new one, complete.
 
@@ -196,10 +206,19 @@ def require_own(path: Path) -> None:
 def make_directory(path: Path, option: str = "data_dir") -> None:
     """Create ``path`` and its parents, for this user only, unless they exist. ``option`` names the path in errors."""
     try:
-        filesystem.make_directory(path)
+        _make_with_parents(path)
     except OSError as error:
         if not os.path.isdir(path):
             raise unusable(path, "create the directory", error, option) from None
+
+
+def _make_with_parents(path: Path) -> None:
+    """``Path.mkdir`` would leave the mode of the parents to the umask."""
+    for parent in reversed(path.parents):
+        if not os.path.lexists(parent):
+            with contextlib.suppress(FileExistsError):  # Another node has made it meanwhile.
+                filesystem.make_directory(parent)
+    filesystem.make_directory(path)
 
 
 def make_backup_directory(parent: Path) -> Path:

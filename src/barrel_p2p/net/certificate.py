@@ -30,6 +30,7 @@ from barrel_p2p.disk.files import (
     make_backup_directory,
     make_private_directory,
     read_file,
+    refuse_dangling_links,
     remove_file,
     require_private,
     write_atomic,
@@ -73,6 +74,7 @@ def load_or_create(directory: Path | str) -> Certificate:
         _log.warning("a crash interrupted the change of the certificate in %s: making a new one", directory)
         return rotate(directory)
     cert_pem, key_pem = read_file(directory / "node.crt", MAX_FILE), read_file(directory / "node.key", MAX_FILE)
+    refuse_dangling_links(directory / "node.crt", directory / "node.key")
     if cert_pem is None and key_pem is None:
         return _create(directory)
     if cert_pem is None or key_pem is None:

@@ -11,7 +11,14 @@ import hashlib
 import hmac
 from pathlib import Path
 
-from barrel_p2p.disk.files import IF_LATER, make_private_directory, read_file, require_private, write_atomic
+from barrel_p2p.disk.files import (
+    IF_LATER,
+    make_private_directory,
+    read_file,
+    refuse_dangling_links,
+    require_private,
+    write_atomic,
+)
 from barrel_p2p.errors import ConfigError
 
 SIZE = 64
@@ -27,6 +34,7 @@ def load_or_create(directory: Path, seed: bytes) -> bytes:
     path = directory / "reset.key"
     secret = read_file(path, SIZE + 1)
     if secret is None:
+        refuse_dangling_links(path)
         secret = hmac.digest(seed, b"barrel_p2p stateless reset", hashlib.sha512)
         write_atomic(path, secret)
         return secret

@@ -42,8 +42,8 @@ def create(path: Path, *, private: bool = True) -> int:
 
 
 def make_directory(path: Path) -> None:
-    """Create a directory for this user only, and its parents. Raises FileExistsError if it exists."""
-    path.mkdir(mode=_PRIVATE_DIRECTORY, parents=True)
+    """Create a directory for this user only. Raises FileExistsError if it exists."""
+    path.mkdir(mode=_PRIVATE_DIRECTORY)
 
 
 def replace(source: Path, target: Path) -> None:

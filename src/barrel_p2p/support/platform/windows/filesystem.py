@@ -53,7 +53,6 @@ def create(path: Path, *, private: bool = True) -> int:
 
 
 def make_directory(path: Path) -> None:
-    path.parent.mkdir(parents=True, exist_ok=True)
     with as_os_error(path):
         win32file.CreateDirectoryW(str(path), permissions.private_attributes(is_directory=True))
 
