@@ -151,6 +151,10 @@ class KeyStore:
             )
         return identity
 
+    def public_key(self) -> bytes | None:
+        """Read the public key without making one. Raises ConfigError if its file can't be used."""
+        return self._read(self._pub)
+
     def create(self, identity: Identity) -> None:
         """Write the first pair. Raises ConfigError if the directory can't be used."""
         make_private_directory(self.directory)
@@ -231,6 +235,8 @@ class TrustStore:
     With ``derived``, a node without a pin is accepted if its key is derived from the secret of the cluster. No pin is
     made for it.
 
+    ``vouches_for`` may accept a key in spite of another pin, which stays as it is. Only the ``barrel`` command sets it.
+
     Example: ``TrustStore(data_dir / "keys", mode="strict").pin("bob@10.0.0.2", key)``
 
     Raises:
@@ -242,6 +248,7 @@ class TrustStore:
             raise ConfigError(f"trust_mode must be 'tofu' (trust on first use) or 'strict', not {mode!r}")
         self.mode: TrustMode = mode
         self._derived = derived
+        self.vouches_for: Callable[[Atom, bytes], bool] = lambda name, key: False
         self.directory = Path(directory) / "trusted"
         self._pins: dict[Atom, bytes] = {}  # the longest unused first
         self._damaged: set[str] = set()
@@ -254,7 +261,8 @@ class TrustStore:
         """Judge the key that a node presents, without any change."""
         pinned = self._pins.get(name)
         if pinned is not None:
-            return PinVerdict("accept") if pinned == key else PinVerdict("mismatch", pinned)
+            is_trusted = pinned == key or self.vouches_for(name, key)
+            return PinVerdict("accept") if is_trusted else PinVerdict("mismatch", pinned)
         if name in self._damaged:
             return PinVerdict("damaged")
         if self._derived is not None and self._derived.is_key_of(name, key):

@@ -6,6 +6,7 @@ import argparse
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -15,7 +16,7 @@ from barrel_p2p import Atom, AuthError, HandshakeError, Node, NotConnected
 from barrel_p2p.auth.keys import KeyStore
 from barrel_p2p.cli import logs
 from barrel_p2p.cli.arguments import Parser, given
-from barrel_p2p.cli.identity import alive_name, home, own_host, seat
+from barrel_p2p.cli.identity import alive_name, home, own_host, runs_with_key, seat
 from barrel_p2p.distribution.connect.establish import LAST_WORDS_SECONDS
 from barrel_p2p.net.discovery.lookup import Answer, Discovery
 from barrel_p2p.node.config import Given, check_options
@@ -116,7 +117,8 @@ class Client(Struct):
         said = "; ".join(f"{answer.place} {answer.text}" for answer in self.answers)
         if failure is None:
             raise NotConnected(f"nobody knows where {self.target} listens: {said}", "unknown_address")
-        raise NotConnected(f"no connection to {self.target}: {failure} ({said})", failure.reason, failure.code)
+        why = str(failure).removeprefix(f"no connection to {self.target}: ")
+        raise NotConnected(f"no connection to {self.target}: {why} ({said})", failure.reason, failure.code)
 
 
 @contextlib.asynccontextmanager
@@ -131,10 +133,9 @@ async def client(arguments: argparse.Namespace, *, connects: bool = True, joins:
         Usage, ConfigError: An argument or option can't be used.
     """
     target = validate_node_name(arguments.node)
+    everything = given(arguments)
     found = {
-        name: entry
-        for name, entry in given(arguments).items()
-        if name not in _OF_THE_NODE or entry.source.startswith("--")
+        name: entry for name, entry in everything.items() if name not in _OF_THE_NODE or entry.source.startswith("--")
     }
     options = check_options(found)
     if "log_level" in found:
@@ -153,10 +154,22 @@ async def client(arguments: argparse.Namespace, *, connects: bool = True, joins:
         if given_dir is None:
             node._data_dir.keys = home() / "keys"  # all seats share the key and the pins
         async with node:
+            if given_dir is None and node._kernel.carrier.keys is not None:
+                node.keys._trust.vouches_for = partial(_runs_here, target, everything.get("data_dir"))
             visitor = Client(node, target, options, given_dir)
             if connects:
                 await visitor.connect()
             yield visitor
+
+
+def _runs_here(target: Atom, data_dir: Given | None, name: Atom, key: bytes) -> bool:
+    """Whether the node with this key runs in the directory that ``barrel start`` would give it here.
+
+    A new directory brings a new key, and the user who can read it has no reason to doubt it.
+    """
+    if name == target and data_dir is not None and data_dir.value is not None:
+        return runs_with_key(Path(data_dir.value), key)
+    return runs_with_key(Path("data") / name, key)
 
 
 def _node_options(found: dict[str, Given], options: Options, data_dir: Path, *, joins: bool) -> dict[str, Any]:

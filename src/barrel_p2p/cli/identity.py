@@ -26,6 +26,7 @@ from barrel_p2p.disk.files import alone_in, make_private_directory, unusable
 from barrel_p2p.net.discovery.dns import resolve_host
 from barrel_p2p.net.discovery.lookup import resolved
 from barrel_p2p.node.client import own_address
+from barrel_p2p.support.platform import permissions
 from barrel_p2p.support.platform.machine import data_home
 
 SEATS = 64  # commands of one user at the same time; not measured, a bound on the directories that they make
@@ -84,6 +85,20 @@ async def own_host(target: str, *, short: bool = False) -> str:
         return socket.gethostname().partition(".")[0]
     addresses = [address for address in await resolved(target, resolve_host) if ":" not in address]  # no IPv6 in names
     return next(filter(None, map(own_address, addresses)), "127.0.0.1")
+
+
+def runs_with_key(data_dir: Path, key: bytes) -> bool:
+    """Whether a node with this key runs in a directory of this user, which nobody else can write to."""
+    directory = DataDir(data_dir)
+    try:
+        if not directory.is_in_use():
+            return False
+        for path in (directory.path, directory.keys):
+            if permissions.untrusted_owner(path) or permissions.writable_by_others(path):
+                return False
+        return KeyStore(directory.keys).public_key() == key
+    except (ConfigError, OSError):
+        return False
 
 
 def _reserve(base: Path) -> tuple[int, DataDir]:

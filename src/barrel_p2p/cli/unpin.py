@@ -1,4 +1,4 @@
-"""``barrel keys unpin NODE --on PEER``: removes a pin from running nodes."""
+"""``barrel keys unpin NODE --on PEER``: removes a pin from running nodes, which also disconnect that node."""
 
 from __future__ import annotations
 
@@ -16,11 +16,13 @@ from barrel_p2p.support.shown import printable
 from barrel_p2p.term.node_name import validate_node_name
 
 ANSWER_S: Final = 30.0  # The node waits for its disk.
+DISCONNECTS_SINCE: Final = 7  # the protocol version
 
 
 async def unpin_on(peers: list[str], arguments: argparse.Namespace) -> int:
     """Ask each peer, even if an earlier one has failed."""
-    name, status = validate_node_name(arguments.node), OK
+    name = validate_node_name(arguments.node)
+    missed: list[Atom] = []
     for peer in [validate_node_name(peer) for peer in peers]:
         try:
             was_pinned = await _ask(argparse.Namespace(**vars(arguments) | {"node": peer}), name)
@@ -28,10 +30,13 @@ async def unpin_on(peers: list[str], arguments: argparse.Namespace) -> int:
             raise
         except BarrelError as error:
             print(f"barrel: {peer}: {printable(str(error))}", file=sys.stderr)
-            status = FAILED
+            missed.append(peer)
         else:
             print(f"{name} is unpinned on {peer}" if was_pinned else f"{name} was not pinned on {peer}")
-    return status
+    if missed:
+        sys.stdout.flush()
+        print(f"barrel: {name} may still reach {', '.join(missed)}", file=sys.stderr)
+    return FAILED if missed else OK
 
 
 async def _ask(arguments: argparse.Namespace, name: Atom) -> bool:
@@ -46,4 +51,7 @@ async def _ask(arguments: argparse.Namespace, name: Atom) -> bool:
             raise Refused(f"it has not answered within {ANSWER_S:g} s. It is safe to repeat the command") from None
     if not isinstance(answer, bool):
         raise Refused(str(answer))
+    if channel is not None and channel.announcement is not None and channel.announcement.newest < DISCONNECTS_SINCE:
+        text = f"it has removed the pin, but runs {channel.announcement}, which keeps an open connection to {name}"
+        print(f"barrel: {visitor.target}: {text}. Restart it to close that connection", file=sys.stderr)
     return answer

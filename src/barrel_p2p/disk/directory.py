@@ -76,6 +76,20 @@ class DataDir:
         keep_from_children(self)
         return self
 
+    def is_in_use(self) -> bool:
+        """Whether a node runs in the directory. This creates and writes nothing."""
+        try:
+            handle = filesystem.open_to_read(self.path / LOCK_FILE)
+        except OSError:
+            return False
+        try:
+            filesystem.lock(handle)
+        except OSError as error:
+            return isinstance(error, BlockingIOError)
+        finally:
+            os.close(handle)
+        return False
+
     def descriptors(self) -> list[int]:
         return [] if self._handle is None else [self._handle]
 

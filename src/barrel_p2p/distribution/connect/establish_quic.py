@@ -34,6 +34,7 @@ from barrel_p2p.net.byte_machine import Failed
 from barrel_p2p.net.quic_connection import QuicConnection
 from barrel_p2p.support.clock import wall_ms
 from barrel_p2p.term.node_name import fingerprint_in
+from barrel_p2p.term.types import Atom
 
 DIALER_AUTH_STREAM = 2
 ACCEPTOR_AUTH_STREAM = 3
@@ -127,7 +128,14 @@ class _KeyExchange(Establishing):
             in_thread(self._settings.trust.sync, proven.peer)  # the disk may take its time
         elif proven.endorsed:
             self._settings.trust.move(proven.peer, proven.endorsed)
+        elif proven.public_key is not None:
+            self._require_trust(proven.peer, proven.public_key)
         super()._connected(event)
+
+    def _require_trust(self, peer: Atom, key: bytes) -> None:
+        """The peer can draw its handshake out, and an operator may have removed its pin since the key exchange."""
+        if self._settings.trust.verdict(peer, key).word != "accept":
+            raise AuthError("untrusted_key", f"the pin of {peer} was removed during its handshake", peer)
 
 
 class QuicDialing(_KeyExchange, Dialing):

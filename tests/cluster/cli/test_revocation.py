@@ -1,0 +1,71 @@
+"""Which keys a command trusts, and how an operator takes the trust from a machine."""
+
+import asyncio
+import itertools
+import shutil
+
+import pytest
+
+from barrel_p2p import AuthError, BarrelError
+from barrel_p2p.distribution.connect.establish_quic import QuicAccepting
+from harness.cli.shell import Shell
+from harness.net.ports import reserve_port
+from harness.waiting import until
+
+OPS = "ops@127.0.0.1"
+
+
+async def strict_nodes(cluster, *names):
+    nodes = [await cluster.node(name, cookie="secret", trust_mode="strict", admin_nodes=[OPS]) for name in names]
+    for one, other in itertools.permutations(nodes, 2):
+        one.keys.pin(other.name, other.keys.public_key)
+    return nodes
+
+
+async def test_unpin_closes_the_connections_and_names_the_nodes_that_it_missed(cluster, tmp_path):
+    *servers, laptop = await strict_nodes(cluster, "a", "b", "laptop")
+    shell = Shell(tmp_path)
+    operator = bytes.fromhex(shell.run("keys", "export", OPS, "--own").split()[-1])
+    for server in servers:
+        server.keys.pin(OPS, operator)
+        await laptop.connect(server.name)
+    on = ["--on", servers[0].name, "--on", "gone@127.0.0.1", "--on", servers[1].name]
+    options = ["--as", OPS, "--discovery-dir", str(laptop.options.discovery_dir)]
+    options += ["--peers", f"gone@127.0.0.1=127.0.0.1:{reserve_port()}", "--setup-timeout-ms", "2000"]
+    told = await asyncio.to_thread(shell.run, "keys", "unpin", laptop.name, *on, *options, status=1)
+    assert f"{laptop.name} may still reach gone@127.0.0.1" in told.splitlines()[-1]
+    await until(lambda: not laptop.nodes())
+    for server in servers:
+        with pytest.raises(AuthError, match="untrusted"):
+            await laptop.connect(server.name)
+
+
+async def test_a_handshake_does_not_outlive_the_pin_that_admitted_it(cluster, monkeypatch):
+    server, laptop = await strict_nodes(cluster, "server", "laptop")
+    authenticated = QuicAccepting._authenticated
+
+    def unpin_meanwhile(accepting, event):
+        authenticated(accepting, event)
+        server.keys.unpin(laptop.name)
+
+    monkeypatch.setattr(QuicAccepting, "_authenticated", unpin_meanwhile)
+    with pytest.raises(BarrelError):
+        await laptop.connect(server.name)
+    assert server.nodes() == []
+
+
+def test_a_command_trusts_a_new_key_only_in_the_directory_of_the_running_node(tmp_path):
+    bob = "bob@127.0.0.1"
+    with Shell(tmp_path) as shell:
+        shell.start(bob)
+        shell.run("ping", bob)
+        shell.stop()
+        shutil.rmtree(tmp_path / "data")
+        shell.start(bob)
+        shell.run("ping", bob)
+        shell.stop()
+
+        shutil.copytree(tmp_path / "data" / bob, tmp_path / "elsewhere")
+        shell.start(bob, "--data-dir", "elsewhere")
+        assert "is pinned for it" in shell.run("ping", bob, status=3)
+        shell.run("ping", bob, BARREL_DATA_DIR="elsewhere")
