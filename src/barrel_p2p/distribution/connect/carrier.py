@@ -25,7 +25,7 @@ from barrel_p2p.distribution.connect.establish import (
 from barrel_p2p.distribution.connect.handshake import Framing, HandshakeConfig
 from barrel_p2p.distribution.connect.handshake_counts import HandshakeCounts
 from barrel_p2p.distribution.flags import DEFAULT, Flags
-from barrel_p2p.errors import NotConnected
+from barrel_p2p.errors import BarrelError, NotConnected
 from barrel_p2p.net.connection import Connection
 from barrel_p2p.net.discovery.dns import HostResolver
 from barrel_p2p.net.discovery.lookup import Found, addresses_of, resolved
@@ -104,14 +104,21 @@ class Carrier(ABC):
         """Ask the user's hook ``on_address`` how to reach ``name`` at ``address``. Each way has an IP address.
 
         Raises:
-            NotConnected: The hook returned a host name that does not resolve.
+            NotConnected: The hook has failed, or returned a host name that does not resolve.
         """
         if self._options.on_address is None:
             return [Way(address)]
-        chosen = self._options.on_address(name, address)
-        if inspect.isawaitable(chosen):
-            chosen = await chosen
+        try:
+            chosen = self._options.on_address(name, address)
+            if inspect.isawaitable(chosen):
+                chosen = await chosen
+        except (BarrelError, OSError):
+            raise
+        except Exception as error:
+            raise NotConnected(f"your hook on_address has raised an exception for {name}: {error!r}") from error
         way = chosen if isinstance(chosen, Way) else Way(chosen)
+        if not _is_address(way.address):
+            raise NotConnected(f"your hook on_address must return (host, port) or a Way for {name}, not {chosen!r}")
         if way.address == address:
             return [way]
         return [Way(found, way.socket) for found in await addresses_of(*way.address, self._resolve)]
@@ -206,3 +213,10 @@ class Carrier(ABC):
         except ValueError:
             found = await resolved(host, self._resolve)
             return "::" if found and all(":" in address for address in found) else "0.0.0.0"
+
+
+def _is_address(value: object) -> bool:
+    match value:
+        case (str(), int(port)):
+            return 0 <= port <= 0xFFFF
+    return False

@@ -401,7 +401,7 @@ class Connections(Driver):
             extra={"peer": name},
         )
         if pending is not None:
-            pending.fail(error)
+            pending.fail(_naming(name, error))
         self._announce(lambda listener: listener.peer_unreachable(name))
 
     def _announce(self, how: Callable[[PeerListener], None]) -> None:
@@ -439,6 +439,15 @@ class Connections(Driver):
         del self._tasks[task]
         if not task.cancelled() and task.exception() is not None:
             log.error("a bug in the table of connections", exc_info=task.exception())
+
+
+def _naming(name: Atom, error: BarrelError) -> BarrelError:
+    """The error of a dial for its callers. A transport knows only the address, but they must learn the node."""
+    if type(error) is not NotConnected or name in str(error):
+        return error
+    named = NotConnected(f"no connection to {name}: {error}", error.reason, error.code)
+    named.__cause__ = error.__cause__
+    return named
 
 
 def _comes_from_elsewhere(accepting: Accepting, channel: Channel) -> bool:

@@ -1,0 +1,27 @@
+"""The error of a failed dial says which node it was for, and whose fault it is."""
+
+import pytest
+
+from barrel_p2p import NotConnected
+from harness.net.ports import reserve_port
+
+
+async def test_the_error_names_the_node(cluster):
+    worker = "worker@127.0.0.1"
+    web = await cluster.node("web", peers={worker: ("127.0.0.1", reserve_port())}, setup_timeout_ms=2000)
+    for dial in (lambda: web.connect(worker), lambda: web.streams.open("upload", worker)):
+        with pytest.raises(NotConnected, match=worker) as raised:
+            await dial()
+        assert raised.value.reason in ("unreachable", "no_answer")
+
+
+@pytest.mark.parametrize(
+    "hook",
+    [lambda name, _: {}[name], lambda *_: None, lambda *_: "relay", lambda *_: ("127.0.0.1", "4433")],
+    ids=["raises", "nothing", "no port", "port as text"],
+)
+async def test_a_mistake_in_on_address_names_the_hook(cluster, hook):
+    bob = await cluster.node("bob")
+    alice = await cluster.node("alice", on_address=hook)
+    with pytest.raises(NotConnected, match=f"on_address.*{bob.name}"):
+        await alice.connect(bob.name)
