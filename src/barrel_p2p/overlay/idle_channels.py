@@ -2,7 +2,7 @@
 
 A channel is in use while one of these holds:
 
-- the membership needs it;
+- the membership needs it, or the program keeps it;
 - a link, a monitor or a spawn connects processes of both nodes;
 - a byte stream is open;
 - a process of the user sent or received a message a short time ago. Messages of the library itself don't count.
@@ -61,6 +61,7 @@ class IdleChannels(PeerDriver):
         super().__init__(events.IdleClose(), kernel, NAME)
         self._connections = kernel.connections
         self._needed = needed
+        self._kept = kernel.kept_peers
         self._sweep_seconds = kernel.options.dist_gc_sweep_period_ms / 1000
         self._min_age = kernel.options.dist_gc_min_age_ms / 1000
         self._seen: dict[Atom, _Seen] = {}
@@ -76,7 +77,7 @@ class IdleChannels(PeerDriver):
         self._released.close()
 
     def release(self, peer: Atom) -> None:
-        """The membership no longer needs the channel. Close it soon, unless somebody else uses it."""
+        """The membership no longer needs the channel. Close it soon, unless the program has used it."""
         channel = self._connections.up(peer)
         if channel is not None and channel.understands(Feature.IDLE_CLOSE) and peer not in self._released:
             self._look(peer, channel)  # the idle time starts here
@@ -111,6 +112,8 @@ class IdleChannels(PeerDriver):
         channel = self._connections.up(peer)
         if channel is None or self._needed(peer):
             return
+        if channel.user_messages > 0:  # The sweep closes it, after the idle time that the program can rely on.
+            return
         if tries > 1:  # the peer refuses if it looks at the channel for the first time
             self._try_later(peer, tries - 1)
         if self._unused(peer, channel, RELEASE_SECONDS):
@@ -122,6 +125,7 @@ class IdleChannels(PeerDriver):
             self._context.now() - seen.since >= seconds
             and not self._context.runtime.is_bound_to(peer)
             and not self._needed(peer)
+            and not self._kept.has(peer)
             and channel.connection.queued == 0
             and channel.connection.streams == 0
         )

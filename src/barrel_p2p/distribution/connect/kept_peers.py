@@ -45,6 +45,9 @@ class KeptPeers(PeerListener):
             self.forget(peer)
             raise
 
+    def has(self, peer: Atom) -> bool:
+        return peer in self._kept
+
     def forget(self, peer: Atom) -> None:
         """Don't connect any more."""
         self._kept.discard(peer)
@@ -55,8 +58,7 @@ class KeptPeers(PeerListener):
         self._dials.close()
 
     def peer_down(self, channel: Channel, reason: DownReason, *, lost: bool) -> None:
-        if lost or reason == "shutdown":  # else both nodes agreed that nobody uses the channel
-            self._dial_later(channel.name)
+        self._dial_later(channel.name)
 
     def peer_unreachable(self, peer: Atom) -> None:
         self._dial_later(peer)

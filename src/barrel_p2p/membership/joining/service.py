@@ -127,8 +127,12 @@ class JoiningService(Driver, PeerListener, NodeService):
         await self._overlay.join(seed)
         if alone:
             self.tell(events.Moved(left=False))
-        if seed in self._overlay.responsive:
+        channel = self._kernel.channel(seed)
+        if channel is not None and seed in self._overlay.responsive:
+            before = channel.user_messages
             await self._kernel.ping(seed, PROBE_S)  # A JOIN has no reply, and the program may use the seed next.
+            # The ping and its answer are no use by the program. Else a seed would keep a channel for each join.
+            channel.system_messages += min(2, channel.user_messages - before)
 
     # --- events -------------------------------------------------------------------------------------------------------
 

@@ -189,6 +189,8 @@ class HyParView(Links):
             self._channels[event.peer] = Channel(event.kind, event.is_client)
             if event.peer in self._pending:
                 self._ask(event.peer)
+            elif self._passive.end_backoff(event.peer):
+                self._fill()
 
     def _on_connect_failed(self, event: ConnectFailed) -> None:
         if event.peer in self._pending:

@@ -91,6 +91,13 @@ class PassiveView:
         else:
             self._faults[peer] = (fails, now + self._backoff.nth(fails) * (0.75 + self._rng.random() / 2))
 
+    def end_backoff(self, peer: str) -> bool:
+        """There is a connection to ``peer``, so its failures are over. Return whether it had any."""
+        fails, _ = self._faults.get(peer, (0, 0.0))
+        if fails:
+            del self._faults[peer]
+        return fails > 0
+
     def refused(self, peer: str, now: float, wait: float) -> None:
         """``peer`` is alive but has no room for us."""
         if peer in self.names:
