@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator
 from typing import Any, assert_type
 
-from barrel_p2p import Entity, GenServer, Node, method
+from barrel_p2p import ChildSpec, Entity, GenServer, Node, method, offload, receive, spawn
 
 
 class Counter(GenServer):
@@ -93,3 +93,10 @@ async def wrong() -> None:
     await cart.show()  # type: ignore[misc]
     async for item in cart.show():
         print(item + 1)  # type: ignore[operator]
+
+
+async def processes(node: Node) -> None:
+    spawn(receive, node=node)
+    assert_type(await offload(len, "tea", node=node), int)
+    ChildSpec("counter", Counter, restart="transient")
+    ChildSpec("counter", Counter, restart="premanent")  # type: ignore[arg-type]

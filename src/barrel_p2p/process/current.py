@@ -18,7 +18,7 @@ class HasRuntime(Protocol):
     """The part of a ``Node`` that this layer needs."""
 
     @property
-    def runtime(self) -> Runtime: ...
+    def _runtime(self) -> Runtime: ...
 
 
 current: ContextVar[Process | None] = ContextVar("barrel_p2p_process", default=None)
