@@ -17,7 +17,8 @@ _PLAIN = frozenset(vars(logging.makeLogRecord({}))) | {"message", "asctime", "ta
 def set_up(level: str, *, as_json: bool = False) -> None:
     """Show log lines of ``level`` and above, from the library and from the app alike."""
     handler = logging.StreamHandler(sys.stderr)
-    handler.setFormatter(JsonFormatter() if as_json else TextFormatter(_TEXT, datefmt="%H:%M:%S"))
+    time_format = "%H:%M:%S" if sys.stderr.isatty() else "%Y-%m-%d %H:%M:%S"  # A file is read days later.
+    handler.setFormatter(JsonFormatter() if as_json else TextFormatter(_TEXT, datefmt=time_format))
     logging.basicConfig(level=level.upper(), handlers=[handler], force=True)
 
 
