@@ -10,7 +10,8 @@ RUN chown 1000:1000 /srv
 USER 1000:1000
 COPY examples/deploy/shop.py .
 
-ENV BARREL_LISTEN_PORT=4433 BARREL_READY_FILE=/tmp/ready
+# The user has no account, and `barrel` commands keep their key in the home directory.
+ENV HOME=/srv BARREL_LISTEN_PORT=4433 BARREL_READY_FILE=/tmp/ready
 EXPOSE 4433/udp
 HEALTHCHECK --interval=5s --start-period=60s CMD test "$(find /tmp/ready -mmin -1)"
 

@@ -40,6 +40,10 @@ spec:
         - name: shop
           image: shop
           imagePullPolicy: IfNotPresent
+          securityContext:  # for the Pod Security level "restricted"
+            allowPrivilegeEscalation: false
+            capabilities: {drop: [ALL]}
+            seccompProfile: {type: RuntimeDefault}
           env:
             - name: POD_IP
               valueFrom: {fieldRef: {fieldPath: status.podIP}}
