@@ -10,7 +10,7 @@ from barrel_p2p import Atom, RemoteError, call, via
 from barrel_p2p.cli.arguments import Parser
 from barrel_p2p.cli.client import Client, client, client_parser
 from barrel_p2p.cli.exits import FAILED, OK, Usage
-from barrel_p2p.cli.terms import as_json, parse, show
+from barrel_p2p.cli.terms import argument, as_json, show
 from barrel_p2p.node.client import await_services_and_groups
 from barrel_p2p.support.shown import printable
 
@@ -60,7 +60,7 @@ async def run(arguments: argparse.Namespace) -> int:
     if not is_request and len(words) < 2:
         raise Usage("barrel call: a MODULE and a FUNCTION are needed, or --server NAME and a request")
     texts = words if is_request else words[2:]
-    args = [_value(number, text) for number, text in enumerate(texts, 1)]
+    args = [argument(text, f"barrel call: argument {number}") for number, text in enumerate(texts, 1)]
     sys.set_int_max_str_digits(0)  # the result may be an integer of any length, and is printed whole
     async with client(arguments, joins=arguments.service is not None) as visitor:
         if arguments.service is not None:
@@ -84,14 +84,6 @@ async def _call_service(visitor: Client, name: str, request: Any, timeout: float
     if name.startswith(":"):
         name = Atom(name[1:])
     return await call(via("pool", name), request, timeout)
-
-
-def _value(number: int, text: str) -> Any:
-    try:
-        return parse(text)
-    except ValueError as error:
-        hint = f"""; for the string {text} write '"{text}"'""" if text.isprintable() and text[:1].isalpha() else ""
-        raise Usage(f"barrel call: argument {number}: {error}{hint}") from None
 
 
 def _failure(error: RemoteError, called: str, node: str) -> str:

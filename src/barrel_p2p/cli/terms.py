@@ -24,6 +24,7 @@ from uuid import UUID
 
 from barrel_p2p import Atom
 from barrel_p2p.cli import python_values
+from barrel_p2p.cli.exits import Usage
 
 MAX_DEPTH = 100  # levels of brackets; not measured, far more than anybody types and far fewer than Python's recursion
 
@@ -43,6 +44,15 @@ def parse(text: str) -> Any:
     if rest := text[reader.at :].lstrip():
         raise ValueError(f"{rest!r:.40} follows after the end of the value")
     return value
+
+
+def argument(text: str, place: str) -> Any:
+    """Parse a word of the command line. The ``Usage`` for a bad one begins with ``place``."""
+    try:
+        return parse(text)
+    except ValueError as error:
+        hint = f"""; for the string {text} write '"{text}"'""" if text.isprintable() and text[:1].isalpha() else ""
+        raise Usage(f"{place}: {error}{hint}") from None
 
 
 def show(value: Any, width: int = 100, indent: int = 0) -> str:

@@ -96,12 +96,12 @@ class MapsService(NodeService):
         self._awaited: dict[Atom, None] = {}  # the maps that keep the node from being ready
         self._timers = Timers(context)  # by map
         self._holders = Holders(context, membership, self._holders_changed)
-        self._syncing = Syncing(context, overlay, replication, membership, joining, self._holders)
+        self.syncing = Syncing(context, overlay, replication, membership, joining, self._holders)
         self._erlang_copies = ErlangCopies(context, membership, self._holders, self._replicas)
-        membership.watch(lambda _: self._syncing.news.set())
+        membership.watch(lambda _: self.syncing.news.set())
         membership.watch(OnLease(self._lease_changed))
         overlay.listen(self._view_changed)
-        joining.on_ready.append(self._syncing.news.set)
+        joining.on_ready.append(self.syncing.news.set)
 
     # --- opening and closing ------------------------------------------------------------------------------------------
 
@@ -135,14 +135,14 @@ class MapsService(NodeService):
                 file = MapFile(self._context, _file_name(name), MAP_FORMAT, state)
                 yield from file.load()
             opened = ReplicatedMap(
-                self._context, name, state, self._replication, file, options.anti_entropy_ms, self._syncing
+                self._context, name, state, self._replication, file, options.anti_entropy_ms, self.syncing
             )
             self.opened[name] = opened, options
             self._holders.add(name)
             self._catching_up[name] = start_task(self._catch_up(opened), self._context.runtime.loop, context=Context())
         finally:
             del self._opening[name]
-            if name not in self.opened or (self._syncing.has_joined and not self._syncing.sources(name)):
+            if name not in self.opened or (self.syncing.has_joined and not self.syncing.sources(name)):
                 self._awaited.pop(name, None)
 
     def close(self, name: Atom) -> None:
@@ -150,7 +150,7 @@ class MapsService(NodeService):
             self._opening[name][0].close()
         known = self.opened.pop(name, None)
         if known is not None:
-            if known[0]._replica.machine.unconfirmed is not None and not self._syncing.has_joined:
+            if known[0]._replica.machine.unconfirmed is not None and not self.syncing.has_joined:
                 text = "other nodes may lack writes to the map %s, because it is closed before %s has joined them"
                 log.warning(text + ". Await synced() first, or leave the map open", name, self._context.name)
             self._catching_up.pop(name).cancel()
@@ -158,7 +158,7 @@ class MapsService(NodeService):
             self._timers.cancel(name)
             known[0]._close()
             self._holders.remove(name)
-            self._syncing.news.set()
+            self.syncing.news.set()
 
     def delete(self, name: Atom) -> bool:
         self.close(name)
@@ -169,10 +169,10 @@ class MapsService(NodeService):
     async def _catch_up(self, opened: ReplicatedMap) -> None:
         """Each new copy does this, so that later ones can rely on it, and needn't ask every holder."""
         name = opened.name
-        await wait_until(lambda: self._syncing.has_joined, self._syncing.news)
+        await wait_until(lambda: self.syncing.has_joined, self.syncing.news)
         try:
             async with self._context.timeout(CATCH_UP_S):
-                await self._syncing.catch_up(name, opened._replica)
+                await self.syncing.catch_up(name, opened._replica)
             level = logging.INFO if name in self._awaited else logging.DEBUG
             log.log(level, "the map %s has caught up; entries: %d", name, len(opened))
         except (TimeoutError, NotConnected) as error:
@@ -188,7 +188,7 @@ class MapsService(NodeService):
         return not self._awaited
 
     def unready_reasons(self) -> list[str]:
-        return [f"the map {name} is catching up" for name in self._awaited if self._syncing.has_joined]
+        return [f"the map {name} is catching up" for name in self._awaited if self.syncing.has_joined]
 
     # --- other nodes --------------------------------------------------------------------------------------------------
 
@@ -196,7 +196,7 @@ class MapsService(NodeService):
         return {name: opened._replica for name, (opened, _) in self.opened.items()}
 
     def _view_changed(self, what: Notification) -> None:
-        self._syncing.news.set()
+        self.syncing.news.set()
         if isinstance(what, Left):
             self._awaited.clear()
             for task in self._catching_up.values():
@@ -235,7 +235,7 @@ class MapsService(NodeService):
         try:
             with suppress(TimeoutError):
                 async with self._context.timeout(seconds):
-                    why = await self._syncing.hand_over(name, replica, is_on_disk=opened._file is not None)
+                    why = await self.syncing.hand_over(name, replica, is_on_disk=opened._file is not None)
         finally:
             if why is not None:
                 text = "%s stops, and other nodes may lack entries of its map %s, because %s"

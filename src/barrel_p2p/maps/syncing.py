@@ -166,6 +166,28 @@ class Syncing:
             self._overlay.idle.release(peer)
         return outcome
 
+    # --- the copy of one member, for ``barrel maps`` ------------------------------------------------------------------
+
+    async def find_member(self, name: Atom, replica: ReplicaDriver) -> Atom | None:
+        """Return a member that has the map and answers. Its entries are merged by then."""
+        holders = self._holders.of(name)
+        members = [node for node in self.sources(name) if not self._table[node].is_client]
+        members.sort(key=lambda node: (node not in holders, not self._is_near(node)))
+        for member in members:
+            if await self.fetch(replica, member):
+                return member
+        return None
+
+    async def fetch(self, replica: ReplicaDriver, member: Atom) -> bool:
+        """Merge the copy of a member. Return False if it has none, or doesn't answer."""
+        return await pull(self._membership, replica, member) not in ("failed", "absent")
+
+    async def send_writes(self, replica: ReplicaDriver, member: Atom) -> bool:
+        """Deliver the writes of a copy that will be closed. Return whether the member has got them."""
+        await asyncio.sleep(0)  # A write is announced in the next turn of the event loop.
+        since = replica.begin_hand_over()
+        return since is None or await replica.deliver(member, since)
+
     # --- stopping -----------------------------------------------------------------------------------------------------
 
     async def hand_over(self, name: Atom, replica: ReplicaDriver, *, is_on_disk: bool) -> str | None:

@@ -3,6 +3,7 @@
 import asyncio
 import itertools
 import shutil
+from contextlib import suppress
 
 import pytest
 
@@ -36,11 +37,11 @@ async def test_unpin_closes_the_connections_and_names_the_nodes_that_it_missed(c
     assert f"{laptop.name} may still reach gone@127.0.0.1" in told.splitlines()[-1]
     await until(lambda: not laptop.nodes())
     for server in servers:
-        with pytest.raises(AuthError, match="untrusted"):
+        with pytest.raises(AuthError, match="no key pinned"):
             await laptop.connect(server.name)
 
 
-async def test_a_handshake_does_not_outlive_the_pin_that_admitted_it(cluster, monkeypatch):
+async def test_a_handshake_does_not_outlive_the_pin_that_admitted_it(cluster, monkeypatch, caplog):
     server, laptop = await strict_nodes(cluster, "server", "laptop")
     authenticated = QuicAccepting._authenticated
 
@@ -49,9 +50,11 @@ async def test_a_handshake_does_not_outlive_the_pin_that_admitted_it(cluster, mo
         server.keys.unpin(laptop.name)
 
     monkeypatch.setattr(QuicAccepting, "_authenticated", unpin_meanwhile)
-    with pytest.raises(BarrelError):
+    with suppress(BarrelError):  # The server's last message may have left before it refuses.
         await laptop.connect(server.name)
+    await until(lambda: not laptop.nodes())
     assert server.nodes() == []
+    assert "was removed during its handshake" in caplog.text
 
 
 def test_a_command_trusts_a_new_key_only_in_the_directory_of_the_running_node(tmp_path):

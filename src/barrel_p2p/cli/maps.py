@@ -1,0 +1,117 @@
+"""``barrel maps``: reads and changes a replicated map, as a client of the cluster."""
+
+from __future__ import annotations
+
+import argparse
+import sys
+from typing import Any, Final
+
+from barrel_p2p import Atom, Refused
+from barrel_p2p.cli.arguments import Parser
+from barrel_p2p.cli.client import client, client_parser
+from barrel_p2p.cli.terms import argument, as_json, show
+from barrel_p2p.maps.map import ReplicatedMap
+from barrel_p2p.maps.service import MapsService
+from barrel_p2p.node.node import Node
+from barrel_p2p.term.keys import term_key
+
+_NOTATION: Final = """
+
+KEY and VALUE have the notation of `barrel call`: JSON, an :atom, a (tuple) or b"bytes". A string needs its own
+quotes: '"hello"'. The command joins the cluster through NODE, and waits until it has the map.
+
+Exit status: 0 done, 1 no member has the map, the key has no value or the change was refused, 2 wrong usage, 3 no
+connection.
+"""
+TEXTS: Final = {
+    "maps show": "Print a replicated map, or the value of one key.",
+    "maps put": "Set one key of a replicated map, and return when a member has the change.",
+    "maps delete": "Remove one key of a replicated map, and return when a member has the change.",
+}
+EXAMPLES: Final = {
+    "maps show": ("barrel maps show bob@127.0.0.1 flags", """barrel maps show bob@127.0.0.1 flags '"dark_mode"'"""),
+    "maps put": ("""barrel maps put bob@127.0.0.1 flags '"dark_mode"' true""",),
+    "maps delete": ("""barrel maps delete bob@127.0.0.1 flags '"dark_mode"'""",),
+}
+#: The limits of the members decide. A lower limit of the command would hide entries.
+_NO_LIMITS: Final[dict[str, Any]] = dict.fromkeys(("max_entries", "max_value_bytes", "max_bytes"), 1 << 40)
+_ABSENT: Final = object()
+
+
+def parser(name: str) -> Parser:
+    made = client_parser(name, TEXTS[name] + _NOTATION, EXAMPLES[name])
+    made.set_defaults(action=name, value=None)
+    made.add_argument("map", metavar="MAP", help="the name of the map")
+    made.add_argument("key", metavar="KEY", nargs="?" if name == "maps show" else None, help="the key")
+    if name == "maps put":
+        made.add_argument("value", metavar="VALUE", help="its new value")
+    if name == "maps show":
+        made.add_argument("--json", action="store_true", help="print strict JSON: atoms and binaries become strings")
+    return made
+
+
+async def run(arguments: argparse.Namespace) -> None:
+    command = f"barrel {arguments.action}"
+    key = _ABSENT if arguments.key is None else argument(arguments.key, f"{command}: KEY")
+    value = _ABSENT if arguments.value is None else argument(arguments.value, f"{command}: VALUE")
+    sys.set_int_max_str_digits(0)  # A value may be an integer of any length, and is printed whole.
+    async with client(arguments, joins=True) as visitor:
+        await visitor.node.join(visitor.target)
+        copy = visitor.node.maps.open(arguments.map, **_NO_LIMITS)
+        await copy.synced()
+        member = await _find_member(visitor.node, copy)
+        if arguments.action == "maps show":
+            shown = copy if key is _ABSENT else _value_of(copy, key)
+            print(as_json(shown) if arguments.json else show(shown))
+        else:
+            await _change(visitor.node, copy, member, key, value)
+            print(f"{member} has the change", file=sys.stderr)
+
+
+async def _find_member(node: Node, copy: ReplicatedMap) -> Atom:
+    member = await node._service(MapsService).syncing.find_member(copy.name, copy._replica)
+    if member is None:
+        raise Refused(f"no member that answers has the map {copy.name} open. Check its name")
+    return member
+
+
+def _value_of(copy: ReplicatedMap, key: Any) -> Any:
+    if key not in copy:
+        raise Refused(f"the map {copy.name} has no key {show(key)}")
+    return copy[key]
+
+
+async def _change(node: Node, copy: ReplicatedMap, member: Atom, key: Any, value: Any) -> None:
+    """Set or remove a key. A member refuses an entry in silence, so only a new copy of its map shows the outcome."""
+    syncing = node._service(MapsService).syncing
+    before = copy.get(key, _ABSENT)
+    _write(copy, key, value)
+    is_delivered = await syncing.send_writes(copy._replica, member)
+    node.maps.close(copy.name)
+    theirs = node.maps.open(copy.name, **_NO_LIMITS)
+    if not is_delivered or not await syncing.fetch(theirs._replica, member):
+        raise Refused(f"{member} doesn't answer, so it may or may not have the change. It is safe to retry")
+    after = theirs.get(key, _ABSENT)
+    if _are_equal(after, value):
+        return
+    if _are_equal(after, before):
+        causes = "the validator of the map rejects the value, the value is too large, or the map is full"
+        raise Refused(f"{member} has refused the change: {causes}. Its log has the reason")
+    raise Refused(f"another writer has changed the key {show(key)} at the same time. Check its value")
+
+
+def _write(copy: ReplicatedMap, key: Any, value: Any) -> None:
+    try:
+        if value is _ABSENT:
+            copy.discard(key)
+        else:
+            copy[key] = value
+    except ValueError as error:
+        raise Refused(f"the map {copy.name} can't take the change: {error}") from None
+
+
+def _are_equal(one: Any, other: Any) -> bool:
+    """Compare as terms, because ``1``, ``1.0`` and ``true`` are three values."""
+    if one is _ABSENT or other is _ABSENT:
+        return one is other
+    return term_key(one) == term_key(other)
