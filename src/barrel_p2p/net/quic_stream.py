@@ -53,6 +53,7 @@ class ByteStream:
     def __init__(self, native: _native.QuicStream) -> None:
         self.id: Final = native.id
         self.on_end: list[Callable[[], object]] = []
+        self.peer = "its peer"  # for errors; a transport knows only addresses, so the user of the stream names the node
         self._native = native
         self._has_receipts = self._awaits_acceptance = False
         # The peer's half:
@@ -312,7 +313,7 @@ class ByteStream:
         self.arrived(data, end)
 
     def lost(self, why: str) -> None:
-        error = StreamLost(f"the connection of this stream ended: {why}")
+        error = StreamLost(f"the connection of this stream to {self.peer} ended: {why}")
         if self._receiving:
             self._receiving, self._read_error = False, self._read_error or error
         self._end_writing(error, is_delivered=not (self._written or self._awaits_acceptance))

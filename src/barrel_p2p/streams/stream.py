@@ -57,6 +57,7 @@ class Stream:
         self.peer: Final = peer
         self.id: Final = stream.id
         self.owner: Pid | None = None
+        stream.peer = peer
         stream.on_end.append(self._forget_owner)
 
     def __repr__(self) -> str:

@@ -1,4 +1,6 @@
-"""The error of a failed dial says which node it was for, and whose fault it is."""
+"""The error of a connection says which node it was for, and whose fault it is."""
+
+import asyncio
 
 import pytest
 
@@ -13,6 +15,19 @@ async def test_the_error_names_the_node(cluster):
         with pytest.raises(NotConnected, match=worker) as raised:
             await dial()
         assert raised.value.reason in ("unreachable", "no_answer")
+
+
+async def test_the_error_of_a_lost_stream_names_the_node(cluster):
+    web, worker = await cluster.neighbours("web", "worker")
+
+    async def store(stream):
+        await asyncio.Event().wait()
+
+    worker.streams.register_acceptor("upload", store)
+    stream = await web.streams.open("upload", worker.name)
+    web.disconnect(worker.name)
+    with pytest.raises(NotConnected, match=worker.name):
+        await stream.read()
 
 
 @pytest.mark.parametrize(
