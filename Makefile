@@ -164,6 +164,9 @@ bench-quick: setup erlang  ## A short run beside the rivals that are installed, 
 bench-pool: optimized bench-rivals  ## Calls to a pool of three workers beside gRPC and NATS, also under load (some seven minutes)
 	$(BIN)/python -m benchmarks pool
 
+bench-tables: optimized newest  ## Maps, the registry and broadcasts on three hosts, beside Mnesia and pg (some five minutes)
+	$(BIN)/python -m benchmarks tables
+
 bench-paths: setup erlang  ## Slow and lossy paths, beside TCP with CUBIC and with BBR (root only, some fifteen minutes)
 	$(BIN)/python -m benchmarks paths
 

@@ -23,6 +23,18 @@ POOL_TARGETS: Final = {"pids": 0.7, "grpc": 4.0, "nats": 2.5}  # the pool's rate
 CARRIERS: Final = {"ours": "QUIC", "cubic": "inet_tcp with CUBIC", "bbr": "inet_tcp with BBR"}
 STORES: Final = {"embedded": "embedded", "postgres": "PostgreSQL", "pool": "asyncpg without entities"}
 KEYS: Final = {"hot": "one key", "few": "200 keys", "new": "new keys"}
+TABLE_SYSTEMS: Final = {"ours": "barrel_p2p", "baseline": "the baseline", "otp": "Mnesia and pg, unencrypted"}
+TABLE_WORKS: Final = {
+    "put": "writes to a map",
+    "put_on_all": "writes by all three nodes",
+    "persistent_put": "writes to a persistent map",
+    "load": "keys of a bulk load",
+    "get": "reads",
+    "register": "registrations",
+    "lookup": "lookups",
+    "broadcast": "broadcasts",
+}
+TABLE_TARGETS: Final = {"put": 0.45, "load": 0.4, "get": 0.4, "register": 0.17}  # our rate, as a multiple of OTP's
 
 Document = dict[str, Any]
 
@@ -37,6 +49,7 @@ def text(results: Path = RESULTS) -> str:
         "jumbo": ("Large messages with jumbo frames", lambda document: messages(document, JUMBO_TARGETS)),
         "loopback": ("Messages on loopback", lambda document: messages(document, TARGETS)),
         "pool": ("Pools", pool),
+        "tables": ("Maps, the registry and broadcasts", tables),
         "paths": ("Slow and lossy paths", paths),
         "durable": ("Durable calls", durable),
         "load": ("Overload", overload),
@@ -97,6 +110,33 @@ def _pool_load(rows: list[Document]) -> str:
     systems = dict.fromkeys(row["system"] for row in rows)
     lines = [[title, *(f"{values[figure, each]:,.0f}" for each in systems)] for figure, title in titles.items()]
     return markdown(["jobs of 100 ms", *(names[each] for each in systems)], lines)
+
+
+def tables(document: Document) -> str:
+    def of_figure(corner: str, figure: str) -> str:
+        rows = [row for row in document["rows"] if row["figure"] == figure]
+        return _by_system(corner, rows, "work", TABLE_WORKS, TABLE_SYSTEMS)
+
+    others = {
+        "latency_us": "a lone write reaches a subscriber, in µs",
+        "join_s": f"a node joins {document['names']:,} names, in seconds",
+        "bytes": "its memory for each name, in bytes",
+    }
+    rates = {(row["work"], row["system"]): row["median"] for row in document["rows"] if row["figure"] == "rate"}
+    verdicts = []
+    for work, target in TABLE_TARGETS.items():
+        if (work, "otp") in rates:
+            ratio = rates[work, "ours"] / rates[work, "otp"]
+            verdicts.append(
+                [TABLE_WORKS[work], f"{target:g}", f"{ratio:.2f}, {'met' if ratio >= target else 'MISSED'}"]
+            )
+    parts = [
+        of_figure(f"per second, {document['network']}", "rate"),
+        of_figure("CPU time of each, in µs", "cpu_us"),
+        _by_system("other figures", document["rows"], "figure", others, TABLE_SYSTEMS),
+        markdown(["beside Mnesia and pg", "target ratio", "result"], verdicts),
+    ]
+    return "\n\n".join(parts)
 
 
 def paths(document: Document) -> str:

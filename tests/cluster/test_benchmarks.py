@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import subprocess
 import sys
+from collections import Counter
 from pathlib import Path
 from typing import Any
 
@@ -72,7 +73,9 @@ def test_durable_calls_have_five_rows_for_each_system(tmp_path: Path) -> None:
 
 
 @pytest.mark.tools
-@pytest.mark.parametrize("name", ["messages", "durable", "load", "group_send", "handover", "join", "overlay", "page"])
+@pytest.mark.parametrize(
+    "name", ["messages", "tables", "durable", "load", "group_send", "handover", "join", "overlay", "page"]
+)
 def test_each_benchmark_has_its_own_help(name: str) -> None:
     text = subprocess.check_output([sys.executable, "-m", "benchmarks", name, "--help"], cwd=ROOT, text=True)
     assert text.startswith("usage: ") and "NAME --help" not in text
@@ -91,6 +94,13 @@ def test_each_load_is_offered_and_a_rate_that_was_not_kept_is_marked(tmp_path: P
 def test_every_channel_layer_delivers_to_both_groups(tmp_path: Path) -> None:
     rows = measured("group_send", "--messages", "50", "--rounds", "1", into=tmp_path / "group_send.json")["rows"]
     assert [row["channels"] for row in rows if row["system"] == "ours"] == [2, 100]
+
+
+@pytest.mark.tools
+def test_each_work_of_the_tables_is_measured(tmp_path: Path) -> None:
+    document = measured("tables", "--count", "200", "--names", "200", "--rounds", "1", into=tmp_path / "tables.json")
+    works = Counter(system for _, system in {(row["work"], row["system"]) for row in document["rows"]})
+    assert works["ours"] == 10 and works["otp"] == (0 if "otp" in document["left_out"] else 9)
 
 
 def test_a_pool_is_measured_with_one_caller_and_with_fifty(tmp_path: Path) -> None:

@@ -40,14 +40,14 @@ class Otp:
 
     def missing(self) -> str | None:
         for program in ("erl", "erlc", "epmd"):
-            if shutil.which(_newest(program)) is None:
+            if shutil.which(newest(program)) is None:
                 return f"no {program} on this machine (Debian: apt-get install erlang-base erlang-ssl)"
-        if self.tls and "ssl" not in _ask_erl(_newest("erl"), "code:lib_dir(ssl)"):
+        if self.tls and "ssl" not in _ask_erl(newest("erl"), "code:lib_dir(ssl)"):
             return "Erlang's ssl application is not installed (Debian: erlang-ssl)"
         return None
 
     def versions(self) -> dict[str, str]:
-        release, erts = _version(_newest("erl"))
+        release, erts = _version(newest("erl"))
         return {"otp": f"{release} (erts {'.'.join(map(str, erts))})"}
 
     def start(self, directory: Path) -> Pair:
@@ -68,10 +68,10 @@ class Nodes:
     """Erlang VMs that share a compiled program, the epmd of their host and, over TLS, certificates."""
 
     def __init__(self, directory: Path, hosts: Sequence[Host], *, tls: bool, batches: bool = False) -> None:
-        subprocess.run([_newest("erlc"), "-o", str(directory), str(SOURCE)], check=True)
+        subprocess.run([newest("erlc"), "-o", str(directory), str(SOURCE)], check=True)
         self._directory = directory
         self._options = _tls_options(directory, hosts) if tls else [*DELAY_SEND] * batches
-        self.epmds = epmd.on_each(hosts, _newest("epmd"))
+        self.epmds = epmd.on_each(hosts, newest("epmd"))
         self._started: list[Child] = [*self.epmds]
 
     def start(self, name: str, peer: str, host: Host = HERE) -> Child:
@@ -92,7 +92,7 @@ def systems() -> list[Otp]:
 def _command(host: Host, name: str, peer: str, beams: Path, options: list[str]) -> list[str]:
     """Stock settings, but nothing connects by itself: it would re-open what `setup` just closed."""
     return [
-        *host.inside, _newest("erl"), "-noshell", "-name", name, "-setcookie", COOKIE,
+        *host.inside, newest("erl"), "-noshell", "-name", name, "-setcookie", COOKIE,
         "-start_epmd", "false", "-connect_all", "false",
         "-kernel", "inet_dist_use_interface", "{" + host.address.replace(".", ",") + "}",
         "-kernel", "prevent_overlapping_partitions", "false",
@@ -111,7 +111,7 @@ def _tls_options(directory: Path, hosts: Sequence[Host]) -> list[str]:
     return ["-proto_dist", "inet_tls", "-ssl_dist_optfile", str(conf)]
 
 
-def _newest(program: str) -> str:
+def newest(program: str) -> str:
     """A program of the newer Erlang: that of conda-forge, or that of the PATH."""
     conda = CONDA / "erlang" / "bin"
     if not (conda / "erl").exists() or (shutil.which("erl") and _version("erl") > _version(str(conda / "erl"))):

@@ -1,0 +1,1 @@
+"""Replicated maps, the registry and broadcasts, beside Mnesia and ``pg``."""

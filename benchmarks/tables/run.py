@@ -1,0 +1,219 @@
+"""Replicated maps, the registry and broadcasts on three hosts, beside Mnesia's dirty operations and OTP's ``pg``.
+
+    python -m benchmarks tables [--count 20000] [--names 100000] [--rounds 5] [--baseline DIRECTORY] [--json PATH]
+
+Keys are integers, and values have 64 bytes. Each name has a process of its own. A write counts when all three nodes
+have it, and its CPU time is that of all three. A read counts only the time of its node. Each round starts all systems
+afresh, and they take turns at each work.
+
+Only our nodes encrypt. Their persistent writes survive ``kill -9``, while Mnesia's dirty writes are logged later.
+"""
+
+from __future__ import annotations
+
+import argparse
+import tempfile
+import time
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager
+from functools import partial
+from itertools import count
+from pathlib import Path
+from typing import Any, Final
+
+from benchmarks import page
+from benchmarks.messages.systems.otp import Otp
+from benchmarks.messages.systems.pubsub import resident_bytes
+from benchmarks.support.child import Child
+from benchmarks.support.figures import summary
+from benchmarks.support.hosts import Host, switched
+from benchmarks.support.publishing import Record, has_defaults, our_version
+from benchmarks.tables import systems
+from benchmarks.tables.peer import READS
+
+PATIENCE_S: Final = 300.0
+SETTLE_S: Final = 1.5  # until the new nodes have exchanged their tables
+LONE_WRITES: Final = 100  # the share of ``--count`` is one in so many
+
+Figures = dict[str, float]
+
+
+class Trio:
+    """The three nodes of one system. Each work returns its figures."""
+
+    def __init__(self, nodes: Sequence[Child]) -> None:
+        self._nodes = nodes
+        self._writer, *self._readers = nodes
+        self._tables = count()
+        self._names = 0  # that were registered
+
+    def join(self) -> None:
+        _ask(self._readers[:1], "join")
+        _ask(self._readers[1:], "join")
+
+    def put(self, size: int) -> Figures:
+        return self._write("put", size)
+
+    def persistent_put(self, size: int) -> Figures:
+        return self._write("put", size // 4, persist=True)
+
+    def load(self, size: int) -> Figures:
+        return self._write("load", size)
+
+    def _write(self, command: str, size: int, *, persist: bool = False) -> Figures:
+        self._open(persist=persist)
+        with _measured(self._nodes, size) as figures:
+            _ask([self._writer], f"{command} 0 {size}")
+            _ask(self._readers, f"has {size}")
+        return figures
+
+    def put_on_all(self, size: int) -> Figures:
+        self._open(persist=False)
+        each = size // len(self._nodes)
+        with _measured(self._nodes, each * len(self._nodes)) as figures:
+            _ask_each({node: f"put {number * each} {each}" for number, node in enumerate(self._nodes)})
+            _ask(self._nodes, f"has {each * len(self._nodes)}")
+        return figures
+
+    def get(self, size: int) -> Figures:
+        self._write("load", size)
+        with _measured(self._readers[:1], size * READS) as figures:
+            _ask(self._readers[:1], f"get {size}")
+        return figures
+
+    def lone_put(self, size: int) -> Figures:
+        self._open(persist=False)
+        reader, writes = self._readers[0], max(size // LONE_WRITES, 1)
+        _ask([reader], "subscribe")
+        delay_us, _ = _ask_each({reader: f"listen {writes}", self._writer: f"ping {writes}"})
+        return {"latency_us": delay_us}
+
+    def broadcast(self, size: int) -> Figures:
+        _ask(self._readers, "tune_in")
+        with _measured(self._nodes, size) as figures:
+            _ask_each(dict.fromkeys(self._readers, f"take {size}") | {self._writer: f"broadcast {size}"})
+        return figures
+
+    def register(self, size: int) -> Figures:
+        first, self._names = self._names, self._names + size
+        with _measured(self._nodes, size) as figures:
+            _ask([self._writer], f"register {first} {size}")
+            _ask(self._readers, f"finds {first} {size}")
+        return figures
+
+    def lookup(self, size: int) -> Figures:
+        """Look up the names of the last ``register``."""
+        with _measured(self._readers[:1], size * READS) as figures:
+            _ask(self._readers[:1], f"lookup {self._names - size} {size}")
+        return figures
+
+    def late_join(self, names: int) -> Figures:
+        """The nodes must not have joined."""
+        newcomer = self._readers[0]
+        _ask([self._writer], f"register 0 {names}")
+        before, began = resident_bytes(newcomer.pid), time.monotonic()
+        _ask([newcomer], "join")
+        _ask([newcomer], f"finds 0 {names}")
+        seconds = time.monotonic() - began
+        return {"join_s": seconds, "bytes": (resident_bytes(newcomer.pid) - before) / names}
+
+    def _open(self, *, persist: bool) -> None:
+        table = next(self._tables)
+        for node in self._nodes:
+            _ask([node], f"open {table} {persist:d}")
+
+
+#: Names come last, because their processes give the garbage collector work.
+WORKS: Final[tuple[Callable[[Trio, int], Figures], ...]] = (
+    Trio.put,
+    Trio.put_on_all,
+    Trio.persistent_put,
+    Trio.load,
+    Trio.get,
+    Trio.lone_put,
+    Trio.broadcast,
+    Trio.register,
+    Trio.lookup,
+)
+
+
+def _ask(nodes: Sequence[Child], command: str) -> None:
+    _ask_each(dict.fromkeys(nodes, command))
+
+
+def _ask_each(commands: Mapping[Child, str]) -> list[float]:
+    """The nodes work at the same time."""
+    with ThreadPoolExecutor(len(commands)) as threads:
+        return list(threads.map(lambda node: node.ask(commands[node], PATIENCE_S)[0], commands))
+
+
+@contextmanager
+def _measured(nodes: Sequence[Child], operations: int) -> Iterator[Figures]:
+    figures: Figures = {}
+    began, cpu_s = time.monotonic(), sum(node.cpu_seconds() for node in nodes)
+    yield figures
+    figures["rate"] = operations / (time.monotonic() - began)
+    figures["cpu_us"] = (sum(node.cpu_seconds() for node in nodes) - cpu_s) / operations * 1e6
+
+
+def _start(stack: ExitStack, start: systems.Start, hosts: Sequence[Host]) -> Trio:
+    return Trio(start(stack, hosts, Path(stack.enter_context(tempfile.TemporaryDirectory()))))
+
+
+def one_round(
+    starts: Mapping[str, systems.Start], hosts: Sequence[Host], size: int, names: int
+) -> Iterator[tuple[str, str, Figures]]:
+    """Yield each work with a system and its figures."""
+    with ExitStack() as stack:
+        trios = {system: _start(stack, start, hosts) for system, start in starts.items()}
+        for trio in trios.values():
+            trio.join()
+        time.sleep(SETTLE_S)
+        for trio in trios.values():
+            trio.put(size // 10)  # a warm-up
+        for work in WORKS:
+            for system, trio in trios.items():
+                if system != "otp" or work is not Trio.broadcast:
+                    yield work.__name__, system, work(trio, size)
+    for system, start in starts.items():
+        with ExitStack() as stack:
+            yield "late_join", system, _start(stack, start, hosts).late_join(names)
+
+
+def main(size: int, names: int, rounds: int, baseline: Path | None) -> dict[str, Any]:
+    starts: dict[str, systems.Start] = {"ours": systems.ours}
+    versions, left_out = {"barrel_p2p": our_version()}, {}
+    if baseline is not None:
+        starts["baseline"] = partial(systems.ours, package=baseline)
+    if (why := systems.why_no_otp()) is None:
+        starts["otp"] = systems.otp
+        versions |= Otp("otp", tls=False).versions()
+    else:
+        left_out["otp"] = why
+    samples: dict[tuple[str, str, str], list[float]] = {}
+    with switched(3) as network:
+        for _ in range(rounds):
+            for work, system, figures in one_round(starts, network.hosts, size, names):
+                for figure, value in figures.items():
+                    samples.setdefault((work, figure, system), []).append(value)
+    rows = [
+        {"work": work, "figure": figure, "system": system, **summary(values)}
+        for (work, figure, system), values in samples.items()
+    ]
+    conditions = {"network": network.about, "names": names, "runs": rounds, "versions": versions, "left_out": left_out}
+    return conditions | {"rows": rows}
+
+
+if __name__ == "__main__":
+    parser = argparse.ArgumentParser(description="Measures maps, the registry and broadcasts beside Mnesia and pg.")
+    parser.add_argument("--count", type=int, default=20_000, help="operations of each work")
+    parser.add_argument("--names", type=int, default=100_000, help="names in the registry that a node joins")
+    parser.add_argument("--rounds", type=int, default=5)
+    parser.add_argument("--baseline", type=Path, help="the directory of another build, such as the last release")
+    parser.add_argument("--json", type=Path)
+    given = parser.parse_args()
+    record = Record("tables", given.json, full_size=has_defaults(parser, given))
+    document = main(given.count, given.names, given.rounds, given.baseline)
+    print(page.tables(document))
+    record.write(document)
