@@ -87,7 +87,7 @@ class EntitiesService(PeerListener, NodeService):
         self._variables = copy_context()
         self._variables.run(current.set, None)
         self._router = Router(context, self.owner, self.send, self._why_not)
-        registry.watch(self._services_changed)
+        registry.watch_internal(self._services_changed)
         self.table = HostTable(
             context, overlay, membership, registry, changed=self._hosts_changed, lost=self._router.give_up_on
         )

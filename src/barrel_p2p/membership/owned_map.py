@@ -220,7 +220,7 @@ class OwnedMap:
 
     def put(self, name: Any, value: Any, wall_ms: int) -> Applied:
         """Write an entry of this node. Raises ``MapFull`` if there is no room."""
-        applied = self.state.write(Put((name, self._node), value), wall_ms)
+        applied = self.state.commit_and_announce(self.state.prepare_put((name, self._node), value, wall_ms))
         applied.changes = self._indexed(applied.changes, wall_ms)
         return applied
 
@@ -347,9 +347,9 @@ class OwnedMap:
         """Update the index, and return the changes that show."""
         told: list[EntryChanged] = []
         for change in changes:
+            new = change.new
             name, node = change.key
             index = term_key(name)
-            new = change.new
             if new is not None and new.node is not None:
                 if node != self._node and not self._alive(node) and node not in self._hidden:
                     self._await_lease(node, new.stamp, wall_ms)

@@ -10,7 +10,7 @@ Python node connects to any node. It only does so for a service that it knows it
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Hashable, Mapping
+from collections.abc import Callable, Hashable, Iterable, Mapping
 from functools import partial
 from typing import Any, Final
 
@@ -178,12 +178,16 @@ class Proxies:
 
     def node_connected(self, node: Atom, entries: Mapping[Hashable, Entry]) -> None:
         """A node may have restarted, so the proxies of its ``entries`` look for their services again."""
-        for key in [key for key in self._proxies if key in entries]:
-            self.changed(ServiceDown(entries[key].key[0], node, NODEDOWN))
+        self.changed([ServiceDown(entries[key].key[0], node, NODEDOWN) for key in self._proxies if key in entries])
 
-    def changed(self, change: ServiceChange) -> None:
+    def changed(self, changes: Iterable[ServiceChange]) -> None:
+        if self._proxies:
+            for change in changes:
+                self._follow(change)
+
+    def _follow(self, change: ServiceChange) -> None:
         """Move the proxy of a service to another instance when its own ends. End the proxy with the last instance."""
-        key = term_key(change.name) if self._proxies else None
+        key = term_key(change.name)
         if key not in self._proxies:
             return
         proxy = self._proxies[key]

@@ -63,6 +63,7 @@ ENDED_AT_ONCE: Final = 200  # services that end together; takes up to five milli
 _IMMUTABLE: Final = frozenset({int, str, bytes, Atom, float, bool, type(None), Pid})
 
 Services = list[Service]
+Watcher = Callable[[Sequence[ServiceChange]], None]
 
 
 class RegistryService(PeerListener, NodeService):
@@ -88,7 +89,8 @@ class RegistryService(PeerListener, NodeService):
         self.found: dict[Any, Services] = {}  # the results of look-ups, until they change
         self._internal: set[Atom] = set()  # the names of the library's own services
         self.subscribers = ServiceSubscribers()
-        self._watchers: list[Callable[[Sequence[ServiceChange]], None]] = []
+        self._watchers: list[Watcher] = []
+        self._internal_watchers: list[Watcher] = []
         self._replica = replication.open(
             REGISTRY, self.state, notify=self._changed, slices=service_slices, tells_erlang=True
         )
@@ -112,14 +114,14 @@ class RegistryService(PeerListener, NodeService):
         return self.search.refused
 
     def register(self, name: Any, pid: Pid, meta: Mapping[Any, Any]) -> None:
-        if isinstance(meta, Mapping):
+        if type(meta) is dict or isinstance(meta, Mapping):
             meta = dict(meta)
             self._context.check_size(len(encode(meta)) + 2 * len(encode(name)))  # the key has the name, too
             name, meta = copied(name), copied(meta)
         self._replace_if_exiting(name)
         self._replica.write(Register(name, pid, meta))
         key = name_key(name)
-        service = self.local[key] = self.state.lookup(name)[0]
+        service = self.local[key] = Service(name, pid, self._context.name, meta)
         self.meters.attach(name, pid)
         provider = self._providers.get(service.pid)
         if provider is not None:
@@ -235,21 +237,31 @@ class RegistryService(PeerListener, NodeService):
 
     # --- events -------------------------------------------------------------------------------------------------------
 
-    def watch(self, watcher: Callable[[Sequence[ServiceChange]], None]) -> None:
+    def watch(self, watcher: Watcher) -> None:
         """Call ``watcher`` with each batch of changes."""
         self._watchers.append(watcher)
 
+    def watch_internal(self, watcher: Watcher) -> None:
+        """The same for the library's own services. The services of the program then cost the watcher nothing."""
+        self._internal_watchers.append(watcher)
+
     def _changed(self, changes: Sequence[ServiceChange]) -> None:
+        internal = []
         for change in changes:
-            self.found.pop(name_key(change.name), None)
+            if self.found:
+                self.found.pop(name_key(change.name), None)
             if is_internal(change.name):
                 self._note_internal(change.name)
+                internal.append(change)
         for watcher in self._watchers:
             watcher(changes)
-        for change in changes:
-            if self.subscribers:
+        if internal:
+            for watcher in self._internal_watchers:
+                watcher(internal)
+        if self.subscribers:
+            for change in changes:
                 self._tell_subscribers(change)
-            self.proxies.changed(change)
+        self.proxies.changed(changes)
 
     def _note_internal(self, name: Atom) -> None:
         if self.state.entries.has(name):

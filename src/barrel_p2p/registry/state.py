@@ -16,7 +16,7 @@ from typing import Any, Final
 from msgspec import Struct, field
 
 from barrel_p2p.errors import EncodeError, NameTaken
-from barrel_p2p.membership.owned_map import RAISE_LIMIT, Alive, EntryChanged, NodeOperation, OwnedMap, Runs
+from barrel_p2p.membership.owned_map import RAISE_LIMIT, Alive, NodeOperation, OwnedMap, Runs
 from barrel_p2p.options import MAX_SHARE_BYTES
 from barrel_p2p.replication.crdt import Applied
 from barrel_p2p.replication.entry import Entry
@@ -167,9 +167,9 @@ class RegistryState:
 
     def _register(self, operation: Register, wall_ms: int) -> Applied:
         name, pid, meta = operation.name, operation.pid, operation.meta
-        if not isinstance(pid, Pid) or not isinstance(meta, Mapping):
+        if not isinstance(pid, Pid) or not _is_mapping(meta):
             raise ValueError("a service needs a name, a Pid, and a mapping as meta, in this order")
-        if self.lookup_local(name) is not None and not operation.replaces:
+        if term_key(name) in self.entries.of_node(self._node) and not operation.replaces:
             raise NameTaken(f"this node has a service {name!r}")
         try:
             return self.entries.put(name, (SERVICE_ENTRY, name, pid, self._node, meta), wall_ms)
@@ -211,27 +211,32 @@ def is_internal(name: Any) -> bool:
     return isinstance(name, Atom) and name.startswith("barrel_p2p_")
 
 
+def _is_mapping(term: Any) -> bool:
+    """The check of an abstract class is slow."""
+    return term.__class__ is dict or isinstance(term, Mapping)
+
+
 def _is_service(value: Any, name: Any, node: Atom) -> bool:
     if value.__class__ is not tuple or len(value) != 5 or value[0].__class__ is not Atom:
         return False
-    if value[0] != "service_entry" or value[2].__class__ is not Pid or not isinstance(value[4], Mapping):
+    if value[0] != "service_entry" or value[2].__class__ is not Pid or not _is_mapping(value[4]):
         return False
     return value[3].__class__ is Atom and value[3] == node and term_key(value[1]) == term_key(name)
 
 
 def _told(applied: Applied, reason: tuple[Any] | None = None) -> Applied:
     """Turn the changes into those that subscribers hear. ``reason`` says why the removed services ended."""
-
-    def told(change: EntryChanged) -> ServiceChange:
+    told: list[ServiceChange] = []
+    for change in applied.changes:
         if change.how == "shown":
-            return ServiceRegistered(change.name, change.node)
-        if change.how == "hidden":
-            return ServiceDown(change.name, change.node, NODEDOWN)
-        if reason is None:
-            return ServiceUnregistered(change.name, change.node)
-        return ServiceDown(change.name, change.node, reason[0])
-
-    applied.changes = [told(change) for change in applied.changes]
+            told.append(ServiceRegistered(change.name, change.node))
+        elif change.how == "hidden":
+            told.append(ServiceDown(change.name, change.node, NODEDOWN))
+        elif reason is None:
+            told.append(ServiceUnregistered(change.name, change.node))
+        else:
+            told.append(ServiceDown(change.name, change.node, reason[0]))
+    applied.changes = told
     return applied
 
 

@@ -16,18 +16,20 @@ itself, and most entries have no other. The other dots only tell who else wrote 
 from __future__ import annotations
 
 from collections.abc import Hashable
-from hashlib import blake2b
 from typing import Any, Final
 
 from msgspec import Struct
 
-from barrel_p2p.term.keys import canonical, is_same, term_key
+from barrel_p2p.term.keys import canonical, hash64, is_same, term_key
+from barrel_p2p.term.size import weigh
 from barrel_p2p.term.types import Atom
 
 MAX_NODES: Final = 64  # dots that an entry keeps; hardly ever do more nodes share a key
 BUCKETS: Final = 1024  # of keys, by the upper 10 bits of the key's hash
 BUCKET_SHIFT: Final = 54
 _BUCKET_BITS: Final = BUCKETS - 1 << BUCKET_SHIFT
+_OTHER_BITS: Final = (1 << BUCKET_SHIFT) - 1
+OVERHEAD_BYTES: Final = 240  # of an entry and its places in the tables, beside its key and value
 
 
 class Entry(Struct, eq=False, gc=False):
@@ -41,7 +43,7 @@ class Entry(Struct, eq=False, gc=False):
         node, stamp: The winning dot. A tombstone has no node.
         more: The dots of other nodes, if there are any.
         hash: The hash of the key. The map that holds the entry sets it.
-        size: About how many bytes the entry takes in memory. The map sets it as well.
+        size: About how many bytes the entry takes in memory. The map sets it, unless it was measured before.
     """
 
     key: Any
@@ -86,6 +88,11 @@ def tombstone(key: Any, stamp: int) -> Entry:
     return Entry(key, term_key(key), None, None, stamp)
 
 
+def size_of(key: Any, value: Any) -> int:
+    """About how many bytes an entry takes in memory."""
+    return OVERHEAD_BYTES + weigh((key, value))
+
+
 def join(mine: Entry, other: Entry) -> Entry:
     """Merge two entries of one key. Returns ``mine`` itself if nothing changes."""
     if mine.node is None:
@@ -94,6 +101,9 @@ def join(mine: Entry, other: Entry) -> Entry:
         return other if other.stamp >= mine.stamp else mine
     if other.node is None:
         return other if other.stamp > mine.stamp else mine
+    # Most keys have one writer.
+    if other.node == mine.node and other.stamp > mine.stamp and mine.more is None and other.more is None:
+        return Entry(mine.key, mine.index, other.value, other.node, other.stamp, size=other.size)
     if other.stamp == mine.stamp and other.node == mine.node:
         winner = other if _greater(other.value, mine.value) else mine
         if winner is mine and other.more is None:
@@ -109,7 +119,7 @@ def join(mine: Entry, other: Entry) -> Entry:
     more = keep_greatest(dots, MAX_NODES - 1) or None
     if winner is mine and more == mine.more:
         return mine
-    return Entry(mine.key, mine.index, winner.value, winner.node, winner.stamp, more)
+    return Entry(mine.key, mine.index, winner.value, winner.node, winner.stamp, more, size=winner.size)
 
 
 def put_over(mine: Entry | None, key: Any, value: Any, node: Atom, stamp: int) -> Entry:
@@ -142,9 +152,8 @@ def entry_digest(entry: Entry) -> int:
     they may differ between replicas that agree.
     """
     node = b"" if entry.node is None else entry.node.encode()
-    data = entry.hash.to_bytes(8, "big") + entry.stamp.to_bytes(12, "big") + node
-    mixed = int.from_bytes(blake2b(data, digest_size=8).digest(), "big")
-    return entry.hash & _BUCKET_BITS | mixed & ~_BUCKET_BITS
+    mixed = hash64((entry.hash << 96 | entry.stamp).to_bytes(20) + node)
+    return entry.hash & _BUCKET_BITS | mixed & _OTHER_BITS
 
 
 def bucket_shift(count: int) -> int:

@@ -77,7 +77,7 @@ class Clock:
 
     def now(self, wall: int) -> int:
         """Make a stamp above all earlier ones. ``wall`` (Unix milliseconds) may stand still or go back."""
-        floor = min(max(wall, 0), MAX_WALL_MS) << 32
+        floor = (wall if wall < MAX_WALL_MS else MAX_WALL_MS) << 32
         self.last = floor if floor > self.last else successor(self.last)
         return self.last
 

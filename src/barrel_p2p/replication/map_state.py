@@ -27,11 +27,12 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from barrel_p2p.replication.crdt import Applied
-from barrel_p2p.replication.entry import BUCKETS, Entry, bucket_shift, entry_digest, put_over, tombstone
+from barrel_p2p.replication.entry import BUCKETS, Entry, bucket_shift, entry_digest, put_over, size_of, tombstone
 from barrel_p2p.replication.hlc import Clock, from_term, pack, successor, to_term
-from barrel_p2p.replication.ormap import MAX_BYTES, ORMap, size_of
+from barrel_p2p.replication.ormap import MAX_BYTES, ORMap
 from barrel_p2p.replication.version_vector import MAX_WRITERS, NOTHING, Span, VersionVector
 from barrel_p2p.replication.wire import AROUND_KEY, AROUND_VALUE, Rules, delta_parts, delta_term, read_entries
+from barrel_p2p.term.keys import term_key
 from barrel_p2p.term.node_name import has_ephemeral_name
 from barrel_p2p.term.size import IN_MEMORY, fits, size_within, weigh
 from barrel_p2p.term.types import Atom
@@ -104,7 +105,7 @@ class MapState:
         max_tombstones: A lower limit than their quarter of the map.
         writer: Returns the only node that writes a key, if there is one. A tombstone then waits only for that node, and
             not for a client. A living writer overrules an old value by itself, and those of a dead one are hidden.
-        check_size: Gets the encoded size of each put, and raises if it is too large for other nodes.
+        check_size: Gets the encoded size of each large put, and raises if it is too large for other nodes.
         adjustable: Whether the user chose the limits. Errors then name the option.
     """
 
@@ -131,7 +132,7 @@ class MapState:
         self.seen = VersionVector()
         self._validator = validator
         self._inner_check = None if rules is None else rules.check
-        self._rules = replace(rules or Rules(), check=self._check)
+        self._rules = replace(rules or Rules(), check=self._inner_check if validator is None else self._check)
         self._writer = writer
         self._check_size = check_size
         self._adjustable = adjustable
@@ -162,40 +163,40 @@ class MapState:
             case Announce(indices):
                 return Applied(broadcast=list(delta_parts(self._present(indices))))
             case Put() | Remove():
-                entry = self.prepare(operation, wall_ms)
-                delta = delta_term([entry])
-                return Applied(changes=[self.map.store(entry)], broadcast=[delta], merged=[delta])
+                return self.commit_and_announce(self.prepare(operation, wall_ms))
             case Prune(node):
                 return self.drop([e for e in self.map.view.values() if e.node == node and not e.more], node)
         raise TypeError(f"{type(operation).__name__} is no operation of a map")
 
+    def commit_and_announce(self, entry: Entry) -> Applied:
+        """The last two steps of a write at once."""
+        delta = delta_term([entry])
+        return Applied(changes=[self.map.store(entry)], broadcast=[delta], merged=[delta])
+
     def prepare(self, operation: Put | Remove, wall_ms: int) -> Entry:
         """Make the entry for a write. Raises the exceptions of ``write``."""
-        key = operation.key
-        if not fits(key, self._rules.max_key_bytes):
-            raise ValueError(f"a key of more than {self._rules.max_key_bytes} bytes")
-        if isinstance(operation, Remove):
-            return tombstone(key, self.stamp_over(self.map.stamp_of(key), wall_ms))
-        value = operation.value
-        try:
-            valid = self._validator is None or self._validator(value) is True
-        except Exception as error:  # the validator is the user's code
-            raise ValueError(f"the map's validator failed on the value: {error!r:.200}") from error
-        if not valid:
-            raise ValueError("the map's validator refuses the value")
-        limit = self._rules.max_value_bytes
-        encoded = size_within(value, AROUND_VALUE)
-        if encoded > limit or weigh(value) > IN_MEMORY * limit:
-            text = f"a value of more than {limit} bytes, or of {IN_MEMORY} times as many in memory"
-            raise ValueError(text + self._advice("max_value_bytes"))
-        self._check_size(encoded + size_within(key, AROUND_KEY))
-        old = self.map.entry(key)
-        size = size_of(key, value)
+        if type(operation) is Put:
+            return self.prepare_put(operation.key, operation.value, wall_ms)
+        self._check_key(operation.key)
+        return tombstone(operation.key, self.stamp_over(self.map.stamp_of(operation.key), wall_ms))
+
+    def prepare_put(self, key: Any, value: Any, wall_ms: int) -> Entry:
+        """The same for a ``Put``."""
+        size = self._rules.size_if_small(key, value)
+        if not size:
+            self._check_key(key)
+        if self._validator is not None:
+            _validate(self._validator, value)
+        size = size or self._size_of_large(key, value)
+        index = term_key(key)
+        old = self.map.find(index)
         reason = self.map.lacks_room(old, key, size)
         if reason is not None:
             raise MapFull(reason, self._advice("max_entries or max_bytes"))
-        stamp = self.stamp_over(0 if old is None else old.stamp, wall_ms)
-        entry = put_over(old, key, value, self.node, stamp)
+        if old is None:
+            entry = Entry(key, index, value, self.node, self.stamp_over(0, wall_ms))
+        else:
+            entry = put_over(old, key, value, self.node, self.stamp_over(old.stamp, wall_ms))
         entry.size = size
         self._has_put = True
         if wall_ms - self._begun_ms >= RECENT_MS:
@@ -203,6 +204,20 @@ class MapState:
         elif len(self._recent) < MAX_RECENT:
             self._recent[entry.index] = None
         return entry
+
+    def _check_key(self, key: Any) -> None:
+        if not fits(key, self._rules.max_key_bytes):
+            raise ValueError(f"a key of more than {self._rules.max_key_bytes} bytes")
+
+    def _size_of_large(self, key: Any, value: Any) -> int:
+        """Raises ValueError if other nodes would refuse the value."""
+        limit = self._rules.max_value_bytes
+        encoded = size_within(value, AROUND_VALUE)
+        if encoded > limit or weigh(value) > IN_MEMORY * limit:
+            text = f"a value of more than {limit} bytes, or of {IN_MEMORY} times as many in memory"
+            raise ValueError(text + self._advice("max_value_bytes"))
+        self._check_size(encoded + size_within(key, AROUND_KEY))
+        return size_of(key, value)
 
     def _advice(self, option: str) -> str:
         return f". Open the map with a higher {option} on all nodes" if self._adjustable else ""
@@ -214,7 +229,8 @@ class MapState:
             fresh = self._floor = successor(self._floor)
         elif self.clock.last > self._floor:
             self._floor = 0
-        self._latest = max(self._latest, fresh)
+        if fresh > self._latest:
+            self._latest = fresh
         return fresh
 
     def drop(self, entries: Iterable[Entry], node: Atom) -> Applied:
@@ -247,22 +263,26 @@ class MapState:
             applied.answers = list(delta_parts(merged.removed_before))
         if merged.outdated:
             applied.corrections = list(delta_parts(merged.outdated))
-        if merged.changes:
+        if merged.changes and len(merged.changes) == len(delta):
+            applied.merged.append(delta)
+        elif merged.changes:
             applied.merged.append(delta_term([change.new for change in merged.changes if change.new is not None]))
         applied.changes, applied.refused = merged.changes, read.refused
         return applied
 
     def _learn(self, entries: Iterable[Entry], wall_ms: int) -> int:
         """Follow the stamps of entries, and meet their writers. Returns the greatest stamp of a write of ours."""
-        own = 0
+        latest: dict[Atom | None, int] = {}  # by writer; tombstones have none
         for entry in entries:
-            self.clock.update(entry.stamp, wall_ms)
-            for node, stamp in entry.dots().items():
-                if self._writer is None or not has_ephemeral_name(node):
-                    self.seen.meet(node, stamp)
-                if node == self.node:
-                    own = max(own, stamp)
-        return own
+            if entry.stamp > latest.get(entry.node, -1):
+                latest[entry.node] = entry.stamp
+            if entry.more:
+                latest |= {node: stamp for node, stamp in entry.more.items() if stamp > latest.get(node, -1)}
+        for node, stamp in latest.items():
+            self.clock.update(stamp, wall_ms)
+            if node is not None and (self._writer is None or not has_ephemeral_name(node)):
+                self.seen.meet(node, stamp)
+        return latest.get(self.node, 0)
 
     def _stamp_above(self, seen: int, wall_ms: int) -> Applied:
         """Other nodes have seen writes of ours up to ``seen``: stamp above that, and write again what is below.
@@ -489,6 +509,15 @@ class MapState:
             self.seen.advance(self.node, self._since, until)
         else:
             self.seen.meet(self.node, until)
+
+
+def _validate(validator: Callable[[Any], bool], value: Any) -> None:
+    try:
+        is_valid = validator(value) is True
+    except Exception as error:  # the validator is the user's code
+        raise ValueError(f"the map's validator failed on the value: {error!r:.200}") from error
+    if not is_valid:
+        raise ValueError("the map's validator refuses the value")
 
 
 def _read_vector(vector: Any, latest_ms: int) -> Iterator[tuple[Atom, Span, int]]:

@@ -17,26 +17,24 @@ from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping
 from functools import reduce
 from itertools import chain, islice
 from operator import xor
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 from msgspec import Struct, field
 
 from barrel_p2p.replication.crdt import FORGOTTEN_AT_ONCE
-from barrel_p2p.replication.entry import BUCKET_SHIFT, BUCKETS, Entry, entry_digest, join, put_over, tombstone
+from barrel_p2p.replication.entry import BUCKET_SHIFT, BUCKETS, Entry, entry_digest, join, put_over, size_of, tombstone
 from barrel_p2p.replication.hlc import successor
 from barrel_p2p.replication.version_vector import VersionVector
-from barrel_p2p.support.tables import remove_inner
+from barrel_p2p.support.tables import add_count, remove_inner
 from barrel_p2p.term.keys import key_hash, term_key
-from barrel_p2p.term.size import weigh
 from barrel_p2p.term.types import Atom
 
 MAX_BYTES: Final = 1 << 30  # not measured
-ENTRY_BYTES: Final = 240  # of an entry and its places in the tables, beside its key and value
 SECOND_SHIFT: Final = 32 + 10  # turns a stamp into units of 1024 ms
 SAMPLE: Final = 2000  # tombstones that are sorted to find the oldest ones
 
 
-class Change(NamedTuple):
+class Change(Struct, frozen=True, gc=False):
     """The entry of a key before and after an operation. ``old`` is None for a new key, ``new`` for a dropped one."""
 
     old: Entry | None
@@ -200,7 +198,7 @@ class ORMap:
             joined = entry if mine is None else join(mine, entry)
             if joined is mine:
                 continue
-            joined.size = size_of(joined.key, joined.value)
+            joined.size = joined.size or size_of(joined.key, joined.value)
             if bounded and (mine is None or joined.node is not None):
                 reason = self.lacks_room(mine, joined.key, joined.size)
                 if reason is not None:
@@ -224,7 +222,6 @@ class ORMap:
         for entry in old:
             self._forget_tombstone(entry)
             del self._buckets[entry.hash >> BUCKET_SHIFT][entry.index]
-            self._count(entry, -entry.size)
         return old
 
     def tombstone_stamp(self, count: int) -> int:
@@ -239,54 +236,49 @@ class ORMap:
         if entry is None:
             return None
         del self._buckets[entry.hash >> BUCKET_SHIFT][index]
-        self._count(entry, -entry.size)
-        self._toggle(entry)
+        self._count_live(entry, -1)
         return Change(entry, None)
 
     def _store(self, old: Entry | None, new: Entry) -> Change:
-        new.hash = key_hash(new.index) if old is None else old.hash
+        index = new.index
+        new.hash = key_hash(index) if old is None else old.hash
         new.size = new.size or size_of(new.key, new.value)
-        if old is not None:
-            self._count(old, -old.size)
-        self._count(new, new.size)
-        self._buckets[new.hash >> BUCKET_SHIFT][new.index] = new
-        if old is not None and old.node is not None:
-            self._toggle(old)
-            if new.node is None:
-                del self._live[old.index]
-        elif old is not None:
+        self._buckets[new.hash >> BUCKET_SHIFT][index] = new
+        if old is not None and old.node is None:
             self._forget_tombstone(old)
+        elif old is not None:
+            self._count_live(old, -1)
         if new.node is None:
-            self._dead[new.index] = self._dead_in[new.stamp >> SECOND_SHIFT][new.index] = new
+            self._live.pop(index, None)
+            self._keep_tombstone(new)
         else:
-            self._live[new.index] = new
-            self._toggle(new)
+            self._live[index] = new
+            self._count_live(new, 1)
         return Change(old, new)
+
+    def _keep_tombstone(self, entry: Entry) -> None:
+        self._dead[entry.index] = self._dead_in[entry.stamp >> SECOND_SHIFT][entry.index] = entry
+        self._bytes += entry.size
+        self._dead_bytes += entry.size
 
     def _forget_tombstone(self, entry: Entry) -> None:
         del self._dead[entry.index]
         remove_inner(self._dead_in, entry.stamp >> SECOND_SHIFT, entry.index)
+        self._bytes -= entry.size
+        self._dead_bytes -= entry.size
 
-    def _count(self, entry: Entry, size: int) -> None:
-        self._bytes += size
-        if entry.node is None:
-            self._dead_bytes += size
-            return
-        self._live_of[entry.node] = count = self._live_of.get(entry.node, 0) + (1 if size > 0 else -1)
-        if not count:
-            del self._live_of[entry.node]
+    def _count_live(self, entry: Entry, sign: int) -> None:
+        """Add a live entry to the counts and the digests, or subtract it."""
+        assert entry.node is not None
+        self._bytes += sign * entry.size
+        add_count(self._live_of, entry.node, sign)
         if self._writer is not None:
-            writer = self._writer(entry.key)
-            self._bytes_of[writer] = left = self._bytes_of.get(writer, 0) + size
-            if not left:
-                del self._bytes_of[writer]
-
-    # --- digests ------------------------------------------------------------------------------------------------------
-
-    def _toggle(self, entry: Entry) -> None:
+            add_count(self._bytes_of, self._writer(entry.key), sign * entry.size)
         digest = entry_digest(entry)
         self._sums[entry.hash >> BUCKET_SHIFT] ^= digest
         self.root ^= digest
+
+    # --- digests ------------------------------------------------------------------------------------------------------
 
     def sums(self, count: int) -> list[int]:
         """The digests of ``count`` buckets (a power of two up to ``BUCKETS``)."""
@@ -306,8 +298,3 @@ class ORMap:
                 if part in self._buckets:
                     found += self._buckets[part].values()
         return sorted(found, key=lambda entry: entry.node is not None)
-
-
-def size_of(key: Any, value: Any) -> int:
-    """About how many bytes an entry takes in memory."""
-    return ENTRY_BYTES + weigh((key, value))

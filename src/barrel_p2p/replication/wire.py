@@ -18,13 +18,14 @@ from typing import Any, Final
 from msgspec import Struct, field
 
 from barrel_p2p.overlay.plumtree.wire import AROUND_PAYLOAD
-from barrel_p2p.replication.entry import MAX_NODES, Entry, keep_greatest
+from barrel_p2p.replication.entry import MAX_NODES, OVERHEAD_BYTES, Entry, keep_greatest, size_of, tombstone
 from barrel_p2p.replication.hlc import from_term, to_term
 from barrel_p2p.support.slices import batched
 from barrel_p2p.term.keys import term_key, term_map
-from barrel_p2p.term.size import fits, weigh
+from barrel_p2p.term.size import fits, weigh_small
 from barrel_p2p.term.types import Atom
 
+DELTA: Final = Atom("delta")
 VALUE: Final = Atom("value")
 TOMBSTONE: Final = Atom("tombstone")
 
@@ -35,7 +36,8 @@ MAX_AHEAD_MS: Final = 86_400_000  # a day; entries with later stamps are refused
 PART_ENTRIES: Final = 50  # of one message; making it takes a quarter of a millisecond
 PART_BYTES: Final = 1 << 15  # of one message, roughly; a larger entry travels alone
 ENTRY_BYTES: Final = 80  # of an entry without its key and value, roughly
-SLICE_ENTRIES: Final = 4  # merged at once; takes some 0.1 ms
+SMALL_BYTES: Final = 4096  # of a key and its value, encoded
+SLICE_ENTRIES: Final = 17  # merged at once: a third of a message, which takes some 0.2 ms
 MAX_ENTRIES: Final = 1 << 20  # of a message of another node
 
 
@@ -55,6 +57,11 @@ class Rules(Struct, frozen=True):
     max_key_bytes: int = 4096
     max_value_bytes: int = 1 << 20
     max_entries: int = MAX_ENTRIES
+
+    def size_if_small(self, key: Any, value: Any) -> int:
+        """The ``size_of`` an entry that is far from all limits, as most are. 0: its parts need their own checks."""
+        weight = weigh_small((key, value), min(self.max_key_bytes, self.max_value_bytes, SMALL_BYTES), AROUND_KEY)
+        return weight and OVERHEAD_BYTES + weight
 
 
 class Read(Struct):
@@ -94,33 +101,24 @@ def _entry(key: Any, shape: Any, rules: Rules, latest: int) -> Entry | str:
     """The entry, or why it is refused."""
     if shape.__class__ is not tuple:
         return "bad_shape"
-    index = term_key(key)
-    value: Any = None
-    node: Atom | None = None
-    more: dict[Atom, int] | None = None
     if len(shape) == 3 and shape[0].__class__ is Atom and shape[0] == "value":
-        value = shape[1]
-        dots = _dots(shape[2])
-        if dots is None:
+        entry = _live_entry(key, shape[1], shape[2])
+        if entry is None:
             return "bad_dots"
-        stamp, node = max((stamp, node) for node, stamp in dots.items())
-        if len(dots) > 1:
-            del dots[node]
-            more = keep_greatest(dots, MAX_NODES - 1)
-        if not fits(value, rules.max_value_bytes):
-            return "value_too_large"
     elif len(shape) == 2 and shape[0].__class__ is Atom and shape[0] == "tombstone":
-        read = from_term(shape[1])
-        if read is None:
+        stamp = from_term(shape[1])
+        if stamp is None:
             return "bad_stamp"
-        stamp = read
+        entry = tombstone(key, stamp)
     else:
         return "bad_shape"
-    if stamp >> 32 > latest:
+    entry.size = rules.size_if_small(key, entry.value)
+    if not entry.size and entry.live and not fits(entry.value, rules.max_value_bytes):
+        return "value_too_large"
+    if entry.stamp >> 32 > latest:
         return "future"
-    if not fits(key, rules.max_key_bytes):
+    if not entry.size and not fits(key, rules.max_key_bytes):
         return "key_too_large"
-    entry = Entry(key, index, value, node, stamp, more)
     if rules.check is not None:
         try:
             reason = rules.check(entry)
@@ -131,21 +129,25 @@ def _entry(key: Any, shape: Any, rules: Rules, latest: int) -> Entry | str:
     return entry
 
 
-def _dots(term: Any) -> dict[Atom, int] | None:
-    """The greatest stamp of each node. None if one is wrong. The Erlang library keeps and sends every dot."""
-    if not isinstance(term, Mapping) or not term:
+def _live_entry(key: Any, value: Any, dots: Any) -> Entry | None:
+    """None if a dot is wrong. The Erlang library keeps and sends every dot, and we keep the greatest of each node."""
+    if dots.__class__ is not dict and not isinstance(dots, Mapping):
         return None
-    dots: dict[Atom, int] = {}
-    for dot in term:
+    stamps: dict[Atom, int] = {}
+    for dot in dots:
         if dot.__class__ is not tuple or len(dot) != 2 or dot[0].__class__ is not Atom:
             return None
-        stamp = from_term(dot[1])
+        node, stamp = dot[0], from_term(dot[1])
         if stamp is None:
             return None
-        node = dot[0]
-        if stamp > dots.get(node, -1):
-            dots[node] = stamp
-    return dots
+        if len(dots) == 1:
+            return Entry(key, term_key(key), value, node, stamp)
+        stamps[node] = max(stamp, stamps.get(node, 0))
+    if not stamps:
+        return None
+    stamp, node = max((stamp, node) for node, stamp in stamps.items())
+    del stamps[node]
+    return Entry(key, term_key(key), value, node, stamp, keep_greatest(stamps, MAX_NODES - 1) or None)
 
 
 def entry_term(entry: Entry) -> tuple[Any, ...]:
@@ -163,18 +165,27 @@ def delta_term(entries: Iterable[Entry]) -> Mapping[Any, Any]:
 
 def delta_parts(entries: Iterable[Entry]) -> Iterator[Mapping[Any, Any]]:
     """Entries of different keys as deltas of moderate size."""
+    return (delta_term(part) for part, _ in entry_parts(entries))
+
+
+def entry_parts(entries: Iterable[Entry]) -> Iterator[tuple[list[Entry], int]]:
+    """The entries of each of the ``delta_parts``, and about how many bytes they take."""
     part: list[Entry] = []
-    left = PART_BYTES
+    total = 0
     for entry in entries:
-        size = ENTRY_BYTES + weigh(entry.key) + weigh(entry.value)
-        if part and (size > left or len(part) >= PART_ENTRIES):
-            yield delta_term(part)
-            part = []
-            left = PART_BYTES
+        size = part_size(entry)
+        if part and (total + size > PART_BYTES or len(part) >= PART_ENTRIES):
+            yield part, total
+            part, total = [], 0
         part.append(entry)
-        left -= size
+        total += size
     if part:
-        yield delta_term(part)
+        yield part, total
+
+
+def part_size(entry: Entry) -> int:
+    """About how many bytes an entry adds to a delta, at most."""
+    return ENTRY_BYTES + (entry.size or size_of(entry.key, entry.value)) - OVERHEAD_BYTES
 
 
 def delta_slices(delta: Any, size: int = SLICE_ENTRIES) -> Iterator[Any] | None:

@@ -12,8 +12,8 @@ Request = TypeVar("Request")
 
 def add_count(counts: dict[Key, int], key: Key, amount: int) -> None:
     """Add to the count of ``key``. A count of zero has no entry."""
-    counts[key] = counts.get(key, 0) + amount
-    if not counts[key]:
+    total = counts[key] = counts.get(key, 0) + amount
+    if not total:
         del counts[key]
 
 

@@ -23,9 +23,14 @@ from barrel_p2p.term.types import Atom
 
 _codec: Final = Codec(max_bytes=(1 << 32) - 1, for_keys=True)  # takes whatever a channel lets in
 _verbatim: Final = Codec(max_bytes=(1 << 32) - 1)
+_HASHER: Final = blake2b(digest_size=8)  # To copy it takes half as long as to make one.
 _BINARY: Final = 109  # tags of the external term format
 _ATOM: Final = 118
 _SMALL_ATOM: Final = 119
+
+
+#: ``term_key(number)`` is ``(encode_number(number),)``. A hot path can save the call.
+encode_number: Final = _codec.canonical
 
 
 def term_key(term: Any) -> Hashable:
@@ -44,7 +49,7 @@ def term_key(term: Any) -> Hashable:
         return term  # type: ignore[no-any-return]
     if kind is str:
         return term.encode()  # type: ignore[no-any-return]
-    data = canonical(term)
+    data = encode_number(term) if kind is int else canonical(term)
     tag = data[0]
     if tag == _BINARY:
         return data[5:]
@@ -57,7 +62,14 @@ def term_key(term: Any) -> Hashable:
 
 def key_hash(key: Hashable) -> int:
     """A 64-bit hash of a result of ``term_key``. It is the same on every node."""
-    return int.from_bytes(blake2b(key_bytes(key), digest_size=8).digest(), "big")
+    return hash64(key_bytes(key))
+
+
+def hash64(data: bytes) -> int:
+    """64 bits of BLAKE2b."""
+    hasher = _HASHER.copy()
+    hasher.update(data)
+    return int.from_bytes(hasher.digest())
 
 
 def key_bytes(key: Hashable) -> bytes:

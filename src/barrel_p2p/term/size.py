@@ -23,6 +23,16 @@ def weigh(term: Any) -> int:
     return _codec.weigh(term)
 
 
+def weigh_small(term: Any, limit: int, around: int) -> int:
+    """The weight of a term that ``fits``, also inside ``around`` levels of a message. 0 for any other value."""
+    most = IN_MEMORY * limit
+    try:
+        weight = _codec.weigh(term, most)
+        return weight if weight <= most and len(_shallower(around).encode(term)) <= limit else 0
+    except EncodeError:
+        return 0
+
+
 def size_within(term: Any, around: int) -> int:
     """The bytes of a term that travels inside ``around`` levels of a message.
 

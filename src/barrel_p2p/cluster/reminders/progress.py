@@ -50,7 +50,8 @@ class Progress:
         return sorted(self._spans.get(kind, {}).values(), key=lambda span: span.since_ms)
 
     def changed(self, changes: Iterable[Change]) -> None:
-        for old, new in changes:
+        for change in changes:
+            old, new = change.old, change.new
             entry = new or old
             if entry is not None and (kind := kind_of(entry.key)) is not None and kind.startswith(SCHEDULE):
                 times = (*entry.key[1:], new.value[1]) if new is not None and new.live else ()

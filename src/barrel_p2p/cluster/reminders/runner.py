@@ -109,7 +109,7 @@ class Runner(Driver):
         self._draining = False
         self._variables = copy_context()
         self._variables.run(current.set, None)
-        registry.watch(self._services_changed)
+        registry.watch_internal(self._services_changed)
         placement.watch(self.follow_placement)
         self.follow_placement()
 
@@ -204,7 +204,8 @@ class Runner(Driver):
 
     def changed(self, changes: Sequence[Change]) -> None:
         """Follow the changes of the map."""
-        for old, new in changes:
+        for change in changes:
+            old, new = change.old, change.new
             if new is None:
                 continue
             if old is not None and self._copy.begun.is_retry(old, new):
@@ -215,7 +216,7 @@ class Runner(Driver):
                 # Its node may stop before a retry comes. Only a subscriber's reminder may return with its token.
                 self._copy.begun.add(old)
         self.progress.changed(changes)
-        self._update_soon(entry for old, new in changes if (entry := new or old) is not None)
+        self._update_soon(entry for change in changes if (entry := change.new or change.old) is not None)
 
     def _update_soon(self, entries: Iterable[Entry]) -> None:
         """The machine hears of a change later, because its actions write to the map."""

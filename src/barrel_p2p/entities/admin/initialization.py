@@ -33,7 +33,7 @@ class Initialization(NodeService):
         self._is_offered = False
         known.changed = self._known_changed
         if not (context.is_client and context.options.auto_init):
-            registry.watch(self._services_changed)
+            registry.watch_internal(self._services_changed)
 
     def stop(self) -> None:
         self._timers.close()

@@ -72,7 +72,7 @@ class HostTable:
         self.path_detector = BrokenPathDetector(context, registry, membership)
         self._mesh = HostMesh(context)
         membership.watch(self._peer_changed)
-        registry.watch(self._services_changed)
+        registry.watch_internal(self._services_changed)
 
     def living(self, kind: str) -> dict[Atom, int]:
         """The living hosts of a kind and their creations."""
