@@ -15,7 +15,7 @@ import logging
 import time
 from collections.abc import Callable, Iterator
 from enum import Enum, auto
-from functools import partial
+from functools import cached_property, partial
 from typing import Any, Final, Protocol
 
 from barrel_p2p.auth.exchange import Authenticated
@@ -58,6 +58,9 @@ class Urgency(Enum):
     ALWAYS = auto()
 
 
+IN_ORDER: Final = Urgency.NONE  # for hot paths: Python 3.11 is slow to get a member of an enum
+
+
 class ChannelOwner(Protocol):
     def channel_closed(self, channel: Channel, reason: CloseReason) -> None: ...
 
@@ -82,6 +85,8 @@ class Channel:
         proven: The result of the key exchange. None on a carrier without one.
         gate: Closed while the channel is busy.
         passing: Knows which signals may pass, while a long message is under way. The fast path declines meanwhile.
+        before_send: A service sets this while it holds messages back that no other message may pass. It gets the name
+            of the service that is about to send, or None. The fast path declines meanwhile.
         unlinks: Links that are being removed: (local pid, remote pid) -> id of the UNLINK_ID that awaits its
             acknowledgement.
         waiting_for: Processes that have paused the channel, each with its hook and the list that has the hook. Only
@@ -99,6 +104,7 @@ class Channel:
         "__dict__",
         "__weakref__",
         "_high_water",
+        "before_send",
         "calls",
         "connection",
         "is_admin",
@@ -134,6 +140,7 @@ class Channel:
         self.proven = proven
         self.gate = Gate()
         self.passing: Passing | None = None
+        self.before_send: Callable[[Atom | None], None] | None = None
         self._anonymous = anonymous
         self.unlinks: dict[tuple[Pid, Pid], int] = {}
         self.waiting_for: dict[BoundedProcess, tuple[Hook, list[Hook]]] = {}
@@ -160,6 +167,8 @@ class Channel:
     def send(self, sender: Process | None, control: Control, message: Any = NO_MESSAGE) -> None:
         """Queue one message. Raises EncodeError, before anything is queued, if the peer could not take it."""
         # Twin in Rust: `send` in rust/src/py/fast/messages.rs. Change both.
+        if self.before_send is not None:
+            self.before_send(None)
         if self.passing is None:
             queued = self.connection.send(control, message)
             self.sent_messages += 1
@@ -191,7 +200,7 @@ class Channel:
 
     def put_system(self, control: Control, message: Any, urgency: Urgency) -> int:
         """The same for a message of the library. Signals of processes may pass it."""
-        if self.passes(urgency):
+        if urgency is not IN_ORDER and self.passes(urgency):
             self.connection.send_urgent(control, message)
             queued = 0
         else:
@@ -228,6 +237,12 @@ class Channel:
         if not self.calls % CALLS_AT_ONCE:
             self.connection.push()
 
+    def send_held(self) -> None:
+        """Let the messages that a service holds back leave now, because the channel is about to be given up."""
+        if self.before_send is not None:
+            self.before_send(None)
+            self.connection.push()
+
     def understands(self, feature: Feature) -> bool:
         """Whether the peer has a feature. The answer holds for as long as this channel lives."""
         return feature not in self.lacks
@@ -239,6 +254,8 @@ class Channel:
         """
         if name in self.lacks:
             return
+        if self.before_send is not None:
+            self.before_send(name)
         self.system_messages += 1
         if (queued := self.put_system(reg_send(sender, name), ServiceMessage(message), urgency)) > self._busy_above:
             self._busy(None, queued)
@@ -249,7 +266,7 @@ class Channel:
         """Whether a message of this urgency passes earlier messages on this channel."""
         return urgency is Urgency.ALWAYS or (urgency is Urgency.BEFORE_LATER and self.connection.keeps_order)
 
-    @property
+    @cached_property
     def is_client(self) -> bool:
         """The peer is a client or a ``barrel`` command."""
         return has_ephemeral_name(self.name) or (self.announcement is not None and self.announcement.is_client)

@@ -52,7 +52,9 @@ class GroupsService(NodeService):
         self.members = Members()
         self.monitors = Monitors(context.runtime)
         self._ours: dict[Pid, _Ours] = {}
-        self._replica = replication.open(GROUPS, self._state, notify=self._changed, slices=delta_slices)
+        self._replica = replication.open(
+            GROUPS, self._state, notify=self._changed, slices=delta_slices, joins_deltas=True
+        )
         membership.watch(OnRun(self._replica.write))
         self._scopes: dict[Atom, Scope] = {}
         self.scope(DEFAULT)

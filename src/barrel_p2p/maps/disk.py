@@ -163,6 +163,11 @@ class MapFile:
         self._write([row])
         self._unwritten.pop(row[0], None)
 
+    @property
+    def is_in_batch(self) -> bool:
+        """Whether ``save`` leaves the writing to ``batch``."""
+        return self._batch is not None
+
     @contextlib.contextmanager
     def batch(self) -> Iterator[None]:
         """Write all that is saved in the block at its end, in one transaction. Thousands of entries are much faster so.

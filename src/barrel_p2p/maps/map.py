@@ -21,12 +21,12 @@ from barrel_p2p.process.current import current_process
 from barrel_p2p.process.subscribers import Subscribers
 from barrel_p2p.process.threads import loop_only
 from barrel_p2p.replication.entry import Entry
-from barrel_p2p.replication.map_state import Announce, Commit, MapState, Put, Remove
+from barrel_p2p.replication.map_state import MapState, Remove
 from barrel_p2p.replication.ormap import Change
 from barrel_p2p.replication.service import Replication
 from barrel_p2p.replication.wire import PART_ENTRIES, delta_slices
 from barrel_p2p.support.slices import in_slices
-from barrel_p2p.term.keys import term_key
+from barrel_p2p.term.keys import encode_number, term_key
 from barrel_p2p.term.types import Atom, Pid, Port, Reference
 
 PREFIX: Final = "barrel_p2p_map_replica$"  # of the replica's name, as in the Erlang library
@@ -93,7 +93,7 @@ class ReplicatedMap(MutableMapping[Any, Any]):
         self._file = file
         self._syncing = syncing
         self._context = context
-        self._unsent: dict[Hashable, None] = {}  # written, and not broadcast yet
+        self._unsent: dict[Hashable, Entry] = {}  # written, and not broadcast yet
         self._former = FormerEntries(name, state)
         self._replication = replication
         self._replica = replication.open(
@@ -109,7 +109,8 @@ class ReplicatedMap(MutableMapping[Any, Any]):
     # --- reading ------------------------------------------------------------------------------------------------------
 
     def __getitem__(self, key: Any) -> Any:
-        index = key.encode() if key.__class__ is str else self._former.index(key)
+        kind = key.__class__  # A call of ``_index`` would take a quarter of the time.
+        index = key.encode() if kind is str else (encode_number(key),) if kind is int else self._index(key)
         try:
             value = self._view[index].value
         except KeyError:
@@ -125,7 +126,13 @@ class ReplicatedMap(MutableMapping[Any, Any]):
         return self._index(key) in self._view
 
     def _index(self, key: Any) -> Hashable:
-        return key.encode() if key.__class__ is str else self._former.index(key)
+        """Only keys with lists in them have a former form."""
+        kind = key.__class__
+        if kind is str:
+            return key.encode()  # type: ignore[no-any-return]
+        if kind is int:
+            return (encode_number(key),)
+        return term_key(key) if kind in _FIXED else self._former.index(key)
 
     def __len__(self) -> int:
         return len(self._view)
@@ -161,7 +168,7 @@ class ReplicatedMap(MutableMapping[Any, Any]):
             MapClosed: The map is closed.
             RuntimeError: The validator itself writes to the map.
         """
-        self._write(Put(self._copy(key), self._copy(value)))
+        self._put(self._copy(key), self._copy(value))
 
     def __delitem__(self, key: Any) -> None:
         """Remove a key. Raises KeyError if it has no value here."""
@@ -177,8 +184,8 @@ class ReplicatedMap(MutableMapping[Any, Any]):
     def _remove_key(self, key: Any, index: Hashable) -> None:
         former = self._former.find(key, index)
         if former is not None:  # Mark it, or the key would adopt it again when its tombstone has expired.
-            self._write(Put(former.key, former.value))
-        self._write(Remove(key))
+            self._put(former.key, former.value)
+        self._delete(key)
 
     def popitem(self) -> tuple[Any, Any]:
         """Remove the pair that came last to this node, and return it."""
@@ -219,34 +226,51 @@ class ReplicatedMap(MutableMapping[Any, Any]):
     def _remove(self, entries: Iterable[Entry]) -> None:
         with self._batch():
             for entry in entries:
-                self._write(Remove(entry.key))
+                self._delete(entry.key)
 
     def _batch(self) -> AbstractContextManager[None]:
         return nullcontext() if self._file is None else self._file.batch()
 
-    def _write(self, operation: Put | Remove) -> None:
+    def _put(self, key: Any, value: Any) -> None:
+        wall_ms = self._begin_write()
+        if key.__class__ not in _FIXED:
+            self._former.mark_next_put(key, wall_ms)
+        self._commit(self._state.prepare_put(key, value, wall_ms))
+
+    def _delete(self, key: Any) -> None:
+        self._commit(self._state.prepare(Remove(key), self._begin_write()))
+
+    def _begin_write(self) -> int:
+        """Return the time of the write."""
         self._check_open()
         self._replica.check_idle()
-        wall_ms = self._context.wall_ms()
-        if operation.key.__class__ not in _FIXED and isinstance(operation, Put):
-            self._former.mark_next_put(operation.key, wall_ms)
-        entry = self._state.prepare(operation, wall_ms)
+        return self._context.wall_ms()
+
+    def _commit(self, entry: Entry) -> None:
         if self._file is not None:
             self._file.save(entry)
-        self._replica.write(Commit(entry))
-        self._unsent[entry.index] = None
-        if len(self._unsent) == 1:
+        change = self._state.map.store(entry)
+        self._replica.machine.note_write(entry.stamp)
+        self._changed((change,))
+        self._announce_soon(entry)
+
+    def _announce_soon(self, entry: Entry) -> None:
+        if not self._unsent:
+            is_saved = self._file is None or not self._file.is_in_batch
+            if is_saved and self._replica.joiner.join(entry):
+                return
+            self._replica.joiner.keep_place()
             self._context.call_soon(self._announce)
-        elif len(self._unsent) >= PART_ENTRIES:
+        self._unsent[entry.index] = entry
+        if len(self._unsent) >= PART_ENTRIES:
             self._announce()
 
     def _announce(self) -> None:
         """Broadcast the writes of this turn of the event loop. Many entries cost little more than one."""
         if self._file is not None:
             self._file.flush()  # what other nodes have must be on disk here
-        if self._unsent:
-            unsent, self._unsent = self._unsent, {}
-            self._replica.write(Announce(unsent))
+        unsent, self._unsent = self._unsent, {}
+        self._replica.joiner.add_entries(unsent.values())
 
     def _copy(self, term: Any) -> Any:
         return term if term.__class__ in _FIXED else self._codec.decode(self._codec.encode(term))
@@ -267,6 +291,8 @@ class ReplicatedMap(MutableMapping[Any, Any]):
         self._subscribers.remove(current_process())
 
     def _changed(self, changes: Iterable[Change]) -> None:
+        if not self._subscribers:
+            return
         for change in changes:
             if change.put:
                 assert change.new is not None

@@ -51,7 +51,7 @@ class Gossip:
         self._limit.check(len(packed))
         self._context.check_size(len(packed))
         self._context.runtime.warn_if_stopped("its broadcasts reach nobody")
-        self._driver.publish(tag, self._context.codec.decode(packed), packed)
+        self._driver.publish_soon(Atom(tag), packed)
         if (process := caller_in(self._context.runtime)) is not None:
             for gate in self._driver.gates():
                 process.suspend(gate)

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 from msgspec.structs import replace
 
-from barrel_p2p.distribution.channel import Channel, Urgency
+from barrel_p2p.distribution.channel import IN_ORDER, Channel, Urgency
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.distribution.peer_driver import PeerDriver
 from barrel_p2p.errors import EncodeError
@@ -21,6 +22,7 @@ from barrel_p2p.metrics.instruments import (
     PRUNE_SENT,
 )
 from barrel_p2p.overlay.hyparview.events import TrafficSeen
+from barrel_p2p.overlay.pacer import Pacer
 from barrel_p2p.overlay.plumtree import events
 from barrel_p2p.overlay.plumtree.machine import Plumtree, PlumtreeConfig, new_id
 from barrel_p2p.overlay.plumtree.wire import PROCESS, PlumtreeWire
@@ -33,6 +35,7 @@ log = logging.getLogger("barrel_p2p.membership")
 BROADCAST = Atom("plumtree_broadcast")
 Handler = Callable[[Any, str | None], None]
 
+AROUND_BYTES = 100  # of a message beside its payload, roughly
 LOG_PAUSE_S = 10.0  # between two lines about the same kind of loss
 _LOSSES = {
     "overflow": "%s may miss broadcasts: half of send_hard_limit waits for it. Let their senders await now and then",
@@ -45,6 +48,7 @@ class BroadcastDriver(PeerDriver):
     """Drives ``Plumtree``, and delivers each broadcast to the handler and the subscribers of its tag.
 
     Attributes:
+        pacer: Holds broadcasts back while this node makes many.
         urgent_tags: Their broadcasts never wait behind other messages.
         trimmers: By tag. ``trim(payload, client)`` returns the part of a broadcast that a client gets.
     """
@@ -63,11 +67,37 @@ class BroadcastDriver(PeerDriver):
         self._unrepaired_tags: set[str] = set()
         self._answered_tags: set[str] = set()
         self.subscribers: dict[str, Subscribers] = {}
+        self.pacer = Pacer(context, self._neighbours)
 
-    def publish(self, tag: str, payload: Any, packed: bytes | None = None) -> None:
-        """Broadcast a term that nobody changes any more. ``packed`` is its encoding, if the caller has it."""
+    def stop(self) -> None:
+        self.pacer.flush()
+        super().stop()
+
+    def publish(self, tag: Atom, payload: Any) -> None:
+        """Broadcast a term that nobody changes any more. It leaves at once, behind those that wait."""
+        self.pacer.flush()
+        self.spread(tag, payload)
+        self._deliver(tag, payload, None)
+
+    def publish_soon(self, tag: Atom, packed: bytes) -> None:
+        """Broadcast an encoded term. It may wait for further broadcasts, but this node's subscribers get it at once."""
+        decode = self._context.codec.decode
+        self.pacer.submit(partial(self.spread, tag, decode(packed), packed), AROUND_BYTES + len(packed))
+        if tag in self.subscribers:
+            self._deliver(tag, decode(packed), None)  # a copy, because they may change it
+
+    def spread(self, tag: Atom, payload: Any, packed: bytes | None = None) -> None:
+        """Send a broadcast to the other nodes now, ahead of those that wait. ``packed`` is its encoding."""
         packed = packed or self._context.codec.encode(payload)
-        self.tell(events.Gossip(new_id(self._context.rng), tag, payload, len(packed), packed))
+        gossip = events.Gossip(new_id(self._context.rng), tag, payload, len(packed), packed)
+        if self._busy:  # A handler may be about to send, and must not pass this. No other action depends on it.
+            self._take(gossip)
+        else:
+            self.tell(gossip)
+
+    def _neighbours(self) -> list[Channel]:
+        channels = (self._context.channel(Atom(peer)) for peer in self.machine.eager + self.machine.lazy)
+        return [channel for channel in channels if channel is not None]
 
     def handle(self, tag: str, handler: Handler | None, *, repairs: bool = True, answers: bool = False) -> None:
         """Call ``handler(payload, peer)`` for each broadcast of a tag. None ends it.
@@ -87,9 +117,12 @@ class BroadcastDriver(PeerDriver):
 
     def gates(self) -> list[Gate]:
         """A gate for each busy channel that broadcasts go over. It also opens when the channel falls silent."""
-        channels = [self._context.channel(Atom(peer)) for peer in self.machine.eager]
-        busy = [channel for channel in channels if channel is not None and channel.gate.closed]
-        return [self._gate_of(channel) for channel in busy if not self._is_silent(channel.name)]
+        gates = []
+        for peer in self.machine.eager:
+            channel = self._context.channel(Atom(peer))
+            if channel is not None and channel.gate.closed and not self._is_silent(peer):
+                gates.append(self._gate_of(channel))
+        return gates
 
     def release_senders(self, peer: str) -> None:
         if peer in self._gates:
@@ -105,51 +138,58 @@ class BroadcastDriver(PeerDriver):
 
     def received(self, channel: Channel, term: Any) -> None:
         message = self.wire.decode(term, channel.name)
-        if message is not None:
-            if isinstance(message, events.Gossip):
-                self._context.telemetry.count(GOSSIP_RECEIVED, channel.name)
-            self.tell(events.MessageReceived(channel.name, message))
+        if message is None or (type(message) is events.IHave and self.machine.has_seen(message.id)):
+            return
+        if type(message) is events.Gossip:
+            self._context.telemetry.count(GOSSIP_RECEIVED, channel.name)
+        self.tell(events.MessageReceived(channel.name, message))
 
     def _perform(self, action: events.Action) -> None:
-        match action:
-            case events.Send(peer, message):
-                try:
-                    self._send_message(Atom(peer), message)
-                except EncodeError as error:  # its origin could not know the limits of this peer
-                    log.warning("%s misses a broadcast: %s", peer, error, extra={"peer": peer})
-                    self._context.telemetry.count(GOSSIP_DROPPED, peer, "too_large")
-            case events.Missed(peer, reason):
-                self._lost(peer, reason)
-            case events.Deliver(_, tag, payload, peer):
-                self._deliver(tag, payload, peer)
-            case events.Hint(peer):
-                self._membership.tell(TrafficSeen(peer))
+        """Each broadcast has several actions, and ``match`` would take a microsecond for each of its cases."""
+        if type(action) is events.Send:
+            self._send_message(Atom(action.peer), action.message)
+        elif type(action) is events.Deliver:
+            if action.peer is not None:  # Ours were delivered when they were published.
+                self._deliver(action.tag, action.payload, action.peer)
+        elif type(action) is events.Missed:
+            self._lost(action.peer, action.reason)
+        elif type(action) is events.Hint:
+            self._membership.tell(TrafficSeen(action.peer))
 
     def _send_message(self, peer: Atom, message: events.Message) -> None:
-        urgency = Urgency.NONE  # also for an IHave, or the peer would request a broadcast that is still on its way
-        if isinstance(message, events.Graft | events.Prune):
+        urgency = IN_ORDER  # also for an IHave, or the peer would request a broadcast that is still on its way
+        if type(message) is events.Gossip:
+            if message.tag in self.urgent_tags:
+                urgency = Urgency.ALWAYS
+            else:
+                message = self._form_for(peer, message)
+        count = self._context.telemetry.count
+        if type(message) is events.Gossip:
+            count(GOSSIP_SENT)
+        elif type(message) is events.IHave:
+            count(IHAVE_SENT)
+        else:
+            count(GRAFT_SENT if type(message) is events.Graft else PRUNE_SENT, peer)
             urgency = Urgency.BEFORE_LATER
-        elif isinstance(message, events.Gossip) and message.tag in self.urgent_tags:
-            urgency = Urgency.ALWAYS
-        elif isinstance(message, events.Gossip) and message.tag in self._answered_tags and self._is_silent(peer):
-            message = events.IHave(message.id)
-        elif isinstance(message, events.Gossip):
-            channel = self._context.channel(peer)
-            if channel is not None and channel.gate.closed and not self._queues(channel, message):
-                message = events.IHave(message.id)  # the peer requests it when it has caught up
-            elif channel is not None and channel.is_client and message.tag in self.trimmers:
-                part = self.trimmers[message.tag](self.wire.payload_of(message), peer)
-                message = replace(message, payload=part, packed=None)
-        match message:
-            case events.Gossip():
-                self._context.telemetry.count(GOSSIP_SENT)
-            case events.IHave():
-                self._context.telemetry.count(IHAVE_SENT)
-            case events.Graft():
-                self._context.telemetry.count(GRAFT_SENT, peer)
-            case events.Prune():
-                self._context.telemetry.count(PRUNE_SENT, peer)
-        self._send(peer, self.wire.encode(message), urgency=urgency)
+        try:
+            self._context.send(peer, PROCESS, self.wire.encode(message), urgency=urgency)
+        except EncodeError as error:  # its origin could not know the limits of this peer
+            log.warning("%s misses a broadcast: %s", peer, error, extra={"peer": peer})
+            count(GOSSIP_DROPPED, peer, "too_large")
+
+    def _form_for(self, peer: Atom, message: events.Gossip) -> events.Gossip | events.IHave:
+        """The broadcast, a part of it, or only its announcement."""
+        if message.tag in self._answered_tags and self._is_silent(peer):
+            return events.IHave(message.id)
+        channel = self._context.channel(peer)
+        if channel is None:
+            return message
+        if channel.gate.closed and not self._queues(channel, message):
+            return events.IHave(message.id)  # the peer requests it when it has caught up
+        if message.tag in self.trimmers and channel.is_client:
+            part = self.trimmers[message.tag](self.wire.payload_of(message), peer)
+            return replace(message, payload=part, packed=None)
+        return message
 
     def _queues(self, channel: Channel, message: events.Gossip) -> bool:
         """Whether a broadcast waits in a busy channel. In a burst it would leave the cache before it is requested."""

@@ -13,6 +13,10 @@ class Subscribers:
     def __init__(self) -> None:
         self._processes: dict[Process, None] = {}
 
+    def __len__(self) -> int:
+        """The number of subscribers, of which some may have died."""
+        return len(self._processes)
+
     def add(self, process: Process) -> None:
         """Subscribe ``process``. Subscribing twice has no further effect."""
         if process.status != DEAD:

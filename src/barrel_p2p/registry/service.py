@@ -92,7 +92,7 @@ class RegistryService(PeerListener, NodeService):
         self._watchers: list[Watcher] = []
         self._internal_watchers: list[Watcher] = []
         self._replica = replication.open(
-            REGISTRY, self.state, notify=self._changed, slices=service_slices, tells_erlang=True
+            REGISTRY, self.state, notify=self._changed, slices=service_slices, joins_deltas=True, tells_erlang=True
         )
         self.search = SearchDriver(context, overlay, self._first_for_others)
         self.proxies = Proxies(context, self.lookup)

@@ -26,8 +26,9 @@ from barrel_p2p.process.reasons import NOPROC
 from barrel_p2p.replication import replica_events as events
 from barrel_p2p.replication.batches import Batches
 from barrel_p2p.replication.detours import Detours
+from barrel_p2p.replication.joiner import Joiner
 from barrel_p2p.replication.replica import Replica
-from barrel_p2p.replication.wire import delta_slices
+from barrel_p2p.replication.wire import DELTA, delta_slices
 from barrel_p2p.support.futures import set_result, waiting_in
 from barrel_p2p.support.slices import in_slices
 from barrel_p2p.term.types import Atom, Reference
@@ -52,6 +53,10 @@ class ReplicaDriver(PeerDriver):
         persist: Brings parts of the state up to date on disk. It gets their keys, before any node is told.
         slices: Cuts a delta into smaller ones, each of which merges quickly. It returns None for a short one.
             Without it, each delta is merged whole.
+        joins_deltas: Whether the state is a map whose deltas may wait briefly, and leave as one.
+
+    Attributes:
+        joiner: Broadcasts the entries that the user writes straight into a map.
     """
 
     def __init__(
@@ -65,6 +70,7 @@ class ReplicaDriver(PeerDriver):
         notify: Callable[[Sequence[Any]], None],
         persist: Callable[[Iterable[Any]], None] | None = None,
         slices: Slices | None = None,
+        joins_deltas: bool = False,
     ) -> None:
         self.machine = machine
         super().__init__(self.machine, context, name)
@@ -74,6 +80,8 @@ class ReplicaDriver(PeerDriver):
         self._notify = notify
         self._persist = persist
         self._slices = slices
+        self._joins_deltas = joins_deltas
+        self.joiner = Joiner(broadcasts.pacer, self._spread)
         self._batches = Batches(self._send_delta)
         self._marks: dict[Atom, int] = {}  # under way to each peer
         self._tickets: dict[asyncio.Future[events.Outcome], Reference | None] = {}  # with the call to Erlang
@@ -194,6 +202,9 @@ class ReplicaDriver(PeerDriver):
         self.check_idle()
         self.tell(events.WriteAsked(operation))
 
+    def _spread(self, delta: Mapping[Any, Any]) -> None:
+        self._broadcasts.spread(self._name, (DELTA, self._context.name, delta))
+
     def send(self, peers: Sequence[Atom], deltas: Iterable[Any]) -> None:
         """Send parts of the state to some connected nodes."""
         for delta in deltas:
@@ -261,18 +272,30 @@ class ReplicaDriver(PeerDriver):
         return actions
 
     def _perform(self, action: events.Action) -> None:
+        """Each write has the first three actions, and ``match`` would take a microsecond for each of its cases."""
+        if type(action) is events.Notify:
+            self._notify(action.changes)
+        elif type(action) is events.Persist:
+            if self._persist is not None:
+                self._persist(action.delta)
+        elif type(action) is events.Broadcast:
+            self._broadcast(action.payload)
+        else:
+            self._perform_rare(action)
+
+    def _broadcast(self, payload: tuple[Atom, Atom, Any]) -> None:
+        kind, _, delta = payload
+        if self._joins_deltas and kind == DELTA:
+            self.joiner.add_delta(delta)
+        else:
+            self._broadcasts.publish(self._name, payload)
+
+    def _perform_rare(self, action: events.Action) -> None:
         match action:
-            case events.Persist(keys):
-                if self._persist is not None:
-                    self._persist(keys)
-            case events.Broadcast(payload):
-                self._broadcasts.publish(self._name, payload)
             case events.SendTo(peer, message):
                 self._send_or_batch(peer, message)
             case events.AwaitDrain(peer):
                 self._await_drain(peer)
-            case events.Notify(changes):
-                self._notify(changes)
             case events.Dial(peer) if self._context.channel(peer) is None:
                 self._context.dial(peer, COPIES)
             case events.Dial(peer):

@@ -102,6 +102,7 @@ from barrel_p2p.replication.replica_events import (
 )
 from barrel_p2p.replication.send_queues import MAX_QUEUED, Message, SendQueues
 from barrel_p2p.replication.values_only import ValuesOnly
+from barrel_p2p.replication.wire import DELTA
 from barrel_p2p.support.backoff import Backoff
 from barrel_p2p.support.machine import StartTimer, TableMachine, TimerFired
 from barrel_p2p.term.node_name import has_ephemeral_name
@@ -247,8 +248,12 @@ class Replica(TableMachine[Event, Action]):
     def _on_write_asked(self, event: WriteAsked) -> None:
         self._follow_up(self._state.write(event.operation, self._wall_ms))
         if type(event.operation) is Commit:
-            stamp = event.operation.entry.stamp
-            self.unconfirmed = min(self.unconfirmed or stamp, stamp)
+            self.note_write(event.operation.entry.stamp)
+
+    def note_write(self, stamp: int) -> None:
+        """The user has written an entry. This leads to no action, so it needs no event."""
+        if self.unconfirmed is None or stamp < self.unconfirmed:
+            self.unconfirmed = stamp
 
     def _on_delta_learned(self, event: DeltaLearned) -> None:
         self._follow_up(self._state.merge(event.delta, self._wall_ms))
@@ -280,7 +285,7 @@ class Replica(TableMachine[Event, Action]):
         if applied.forgotten:
             self._out.append(Persist(applied.forgotten))
         for delta in applied.broadcast:
-            self._out.append(Broadcast((Atom("delta"), self._name, delta)))
+            self._out.append(Broadcast((DELTA, self._name, delta)))
         for term in applied.custom:
             self._out.append(Broadcast((Atom("custom"), self._name, term)))
         for node in applied.ask:

@@ -52,13 +52,14 @@ class Replication(PeerListener, NodeService):
         notify: Callable[[Sequence[Any]], None],
         persist: Callable[[Iterable[Any]], None] | None = None,
         slices: Slices | None = None,
+        joins_deltas: bool = False,
         anti_entropy_s: float = ANTI_ENTROPY_S,
         tells_erlang: bool = False,
         has_holders: bool = False,
     ) -> ReplicaDriver:
         """Replicate ``state`` with the replicas of the same name on other nodes.
 
-        ``ReplicaDriver`` explains the first three options, and ``Replica`` the others.
+        ``ReplicaDriver`` explains the first four options, and ``Replica`` the others.
         """
         assert name not in self._replicas, name
         machine = Replica(
@@ -70,7 +71,15 @@ class Replication(PeerListener, NodeService):
             has_holders=has_holders,
         )
         replica = ReplicaDriver(
-            self._context, self._broadcasts, self._detours, name, machine, notify=notify, persist=persist, slices=slices
+            self._context,
+            self._broadcasts,
+            self._detours,
+            name,
+            machine,
+            notify=notify,
+            persist=persist,
+            slices=slices,
+            joins_deltas=joins_deltas,
         )
         self._replicas[name] = replica
         self._broadcasts.handle(name, replica.broadcast_received)

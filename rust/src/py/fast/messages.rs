@@ -176,7 +176,7 @@ impl<'py> Arrivals<'py> {
 }
 
 impl<'py> Runtime<'py> {
-    /// The channel to a connected node, if messages carry no trace context, and none may pass another.
+    /// The channel to a connected node, if messages carry no trace context, and go straight to the end of the queue.
     pub fn channel_to(&self, node: &Any<'py>) -> Fast<Channel<'py>> {
         require(!self.remote().is_none())?;
         let remote = SignalsOut::of(self.remote().get())?;
@@ -186,7 +186,7 @@ impl<'py> Runtime<'py> {
                 .is_none(),
         )?;
         let channel = Channel::of(remote._channels().item(node)?)?;
-        require(channel.passing().is_none())?;
+        require(channel.passing().is_none() && channel.before_send().is_none())?;
         Ok(channel)
     }
 }

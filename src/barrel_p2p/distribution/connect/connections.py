@@ -166,9 +166,11 @@ class Connections(Driver):
         return way if isinstance(way, Channel) else await asyncio.shield(way.future)
 
     def disconnect(self, name: Atom) -> bool:
-        connected = name in self._channels or name in self._retired
+        channel = self.find_channel(name)
+        if channel is not None:
+            channel.send_held()
         self.tell(events.DisconnectAsked(name))
-        return connected
+        return channel is not None
 
     def show_address(self, name: Atom) -> None:
         """Open another connection to a peer that dialled us, so that it learns our new address. See ``_follow``."""
@@ -176,6 +178,8 @@ class Connections(Driver):
 
     def retire(self, name: Atom) -> Channel | None:
         """Hold back messages to ``name``. Return its channel, which the caller closes or restores."""
+        if name in self._channels:
+            self._channels[name].send_held()
         channel = self._channels.pop(name, None)
         if channel is not None:
             self._retired[name] = channel

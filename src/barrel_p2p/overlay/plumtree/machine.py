@@ -48,7 +48,6 @@ from random import Random
 from typing import Any, ClassVar, Final
 
 from msgspec import Struct, field
-from msgspec.structs import replace
 
 from barrel_p2p.errors import ConfigError
 from barrel_p2p.overlay.hyparview.events import JoinFailed, Kind, Left, PeerDown, PeerLingers, PeerLost, PeerUp
@@ -171,6 +170,10 @@ class Plumtree(TableMachine[Event, Action]):
         """How many broadcasts were announced but have not arrived."""
         return len(self._missing)
 
+    def has_seen(self, id: bytes) -> bool:
+        """Whether a broadcast has arrived. Its announcements then change nothing."""
+        return id in self._seen
+
     # --- events of the membership -------------------------------------------------------------------------------------
 
     def _on_peer_up(self, event: PeerUp) -> None:
@@ -263,8 +266,12 @@ class Plumtree(TableMachine[Event, Action]):
             others = [other for other in self._eager | self._lazy if other != peer]
             out += [Send(other, message if other in branches else announcement) for other in others]
         else:
-            out += [Send(other, message) for other in self._eager if other != peer]
-            out += [Send(other, announcement) for other in self._lazy if other != peer]
+            for other in self._eager:
+                if other != peer:
+                    out.append(Send(other, message))
+            for other in self._lazy:
+                if other != peer:
+                    out.append(Send(other, announcement))
 
     def _branches_of_leaf(self, *, is_origin: bool) -> list[str]:
         """The clients that have joined through this one. The origin adds the member that became eager last."""
@@ -313,7 +320,7 @@ class Plumtree(TableMachine[Event, Action]):
         if len(self._seen) > self.config.max_ids:
             self._forget_oldest()
         if message.packed is not None:
-            message = replace(message, payload=None)
+            message = Gossip(message.id, message.tag, None, message.size, message.packed)
         self._cached[message.id] = message
         self._cached_bytes += message.size
         while self._cached_bytes > self.config.max_cache_bytes or len(self._cached) > self.config.max_cached:

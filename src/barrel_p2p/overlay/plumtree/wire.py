@@ -18,6 +18,9 @@ PROCESS: Final = Atom("barrel_p2p_plumtree")  # the registered name that receive
 
 AROUND_PAYLOAD: Final = 2  # levels of a message
 MAX_ID: Final = 64  # bytes; ids of the Erlang library have 32
+_GOSSIP: Final = Atom("gossip")
+_IHAVE: Final = Atom("ihave")
+_GRAFT: Final = Atom("graft")
 _FIELDS: Final = {"gossip": 5, "ihave": 3, "graft": 3, "prune": 2}
 
 
@@ -38,15 +41,13 @@ class PlumtreeWire:
         self.dropped: dict[str, int] = {}
 
     def encode(self, message: Message) -> tuple[Any, ...]:
-        match message:
-            case Gossip(id, tag):
-                return (TAG, (Atom("gossip"), id, Atom(tag), self.payload_of(message), self._name))
-            case IHave(id):
-                return (TAG, (Atom("ihave"), id, self._name))
-            case Graft(id):
-                return (TAG, (Atom("graft"), id, self._name))
-            case Prune():
-                return self._prune
+        if type(message) is Gossip:
+            return (TAG, (_GOSSIP, message.id, Atom(message.tag), self.payload_of(message), self._name))
+        if type(message) is IHave:
+            return (TAG, (_IHAVE, message.id, self._name))
+        if type(message) is Graft:
+            return (TAG, (_GRAFT, message.id, self._name))
+        return self._prune
 
     def payload_of(self, message: Gossip) -> Any:
         """Return the payload, also of a broadcast from the cache."""

@@ -1,0 +1,121 @@
+"""Lets the broadcasts of a busy node leave together, so that they share packets, and writes can share a delta.
+
+The first broadcast after a pause leaves at once. Those that follow wait for more, until ``HOLD_S`` have passed since
+the last departure, or the event loop has turned a few times without a broadcast. This is Nagle's algorithm (RFC 896),
+with the event loop in the place of acknowledgements. It needs no timer, and an idle node holds nothing back.
+
+Broadcasts leave in their order, and before anything else that this node sends to a neighbour. So a name arrives before
+a message that mentions it. Only the broadcasts that this node relays may pass, because they can't depend on ours.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections import deque
+from collections.abc import Callable
+from math import inf
+from typing import Final
+
+from barrel_p2p.distribution.channel import Channel
+from barrel_p2p.distribution.context import ServiceContext
+from barrel_p2p.overlay.plumtree.wire import PROCESS
+from barrel_p2p.support.clock import precise_clock
+from barrel_p2p.term.types import Atom
+
+log = logging.getLogger("barrel_p2p.membership")
+
+HOLD_S: Final = 0.002  # In this time a busy writer fills a delta.
+QUIET_TURNS: Final = 4  # A request takes a few turns from its socket to its handler.
+MAX_BYTES: Final = 1 << 16  # of what waits, roughly. A writer that never awaits must still meet back-pressure.
+
+Sender = Callable[[], None]
+
+
+class Pacer:
+    """``neighbours()`` lists the channels that broadcasts go over.
+
+    Attributes:
+        last: The latest broadcast that waits, unless it is sealed. Its owner may add to it, and then calls ``grow``.
+    """
+
+    def __init__(self, context: ServiceContext, neighbours: Callable[[], list[Channel]]) -> None:
+        self._context = context
+        self._now = precise_clock(context.runtime.loop)
+        self._neighbours = neighbours
+        self._waiting: deque[Sender] = deque()
+        self.last: Sender | None = None
+        self._bytes = 0
+        self._guarded: list[Channel] = []  # They flush before they send.
+        self._hold_until = -inf
+        self._quiet_turns = 0
+        self._counts_turns = False
+
+    def submit(self, send: Sender, size: int) -> None:
+        """Call ``send`` now or soon. It broadcasts about ``size`` bytes."""
+        if not self._waiting:
+            if self._now() >= self._hold_until:
+                send()
+                self._hold_after_departure()
+                return
+            self._begin_to_wait()
+        self._waiting.append(send)
+        self.last = send
+        self.grow(size)
+
+    def grow(self, size: int) -> None:
+        """Note that about ``size`` more bytes wait."""
+        self._quiet_turns = 0
+        self._bytes += size
+        if self._bytes >= MAX_BYTES:
+            self.flush()
+
+    def seal(self) -> None:
+        """Let nothing more join what waits, because it would pass a broadcast that is yet to be submitted."""
+        self.last = None
+
+    def flush(self) -> None:
+        """Send what waits."""
+        if not self._waiting:
+            return
+        while self._waiting:
+            self.last = None  # A sender may cause a further write.
+            try:
+                self._waiting.popleft()()
+            except Exception:  # The caller may be an unrelated sender.
+                log.exception("internal error: a broadcast failed")
+        for channel in self._guarded:
+            channel.before_send = None
+        self._guarded = []
+        self._bytes = 0
+        self._hold_after_departure()
+
+    def _hold_after_departure(self) -> None:
+        """The time counts from the next turn, when the packets have left.
+
+        They wake the receivers, which may take this CPU. That must not look like a pause, or no write would ever wait.
+        """
+        self._hold_until = inf
+        self._context.call_soon(self._departed)
+
+    def _departed(self) -> None:
+        self._hold_until = self._now() + HOLD_S
+
+    def _begin_to_wait(self) -> None:
+        self._guarded = self._neighbours()
+        for channel in self._guarded:
+            channel.before_send = self._before_send
+        if not self._counts_turns:
+            self._counts_turns = True
+            self._context.call_soon(self._turned)
+
+    def _before_send(self, service: Atom | None) -> None:
+        if service != PROCESS:
+            self.flush()
+
+    def _turned(self) -> None:
+        self._quiet_turns += 1
+        if self._waiting and self._quiet_turns <= QUIET_TURNS and self._now() < self._hold_until:
+            self._context.call_soon(self._turned)
+        else:
+            self._counts_turns = False
+            self.flush()

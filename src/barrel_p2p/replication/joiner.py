@@ -1,0 +1,117 @@
+"""Joins the writes of a busy node to one map into few deltas, while they wait in the ``Pacer``.
+
+A write joins only the latest broadcast that waits, and never replaces an entry there. So other nodes see each write,
+and the writes to all maps keep their order. A joined delta is an ordinary one, also for Erlang nodes.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Hashable, Iterable, Mapping
+from typing import Any
+
+from msgspec import Struct
+
+from barrel_p2p.overlay.pacer import Pacer
+from barrel_p2p.replication.entry import Entry
+from barrel_p2p.replication.wire import (
+    ENTRY_BYTES,
+    PART_BYTES,
+    PART_ENTRIES,
+    TOMBSTONE,
+    VALUE,
+    entry_parts,
+    entry_term,
+    part_size,
+)
+from barrel_p2p.term.keys import canonical, term_key, term_map
+from barrel_p2p.term.size import weigh
+
+Pair = tuple[Any, Any]
+Broadcast = Callable[[Mapping[Any, Any]], None]
+
+
+class _Delta(Struct, eq=False):
+    """A delta that may wait. A call broadcasts it.
+
+    Attributes:
+        pairs: The entries as terms, by the ``term_key`` of their keys.
+        notes: The parts that are no entries, such as the reason why services have ended. They apply to all tombstones.
+            None: there is no tombstone, or the map has no notes.
+    """
+
+    broadcast: Broadcast
+    pairs: dict[Hashable, Pair]
+    size: int
+    notes: list[Pair] | None = None
+
+    def __call__(self) -> None:
+        self.broadcast(term_map([*self.pairs.values(), *(self.notes or ())]))
+
+    def has_room(self, entries: int, size: int) -> bool:
+        return len(self.pairs) + entries <= PART_ENTRIES and self.size + size <= PART_BYTES
+
+    def takes(self, later: _Delta) -> bool:
+        if later.broadcast is not self.broadcast or not self.pairs.keys().isdisjoint(later.pairs):
+            return False
+        if not self.has_room(len(later.pairs), later.size):
+            return False
+        return self.notes is None or later.notes is None or canonical(self.notes) == canonical(later.notes)
+
+    def take(self, later: _Delta) -> None:
+        self.pairs |= later.pairs
+        self.size += later.size
+        if later.notes is not None:
+            self.notes = later.notes
+
+
+class Joiner:
+    """``broadcast`` gets each delta when it leaves."""
+
+    def __init__(self, pacer: Pacer, broadcast: Broadcast) -> None:
+        self._pacer = pacer
+        self._broadcast = broadcast
+
+    def join(self, entry: Entry) -> bool:
+        """Add an entry to a delta that waits anyway. Return whether there is one with room."""
+        last, size = self._pacer.last, part_size(entry)
+        if type(last) is not _Delta or last.broadcast is not self._broadcast:
+            return False
+        if entry.index in last.pairs or not last.has_room(1, size):
+            return False
+        last.pairs[entry.index] = (entry.key, entry_term(entry))
+        last.size += size
+        self._pacer.grow(size)
+        return True
+
+    def keep_place(self) -> None:
+        """Let no later write join what waits. The caller has entries that it will add at the end of the turn."""
+        self._pacer.seal()
+
+    def add_entries(self, entries: Iterable[Entry]) -> None:
+        """Broadcast entries of different keys."""
+        for part, size in entry_parts(entries):
+            pairs = {entry.index: (entry.key, entry_term(entry)) for entry in part}
+            self._add(_Delta(self._broadcast, pairs, size))
+
+    def add_delta(self, delta: Mapping[Any, Any]) -> None:
+        """Broadcast a delta that this node has made."""
+        pairs: dict[Hashable, Pair] = {}
+        notes: list[Pair] = []
+        has_tombstone = False
+        size = 0
+        for key, part in delta.items():
+            has_tombstone |= part[0] == TOMBSTONE
+            if part[0] in (VALUE, TOMBSTONE):
+                pairs[term_key(key)] = (key, part)
+                size += ENTRY_BYTES + weigh((key, part[1]))
+            else:
+                notes.append((key, part))
+        self._add(_Delta(self._broadcast, pairs, size, notes if has_tombstone else None))
+
+    def _add(self, delta: _Delta) -> None:
+        last = self._pacer.last
+        if type(last) is _Delta and last.takes(delta):
+            last.take(delta)
+            self._pacer.grow(delta.size)
+        else:
+            self._pacer.submit(delta, delta.size)
