@@ -13,7 +13,7 @@ from contextlib import contextmanager
 
 import pytest
 
-from barrel_p2p import StateUnavailable, receive, self_pid, send
+from barrel_p2p import NoProc, StateUnavailable, receive, self_pid, send
 from barrel_p2p.testing.world import World
 from guarantees.lifetime import situations
 from guarantees.lifetime.bench import Bench, Cart
@@ -132,6 +132,19 @@ async def test_the_block_of_a_stopped_node_still_receives(cluster):
     stopping = asyncio.create_task(stop_and_tell(self_pid()))
     assert await receive() == "stopped"
     await stopping
+
+
+@promise("node", "no-effect")
+async def test_the_block_of_a_stopped_node_learns_that_nobody_sees_it(cluster, caplog):
+    node = await cluster.node("alice")
+    await node.stop()
+    assert "has stopped" not in caplog.text
+    for _ in range(2):
+        node.groups.join("group")
+    node.election.lead("leader")
+    assert caplog.text.count(f"{node.name} has stopped") == 2
+    with pytest.raises(NoProc, match="has stopped"):
+        node.registry.register("service")
 
 
 async def test_operations_refuse_other_threads(caplog):

@@ -105,7 +105,8 @@ class Runtime(Signals):
         #: The worker processes of ``offload``, once it was used.
         self.workers: Workers | None = None
         self.worker_count: int | None = None  # see the option ``offload_workers``
-        self._has_stopped = False
+        #: The node has stopped. Tasks that are no processes may still use it.
+        self.has_stopped = False
         self._warnings: set[str] = set()  # of ``warn_if_stopped``
         self.loop: Final = asyncio.get_running_loop()
         self.now: Final = precise_clock(self.loop)
@@ -292,7 +293,7 @@ class Runtime(Signals):
         return process.put(message)
 
     def _send_remote(self, sender: Process | None, to: Any, message: Any) -> None:
-        if self._has_stopped:
+        if self.has_stopped:
             self.warn_if_stopped("its messages to other nodes are lost")
         if self.remote is not None:
             self.remote.send(sender, to, message)
@@ -446,12 +447,11 @@ class Runtime(Signals):
                 self.workers = None
 
     def mark_stopped(self) -> None:
-        """The node has stopped. Tasks that are no processes may still use it."""
-        self._has_stopped = True
+        self.has_stopped = True
 
     def warn_if_stopped(self, consequence: str) -> None:
         """Warn once of an operation that a stopped node accepts in vain. An error would break a program's cleanup."""
-        if self._has_stopped and consequence not in self._warnings:
+        if self.has_stopped and consequence not in self._warnings:
             self._warnings.add(consequence)
             logger.warning("%s has stopped, so %s. End your tasks before their node", self.name, consequence)
 
