@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable
 from typing import Any
 
 from barrel_p2p.errors import MapClosed
@@ -91,7 +90,7 @@ class Maps:
         if known is not None and options in (known[1], MapOptions()):  # a read, which any thread may make
             return known[0]
         runtime_of(self._runtime)  # checks the thread
-        for _ in self._steps_to_open(atom, options):
+        for _ in self._service.steps_to_open(atom, options):
             pass
         return self._service.opened[atom][0]
 
@@ -107,15 +106,11 @@ class Maps:
             MapClosed: The map was closed meanwhile.
         """
         atom = _map_name(name)
-        for _ in self._steps_to_open(atom, MapOptions(**options)):
+        for _ in self._service.steps_to_open(atom, MapOptions(**options)):
             await asyncio.sleep(0)
         if atom not in self._service.opened:
             raise MapClosed(f"the map {atom} was closed while it was being opened")
         return self._service.opened[atom][0]
-
-    def _steps_to_open(self, name: Atom, options: MapOptions) -> Iterable[None]:
-        self._runtime.warn_if_stopped("the maps that it opens are shared with nobody")
-        return self._service.steps_to_open(name, options)
 
     def close(self, name: str) -> None:
         """Close a map on this node. Other nodes go on, and a copy on disk stays.

@@ -109,6 +109,8 @@ class MapsService(NodeService):
         """Callers that open a map at the same time share its steps."""
         known = self.opened.get(name) or self._opening.get(name)
         if known is None:
+            if self.syncing.is_stopped:
+                log.warning("%s has stopped, so its map %s is shared with nobody", self._context.name, name)
             self._opening[name] = self._make(name, options), options
         elif options not in (known[1], MapOptions()):
             raise ConfigError(f"the map {name} is open with other options: close it first")
@@ -247,6 +249,7 @@ class MapsService(NodeService):
             await self._erlang_copies.stop()
             await self.drain(LAST_WRITES_S)
         finally:
+            self.syncing.is_stopped = True
             for name in [*self.opened, *self._opening]:
                 self.close(name)
 

@@ -37,6 +37,7 @@ class Syncing:
 
     Attributes:
         news: Set it when records of peers, neighbours or maps have changed.
+        is_stopped: The node has closed its maps. A map that is opened later has nobody to catch up with.
     """
 
     def __init__(
@@ -56,6 +57,7 @@ class Syncing:
         self._joining = joining
         self._holders = holders
         self.news = asyncio.Event()
+        self.is_stopped = False
 
     @property
     def has_joined(self) -> bool:
@@ -95,7 +97,7 @@ class Syncing:
         merged: set[Atom] = set()
         failed: list[Atom] = []
         delay = 0.0
-        while not replica.is_closed:
+        while not (replica.is_closed or self.is_stopped):
             await self._replication.filled(HOLDERS)
             incomplete_from = replica.machine.incomplete_from
             missing = [node for node in self.sources(name) if node not in merged]
