@@ -128,52 +128,55 @@ async def gen_call(
     if type(to) is ServerName:
         deadline = math.inf if timeout is None else runtime.loop.time() + timeout
         return await to.resolver(runtime).call(NamedCall(kind, to, request, timeout, runtime, names, deadline))
-    target = to
-    caller = None
+    caller = None  # The fast path takes no caller that is suspended or bounded, so it needs none.
     monitor = fast.begin_call(runtime, to, request, timeout) if kind is GEN_CALL and not names else None
     if monitor is None:
         caller = caller_in(runtime)
         if caller is not None and caller.gates:
             await caller.pass_gates()
-        if type(to) is not Pid:
-            target = find_server(to, runtime)
-        if target is None:
-            raise _unknown(to, _call_location(to, request, timeout))
-        if type(target) is Pid and caller is not None and target.id == caller.pid.id and _is_running(caller, target):
-            text = "a process can't call itself: it would wait for ever. A server can await its own methods on `self`"
-            location = _call_location(to, request, timeout) if attempt_of is None else attempt_of.location()
-            raise CallError(CALLING_SELF, text, call=location)
+        target = _target_of(to, request, timeout, runtime, caller, attempt_of)
         if caller is not None and caller.bounded:
-            caller.begin_selective_receive()  # it takes no message before the reply is here
-    try:
-        if monitor is None:
+            monitor = _begin_bounded_call(runtime, caller, kind, target, request, timeout, names)
+        else:
             monitor = _begin_call(runtime, caller, kind, target, request, timeout, names)
+    try:
         if attempt_of is not None:
-            attempt_of.monitor = monitor
-            if attempt_of.gate is not None and attempt_of.gate.closed:
-                _release_caller(runtime, attempt_of.gate)
+            attempt_of.follow(monitor)
         await monitor.sink
     finally:
-        if monitor is not None and not fast.end_call(runtime, monitor):
+        if not fast.end_call(runtime, monitor):
             end_call(runtime, monitor)
         if caller is not None and caller.bounded:
             caller.end_selective_receive()
     answer = monitor.sink.result()
     if type(answer) is not Down and answer is not EXPIRED and not isinstance(answer, Refused):
         return answer
-    if type(answer) is Down:
-        answer = Down(isolated(monitor.target, answer.reason))
-    failure = Failure(answer, monitor.reported_as, monitor.missed and type(answer) is Down)
+    failure = _failure_of(answer, monitor)
     if attempt_of is None:
         raise failure.error(runtime, to, request, timeout)
     return failure
 
 
-def _release_caller(runtime: Runtime, gate: Gate) -> None:
-    caller = caller_in(runtime)
-    if caller is not None:
-        gate.forget(caller)
-        caller.released(gate)
+def _target_of(
+    to: Any, request: Any, timeout: float | None, runtime: Runtime, caller: Process | None, attempt_of: NamedCall | None
+) -> Pid | NameOnNode:
+    """The server of a call. Raises NoProc if nobody has its name, and CallError if it is the caller itself."""
+    target = to if type(to) is Pid else find_server(to, runtime)
+    if target is None:
+        raise _unknown(to, _call_location(to, request, timeout))
+    if _is_running(caller, target):
+        text = "a process can't call itself: it would wait for ever. A server can await its own methods on `self`"
+        location = _call_location(to, request, timeout) if attempt_of is None else attempt_of.location()
+        raise CallError(CALLING_SELF, text, call=location)
+    return target
+
+
+def _failure_of(answer: object, monitor: Monitor) -> Failure:
+    server = monitor.reported_as
+    assert not isinstance(server, Atom)  # Only a watcher on another node gets a bare name.
+    if type(answer) is Down:
+        return Failure(Down(isolated(monitor.target, answer.reason)), server, monitor.missed)
+    return Failure(answer, server, is_missed=False)
 
 
 class Failure(Struct, frozen=True):
@@ -220,6 +223,13 @@ class NamedCall(Struct, eq=False):
     def attempt(self, server: Pid, request: Any, timeout: float | None) -> Coroutine[Any, Any, Any]:
         """Send a request to one process. The result is the reply, or a ``Failure``."""
         return gen_call(self.kind, server, request, timeout, self.runtime, self.names, self)
+
+    def follow(self, monitor: Monitor) -> None:
+        """An attempt has sent its request. The resolver's gate needn't hold a caller that waits for the answer."""
+        self.monitor = monitor
+        if self.gate is not None and self.gate.closed and (caller := caller_in(self.runtime)) is not None:
+            self.gate.forget(caller)
+            caller.released(self.gate)
 
     async def try_in_turn(self, resolver: Resolver) -> Any:
         """Call the process of the name. If the request certainly didn't reach that process, call the next one."""
@@ -312,6 +322,16 @@ def open_alias(runtime: Runtime, monitor: Monitor, waiter: Any) -> None:
     runtime.aliases[monitor.ref._etf] = waiter
 
 
+def _begin_bounded_call(runtime: Runtime, caller: Process, *call: Any) -> Any:
+    """Begin a selective receive too, because the caller takes no message before the reply is here."""
+    caller.begin_selective_receive()
+    try:
+        return _begin_call(runtime, caller, *call)
+    except BaseException:
+        caller.end_selective_receive()
+        raise
+
+
 def _begin_call(
     runtime: Runtime,
     caller: Process | None,
@@ -361,9 +381,11 @@ def end_call(runtime: Runtime, monitor: Monitor) -> None:
         runtime.deadlines.remove(monitor.sink, monitor.limit)  # type: ignore[arg-type]
 
 
-def _is_running(process: Process, pid: Pid) -> bool:
-    """Whether ``pid`` is that of the process, and its own task runs this code."""
-    return pid == process.pid and asyncio.current_task() is process.task
+def _is_running(caller: Process | None, target: Pid | NameOnNode) -> bool:
+    """Whether ``target`` is the caller, and the caller's own task runs this code."""
+    if caller is None or type(target) is not Pid or target.id != caller.pid.id:  # The id is quicker to compare.
+        return False
+    return target == caller.pid and asyncio.current_task() is caller.task
 
 
 def cast(to: Any, request: Any, *, node: Any = None) -> None:
@@ -466,7 +488,7 @@ async def stop(to: Any, reason: Any = "normal", timeout: float | None = None, *,
     if target is None:
         raise _unknown(to, location)
     caller = caller_in(runtime)
-    if timeout in (None, math.inf) and caller is not None and type(target) is Pid and _is_running(caller, target):
+    if timeout in (None, math.inf) and _is_running(caller, target):
         text = "a process can't stop itself: it would wait for ever. A server ends by returning or raising Stop"
         raise CallError(CALLING_SELF, text, call=location)
     pid = runtime.pid if caller is None else caller.pid
