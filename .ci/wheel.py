@@ -25,6 +25,8 @@ DIST = ROOT / "dist"
 MAX_MB = 5  # a build with debug symbols has more
 ARM_GLIBC = Path("/usr/aarch64-linux-gnu")  # of Debian's package libc6-arm64-cross
 LINK = re.compile(r'(\]\(|src=")(?!https?:|#)')
+#: The legacy mangling, and v0, which is the default since Rust 1.97. Each has a hash of the build's options.
+QUINN_SYMBOL = re.compile(r"_ZN11quinn_proto\w+E\b|_R\w*11quinn_proto\w+")
 
 
 class Target(NamedTuple):
@@ -122,10 +124,10 @@ def build(machine: str, directory: Path) -> Path:
     run(profdata, "merge", "-o", f"{directory}/profile", f"{directory}/counts")
     wheel = compile_wheel(target, directory / "wheel", f"-Cprofile-use={directory}/profile")
     # The compiler silently ignores a profile whose symbols differ from its own.
-    trained = re.findall(r"_ZN11quinn_proto\w+", output(profdata, "show", "--all-functions", f"{directory}/profile"))
+    trained = QUINN_SYMBOL.findall(output(profdata, "show", "--all-functions", f"{directory}/profile"))
     built = max(ROOT.glob(f"rust/target/{target.triple}/release/deps/libquinn_proto-*.rlib"), key=os.path.getmtime)
     symbols = built.read_bytes()
-    assert any(name.encode() in symbols for name in trained if name.endswith("E")), "the profile doesn't fit"
+    assert any(name.encode() in symbols for name in trained), "the profile doesn't fit"
     return wheel
 
 

@@ -53,7 +53,8 @@ if (
 ):  # as for jobs in the background, whose programs would ignore it too
     signal.signal(signal.SIGINT, signal.default_int_handler)
 
-if memory := directory_in_memory():
+# Some tests write programs and run them, which a container's /dev/shm forbids.
+if (memory := directory_in_memory()) and not os.statvfs(memory).f_flag & os.ST_NOEXEC:
     os.environ["TMPDIR"] = tempfile.tempdir = memory  # for ``tmp_path``, and for the programs that tests start
 
 # The schedulers of Erlang nodes spin before they sleep, which takes the cores from other tests.

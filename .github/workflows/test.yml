@@ -25,9 +25,9 @@ jobs:
         with:
           fetch-depth: 0  # The upgrade tests build the releases from the history.
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      - uses: dtolnay/rust-toolchain@1.95.0  # A later clippy has new lints.
-        with:
-          components: clippy, rustfmt
+      - run: mount -o remount,exec /dev/shm
+      - uses: dtolnay/rust-toolchain@stable  # for rustup, which the image lacks
+      - run: cp .github/rust-toolchain.toml . && rustup toolchain install
       - uses: mamba-org/setup-micromamba@v2
       - run: .ci/run
 
@@ -36,13 +36,15 @@ jobs:
       fail-fast: false
       matrix:
         system: [macos-latest, windows-latest]
+        python: ["3.11", "3.13"]  # Before 3.13, the clock of Windows has steps of 15.6 ms.
     runs-on: ${{ matrix.system }}
     timeout-minutes: 45
     steps:
       - uses: actions/checkout@v5
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.13"
+          python-version: ${{ matrix.python }}
+      - run: cp .github/rust-toolchain.toml . && rustup toolchain install
       - run: python -m pip install --constraint .ci/constraints.txt --editable ".[dev]"
       - run: python examples/demo/demo.py
       - run: python -m pytest -m portable

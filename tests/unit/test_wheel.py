@@ -60,3 +60,12 @@ def test_the_extension_gathers_no_entropy_from_jitter() -> None:
     symbols = Path(_native.__file__).read_bytes()
     assert b"aws_lc" in symbols
     assert b"jent_" not in symbols
+
+
+@pytest.mark.parametrize(
+    "symbol",
+    ["_ZN11quinn_proto10connection4poll17h0123456789abcdefE", "_RNvNtCs4fqI2P2rA04_11quinn_proto10connection4poll"],
+    ids=["legacy", "v0"],
+)
+def test_the_symbols_of_a_profile_are_found_in_both_manglings(symbol: str) -> None:
+    assert SCRIPT["QUINN_SYMBOL"].findall(f"Counters:\n  {symbol}:\n  _ZN4core3fmt5write17h0123E:\n") == [symbol]
