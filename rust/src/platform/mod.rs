@@ -41,6 +41,9 @@ use std::time::Duration;
 /// The number of a socket, as Python's `fileno` returns it. A handle of Windows has only 32 significant bits.
 pub type RawFd = i32;
 
+/// Only Linux doubles the size of a socket's buffer, for its own overhead, and reports the doubled number.
+pub const BUFFER_FACTOR: usize = if cfg!(target_os = "linux") { 2 } else { 1 };
+
 /// False on other systems. Tests set `_BARREL_PORTABLE=1` to run the code for those systems on Linux.
 #[inline]
 pub fn is_linux() -> bool {

@@ -123,11 +123,10 @@ impl Socket {
         }
     }
 
-    /// The receive buffer that the kernel granted, in payload bytes. The kernel doubles the number for its own
-    /// overhead.
+    /// The receive buffer that the kernel granted, in payload bytes.
     pub fn receive_buffer(&self) -> usize {
-        let doubled = self.state.recv_buffer_size(UdpSockRef::from(&self.io));
-        doubled.unwrap_or(425_984) / 2
+        let reported = self.state.recv_buffer_size(UdpSockRef::from(&self.io));
+        reported.map_or(212_992, |size| size / platform::BUFFER_FACTOR)
     }
 
     /// Receives one batch of datagrams. If it fills fewer than `BUFFERS`, the socket is empty. It fails only if the

@@ -70,7 +70,7 @@ class DataDir:
             os.ftruncate(handle, 0)
             os.write(handle, f"{os.getpid()}\n".encode())
         except OSError as error:
-            os.close(handle)
+            filesystem.close_locked(handle)
             raise unusable(path, "write", error) from None
         self._handle = handle
         keep_from_children(self)
@@ -96,7 +96,7 @@ class DataDir:
     def release(self) -> None:
         """Unlock the directory. Idempotent."""
         if self._handle is not None:
-            os.close(self._handle)
+            filesystem.close_locked(self._handle)
             self._handle = None
 
     def __enter__(self) -> DataDir:

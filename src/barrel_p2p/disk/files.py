@@ -112,7 +112,7 @@ def alone_in(directory: Path) -> Iterator[None]:
             time.sleep(0.005)
         yield
     finally:
-        os.close(handle)
+        filesystem.close_locked(handle)
 
 
 def _locked(handle: int) -> bool:

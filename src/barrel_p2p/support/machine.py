@@ -12,6 +12,7 @@ import logging
 from collections import deque
 from collections.abc import Callable, Sequence
 from math import ceil, inf
+from time import get_clock_info
 from typing import Any, ClassVar, Final, Generic, Protocol, TypeVar, cast, get_args, get_type_hints
 
 from msgspec import Struct
@@ -22,7 +23,9 @@ from barrel_p2p.support.shown import Shown
 log = logging.getLogger("barrel_p2p.node")
 
 BEAT: Final = 2.0  # seconds; as often as a node renews its lease, which is its most frequent task
-EARLY: Final = 0.001  # seconds by which an event loop may run a callback too early; added, so that no timer is early
+#: Seconds by which an event loop may run a callback too early: uvloop by a millisecond, and asyncio by one step of the
+#: clock. On Windows before Python 3.13, that is 15.6 ms. It is added, so that no timer is early.
+EARLY: Final = max(0.001, get_clock_info("monotonic").resolution)
 
 EventT = TypeVar("EventT")
 ActionT = TypeVar("ActionT")

@@ -167,7 +167,7 @@ def _lock(path: Path) -> int | None:
             return None
         finally:
             if handle is not None:
-                os.close(handle)
+                filesystem.close_locked(handle)
 
 
 def parse_endpoint(data: bytes) -> tuple[str, int] | None:

@@ -203,7 +203,7 @@ class Slot:
             except ConfigError as error:
                 log.warning("%s", error)
             finally:
-                os.close(self._handle)
+                filesystem.close_locked(self._handle)
                 self._handle = None
 
     def _stop_timer(self) -> None:

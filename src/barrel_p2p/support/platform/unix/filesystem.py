@@ -65,6 +65,11 @@ def lock(descriptor: int) -> None:
     fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
 
 
+def close_locked(descriptor: int) -> None:
+    """Close a file that may be locked. The lock is free at once."""
+    os.close(descriptor)
+
+
 def open_directory_lock(directory: Path) -> int:
     """Return a descriptor whose ``lock`` stands for a directory."""
     return os.open(directory, os.O_RDONLY | os.O_DIRECTORY)

@@ -55,4 +55,5 @@ def complete_names(names: dict[str, object]) -> None:
         import rlcompleter
 
         readline.set_completer(rlcompleter.Completer(names).complete)
-        readline.parse_and_bind("tab: complete")
+        is_libedit = "libedit" in (readline.__doc__ or "")  # as on macOS; ``readline.backend`` needs Python 3.13
+        readline.parse_and_bind("bind ^I rl_complete" if is_libedit else "tab: complete")

@@ -6,6 +6,7 @@ close the file soon, so these operations are retried for a moment.
 
 from __future__ import annotations
 
+import contextlib
 import errno
 import msvcrt
 import os
@@ -30,7 +31,9 @@ _LOCKED_BYTE: Final = 1 << 30  # nobody can read a locked byte, so it lies far b
 _READ_WRITE: Final = win32file.GENERIC_READ | win32file.GENERIC_WRITE
 _IN_USE: Final = (winerror.ERROR_SHARING_VIOLATION, winerror.ERROR_ACCESS_DENIED)
 # Devices with any suffix, forbidden characters, and endings that Windows drops
-_RESERVED: Final = re.compile(r'^(con|prn|aux|nul|com\d|lpt\d) *(\.|$)|[<>:"/\\|?*\x00-\x1f]|[. ]$', re.IGNORECASE)
+_RESERVED: Final = re.compile(
+    r'^(con|conin\$|conout\$|prn|aux|nul|(com|lpt)[\d¹²³]) *(\.|$)|[<>:"/\\|?*\x00-\x1f]|[. ]$', re.IGNORECASE
+)
 
 Result = TypeVar("Result")
 
@@ -75,6 +78,13 @@ def lock(descriptor: int) -> None:
         raise
 
 
+def close_locked(descriptor: int) -> None:
+    """Windows may take its time to free the lock of a closed file."""
+    with contextlib.suppress(OSError), as_os_error(descriptor):  # The descriptor may not have the lock.
+        win32file.UnlockFile(msvcrt.get_osfhandle(descriptor), _LOCKED_BYTE, 0, 1, 0)
+    os.close(descriptor)
+
+
 def open_directory_lock(directory: Path) -> int:
     """A directory can't be locked, so a file in it takes its place."""
     return _open(directory / ".lock", win32file.GENERIC_READ, win32file.OPEN_ALWAYS)
@@ -82,7 +92,7 @@ def open_directory_lock(directory: Path) -> int:
 
 def remove_locked(path: Path, descriptor: int) -> None:
     """The deletion fails if the next holder has opened the file meanwhile."""
-    os.close(descriptor)
+    close_locked(descriptor)
     path.unlink(missing_ok=True)
 
 
