@@ -19,7 +19,7 @@ pub struct LocalWindow {
 #[derive(Debug, Clone)]
 struct Window {
     max: u64,
-    now: u64,
+    size: u64,
     min: u64,
     recovering_since: Option<Instant>,
 }
@@ -28,7 +28,7 @@ impl ControllerFactory for LocalWindow {
     fn build(self: Arc<Self>, _now: Instant, mtu: u16) -> Box<dyn Controller> {
         Box::new(Window {
             max: self.max,
-            now: self.max,
+            size: self.max,
             min: 2 * u64::from(mtu),
             recovering_since: None,
         })
@@ -37,8 +37,8 @@ impl ControllerFactory for LocalWindow {
 
 impl Controller for Window {
     fn on_ack(&mut self, _: Instant, _: Instant, bytes: u64, app_limited: bool, _: &RttEstimator) {
-        if self.now < self.max && !app_limited {
-            self.now = (self.now + bytes / 8).min(self.max);
+        if self.size < self.max && !app_limited {
+            self.size = (self.size + bytes / 8).min(self.max);
         }
     }
 
@@ -47,16 +47,16 @@ impl Controller for Window {
             return;
         }
         self.recovering_since = Some(now);
-        self.now = (self.now / 2).max(self.min);
+        self.size = (self.size / 2).max(self.min);
     }
 
     fn on_mtu_update(&mut self, mtu: u16) {
         self.min = 2 * u64::from(mtu);
-        self.now = self.now.max(self.min);
+        self.size = self.size.max(self.min);
     }
 
     fn window(&self) -> u64 {
-        self.now
+        self.size
     }
 
     fn clone_box(&self) -> Box<dyn Controller> {

@@ -1,13 +1,13 @@
 //! Incoming datagrams. Each goes to its connection, or to the gate if it is a dialer's first.
 
 use super::{guarded, Core};
-use crate::platform::RawFd;
+use crate::platform::{ClosedPorts, RawFd};
 use crate::quic::arena::BUFFERS;
-use crate::quic::connection::Phase;
+use crate::quic::connection::{Connection, Phase};
 use crate::quic::gate::{FirstPacket, Verdict};
 use crate::quic::reason::CloseReason;
 use crate::quic::Event;
-use quinn_proto::{DatagramEvent, Incoming};
+use quinn_proto::{ConnectionEvent, DatagramEvent, Incoming};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, Instant};
@@ -105,23 +105,13 @@ impl Core {
                     let Some(connection) = id.and_then(|id| self.connections.get_mut(id)) else {
                         continue;
                     };
-                    let mut proven = false;
-                    guarded(connection, |c| {
-                        let before = c.path.unproven.then(|| c.frames_received());
-                        c.take(event, meta.addr, size);
-                        proven = c.note_path(current, before);
-                    });
-                    if let (Some(ports), Some(port)) = (&mut self.ports, &mut connection.watched) {
-                        let now_at = connection.path.peer.port();
-                        if *port != now_at {
-                            ports.moved(std::mem::replace(port, now_at), now_at);
-                        }
-                    }
-                    if proven {
+                    if take_packet(connection, event, meta.addr, size, current) {
                         let linger = Duration::from_millis(self.options.linger_ms);
                         self.left.linger(fd, now + linger);
                     }
-                    connection.unflushed = true;
+                    if let Some(ports) = &mut self.ports {
+                        follow_port(connection, ports);
+                    }
                     touched.push(connection.id());
                 }
                 Some(DatagramEvent::NewConnection(new)) => {
@@ -247,5 +237,32 @@ impl Core {
         for id in suspects {
             self.run_timers_of(id, now);
         }
+    }
+}
+
+/// Gives a connection its packet. `current`: it came on the connection's present socket. Returns whether the packet
+/// has proven a new path.
+fn take_packet(
+    connection: &mut Connection,
+    event: ConnectionEvent,
+    from: SocketAddr,
+    size: usize,
+    current: bool,
+) -> bool {
+    let mut proven = false;
+    guarded(connection, |c| {
+        let before = c.path.unproven.then(|| c.frames_received());
+        c.take(event, from, size);
+        proven = c.note_path(current, before);
+    });
+    connection.unflushed = true;
+    proven
+}
+
+/// Watches the port that the peer has now.
+fn follow_port(connection: &mut Connection, ports: &mut ClosedPorts) {
+    let now_at = connection.path.peer.port();
+    if let Some(port) = connection.watched.as_mut().filter(|port| **port != now_at) {
+        ports.moved(std::mem::replace(port, now_at), now_at);
     }
 }
