@@ -118,6 +118,9 @@ sim-sick: setup  ## Each feature beside a sick node, and after random faults (SE
 sim-recovery: setup  ## Pools and entities after a passing disturbance (SEEDS=200: some ten minutes of CPU time)
 	TEST_SEEDS=$(or $(SEEDS),200) $(PYTEST) -n auto tests/simulation/overload/test_recovery.py
 
+oracle: setup newest  ## Random scripts on real OTP and on this library, which must not differ (SEEDS=1000 FIRST_SEED=0: some ten minutes)
+	TEST_SEEDS=$(or $(SEEDS),1000) TEST_FIRST_SEED=$(or $(FIRST_SEED),0) .ci/newest erlang tests/interop/test_oracle.py $(call workers,2)
+
 workloads: setup  ## Clusters that work hard and have no faults, with their counts and budgets (SEEDS=1; as root, on real nodes too)
 	TEST_SEEDS=$(or $(SEEDS),1) $(PYTEST) -rP --show-capture=stdout $(call workers,auto) tests/workloads
 
@@ -186,7 +189,7 @@ bench-load: setup postgres  ## Three hosts at three times their capacity (some t
 
 release-check:  ## All checks of a release (root only, some hours)
 	.ci/run
-	.ci/run audit docs test-released test-as-user test-windows test-tools fuzz sim sim-long sim-sick sim-recovery chaos
+	.ci/run audit docs test-released test-as-user test-windows test-tools fuzz oracle sim sim-long sim-sick sim-recovery chaos
 	$(MAKE) workloads SEEDS=50
 	for seed in 1 2 3 4 5; do $(MAKE) chaos-entities SEED=$$seed || exit; done
 	$(MAKE) optimized
