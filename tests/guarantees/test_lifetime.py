@@ -21,6 +21,7 @@ from guarantees.lifetime.operations import COVERED_BY, ENTITIES, OPERATIONS
 from guarantees.promises import holds, promise
 from harness.paths import ROOT
 from harness.storage.postgres import Postgres
+from harness.stories import story
 from harness.waiting import until
 
 pytestmark = pytest.mark.filterwarnings("error:coroutine .* was never awaited")
@@ -89,10 +90,10 @@ def test_simulated_nodes(operation, caplog):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("story", [healthy_cluster, partitioned_cluster])
+@pytest.mark.parametrize("scenario", [healthy_cluster, partitioned_cluster])
 @rows(REAL)
-async def test_real_nodes(operation, story, caplog):
-    await story(operation, Bench(None, caplog))
+async def test_real_nodes(operation, scenario, caplog):
+    await scenario(operation, Bench(None, caplog))
 
 
 @pytest.fixture(scope="module")
@@ -145,6 +146,18 @@ async def test_the_block_of_a_stopped_node_learns_that_nobody_sees_it(cluster, c
     assert caplog.text.count(f"{node.name} has stopped") == 2
     with pytest.raises(NoProc, match="has stopped"):
         node.registry.register("service")
+
+
+@story
+async def test_a_map_of_a_stopped_node_does_not_wait_for_its_cluster(world):
+    host = await world.start("alice", contact_nodes=[world.host("absent").name])
+
+    async def clean_up():
+        await host.node.stop()
+        await host.node.maps.open("late").synced()
+
+    async with asyncio.timeout(60):
+        await host.run(clean_up)
 
 
 async def test_operations_refuse_other_threads(caplog):
