@@ -18,7 +18,11 @@ from harness.recovery.plans import TIGHT, draw
 
 FIRST_SEED = int(os.environ.get("TEST_FIRST_SEED", "1"))
 SEEDS = range(FIRST_SEED, FIRST_SEED + int(os.environ.get("TEST_SEEDS", "2")))
-HARD_SEEDS = [913, 1018]  # a pool that just fits; retries beside long jobs that block
+HARD_SEEDS = [
+    40,  # Saves take most of their timeout.
+    913,  # A pool just fits.
+    1018,  # Callers retry beside long jobs that block.
+]
 
 MIN_ROUNDS = 2
 REJOIN_S = 30  # Nodes need time to find each other again, whatever the load is.

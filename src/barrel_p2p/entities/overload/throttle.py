@@ -177,7 +177,7 @@ class Throttle:
             self._on_served(call, seconds, self._quickest_answer_s, now)
         if is_blamed and outcome is Outcome.LATE:
             self._on_late(call, now)
-        elif is_blamed and had_permit and seconds > call.timeout * SLOW_FRACTION:
+        elif is_blamed and had_permit and seconds > self._slow_s(call.timeout):
             self._on_slow(now)
 
     def sent(self) -> list[LimitedCall]:
@@ -231,6 +231,12 @@ class Throttle:
         if self._is_key or now < self._lowered_at + timeout:
             return timeout * QUEUE_FRACTION
         return timeout * SLOW_FRACTION
+
+    def _slow_s(self, timeout: float) -> float:
+        """A later answer lowers the limit. A host's store may need the time of the quickest one without any queue."""
+        if self._is_key:
+            return timeout * SLOW_FRACTION
+        return max(timeout * SLOW_FRACTION, self._quickest_answer_s * JITTER)
 
     def _on_late(self, call: LimitedCall, now: float) -> None:
         if self.queue and call.timeout < inf:
