@@ -124,12 +124,13 @@ def _of_processes(node: Node) -> Iterator[Finding]:
             oldest = min(stuck, key=lambda each: each.since)
             place = oldest.stack[-1].rpartition("/")[2]
             detail = f"waits at {place}; handlers without a caller: {len(stuck)}; mailbox: {server.process.queued}"
-            yield Finding("stuck", name, detail, subject=server.stuck.subject, age=now - oldest.since)
+            yield Finding(
+                "stuck", name, detail, subject=server.stuck.subject, method=oldest.method, age=now - oldest.since
+            )
     for each in node._runtime.incidents.recent():
         age = now - each.since
-        yield Finding(
-            each.what, name, each.detail, subject=each.subject, age=age, quiet=now - each.last, count=each.count
-        )
+        quiet = now - each.last
+        yield Finding(each.what, name, each.detail, "", each.subject, each.method, age, quiet, each.count)
 
 
 def _of_entities(node: Node) -> Iterator[Finding]:

@@ -25,23 +25,24 @@ class Incident(Struct):
     since: float
     last: float
     count: int = 0
+    method: str = ""
 
 
 class Incidents:
     def __init__(self, clock: Callable[[], float]) -> None:
         self._clock = clock
-        self._incidents: dict[tuple[What, str], Incident] = {}
+        self._incidents: dict[tuple[What, str, str], Incident] = {}
 
-    def add(self, what: What, subject: str, detail: str) -> None:
+    def add(self, what: What, subject: str, detail: str, method: str = "") -> None:
         now = self._clock()
         subject = subject[:MAX_SUBJECT]
-        incident = self._incidents.get((what, subject))
+        incident = self._incidents.get((what, subject, method))
         if incident is None or now - incident.last > KEEP_S:
-            incident = Incident(what, subject, detail, since=now, last=now)
+            incident = Incident(what, subject, detail, since=now, last=now, method=method)
         incident.detail = detail
         incident.last = now
         incident.count += 1
-        put_newest(self._incidents, (what, subject), incident, MAX_INCIDENTS)
+        put_newest(self._incidents, (what, subject, method), incident, MAX_INCIDENTS)
 
     def recent(self) -> list[Incident]:
         now = self._clock()

@@ -185,7 +185,7 @@ class PooledLoop(ServerLoop):
         detail = shown(error)
         text = f"{self.server._title} {self.process} failed in {callback}({shown(about)}), and continues: {detail}"
         self._errors.log(_cause_of(error), text, exc_info=user_traceback(error))
-        self._report_crash(detail)
+        self.process.runtime.incidents.add("crashing", self._subject(), detail, self._method_name(about))
 
     def _report_crash(self, detail: str) -> None:
         self.process.runtime.incidents.add("crashing", self._subject(), detail)

@@ -12,6 +12,7 @@ from msgspec import Struct
 from barrel_p2p.process.process import alias_in
 from barrel_p2p.process.stacks import waits_at
 from barrel_p2p.servers.callers import has_left, is_call
+from barrel_p2p.servers.methods import methods_of
 from barrel_p2p.support.repeat_log import RepeatLog
 from barrel_p2p.term.types import Reference
 
@@ -29,6 +30,7 @@ class Orphan(Struct):
 
     since: float
     stack: tuple[str, ...] = ()
+    method: str = ""
 
 
 class StuckHandlers:
@@ -69,6 +71,7 @@ class StuckHandlers:
             orphan = self._orphans[alias] = known.get(alias) or Orphan(now)
             if not orphan.stack and now - orphan.since >= STUCK_S:
                 orphan.stack = tuple(waits_at(coroutine)) or ("no line of the program",)
+                orphan.method = self._method_in(orphan.stack)
                 self._warn(orphan.stack)
 
     def _handlers(self) -> Iterator[tuple[Any, object]]:
@@ -79,6 +82,11 @@ class StuckHandlers:
                 yield from_, task.get_coro()
         if is_call(loop.message):
             yield loop.message[1], loop.process.coro
+
+    def _method_in(self, stack: tuple[str, ...]) -> str:
+        """The marked method that was called. Each place ends with the qualified name of its function."""
+        functions = (place.rpartition(".")[2] for place in stack)
+        return next(filter(methods_of(type(self._loop.server)).__contains__, functions), "")
 
     def _warn(self, stack: tuple[str, ...]) -> None:
         text = (
