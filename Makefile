@@ -115,6 +115,10 @@ sim-long: setup  ## The long forms, for a release: 200 whole nodes, a day beside
 sim-sick: setup  ## Each feature beside a sick node, and after random faults (SEEDS=200: some twenty minutes of CPU time)
 	TEST_SEEDS=$(or $(SEEDS),200) $(PYTEST) -n auto tests/simulation/membership/test_sick_node.py
 
+alerts: setup postgres  ## The alerts of the manual on a real Prometheus, beside a rolling update and failures (some three minutes)
+	@command -v prometheus > /dev/null || .ci/install-debian Prometheus prometheus
+	TEST_NO_SKIPS=1 $(PYTEST) tests/cluster/observe/test_alerts.py $(call workers,3)
+
 sim-recovery: setup  ## Pools and entities after a passing disturbance (SEEDS=200: some ten minutes of CPU time)
 	TEST_SEEDS=$(or $(SEEDS),200) $(PYTEST) -n auto tests/simulation/overload/test_recovery.py
 
@@ -189,7 +193,7 @@ bench-load: setup postgres  ## Three hosts at three times their capacity (some t
 
 release-check:  ## All checks of a release (root only, some hours)
 	.ci/run
-	.ci/run audit docs test-released test-as-user test-windows test-tools fuzz oracle sim sim-long sim-sick sim-recovery chaos
+	.ci/run audit docs test-released test-as-user test-windows test-tools alerts fuzz oracle sim sim-long sim-sick sim-recovery chaos
 	$(MAKE) workloads SEEDS=50
 	for seed in 1 2 3 4 5; do $(MAKE) chaos-entities SEED=$$seed || exit; done
 	$(MAKE) optimized

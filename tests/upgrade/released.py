@@ -42,7 +42,9 @@ FILES: dict[str, dict[str, str]] = {
     "simulation/entities/test_stop_reply.py": {},
     "simulation/maps/test_class_versions.py": {},
     "simulation/pools/test_method_limits.py": {},
-    "simulation/pools/test_pool_addresses.py": {},
+    "simulation/pools/test_pool_addresses.py": {
+        "test_a_service_has_metrics": "expects a wrong result: no series for `cancelled` before its first event",
+    },
     "simulation/pools/test_pool_moves.py": {},
     "simulation/process/test_cancellation.py": {},
     "simulation/process/test_dynamic_supervisor.py": {},

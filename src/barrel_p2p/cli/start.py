@@ -135,6 +135,12 @@ def _guarded(app: App) -> Main[int]:
     @functools.wraps(app)
     async def main(node: Node) -> int:
         current_process().handler = app  # the log names its file if it blocks the event loop
+        status = await status_of(node)
+        if status != OK:
+            node._report_failure()
+        return status
+
+    async def status_of(node: Node) -> int:
         try:
             return _status(await app(node))
         except Exit:

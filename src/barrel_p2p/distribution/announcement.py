@@ -28,6 +28,7 @@ class Feature(StrEnum):
     """
 
     ACKS = "barrel_p2p_acks"
+    APP_FAILURES = "barrel_p2p_app_failures"
     COPIES = "barrel_p2p_copies"
     DETOURS = "barrel_p2p_detours"
     CREDITS = "barrel_p2p_credits"

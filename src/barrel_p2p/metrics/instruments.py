@@ -116,9 +116,12 @@ HANDSHAKE_DURATION = _seconds(
 )
 ACTIVE = _gauge("hyparview.active", "{node}", "Neighbours in the overlay")
 PASSIVE = _gauge("hyparview.passive", "{node}", "Nodes in reserve, as replacements for neighbours")
+MEMBERS_LOST = _counter(
+    "members.lost", "{node}", "Members that did not stop on purpose: `dead`, or `failed` for a failed app", "reason"
+)
 EAGER = _gauge("plumtree.eager", "{node}", "Neighbours that get broadcasts in full")
 LAZY = _gauge("plumtree.lazy", "{node}", "Neighbours that get only announcements")
-MISSING = _gauge("plumtree.missing", "{message}", "Broadcasts that were announced but have not arrived")
+MISSING = _gauge("plumtree.missing", "{message}", "Broadcasts announced by a neighbour, but not received")
 DROPPED = _counter("overlay.dropped", "{message}", "Malformed or forged messages dropped", "protocol", "reason")
 GOSSIP_DROPPED = _counter(
     "plumtree.dropped", "{message}", "Broadcasts that a neighbour or this node may have missed", "peer", "reason"
@@ -128,6 +131,9 @@ PUBSUB_DROPPED = _counter(
 )
 ENTRIES = _gauge("replica.entries", "{entry}", "Entries of the registry or a replicated map (approximate)", "instance")
 REFUSED = _counter("replica.refused", "{entry}", "Entries from other nodes that were refused", "instance", "reason")
+INVALID = _counter(
+    "invalid_data", "{event}", "The sum of `overlay.dropped` and `replica.refused`, without the refusals of a restart"
+)
 PROCESSES = _gauge("process.count", "{process}", "Processes on this node")
 MAILBOXES = _gauge("process.mailbox.messages", "{message}", "Messages in all mailboxes")
 LONGEST_MAILBOX = _gauge("process.mailbox.longest", "{message}", "Messages in the longest mailbox")
@@ -162,6 +168,13 @@ CALLS = _counter(
     "kind",
     "method",
     "outcome",
+)
+CALL_FAILURES = _counter(
+    "entity.call.failures",
+    "{call}",
+    "Failed calls of this node: `timeout`, `unavailable`, `overloaded`, `nodedown`, `noproc`, `crashed` or `cancelled`",
+    "kind",
+    "reason",
 )
 CALL_DURATION = _seconds("entity.call.duration", "Time in a method, without the mailbox", SECONDS, "kind", "method")
 SAVE_DURATION = _seconds("entity.save.duration", "Time of a save, `ok` or `failed`", SECONDS, "kind", "outcome")

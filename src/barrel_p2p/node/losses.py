@@ -1,4 +1,4 @@
-"""The members and services that the cluster has lost, for observers. A graceful stop is no loss."""
+"""The members and services that the cluster has lost, for observers. A stop on purpose is no loss."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ from msgspec import Struct
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.membership.peer import PeerChanged, State
 from barrel_p2p.membership.service import Membership
+from barrel_p2p.metrics.instruments import MEMBERS_LOST
 from barrel_p2p.process.reasons import is_orderly, is_word
 from barrel_p2p.registry.service import RegistryService, name_key
 from barrel_p2p.registry.state import NODEDOWN, ServiceChange, ServiceDown, ServiceRegistered, is_internal
@@ -24,7 +25,7 @@ KEEP_S: Final = 3600.0  # A replacement often has another name, so a loss must a
 
 
 class Loss(Struct, frozen=True):
-    what: Literal["dead", "vanished"]
+    what: Literal["dead", "failed", "vanished"]
     subject: str
     detail: str
     since: float
@@ -37,6 +38,8 @@ class Losses:
         self._registry = registry
         self._members: dict[Atom, Loss] = {}
         self._services: dict[Hashable, Loss] = {}
+        for reason in ("dead", "failed"):  # Prometheus sees no increase in a series that begins with 1.
+            context.telemetry.count(MEMBERS_LOST, reason, by=0)
         membership.watch(self._member_changed)
         registry.watch(self._services_changed)
 
@@ -44,13 +47,18 @@ class Losses:
         losses = [*self._members.values(), *self._services.values()]
         return [loss for loss in losses if self._context.now() - loss.since <= KEEP_S]
 
+    def app_failed(self, node: Atom) -> None:
+        self._lose(node, "failed", "its app has failed, so it has stopped. Its log has the reason")
+
     def _member_changed(self, change: PeerChanged) -> None:
-        node = change.node
-        if change.after.is_alive:
-            self._members.pop(node, None)
+        if change.has_arrived:
+            self._members.pop(change.node, None)
         elif change.before.is_member and change.after.state is State.DEAD:
-            loss = Loss("dead", str(node), "it has crashed, hangs, or is cut off", self._context.now())
-            put_newest(self._members, node, loss, MAX_LOSSES)
+            self._lose(change.node, "dead", "it has crashed, hangs, or is cut off")
+
+    def _lose(self, node: Atom, what: Literal["dead", "failed"], detail: str) -> None:
+        self._context.telemetry.count(MEMBERS_LOST, what)
+        put_newest(self._members, node, Loss(what, str(node), detail, self._context.now()), MAX_LOSSES)
 
     def _services_changed(self, changes: Sequence[ServiceChange]) -> None:
         for change in changes:

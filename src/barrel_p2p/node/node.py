@@ -37,6 +37,7 @@ from barrel_p2p.metrics.telemetry import Telemetry
 from barrel_p2p.net.discovery.lookup import checked_address
 from barrel_p2p.net.discovery.slots import Slot, name_before_start
 from barrel_p2p.node.environment import LocalEnvironment
+from barrel_p2p.node.failures import AppFailures, is_failure
 from barrel_p2p.node.lifetime import Lifetime
 from barrel_p2p.node.node_options import NodeOptions
 from barrel_p2p.node.old_overlay import OldOverlay
@@ -131,6 +132,8 @@ class Node:
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         try:
+            if self._block is not None and is_failure(self._block.process, error):
+                self._report_failure()
             await self._drain()  # now, because servers that are linked with the block end with it
         finally:
             try:
@@ -237,6 +240,11 @@ class Node:
         if self._running and (locks := services.find(Locks)) is not None:
             await deadline.take(Step("blocks of locks", locks.drain, CLOSING_S))
         await kernel.deliver()
+
+    def _report_failure(self) -> None:
+        """The node is about to stop, because its app has failed."""
+        if self._serves and self._process == os.getpid():
+            self._service(AppFailures).report()
 
     async def _drain(self) -> None:
         if self._process != os.getpid():

@@ -17,6 +17,7 @@ from types import FrameType
 from typing import Any, Final, TypeVar, Unpack
 
 from barrel_p2p.errors import Exit
+from barrel_p2p.node.failures import has_given_up
 from barrel_p2p.node.node import Node
 from barrel_p2p.node.node_options import NodeOptions
 from barrel_p2p.process.api import receive, self_pid
@@ -45,7 +46,7 @@ def run(main: Main[Result], name: str, **options: Unpack[NodeOptions]) -> Result
 
         async def main(node):
             await Counter.start_link(name="counter")
-            await receive()
+            await asyncio.Event().wait()
 
         if __name__ == "__main__":
             barrel_p2p.run(main, "bob@127.0.0.1", cookie="secret")
@@ -101,6 +102,10 @@ async def _serve(node: Node, main: Main[Result] | None, up: Callable[[], object]
         try:
             result: Result | None = await _await_end(node, work, ended)
             return result
+        except (Exception, SystemExit) as error:
+            if not isinstance(error, SystemExit) or error.code not in (None, 0):
+                node._report_failure()
+            raise
         finally:
             await node._drain()
             if work is not None:
@@ -141,6 +146,7 @@ class Work:
             raise
         except SystemExit as error:
             self._error = error
+            log.info("%s stops, because its main function has called sys.exit(%r)", self._node.name, error.code)
         except Exception as error:
             self._error = error
             self._log_failure(error)
@@ -176,11 +182,11 @@ class Work:
         if self._error is not None:
             raise self._error
         process = self._process
-        by = None if process is None else process.ended_by
-        if process is not None and isinstance(by, Process) and isinstance(by.ended_by, str):
-            raise exit_of(process)  # a supervisor that gives up ends with ``shutdown``, as in OTP
-        if not is_word(reason, "normal", "shutdown"):
-            raise Exit(reason) if process is None else exit_of(process)
+        if not is_word(reason, "normal", "shutdown") or (process is not None and has_given_up(process.ended_by)):
+            error = Exit(reason) if process is None else exit_of(process)
+            log.error("%s stops, because its main function has ended: %s", self._node.name, error)
+            raise error
+        log.info("%s stops, because its main function has ended", self._node.name)
         return self._result
 
 

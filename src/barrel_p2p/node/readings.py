@@ -25,6 +25,9 @@ from barrel_p2p.term.node_name import has_ephemeral_name
 #: measured; it bounds the number of time series.
 MAX_PEERS: Final = 256
 
+#: Healthy nodes refuse such entries when others stop, restart or join.
+_ROUTINE_REFUSALS: Final = frozenset({"own_entry", "removed_before", "dead_node", "copy_under_way", "late"})
+
 _Number = tuple[Values, float]
 _Counts = dict[tuple[i.Instrument, Values], float]  # by instrument and direction, where it has one
 
@@ -51,6 +54,10 @@ class Readings(PeerListener, NodeService):
                 instance, _, reason = text.rpartition(": ")
                 yield (instance, reason), count
 
+        def invalid() -> int:
+            faults = [count for (_, reason), count in refused() if reason not in _ROUTINE_REFUSALS]
+            return int(sum(faults) + sum(count for _, count in dropped()))
+
         def mailboxes() -> list[int]:
             return [process.queued for process in processes.values()]
 
@@ -67,9 +74,10 @@ class Readings(PeerListener, NodeService):
         observe(i.PASSIVE, lambda: _one(len(overlay.passive)))
         observe(i.EAGER, lambda: _one(len(gossip.eager)))
         observe(i.LAZY, lambda: _one(len(gossip.lazy)))
-        observe(i.MISSING, lambda: _one(gossip.missing))
+        observe(i.MISSING, lambda: _one(overlay.broadcasts.machine.missing_from_neighbours))
         observe(i.DROPPED, dropped)
         observe(i.REFUSED, refused)
+        observe(i.INVALID, lambda: _one(invalid()))
         observe(i.REQUEST_DROPPED, lambda: _one(refusals().get(f"{SEARCH}: overloaded", 0)))
         observe(i.ENTRIES, lambda: [((name,), size) for name, size in replication.sizes.items()])
         observe(i.PROCESSES, lambda: _one(len(processes)))

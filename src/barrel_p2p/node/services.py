@@ -30,6 +30,7 @@ from barrel_p2p.membership.erlang_channels import ErlangChannels
 from barrel_p2p.membership.joining.file import was_used
 from barrel_p2p.membership.joining.service import JoiningService
 from barrel_p2p.membership.service import Membership
+from barrel_p2p.node.failures import AppFailures
 from barrel_p2p.node.key_admin import KeyAdmin
 from barrel_p2p.node.losses import Losses
 from barrel_p2p.node.readiness_log import ReadinessLog
@@ -151,7 +152,8 @@ async def assemble(
     add(Entities(entities, add(StateAdmin(kernel, membership, entities, initialization))))
     add(Readings(kernel, overlay, replication, services.refused))
     add(KeyAdmin(kernel))
-    add(Losses(kernel, membership, registry))
+    losses = add(Losses(kernel, membership, registry))
+    add(AppFailures(kernel, overlay, membership, losses.app_failed))
     add(RecentEvents(membership, registry))
     readiness_log = add(ReadinessLog(kernel, services.unready_reasons))
     entities.on_unready.append(readiness_log.check)

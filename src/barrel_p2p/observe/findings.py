@@ -33,9 +33,9 @@ MAX_DETAIL: Final = 200
 
 #: The most urgent first.
 URGENCY: Final = (
-    "no answer", "vanished", "dead", "missing", "unreachable", "disk fails", "damaged", "unready", "stuck", "crashing",
-    "restarting", "calls fail", "rejected", "reminder fails", "schedule fails", "overloaded", "blocking", "behind",
-    "slow loop", "long mailbox", "reminder late",
+    "no answer", "vanished", "dead", "failed", "missing", "unreachable", "disk fails", "damaged", "unready", "stuck",
+    "crashing", "restarting", "calls fail", "rejected", "reminder fails", "schedule fails", "overloaded", "blocking",
+    "behind", "slow loop", "long mailbox", "reminder late",
 )  # fmt: skip
 
 

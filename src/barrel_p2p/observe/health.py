@@ -26,8 +26,8 @@ PROBLEMS: Final = ("PROBLEM", "WHERE", "METHOD", "NODE", "AGE", "TIMES", "DETAIL
 KINDS: Final = ("ENTITIES", "RUNNING", "CALLS/S", "ERRORS/S", "REJECTED/S", "MEAN MS", "P99 MS", "CALLS OVER TIME")
 KEYS: Final = ("BUSIEST KEYS", "NODE", "MSG/S")
 
-_LOSSES: Final = ("dead", "vanished", "unreachable")  # Many nodes report the same one.
-_ABSENCES: Final = ("missing", "dead", "no answer", "unreachable")  # Each explains those after it.
+_LOSSES: Final = ("dead", "failed", "vanished", "unreachable")  # Many nodes report the same one.
+_ABSENCES: Final = ("missing", "failed", "dead", "no answer", "unreachable")  # Each explains those after it.
 _HOST_OF: Final = "host of "
 _HOSTS: Final = {
     "missing": ("missing", "start it, or see `barrel entities forget-host`"),

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Iterator
-from typing import Any, Final, Literal
+from typing import Any, Final, Literal, get_args
 
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.errors import CallError, CallTimeout, NodeDown, NoProc
@@ -32,7 +32,6 @@ from barrel_p2p.term.types import Pid
 MAX_LABEL: Final = 80  # characters
 
 Reason = Literal["no_instance", "timeout", "nodedown", "cancelled"]
-FAULTS: Final = ("no_instance", "timeout", "nodedown")
 #: Pools have a budget of their own, so that a service for each user can't crowd them out.
 Budget = Literal["pool", "registry"]
 
@@ -66,7 +65,7 @@ class Meters:
                 return OTHER
             self._used[budget] += 1
             self.names[label] = name
-            for reason in FAULTS:  # Prometheus sees no increase in a series that begins with 1.
+            for reason in get_args(Reason):  # Prometheus sees no increase in a series that begins with 1.
                 self._telemetry.count(SERVICE_FAILURES, label, reason, by=0)
         if budget == "pool":
             self._pools[label] = None

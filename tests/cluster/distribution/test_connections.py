@@ -91,7 +91,7 @@ async def test_a_connection_that_gives_way_is_no_failed_handshake(
     ends = set()
     for node in (alice, bob):
         metrics = node.statistics().metrics
-        ends |= {reason for _, reason in metrics["barrel_p2p.dist.handshakes"].series}
+        ends |= {reason for (_, reason), count in metrics["barrel_p2p.dist.handshakes"].series.items() if count}
         assert {how for _, how in metrics["barrel_p2p.dist.handshake.duration"].series} == {"ok"}
     assert ends - {"given_up"} == {"ok", "yielded"}, "a peer that gave way early may be gone before it is heard"
     assert not apart_from_pauses(caplog)

@@ -24,6 +24,11 @@ def series(node: Node, name: str) -> Any:
     return node.statistics().metrics[f"barrel_p2p.{name}"].series
 
 
+def handshakes(node: Node) -> Any:
+    """Without the series that begin at zero for alerts."""
+    return {labels: count for labels, count in series(node, "dist.handshakes").items() if count}
+
+
 async def test_a_conversation_is_measured_on_both_sides_and_stays_counted_when_it_ends(
     cluster: Cluster, carrier: str
 ) -> None:
@@ -37,8 +42,8 @@ async def test_a_conversation_is_measured_on_both_sides_and_stays_counted_when_i
     assert series(bob, "channel.messages")[alice.name, "received"] >= 21
     assert series(alice, "channel.bytes")[bob.name, "received"] > 100_000
     assert series(alice, "channel.count")[()] == 1
-    assert series(alice, "dist.handshakes") == {("outgoing", "ok"): 1}
-    assert series(bob, "dist.handshakes") == {("incoming", "ok"): 1}
+    assert handshakes(alice) == {("outgoing", "ok"): 1}
+    assert handshakes(bob) == {("incoming", "ok"): 1}
     peer = alice.statistics().peers[bob.name]
     assert peer.sent_bytes > 100_000 and (peer.round_trip_ms is None) == (carrier == "inet_tcp")
     if carrier == "barrel_p2p":
@@ -73,11 +78,11 @@ async def test_a_refusal_is_counted_with_its_reason(cluster: Cluster) -> None:
     alice = await cluster.node("alice", cookie="another")
     with pytest.raises(HandshakeError):
         await alice.connect(bob.name)
-    await until(lambda: series(bob, "dist.handshakes"))
-    assert series(bob, "dist.handshakes") == {("incoming", "bad_cookie"): 1}
+    await until(lambda: handshakes(bob))
+    assert handshakes(bob) == {("incoming", "bad_cookie"): 1}
     durations = series(bob, "dist.handshake.duration")
     assert list(durations) == [("incoming", "fail")] and durations["incoming", "fail"].count == 1
-    assert [role for role, _ in series(alice, "dist.handshakes")] == ["outgoing"]
+    assert [role for role, _ in handshakes(alice)] == ["outgoing"]
 
 
 async def test_the_overlay_counts_neighbours_and_broadcasts(cluster: Cluster, alice: Node) -> None:

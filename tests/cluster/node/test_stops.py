@@ -178,7 +178,8 @@ async def test_a_dialer_that_reads_nok_waits_and_dials_again(cluster: Cluster, m
         monkeypatch.setattr(establish.Accepting, "let_in", nok_once)
         await alice.connect(bob.name)
         assert len(noks) == 1 and alice.nodes() == [bob.name]
-        ends = alice.statistics().metrics["barrel_p2p.dist.handshakes"].series
+        series = alice.statistics().metrics["barrel_p2p.dist.handshakes"].series
+        ends = {labels: count for labels, count in series.items() if count}
         assert ends == {("outgoing", "yielded"): 1, ("outgoing", "ok"): 1}
 
 

@@ -169,6 +169,7 @@ async def test_a_service_has_metrics(world, registry):
     assert series(caller, "service.instances") == {("work",): 0}
     assert series(caller, "service.unanswered") == {
         ("work", "timeout"): 1,
+        ("work", "cancelled"): 0,
         ("work", "no_instance"): 1,
         ("work", "nodedown"): 0,
     }

@@ -146,4 +146,5 @@ def test_a_failed_key_exchange_counts_in_both_metrics_a_wrong_cookie_in_one() ->
     counts.failed("outgoing", HandshakeError("bad_cookie", "..."), 0.3)
     metrics = telemetry.metrics()
     assert metrics[AUTH_ATTEMPTS.name].series == {("incoming", "fail"): 1, ("outgoing", "ok"): 1}
-    assert metrics[HANDSHAKES.name].series == {("incoming", "auth_clock_skew"): 1, ("outgoing", "bad_cookie"): 1}
+    counted = {labels: count for labels, count in metrics[HANDSHAKES.name].series.items() if count}
+    assert counted == {("incoming", "auth_clock_skew"): 1, ("outgoing", "bad_cookie"): 1}

@@ -8,7 +8,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import Final, Literal
+from itertools import product
+from typing import Final, Literal, get_args
 
 from barrel_p2p.errors import AuthError, BarrelError, HandshakeError, InternalError, NotConnected
 from barrel_p2p.metrics.instruments import AUTH_ATTEMPTS, AUTH_DURATION, HANDSHAKE_DURATION, HANDSHAKES
@@ -33,11 +34,14 @@ _REASONS: Final = {
     ),
     NotConnected: frozenset({"busy", "name_form", "no_answer", "transport", "unknown_address", "unreachable"}),
 }  # fmt: skip
+_ALERTED: Final = ("auth_key_mismatch", "auth_untrusted_key", "bad_cookie")
 
 
 class HandshakeCounts:
     def __init__(self, telemetry: Telemetry) -> None:
         self._telemetry = telemetry
+        for role, reason in product(get_args(Role), _ALERTED):  # Prometheus sees no increase in a new series.
+            telemetry.count(HANDSHAKES, role, reason, by=0)
 
     def authenticated(self, role: Role, seconds: float) -> None:
         """The peer has proven its identity."""

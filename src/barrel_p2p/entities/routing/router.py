@@ -21,6 +21,7 @@ from barrel_p2p.entities.keys import Key, id_of, log_fields
 from barrel_p2p.entities.overload.limiter import FREE_CALLS, Limiter
 from barrel_p2p.entities.routing import routes
 from barrel_p2p.entities.routing.calls import call_entity
+from barrel_p2p.entities.routing.failures import CallFailures
 from barrel_p2p.entities.routing.probes import Probes
 from barrel_p2p.entities.routing.routes import Routes
 from barrel_p2p.entities.wire import FIND, FIND_ALL, MAX_BYTES, MAX_KEYS, PING, PONG, PeerLost, read, to_ms
@@ -110,6 +111,7 @@ class Router(Driver, Resolver):
         self._waiting: dict[_Message, None] = {}
         self._questions: dict[tuple[str, Atom], list[routes.Ask]] = {}  # Those of one turn share their messages.
         self._silent = SilentHosts(context)
+        self._failures = CallFailures(context.telemetry)
         self._limiter = Limiter(context, self)
         self._probes = Probes(context, send)
         self._lookups: dict[asyncio.Future[Pid], None] = {}  # These calls wait for a pid.
@@ -130,8 +132,10 @@ class Router(Driver, Resolver):
     def call(self, call: NamedCall) -> Awaitable[Any]:
         key = id_of(call.to.name)
         if call.kind is GEN_CALL and self.is_limiting():
-            return self._limiter.call(key, call)
-        return call_entity(self, call, self._routes.pids.get(key), call.timeout)
+            answer = self._limiter.call(key, call)
+        else:
+            answer = call_entity(self, call, self._routes.pids.get(key), call.timeout)
+        return self._failures.counted(key[0], answer)
 
     async def find_name(self, name: Any, missed: Sequence[Pid], timeout: float | None) -> Pid:
         """Return the pid of an entity, as soon as it runs.

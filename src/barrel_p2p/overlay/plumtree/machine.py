@@ -170,6 +170,12 @@ class Plumtree(TableMachine[Event, Action]):
         """How many broadcasts were announced but have not arrived."""
         return len(self._missing)
 
+    @property
+    def missing_from_neighbours(self) -> int:
+        """The same without those whose announcers have all left. Nothing is wrong if these never arrive."""
+        neighbours = {*self._eager, *self._lazy}
+        return sum(not neighbours.isdisjoint(entry.announcers) for entry in self._missing.values())
+
     def has_seen(self, id: bytes) -> bool:
         """Whether a broadcast has arrived. Its announcements then change nothing."""
         return id in self._seen

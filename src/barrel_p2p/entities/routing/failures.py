@@ -1,0 +1,59 @@
+"""Counts the calls of entities that fail at this node. During an outage, only the callers know of them."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable
+from typing import Any, Final
+
+from barrel_p2p.errors import CallError, CallTimeout, NodeDown, NoProc, Overloaded, Refused, StateUnavailable
+from barrel_p2p.metrics.instruments import CALL_FAILURES, CALLS
+from barrel_p2p.metrics.meter import MAX_NAMES
+from barrel_p2p.metrics.telemetry import OTHER, Telemetry
+from barrel_p2p.process.current import current
+from barrel_p2p.process.process import RUNNING
+
+#: A class comes before its base class.
+_REASONS: Final = {
+    Overloaded: "overloaded",
+    StateUnavailable: "unavailable",
+    CallTimeout: "timeout",
+    NodeDown: "nodedown",
+    NoProc: "noproc",
+    CallError: "crashed",
+}
+_CANCELLED: Final = "cancelled"
+
+
+class CallFailures:
+    def __init__(self, telemetry: Telemetry) -> None:
+        self._telemetry = telemetry
+        self._kinds: set[str] = set()
+
+    async def counted(self, kind: str, call: Awaitable[Any]) -> Any:
+        """Await a call, and count its failure. A refusal is an answer."""
+        label = kind if kind in self._kinds else self._begin_series(kind)
+        try:
+            return await call
+        except Refused:
+            raise
+        except CallError as error:
+            reason = next(reason for kind_of_error, reason in _REASONS.items() if isinstance(error, kind_of_error))
+            self._telemetry.count(CALL_FAILURES, label, reason)
+            raise
+        except asyncio.CancelledError:
+            caller = current.get()
+            if caller is None or caller.status == RUNNING:  # The end of the caller says nothing about the entity.
+                self._telemetry.count(CALL_FAILURES, label, _CANCELLED)
+            raise
+
+    def _begin_series(self, kind: str) -> str:
+        """Return the label of a new kind. Prometheus sees no increase in a series that begins with 1."""
+        label = kind if len(self._kinds) < MAX_NAMES else OTHER  # An Erlang node can make us call any kind.
+        if label not in self._kinds:
+            self._kinds.add(label)
+            for reason in (*_REASONS.values(), _CANCELLED):
+                self._telemetry.count(CALL_FAILURES, label, reason, by=0)
+            for method in ("handle_call", "init"):  # of ``Router.rejection``
+                self._telemetry.count(CALLS, label, method, "shed", by=0)
+        return label
