@@ -35,7 +35,7 @@ from barrel_p2p.distribution.connect.connections import PeerListener
 from barrel_p2p.distribution.connect.handshake import Connected
 from barrel_p2p.distribution.control import Op
 from barrel_p2p.distribution.remote import guests, rex, signals_in
-from barrel_p2p.process import process as process_module
+from barrel_p2p.process import bounded
 from barrel_p2p.support import log_limit
 from barrel_p2p.term.codec import Codec
 from barrel_p2p.term.maps import TermMap
@@ -150,7 +150,7 @@ async def test_who_asks_and_never_reads_the_answers_loses_its_channel(
 async def test_a_bounded_mailbox_holds_up_its_senders_whatever_they_send_by(
     epmd: Epmd, tmp_path: Path, way: Op, monkeypatch
 ) -> None:
-    monkeypatch.setattr("barrel_p2p.process.process.MAX_BYTES", 100_000)  # the backlog of a peer that ignores notices
+    monkeypatch.setattr("barrel_p2p.process.bounded.MAX_BYTES", 100_000)  # the backlog of a peer that ignores notices
     async with alice_and_eve(epmd, tmp_path) as (alice, eve):
         opened: asyncio.Future[Reference] = asyncio.get_running_loop().create_future()
 
@@ -525,7 +525,7 @@ async def test_block_calls_that_wait_have_a_budget_of_bytes(
 async def test_requests_that_wait_for_a_slow_terminal_have_a_budget_of_bytes(
     epmd: Epmd, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(process_module, "MAX_BYTES", 1_000_000, raising=False)
+    monkeypatch.setattr(bounded, "MAX_BYTES", 1_000_000)
     terminal, printed = threading.Event(), []
 
     def slowly(text: str) -> None:

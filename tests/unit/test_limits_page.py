@@ -27,7 +27,7 @@ from barrel_p2p.net.discovery import contacts, dns, lookup
 from barrel_p2p.node import readings
 from barrel_p2p.options import Options
 from barrel_p2p.overlay.plumtree.machine import PlumtreeConfig
-from barrel_p2p.process import process
+from barrel_p2p.process import bounded
 from barrel_p2p.pubsub import exported
 from barrel_p2p.replication import hlc, map_state, ormap
 from barrel_p2p.servers import method_calls, streamed
@@ -61,7 +61,7 @@ OWNED = [in_bytes(Options().max_share_bytes), in_bytes(Options().max_share_bytes
 #: For each anchor of the page, the numbers that its row or list item must state, in any order. A pair has a unit.
 LIMITS = {
     "decimal": [values.MAX_DIGITS, values.MAX_EXPONENT],
-    "mailbox": [in_bytes(process.MAX_BYTES)],
+    "mailbox": [in_bytes(bounded.MAX_BYTES)],
     "method-calls": [method_calls.MAX_RUNNING],
     "streamed-reply": [streamed.WINDOW],
     "map": [map_state.MAX_ENTRIES, in_bytes(ormap.MAX_BYTES)],

@@ -32,7 +32,8 @@ from barrel_p2p.net.connection import BYTES_MASK, PRESSURE_MASK, WAS_LONG, Close
 from barrel_p2p.net.inbox import Batch
 from barrel_p2p.net.quic import NO_MESSAGE
 from barrel_p2p.options import Options
-from barrel_p2p.process.process import BoundedProcess, Gate, Process
+from barrel_p2p.process.bounded import BoundedProcess
+from barrel_p2p.process.process import Gate, Process
 from barrel_p2p.process.runtime import Runtime
 from barrel_p2p.term.node_name import has_ephemeral_name, matches_any
 from barrel_p2p.term.types import Atom, Pid

@@ -40,9 +40,9 @@ from barrel_p2p.net.connection import Connection
 from barrel_p2p.net.quic_connection import QuicConnection
 from barrel_p2p.net.quic_stream import ByteStream
 from barrel_p2p.options import MIN_MESSAGE, Address, Options
+from barrel_p2p.process.bounded import BoundedProcess
 from barrel_p2p.process.call import call
 from barrel_p2p.process.current import current
-from barrel_p2p.process.process import BoundedProcess
 from barrel_p2p.process.runtime import Runtime
 from barrel_p2p.servers.gen_server import GenServer
 from barrel_p2p.support import log_limit

@@ -36,9 +36,10 @@ from barrel_p2p.membership.lease_table import NodeDead
 from barrel_p2p.membership.peer import PeerChanged
 from barrel_p2p.membership.service import Membership
 from barrel_p2p.process.api import process_flag
+from barrel_p2p.process.bounded import BoundedProcess
 from barrel_p2p.process.call import GEN_CALL, GEN_CAST, alias_tag, reply_address
 from barrel_p2p.process.current import current_process
-from barrel_p2p.process.process import BoundedProcess, Process
+from barrel_p2p.process.process import Process
 from barrel_p2p.process.reasons import SHUTDOWN
 from barrel_p2p.process.signals import Monitor
 from barrel_p2p.servers.gen_server import GenServer

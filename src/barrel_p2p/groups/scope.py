@@ -18,7 +18,7 @@ from barrel_p2p.groups.memberships import MAX_NAME, MAX_TIMES
 from barrel_p2p.groups.pg import MAX_BYTES, MAX_CHANGES, GroupList, Pg
 from barrel_p2p.groups.pg_wire import encode, version_of
 from barrel_p2p.process.api import receive
-from barrel_p2p.process.process import BoundedProcess
+from barrel_p2p.process.bounded import BoundedProcess
 from barrel_p2p.process.signals import Monitor
 from barrel_p2p.support.machine import Driver, TimerFired
 from barrel_p2p.term.types import Atom, Pid

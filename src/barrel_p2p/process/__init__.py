@@ -1,6 +1,7 @@
 """The processes of one node, with their links, monitors and calls. Nothing here knows the network.
 
 process      the record of a process, and the gates that suspend senders
+bounded      a process whose mailbox has a bound
 steps        runs the coroutine of a process and interrupts it
 signals      links, monitors and exit signals, and what the network must implement (``Remote``)
 reasons      exit reasons

@@ -18,12 +18,13 @@ from typing import TYPE_CHECKING, Any, Final
 
 from barrel_p2p._native import ReferenceMaker, Waiter
 from barrel_p2p.errors import Exit, NameTaken, NoProc
+from barrel_p2p.process.bounded import BoundedProcess
 from barrel_p2p.process.current import current
 from barrel_p2p.process.deadlines import Deadlines
 from barrel_p2p.process.incidents import Incidents
 from barrel_p2p.process.isolation import CopyingWaiter
 from barrel_p2p.process.names import Resolver, ServerName
-from barrel_p2p.process.process import DEAD, EXITING, RUNNING, BoundedProcess, Process, alias_in
+from barrel_p2p.process.process import DEAD, EXITING, RUNNING, Process, alias_in
 from barrel_p2p.process.reasons import KILL, NOPROC, NORMAL, SHUTDOWN, reason_of
 from barrel_p2p.process.signals import Signals, is_answer, name_on_node
 from barrel_p2p.process.task import new_task

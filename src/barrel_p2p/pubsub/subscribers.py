@@ -14,8 +14,9 @@ from msgspec import Struct, field
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.errors import EncodeError
 from barrel_p2p.metrics.instruments import PUBSUB_DROPPED
+from barrel_p2p.process.bounded import BoundedProcess
 from barrel_p2p.process.current import current_process
-from barrel_p2p.process.process import DEAD, BoundedProcess, Gate, Process
+from barrel_p2p.process.process import DEAD, Gate, Process
 from barrel_p2p.process.runtime import Runtime
 from barrel_p2p.process.signals import Monitor
 from barrel_p2p.process.threads import loop_only

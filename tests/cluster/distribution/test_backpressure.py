@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from barrel_p2p import ChannelOverflow, Node, call, link, process_flag, receive, self_pid, send, spawn
-from barrel_p2p.process.process import BoundedProcess
+from barrel_p2p.process.bounded import BoundedProcess
 from harness.cluster import Cluster, new_cluster
 from harness.waiting import until
 
@@ -98,7 +98,7 @@ async def test_a_sender_that_never_awaits_is_told_and_the_node_lives_on(cluster:
 async def test_lost_connections_leave_nothing_at_a_process_with_a_full_mailbox(
     cluster, alice: Node, monkeypatch
 ) -> None:
-    monkeypatch.setattr("barrel_p2p.process.process.MAX_BYTES", 1)
+    monkeypatch.setattr("barrel_p2p.process.bounded.MAX_BYTES", 1)
     bob = await cluster.node("bob")
     process = alice._runtime.spawn(asyncio.Event().wait, max_mailbox=1)
     for _ in range(3):

@@ -64,7 +64,7 @@ async def test_an_overflowing_mailbox_stops_urgent_messages_only_over_tcp(cluste
         for _ in range(3):
             await receive()
 
-    monkeypatch.setattr("barrel_p2p.process.process.MAX_BYTES", 1)
+    monkeypatch.setattr("barrel_p2p.process.bounded.MAX_BYTES", 1)
     alice, bob, got = await pair(cluster)
     go_on, channel = asyncio.Event(), bob._kernel.channel(alice.name)
     spawn(reader, node=bob, max_mailbox=1)

@@ -11,7 +11,7 @@ from barrel_p2p.entities.atomic import caller, replies
 from barrel_p2p.entities.keys import Key
 from barrel_p2p.entities.record.record import decode
 from barrel_p2p.errors import NodeDown, StaleEpoch
-from barrel_p2p.process import process
+from barrel_p2p.process import bounded
 from harness.storage.database import Database
 from harness.stories import story
 
@@ -347,7 +347,7 @@ async def test_a_call_ends_at_its_timeout_if_the_store_stays_away(world):
 @pytest.mark.parametrize("when_full", ["wait", "drop"])
 @story
 async def test_a_call_is_repeated_if_a_full_mailbox_turns_it_away(world, monkeypatch, when_full):
-    monkeypatch.setattr(process, "MAX_BYTES", 100)
+    monkeypatch.setattr(bounded, "MAX_BYTES", 100)
     monkeypatch.setattr(Account, "max_mailbox", 2)
     monkeypatch.setattr(Account, "when_full", when_full)
     hosts = owner_and_other(await bank(world), "ann")

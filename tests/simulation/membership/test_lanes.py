@@ -32,7 +32,7 @@ async def leading_pair(world):
 
 @pytest.fixture(autouse=True)
 def full_mailboxes_overflow(monkeypatch):
-    monkeypatch.setattr("barrel_p2p.process.process.MAX_BYTES", 1)
+    monkeypatch.setattr("barrel_p2p.process.bounded.MAX_BYTES", 1)
 
 
 async def fill_a_mailbox(sender, receiver):

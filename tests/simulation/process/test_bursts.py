@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from barrel_p2p import Atom, GenServer, call, cast, entity, exit, is_alive, receive, send, spawn
-from barrel_p2p.process import process
+from barrel_p2p.process import bounded, process
 from barrel_p2p.process.current import current_process
 from harness.logs import warnings_of
 from harness.stories import story
@@ -74,7 +74,7 @@ async def test_a_slow_process_still_exits(world, place):
 
 @story
 async def test_a_burst_has_a_bound_in_bytes(world, monkeypatch):
-    monkeypatch.setattr(process, "MAX_BYTES", 100 * process.OVERHEAD)
+    monkeypatch.setattr(bounded, "MAX_BYTES", 100 * bounded.OVERHEAD)
     _, _, got = await burst(world, "local", "send", "drop")
     assert LIMIT < len(got) <= LIMIT + 100
 

@@ -6,7 +6,7 @@ import pytest
 
 from barrel_p2p import CallTimeout, GenServer, Refused, call, cast, entity, receive, register, send, spawn
 from barrel_p2p.distribution.announcement import Feature
-from barrel_p2p.process import process
+from barrel_p2p.process import bounded, process
 from harness.stories import story
 
 KEYS = range(20)
@@ -119,7 +119,7 @@ async def test_a_flood_to_a_stuck_entity_is_held_or_reported(world, place, monke
             cast(name, (number, bytes(1000)))
             await asyncio.sleep(0.05)
 
-    monkeypatch.setattr(process, "MAX_BYTES", 50_000)
+    monkeypatch.setattr(bounded, "MAX_BYTES", 50_000)
     host, sender, name, neighbours = await setting(world, place)
     await sender.run(spawn, flood)
     await asyncio.sleep(20)
@@ -135,7 +135,7 @@ async def test_a_flood_to_a_stuck_entity_is_held_or_reported(world, place, monke
 @anywhere
 @story
 async def test_calls_that_have_timed_out_do_not_pile_up(world, place, monkeypatch):
-    monkeypatch.setattr(process, "MAX_BYTES", 10_000)
+    monkeypatch.setattr(bounded, "MAX_BYTES", 10_000)
     host, sender, name, _ = await setting(world, place)
     await sender.run(cast, name, ("sleep", 200))
     for _ in range(100):

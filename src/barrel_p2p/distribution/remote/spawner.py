@@ -36,9 +36,10 @@ from barrel_p2p.errors import (
     ProtocolError,
     RemoteError,
 )
+from barrel_p2p.process.bounded import check_bound
 from barrel_p2p.process.call import note_call
 from barrel_p2p.process.current import caller_in, current
-from barrel_p2p.process.process import RUNNING, Process, check_bound
+from barrel_p2p.process.process import RUNNING, Process
 from barrel_p2p.process.reasons import NOPROC
 from barrel_p2p.process.runtime import Runtime
 from barrel_p2p.process.signals import Monitor, SpawnOptions
