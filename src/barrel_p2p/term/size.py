@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from functools import cache
 from typing import Any, Final
 
@@ -52,7 +53,7 @@ def fits(term: Any, limit: int) -> bool:
 
     False if the term can't be encoded for every node.
     """
-    most = IN_MEMORY * limit
+    most = min(IN_MEMORY * limit, sys.maxsize)  # A user may write ``sys.maxsize`` for no limit.
     try:
         return _codec.weigh(term, most) <= most and len(_codec.encode(term)) <= limit
     except EncodeError:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import sys
 from collections.abc import Callable, Coroutine
 from typing import Any
 
@@ -438,3 +439,11 @@ async def test_members_in_other_programs_share_the_map(cluster: Cluster) -> None
         return all(sorted(items, key=repr) == mine for items in theirs)
 
     await until(same, 30)
+
+
+async def test_a_map_without_practical_limits_takes_the_entries_of_others(cluster: Cluster) -> None:
+    alice, bob = await cluster.neighbours("alice", "bob")
+    limits = dict.fromkeys(("max_entries", "max_value_bytes", "max_bytes"), sys.maxsize)
+    ours, theirs = alice.maps.open("flags", **limits), bob.maps.open("flags", **limits)
+    ours["dark"] = [True]
+    await until(lambda: theirs.get("dark") == [True])
