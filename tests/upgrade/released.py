@@ -29,7 +29,9 @@ FILES: dict[str, dict[str, str]] = {
     "cluster/registry/test_pools.py": {},
     "cluster/registry/test_registry.py": {},
     "cluster/streams/test_streams.py": {},
-    "simulation/atomic/test_atomic_calls.py": {},
+    "simulation/atomic/test_atomic_calls.py": {
+        "test_a_call_is_repeated_if_a_full_mailbox_turns_it_away": "patches an internal constant, which has moved",
+    },
     "simulation/atomic/test_atomic_rules.py": {},
     "simulation/atomic/test_outbox.py": {},
     "simulation/cluster/test_locks.py": {},
