@@ -46,7 +46,7 @@ from barrel_p2p.replication.entry import Entry, tombstone
 from barrel_p2p.replication.hlc import MAX_AHEAD_MS, Clock, pack, successor
 from barrel_p2p.replication.map_state import MapState, Put, Remove
 from barrel_p2p.replication.ormap import Change
-from barrel_p2p.replication.wire import Rules, delta_parts
+from barrel_p2p.replication.wire import Rules, delta_parts, delta_term
 from barrel_p2p.support.bounded import put_newest
 from barrel_p2p.term.keys import is_same, term_key
 from barrel_p2p.term.node_name import has_ephemeral_name
@@ -220,9 +220,18 @@ class OwnedMap:
 
     def put(self, name: Any, value: Any, wall_ms: int) -> Applied:
         """Write an entry of this node. Raises ``MapFull`` if there is no room."""
-        applied = self.state.commit_and_announce(self.state.prepare_put((name, self._node), value, wall_ms))
-        applied.changes = self._indexed(applied.changes, wall_ms)
-        return applied
+        entry, is_news = self.store(name, value, wall_ms)
+        delta = delta_term([entry])
+        changes = [EntryChanged(entry.key[0], self._node, "shown")] if is_news else []
+        return Applied(changes=changes, broadcast=[delta], merged=[delta])
+
+    def store(self, name: Any, value: Any, wall_ms: int) -> tuple[Entry, bool]:
+        """Do the same as ``put`` for a caller that broadcasts the entry. Also return whether its value is new."""
+        entry = self.state.prepare_put((name, self._node), value, wall_ms)
+        self.state.map.store(entry)
+        index = term_key(name)
+        self._index.add(index, self._node, entry)
+        return entry, self._index.show(index, self._node, entry)
 
     def remove(self, names: Sequence[Any], wall_ms: int) -> Applied:
         """Remove entries of this node. Each name comes once. Names without an entry are skipped."""

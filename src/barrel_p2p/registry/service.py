@@ -118,9 +118,12 @@ class RegistryService(PeerListener, NodeService):
             meta = dict(meta)
             self._context.check_size(len(encode(meta)) + 2 * len(encode(name)))  # the key has the name, too
             name, meta = copied(name), copied(meta)
-        self._replace_if_exiting(name)
-        self._replica.write(Register(name, pid, meta))
         key = name_key(name)
+        if key in self.local:
+            self._replace_if_exiting(key, name)
+        self._replica.check_idle()
+        entry = self.state.store(Register(name, pid, meta), self._context.wall_ms())
+        self._replica.announce(entry, [ServiceRegistered(name, self._context.name)])
         service = self.local[key] = Service(name, pid, self._context.name, meta)
         self.meters.attach(name, pid)
         provider = self._providers.get(service.pid)
@@ -131,11 +134,9 @@ class RegistryService(PeerListener, NodeService):
             died = partial(self._died, service.pid, provider)
             provider.monitor = self._runtime.watch(service.pid, died)
 
-    def _replace_if_exiting(self, name: Any) -> None:
+    def _replace_if_exiting(self, key: Hashable, name: Any) -> None:
         """End our service of that name ahead of its monitor, if its process has begun to exit."""
-        key = name_key(name)
-        service = self.local.get(key)
-        process = None if service is None else self._runtime.find(service.pid)
+        process = self._runtime.find(self.local[key].pid)
         if process is None or process.status == RUNNING:
             return
         provider = self._providers[process.pid]

@@ -9,9 +9,9 @@ entry. A node that learns of the end by comparing copies reports ``ServiceUnregi
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 from msgspec import Struct, field
 
@@ -34,6 +34,8 @@ REASON_KEY: Final = (Atom("$down"), Atom("$reason"))
 SERVICE_ENTRY: Final = Atom("service_entry")
 NODEDOWN: Final = Atom("nodedown")
 UNKNOWN: Final = Atom("unknown")
+
+Result = TypeVar("Result")
 
 
 @dataclass(frozen=True, slots=True)
@@ -156,7 +158,7 @@ class RegistryState:
         """
         match operation:
             case Register():
-                return _told(self._register(operation, wall_ms))
+                return _told(self._register(self.entries.put, operation, wall_ms))
             case Unregister(names):
                 return _told(self.entries.remove(names, wall_ms))
             case ProcessDown(names, reason):
@@ -165,14 +167,19 @@ class RegistryState:
                 return _told(ended, (reason,))
         return _told(self.entries.apply(operation, wall_ms))
 
-    def _register(self, operation: Register, wall_ms: int) -> Applied:
+    def store(self, operation: Register, wall_ms: int) -> Entry:
+        """Do the same as ``write`` for a caller that announces the new service itself."""
+        entry, _ = self._register(self.entries.store, operation, wall_ms)
+        return entry
+
+    def _register(self, put: Callable[[Any, Any, int], Result], operation: Register, wall_ms: int) -> Result:
         name, pid, meta = operation.name, operation.pid, operation.meta
         if not isinstance(pid, Pid) or not _is_mapping(meta):
             raise ValueError("a service needs a name, a Pid, and a mapping as meta, in this order")
         if term_key(name) in self.entries.of_node(self._node) and not operation.replaces:
             raise NameTaken(f"this node has a service {name!r}")
         try:
-            return self.entries.put(name, (SERVICE_ENTRY, name, pid, self._node, meta), wall_ms)
+            return put(name, (SERVICE_ENTRY, name, pid, self._node, meta), wall_ms)
         except MapFull as error:
             raise ValueError(self._why_full(name, error.reason)) from None
 

@@ -163,15 +163,12 @@ class MapState:
             case Announce(indices):
                 return Applied(broadcast=list(delta_parts(self._present(indices))))
             case Put() | Remove():
-                return self.commit_and_announce(self.prepare(operation, wall_ms))
+                entry = self.prepare(operation, wall_ms)
+                delta = delta_term([entry])
+                return Applied(changes=[self.map.store(entry)], broadcast=[delta], merged=[delta])
             case Prune(node):
                 return self.drop([e for e in self.map.view.values() if e.node == node and not e.more], node)
         raise TypeError(f"{type(operation).__name__} is no operation of a map")
-
-    def commit_and_announce(self, entry: Entry) -> Applied:
-        """The last two steps of a write at once."""
-        delta = delta_term([entry])
-        return Applied(changes=[self.map.store(entry)], broadcast=[delta], merged=[delta])
 
     def prepare(self, operation: Put | Remove, wall_ms: int) -> Entry:
         """Make the entry for a write. Raises the exceptions of ``write``."""
