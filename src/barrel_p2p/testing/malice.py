@@ -20,7 +20,7 @@ from barrel_p2p.distribution.control import Op
 from barrel_p2p.entities.wire import ENTITIES
 from barrel_p2p.errors import DecodeError, EncodeError
 from barrel_p2p.membership.heartbeats import HEARTBEATS
-from barrel_p2p.membership.service import ERLANG_LEASES, NODE_LEASES
+from barrel_p2p.membership.service import ERLANG_LEASES, NODE_LEASES, Membership
 from barrel_p2p.overlay.hyparview import events as view
 from barrel_p2p.overlay.hyparview import wire as hyparview_wire
 from barrel_p2p.overlay.idle_channels import NAME as CHANNELS
@@ -92,12 +92,14 @@ class Malice:
         cluster.world.links.tap = self._overhear
         cluster.clock.after(0, self._exceed_share)
         cluster.clock.after(0, self._send_malformed_entries)
+        cluster.clock.after(0, self._send_malformed_digest)
         cluster.clock.after(0, self._act)
 
     def _exceed_share(self) -> None:
-        """Begin with more services than one node may have. Random messages would reach that bound only by chance."""
+        """Begin with too many services and keys. Random messages would reach these bounds only by chance."""
         delta = dict(self._bender.heavy_service(number) for number in range(MAX_BYTES // SHARES // HEAVY + 1))
         self._offer_services(delta)
+        self._tell_all(TIGHT, (Atom("full_sync"), self._member.name, self._bender.too_many_keys()))
 
     def _send_malformed_entries(self) -> None:
         """Random changes hit the frame of an entry only by chance, too."""
@@ -108,9 +110,22 @@ class Malice:
         }
         self._offer_services(delta)
 
+    def _send_malformed_digest(self) -> None:
+        """Likewise. Honest nodes may send no message with digests that could be overheard."""
+        self._tell_all(REGISTRY, (Atom("pull"), self._member.name, 1, b"odd"))
+
     def _offer_services(self, delta: dict[Any, Any]) -> None:
+        self._tell_all(REGISTRY, (Atom("full_sync"), self._member.name, delta))
+
+    def _tell_all(self, instance: Atom, message: tuple[Any, ...]) -> None:
         for peer in list(self._member.ends):
-            self._member.post(peer, REGISTRY, (REPLICA, (Atom("full_sync"), self._member.name, delta)))
+            self._member.post(peer, instance, (REPLICA, message))
+
+    def _end(self) -> None:
+        """A forged table of packed heartbeats would turn our true heartbeats into forged ones for good."""
+        self._cluster.world.links.tap = None
+        if self._member.alive:
+            self._member.node._service(Membership)._heartbeats._in_step.clear()
 
     def _overhear(self, sender: str, receiver: str, data: bytes) -> None:
         if sender == self._member.name or len(data) > WEIGHT:
@@ -126,7 +141,7 @@ class Malice:
     def _act(self) -> None:
         cluster, member, rng = self._cluster, self._member, self._rng
         if cluster.clock.ms >= self._until_ms or not member.alive:
-            cluster.world.links.tap = None
+            self._end()
             return
         cluster.clock.at(int(self._begun_ms + (self.sent + 1) * self._every_ms), self._act)
         self.sent += 1
@@ -340,9 +355,8 @@ class Bender:
     def _delta(self, instance: Atom) -> Any:
         """Invent entries of a replicated state."""
         rng = self._rng
-        if instance == TIGHT and rng.random() < 0.2:  # valid entries, and more than the map takes
-            dots = {(self._me, (Atom("timestamp"), self._wall_ms(), 0)): True}
-            return {f"key {number}": (Atom("value"), number, dots) for number in range(2 * TIGHT_ENTRIES)}
+        if instance == TIGHT and rng.random() < 0.2:
+            return self.too_many_keys()
         entries: dict[Any, Any] = {}
         count = rng.choice((1, 1, 1, 3, 20))
         if instance == REGISTRY and rng.random() < 0.5:  # all at once, because its own node removes such services again
@@ -368,6 +382,11 @@ class Bender:
             else:
                 entries[key] = (Atom("value"), value, {(node, stamp): True})
         return entries
+
+    def too_many_keys(self) -> dict[Any, Any]:
+        """Valid entries, and more than the map ``TIGHT`` takes."""
+        dots = {(self._me, (Atom("timestamp"), self._wall_ms(), 0)): True}
+        return {f"key {number}": (Atom("value"), number, dots) for number in range(2 * TIGHT_ENTRIES)}
 
     def heavy_service(self, number: int) -> tuple[Any, Any]:
         """The key and the entry of a valid service of this node, which takes as much as it can."""
