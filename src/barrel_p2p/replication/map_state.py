@@ -31,7 +31,15 @@ from barrel_p2p.replication.entry import BUCKETS, Entry, bucket_shift, entry_dig
 from barrel_p2p.replication.hlc import Clock, from_term, pack, successor, to_term
 from barrel_p2p.replication.ormap import MAX_BYTES, ORMap
 from barrel_p2p.replication.version_vector import MAX_WRITERS, NOTHING, Span, VersionVector
-from barrel_p2p.replication.wire import AROUND_KEY, AROUND_VALUE, Rules, delta_parts, delta_term, read_entries
+from barrel_p2p.replication.wire import (
+    AROUND_KEY,
+    AROUND_VALUE,
+    Rules,
+    copy_parts,
+    delta_parts,
+    delta_term,
+    read_entries,
+)
 from barrel_p2p.term.keys import term_key
 from barrel_p2p.term.node_name import has_ephemeral_name
 from barrel_p2p.term.size import IN_MEMORY, fits, size_within, weigh
@@ -401,7 +409,7 @@ class MapState:
     # --- comparing ----------------------------------------------------------------------------------------------------
 
     def snapshot(self, wall_ms: int, *, python: bool) -> Iterator[Any]:
-        return delta_parts(list(self.map.entries()))
+        return copy_parts(self.map.entries())
 
     def shares_tombstones(self, peer: Atom) -> bool:
         """Whether a Python node gets the tombstones of values that it doesn't have.
@@ -415,7 +423,7 @@ class MapState:
         ours, with_tombstones = self.map.used_sums(), self.shares_tombstones(peer)
         differ = [bucket for bucket in sorted(ours.keys() | theirs.keys()) if ours.get(bucket) != theirs.get(bucket)]
         if not theirs:  # in their order, which users see
-            return delta_parts(list(self.map.entries() if with_tombstones else self.map.view.values()))
+            return copy_parts(self.map.entries() if with_tombstones else self.map.view.values())
         return delta_parts(
             entry
             for bucket in differ

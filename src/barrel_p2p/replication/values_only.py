@@ -7,7 +7,7 @@ from typing import Any
 
 from barrel_p2p.replication.entry import entry_digest
 from barrel_p2p.replication.map_state import MapState
-from barrel_p2p.replication.wire import delta_parts
+from barrel_p2p.replication.wire import copy_parts
 
 
 class ValuesOnly:
@@ -31,4 +31,4 @@ class ValuesOnly:
         return {entry_digest(entry): entry for entry in self._map.entries_in(buckets, count) if entry.live}
 
     def snapshot(self) -> Iterator[Any]:
-        return delta_parts(list(self._map.view.values()))
+        return copy_parts(self._map.view.values())

@@ -11,6 +11,7 @@ sizes are checked as well, and keys and writers if the data type has a rule for 
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from itertools import islice
 from typing import Any, Final
@@ -166,6 +167,15 @@ def delta_term(entries: Iterable[Entry]) -> Mapping[Any, Any]:
 def delta_parts(entries: Iterable[Entry]) -> Iterator[Mapping[Any, Any]]:
     """Entries of different keys as deltas of moderate size."""
     return (delta_term(part) for part, _ in entry_parts(entries))
+
+
+def copy_parts(entries: Iterable[Entry]) -> Iterator[Mapping[Any, Any]]:
+    """The ``delta_parts`` of a map as it is now.
+
+    Each entry is released with its part. The map may remove them all meanwhile, and to free them at once takes long.
+    """
+    rest = deque(entries)
+    return delta_parts(rest.popleft() for _ in range(len(rest)))
 
 
 def entry_parts(entries: Iterable[Entry]) -> Iterator[tuple[list[Entry], int]]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import gc
 import json
+import sys
 import tracemalloc
 from typing import Any
 
@@ -472,6 +473,16 @@ def test_a_bounded_number_of_dead_nodes_is_remembered(monkeypatch: pytest.Monkey
         here.write(NodeDead(node), NOW)
     here.tidy(NOW + KEEP_DEAD_MS)
     assert [here.write(NodeAlive(node), NOW + KEEP_DEAD_MS).ask for node in (B, C)] == [[], [C]]
+
+
+def test_a_copy_under_way_releases_the_services_that_it_has_sent(here: RegistryState) -> None:
+    for number in range(4 * PART_ENTRIES):
+        here.write(Register(number, pid(A)), NOW)
+    [first] = here.entries.shown(0)
+    references = sys.getrefcount(first)
+    copy = here.snapshot(NOW, python=True)
+    next(copy), next(copy)
+    assert sys.getrefcount(first) == references
 
 
 def test_any_number_of_services_of_a_former_run_is_removed_at_once() -> None:
