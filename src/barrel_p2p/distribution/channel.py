@@ -95,6 +95,7 @@ class Channel:
         steps: A service sets this while it takes a lengthy message. The event loop turns between the steps, and later
             messages of the peer wait for the last step. A step must not raise.
         system_messages: How many of the messages, sent or received, were the library's own.
+        sent_system_messages: The same for the sent ones alone.
         number: The id of the channel in the table of connections.
         is_admin: The peer is in ``admin_nodes``.
         close_kind: How the connection ended. None while it lives.
@@ -150,6 +151,7 @@ class Channel:
         self.sent_messages = 0
         self.received_messages = 0
         self.system_messages = 0
+        self.sent_system_messages = 0
         self.calls = 0  # and answers, that were sent
         self.number = 0
         self.is_admin = matches_any(options.admin_nodes, self.name)
@@ -207,6 +209,7 @@ class Channel:
         else:
             queued = self._note(None, None, self.connection.send(control, message))
         self.sent_messages += 1
+        self.sent_system_messages += 1
         return queued
 
     def _note(self, sender: Process | None, control: Control | None, queued: int) -> int:

@@ -194,7 +194,7 @@ class Connections(Driver):
     def unsure(self) -> list[Atom]:
         """The nodes that may not have got all messages of processes here yet."""
         waiting = [name for name, pending in self._pending.items() if len(pending)]
-        return waiting + [name for name, way in self._channels.items() if way.sent_messages > way.system_messages]
+        return waiting + [name for name, way in self._channels.items() if way.sent_messages > way.sent_system_messages]
 
     async def finish_arrivals(self) -> None:
         """Wait until the connections that peers are opening now are up or have failed."""
