@@ -197,7 +197,7 @@ class Child(Struct):
 
     Attributes:
         restarting: It waits for another try, or for the end of a pause: its own, or that of a sibling.
-        started_at: The time of its last start, if it has had no pause since.
+        started_at: The time of its last start, until that run ends.
         last_pause: The seconds of its last pause.
         pause: The timer that ends its own pause.
     """
@@ -213,6 +213,14 @@ class Child(Struct):
     def is_due(self) -> bool:
         """Whether its pause is over. The message of an earlier pause may arrive during a later one."""
         return self.pause is not None and self.pause.has_fired
+
+    def end_run(self, now: float) -> None:
+        """Its process is gone. After a long run the pauses start afresh, whatever has ended that run."""
+        longest = self.spec.max_backoff
+        if longest is not None and self.started_at is not None and now - self.started_at >= longest:
+            self.last_pause = 0.0
+        self.pid = None
+        self.started_at = None
 
     def end_pause(self) -> None:
         if self.pause is not None:

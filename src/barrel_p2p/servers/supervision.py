@@ -136,11 +136,8 @@ class Supervision:
         if longest is None:
             return False
         process = self._process
-        if child.started_at is not None and process.runtime.loop.time() - child.started_at >= longest:
-            child.last_pause = 0.0
         child.end_pause()
-        child.pid = None
-        child.started_at = None
+        child.end_run(process.runtime.loop.time())
         child.restarting = True
         child.last_pause = Backoff(FIRST_PAUSE_S, longest).after(child.last_pause)
         child.pause = send_after(child.last_pause, process.pid, (GEN_CAST, (PAUSE_OVER, key)))
@@ -148,10 +145,13 @@ class Supervision:
 
     def retry_later(self, child: Child, key: Any, error: StartError) -> None:
         """A restart has failed. The cast ``(TRY_AGAIN, key)`` follows the requests that wait."""
-        text = "supervisor %s: child %r could not be restarted: %s"
-        logger.error(text, self._process, child.spec.id, ReasonText(error.reason))
+        self.report_failed_restart(child, error)
         child.restarting = True
         self._process.put_signal((GEN_CAST, (TRY_AGAIN, key)))
+
+    def report_failed_restart(self, child: Child, error: StartError) -> None:
+        text = "supervisor %s: child %r could not be restarted: %s"
+        logger.error(text, self._process, child.spec.id, ReasonText(error.reason))
 
     def _add_to_metric(self, restarts: int) -> None:
         counts = self._process.runtime.restarts

@@ -7,6 +7,7 @@ can't name the Python function that starts them.
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Iterable
 from typing import Any, ClassVar, Final
 
@@ -237,7 +238,7 @@ class _SupervisorServer(GenServer):
     def _forget_process(self, child: Child) -> None:
         if child.pid is not None:
             self._by_pid.pop(child.pid, None)
-        child.pid = None
+        child.end_run(asyncio.get_running_loop().time())
         self._index(child)
 
     def _more_status(self) -> list[Any]:
@@ -376,10 +377,17 @@ class _SupervisorServer(GenServer):
             try:
                 await self._start(child)
             except StartError as error:
-                self._set_restarting(group[position + 1 :], False)  # as in OTP, until the next try starts them
-                self._supervision.retry_later(child, child.spec.id, error)
-                self._index(child)
+                await self._restart_failed(child, group[position + 1 :], error)
                 return
+
+    async def _restart_failed(self, child: Child, later: list[Child], error: StartError) -> None:
+        if child.spec.max_backoff is None:
+            self._set_restarting(later, False)  # as in OTP, until the next try starts them
+            self._supervision.retry_later(child, child.spec.id, error)
+            self._index(child)
+        else:  # The pause begins at once. Else what has arrived during a slow start would find no sibling waiting.
+            self._supervision.report_failed_restart(child, error)
+            await self._restart(child)
 
     def _set_restarting(self, children: list[Child], restarting: bool) -> None:
         for child in children:

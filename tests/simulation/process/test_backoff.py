@@ -50,6 +50,12 @@ class Client(GenServer):
         database.connect()
 
 
+class SlowClient(GenServer):
+    async def init(self, database):
+        await asyncio.sleep(3)
+        database.connect()
+
+
 async def supervise(kind, spec):
     if kind is Supervisor:
         return await Supervisor.start_link([spec])
@@ -189,6 +195,59 @@ async def test_a_sibling_that_is_terminated_during_the_pause_stays_stopped(world
         await Supervisor.terminate_child(supervisor, "after")
         await asyncio.sleep(1)
         assert await states(supervisor) == ["running", "running", "undefined"]
+
+    await (await world.start("a")).run(program)
+
+
+@pytest.mark.parametrize("strategy", ["rest_for_one", "one_for_all"])
+@story
+async def test_siblings_return_if_the_child_is_terminated_during_a_restart_that_fails(world, strategy):
+    database = Database()
+    client = ChildSpec("client", (SlowClient, (database,)), name="client", max_backoff=5)
+
+    async def program():
+        supervisor = await Supervisor.start_link([client, ChildSpec("after", receive)], strategy=strategy)
+        await begin_outage(database)
+        await asyncio.sleep(1)
+        await Supervisor.terminate_child(supervisor, "client")
+        assert await states(supervisor) == ["undefined", "running"]
+
+    await (await world.start("a")).run(program)
+
+
+@story
+async def test_a_significant_sibling_still_counts_after_a_restart_that_fails(world):
+    database = Database()
+    client = ChildSpec("client", (SlowClient, (database,)), name="client", max_backoff=5)
+    before, after = (ChildSpec(id, receive, name=id, restart="transient", significant=True) for id in "ab")
+
+    async def program():
+        children = [before, client, after]
+        supervisor = await Supervisor.start_link(children, strategy="rest_for_one", auto_shutdown="all_significant")
+        await begin_outage(database)
+        await asyncio.sleep(1)
+        exit(whereis("a"), "shutdown")
+        await asyncio.sleep(10)
+        assert await states(supervisor) == ["undefined", "restarting", "restarting"]
+
+    await (await world.start("a")).run(program)
+
+
+@story
+async def test_the_pause_starts_afresh_after_a_long_run_that_a_sibling_has_ended(world):
+    async def crash(name, wait):
+        exit(whereis(name), "kill")
+        await asyncio.sleep(wait)
+
+    async def program():
+        children = [ChildSpec(id, receive, name=id, max_backoff=30) for id in "ab"]
+        supervisor = await Supervisor.start_link(children, strategy="one_for_all")
+        for _ in range(5):
+            await crash("b", wait=2)
+        await asyncio.sleep(30)
+        await crash("a", wait=0.15)
+        await crash("b", wait=0.15)
+        assert await states(supervisor) == ["running", "running"]
 
     await (await world.start("a")).run(program)
 
