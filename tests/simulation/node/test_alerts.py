@@ -13,6 +13,7 @@ from barrel_p2p.metrics.prometheus import name_of
 from barrel_p2p.observe import health
 from barrel_p2p.observe.crawl import Source, crawl
 from barrel_p2p.storage.embedded.service import EmbeddedStore
+from harness.alerts import alerts
 from harness.paths import ROOT
 from harness.stories import story
 
@@ -62,7 +63,11 @@ async def test_the_series_of_an_alert_about_entities_exist_before_the_first_fail
     (host,) = await world.cluster(1, app)
     await host.run(write, "ann")
     page = await host.run(prometheus_text, host.node)
-    wanted = re.findall(r"(barrel_p2p_entit\w+)(?:\{(.*?)\})?", " ".join(QUERIES))
+    wanted = []
+    for name, patterns in (selector for alert in alerts() for selector in alert.selectors()):
+        if name.startswith("barrel_p2p_entit"):
+            labels = [f'{label}="{value}"' for label, pattern in patterns.items() for value in pattern.split("|")]
+            wanted += [(name, label) for label in labels or [""]]
     for name in ("write", "never_called"):
         wanted += [("barrel_p2p_entity_calls_total", f'method="{name}",outcome="{why}"') for why in ("shed", "dropped")]
     assert [each for each in wanted if not re.search(r"^{}\{{.*{}.*\}} 0$".format(*each), page, re.MULTILINE)] == []
