@@ -21,6 +21,7 @@ from barrel_p2p.registry.state import Service
 from barrel_p2p.registry.subscribers import ALL_NAMES, Filter
 from barrel_p2p.support.backoff import Backoff
 from barrel_p2p.support.deprecated import aliases
+from barrel_p2p.support.waiting import wait_until
 from barrel_p2p.term.types import Pid
 
 RETRY: Final = Backoff(0.1, 2.0)  # before a lookup is retried; as in the Erlang library
@@ -136,8 +137,8 @@ class Registry:
     async def _locate(self, name: Any, retries: int) -> Service | None:
         """Do the same as ``whereis``, but without the metadata of a service that only other nodes know."""
         for attempt in range(retries + 1):
-            if attempt:
-                await self._context.sleep(RETRY.nth(attempt - 1) * self._context.rng.uniform(1.0, 1.5))
+            if attempt and await self._stops_within(RETRY.nth(attempt - 1) * self._context.rng.uniform(1.0, 1.5)):
+                break
             asked = None if self._service.lookup(name) else await self._service.ask_others(name)
             if asked is not None:
                 node, pid = asked
@@ -146,6 +147,12 @@ class Registry:
             if known := self._service.lookup(name):  # gossip may have overtaken the search
                 return _for_program(known[0])
         return None
+
+    async def _stops_within(self, seconds: float) -> bool:
+        """Pause before a retry. The event loop has a turn even if the node has stopped already."""
+        await asyncio.sleep(0)
+        stopped = self._service.stopped
+        return await wait_until(stopped.is_set, stopped, seconds)
 
     def _copy_of(self, service: Service) -> Service | None:
         """The same instance in the registry of this node."""

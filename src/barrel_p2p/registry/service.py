@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from _thread import get_ident
 from collections import Counter
 from collections.abc import Callable, Hashable, Mapping, Sequence
@@ -98,6 +99,7 @@ class RegistryService(PeerListener, NodeService):
         self.proxies = Proxies(context, self.lookup)
         self.meters = Meters(context, self.lookup)
         self.has_withdrawn = False
+        self.stopped = asyncio.Event()
         self.metadata = Metadata(context, self.lookup)
         self._runs = ErlangRuns(
             context, self.state.entries, self._replica.write, membership, _erlang_services, needs_channel=True
@@ -313,6 +315,7 @@ class RegistryService(PeerListener, NodeService):
             self.found.clear()
 
     async def stop(self) -> None:
+        self.stopped.set()
         self.search.stop()
         self._reaper.stop()
         self._tellings.close()

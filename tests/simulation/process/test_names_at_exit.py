@@ -116,3 +116,15 @@ async def test_a_function_under_one_global_name_takes_no_step_on_the_other_nodes
     hosts = await world.cluster(3)
     started = await asyncio.gather(*(host.run(program) for host in hosts))
     assert sum(started) == len(steps) == 1
+
+
+@story
+async def test_the_retries_of_a_search_end_with_the_node(world):
+    async def program(node):
+        searching = asyncio.create_task(node.registry.whereis("nobody", retries=100))
+        await asyncio.sleep(10)
+        await node.stop()
+        assert await asyncio.wait_for(searching, 0.1) is None
+
+    host = await world.start("a")
+    await host.run(program, host.node)
