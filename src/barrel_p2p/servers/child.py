@@ -200,6 +200,7 @@ class Child(Struct):
         started_at: The time of its last start, until that run ends.
         last_pause: The seconds of its last pause.
         pause: The timer that ends its own pause.
+        first_pid: The pid that ``DynamicSupervisor.start_child`` has returned.
     """
 
     spec: ChildSpec
@@ -208,6 +209,7 @@ class Child(Struct):
     started_at: float | None = None
     last_pause: float = 0.0
     pause: Timer | None = None
+    first_pid: Pid | None = None
 
     @property
     def is_due(self) -> bool:

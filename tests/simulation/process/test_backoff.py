@@ -137,12 +137,15 @@ async def test_a_stop_does_not_wait_for_the_pause(world, kind):
     assert database.attempts == []
 
 
+@pytest.mark.parametrize("crashes", [1, 3])
 @story
-async def test_a_dynamic_child_is_terminated_by_its_last_pid_during_the_pause(world):
+async def test_a_dynamic_child_is_terminated_by_its_first_pid_during_any_pause(world, crashes):
     async def program():
         supervisor = await DynamicSupervisor.start_link()
-        child = await DynamicSupervisor.start_child(supervisor, ChildSpec("client", receive, max_backoff=1))
-        exit(child, "kill")
+        child = await DynamicSupervisor.start_child(supervisor, ChildSpec("client", receive, "client", max_backoff=1))
+        for _ in range(crashes):
+            await world.until(lambda: whereis("client"))
+            exit(whereis("client"), "kill")
         await asyncio.sleep(0.05)
         await DynamicSupervisor.terminate_child(supervisor, child)
         await asyncio.sleep(5)
