@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import argparse
+import json
 import sys
+from collections.abc import Mapping
 from typing import Any, Final
 
 from barrel_p2p import Atom, Refused
@@ -62,10 +64,18 @@ async def run(arguments: argparse.Namespace) -> None:
         member = await _find_member(visitor.node, copy)
         if arguments.action == "maps show":
             shown = copy if key is _ABSENT else _value_of(copy, key)
-            print(as_json(shown) if arguments.json else show(shown))
+            print(_whole_json(shown) if arguments.json else show(shown))
         else:
+            was_absent = value is _ABSENT and key not in copy
             await _change(visitor.node, copy, member, key, value)
-            print(f"{member} has the change", file=sys.stderr)
+            print(f"the map had no key {show(key)}" if was_absent else f"{member} has the change", file=sys.stderr)
+
+
+def _whole_json(value: Any) -> str:
+    text = as_json(value)
+    if isinstance(value, Mapping) and len(json.loads(text)) < len(value):
+        raise Refused('two keys are the same in JSON, as :dark and "dark" would be. Leave out --json')
+    return text
 
 
 async def _find_member(node: Node, copy: ReplicatedMap) -> Atom:

@@ -33,6 +33,7 @@ _NUMBER = re.compile(r"-?\d+(\.\d+)?([eE][+-]?\d+)?")
 _STRING = re.compile(r'"(?:[^"\\]|\\.)*"', re.DOTALL)
 _SPACE = re.compile(r"\s*")
 _WORD = re.compile(r"(null|true|false)(?![^\W_])")
+_PYTHON_WORDS = {"True": "true", "False": "false", "None": "null"}
 _BYTE_ESCAPE = re.compile(r'\\x([0-9a-fA-F]{2})|\\([nrt0"\\])|(\\.{,3})|[^\\]+', re.DOTALL)
 _BYTE_ESCAPES = {"n": b"\n", "r": b"\r", "t": b"\t", "0": b"\0", '"': b'"', "\\": b"\\"}
 
@@ -51,8 +52,13 @@ def argument(text: str, place: str) -> Any:
     try:
         return parse(text)
     except ValueError as error:
-        hint = f"""; for the string {text} write '"{text}"'""" if text.isprintable() and text[:1].isalpha() else ""
-        raise Usage(f"{place}: {error}{hint}") from None
+        raise Usage(f"{place}: {error}{_hint(text)}") from None
+
+
+def _hint(text: str) -> str:
+    if text in _PYTHON_WORDS:  # As a string, ``False`` would be true.
+        return f"; for Python's {text} write {_PYTHON_WORDS[text]}"
+    return f"""; for the string {text} write '"{text}"'""" if text.isprintable() and text[:1].isalpha() else ""
 
 
 def show(value: Any, width: int = 100, indent: int = 0) -> str:

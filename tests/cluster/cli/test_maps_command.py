@@ -58,6 +58,10 @@ async def test_what_does_not_exist_is_an_error_and_not_empty(fleet):
         assert "no member that answers has the map falgs" in await fleet.run(*words, status=1)
     assert 'has no key "dark"' in await fleet.run("show", "flags", '"dark"', status=1)
     assert """write '"dark"'""" in await fleet.run("show", "flags", "dark", status=2)
+    assert "write false" in await fleet.run("put", "flags", "1", "False", status=2)
+    assert "had no key 1" in await fleet.run("delete", "flags", "1")
+    fleet.flags.update({"dark": True, 1: 2, "1": 3})
+    assert "the same in JSON" in await fleet.run("show", "flags", "--json", status=1)
 
 
 async def test_a_pipe_gets_only_the_data_and_stored_text_controls_no_terminal(fleet):
