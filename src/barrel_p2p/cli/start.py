@@ -137,6 +137,7 @@ def _guarded(app: App) -> Main[int]:
         current_process().handler = app  # the log names its file if it blocks the event loop
         status = await status_of(node)
         if status != OK:
+            log.error("the app has failed, so the exit status is %d", status)
             node._report_failure()
         return status
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Hashable, Sequence
 from typing import Final, Literal
 
@@ -18,6 +19,8 @@ from barrel_p2p.support.bounded import put_newest
 from barrel_p2p.support.reason_text import reason_text
 from barrel_p2p.support.shown import name_text
 from barrel_p2p.term.types import Atom
+
+log = logging.getLogger("barrel_p2p.membership")
 
 MAX_LOSSES: Final = 40  # of members, and of services: as many problems as a snapshot has
 MAX_TEXT: Final = 80  # characters of a name or a reason
@@ -48,6 +51,7 @@ class Losses:
         return [loss for loss in losses if self._context.now() - loss.since <= KEEP_S]
 
     def app_failed(self, node: Atom) -> None:
+        log.warning("%s stops, because its app has failed. Its log has the reason", node, extra={"peer": node})
         self._lose(node, "failed", "its app has failed, so it has stopped. Its log has the reason")
 
     def _member_changed(self, change: PeerChanged) -> None:
