@@ -153,7 +153,7 @@ class Discovery:
 
     def _doubt(self, name: str, tried: list[str]) -> str:
         names = [*self._static, *(self._files.names() if self._files is not None else ())]
-        known = {each.partition("@")[0]: each for each in names}
+        known = {each.partition("@")[0]: each for each in names if each != name}
         alike = difflib.get_close_matches(name.partition("@")[0], known, n=1)
         advice = f"Did you mean {known[alike[0]]}?" if alike else "Check its name, and that it runs."
         asked = tried if self._static else tried[1:]
