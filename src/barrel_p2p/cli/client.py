@@ -16,7 +16,7 @@ from barrel_p2p import Atom, AuthError, HandshakeError, Node, NotConnected
 from barrel_p2p.auth.keys import KeyStore
 from barrel_p2p.cli import logs
 from barrel_p2p.cli.arguments import Parser, given
-from barrel_p2p.cli.identity import alive_name, home, own_host, runs_with_key, seat
+from barrel_p2p.cli.identity import alive_name, home, own_host, runs_with_first_key, seat
 from barrel_p2p.distribution.connect.establish import LAST_WORDS_SECONDS
 from barrel_p2p.net.discovery.lookup import Answer, Discovery
 from barrel_p2p.node.config import Given, check_options
@@ -168,8 +168,8 @@ def _runs_here(target: Atom, data_dir: Given | None, name: Atom, key: bytes) -> 
     A new directory brings a new key, and the user who can read it has no reason to doubt it.
     """
     if name == target and data_dir is not None and data_dir.value is not None:
-        return runs_with_key(Path(data_dir.value), key)
-    return runs_with_key(Path("data") / name, key)
+        return runs_with_first_key(Path(data_dir.value), key)
+    return runs_with_first_key(Path("data") / name, key)
 
 
 def _node_options(found: dict[str, Given], options: Options, data_dir: Path, *, joins: bool) -> dict[str, Any]:

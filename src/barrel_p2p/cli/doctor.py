@@ -202,6 +202,8 @@ class Examination:
         elif first_contact:
             notes = ["Compare it with what the node printed at start-up, or `barrel keys show --data-dir ...` there."]
             self.list.passed("key", f"{fingerprint(key)}, first seen and pinned now", notes)
+        elif self.node.keys.pins.get(self.target, key) != key:
+            self.list.passed("key", f"{fingerprint(key)}, as in its directory")
         else:
             self.list.passed("key", f"{fingerprint(key)}, as pinned")
 

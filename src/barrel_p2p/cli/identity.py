@@ -19,6 +19,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from barrel_p2p import ConfigError
+from barrel_p2p.auth.endorsement_file import EndorsementFile
 from barrel_p2p.auth.fingerprint import fingerprint_hex
 from barrel_p2p.auth.keys import KeyStore
 from barrel_p2p.disk.directory import DataDir, DirectoryInUse
@@ -87,8 +88,11 @@ async def own_host(target: str, *, short: bool = False) -> str:
     return next(filter(None, map(own_address, addresses)), "127.0.0.1")
 
 
-def runs_with_key(data_dir: Path, key: bytes) -> bool:
-    """Whether a node with this key runs in a directory of this user, which nobody else can write to."""
+def runs_with_first_key(data_dir: Path, key: bytes) -> bool:
+    """Whether a node with this key runs in a directory of this user, which nobody else can write to.
+
+    A rotated key doesn't count. Its endorsement moves the pin, and only that retires the old key.
+    """
     directory = DataDir(data_dir)
     try:
         if not directory.is_in_use():
@@ -96,7 +100,8 @@ def runs_with_key(data_dir: Path, key: bytes) -> bool:
         for path in (directory.path, directory.keys):
             if permissions.untrusted_owner(path) or permissions.writable_by_others(path):
                 return False
-        return KeyStore(directory.keys).public_key() == key
+        is_rotated = EndorsementFile(directory.keys).path.exists()
+        return not is_rotated and KeyStore(directory.keys).public_key() == key
     except (ConfigError, OSError):
         return False
 

@@ -219,7 +219,10 @@ def test_doctor_where_the_key_has_changed(shell: Shell) -> None:
     shell.run("ping", BOB)
     shell.stop()
     shutil.rmtree(shell.directory / "data" / BOB)
-    new = shell.start(BOB)["key"].removesuffix(" (new)")
+    shell.start(BOB)
+    assert "as in its directory" in shell.run("doctor", BOB)
+    shell.stop()
+    new = shell.start(BOB, "--data-dir", "elsewhere")["key"].removesuffix(" (new)")
 
     text = shell.run("doctor", BOB, status=3)
     assert failed(text) == ["key"]
