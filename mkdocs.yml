@@ -75,16 +75,15 @@ nav:
       - Your first cluster: tutorials/first-cluster.md
       - Glossary: overview/glossary.md
   - Tutorials:
+      - Workers on two machines: tutorials/two-machines.md
       - A web service that survives a crash: tutorials/web-service.md
-      - A chat on three nodes: tutorials/chat.md
-      - AI agents that survive crashes: tutorials/agents.md
       - Python in a Phoenix program: tutorials/phoenix.md
   - How to:
       - Connect:
           - Find nodes: how-to/discovery.md
           - Join an Erlang or Elixir cluster: how-to/erlang-cluster.md
           - Call a cluster from a web server: how-to/web.md
-          - Send bytes over streams: how-to/streams.md
+          - Send files over byte streams: how-to/streams.md
           - Move a connection to another path: how-to/migration.md
       - Build:
           - Develop locally: how-to/develop.md
@@ -111,7 +110,7 @@ nav:
   - Reference:
       - Processes:
           - GenServer: reference/gen_server.md
-          - Typed methods and streams: reference/methods.md
+          - Typed methods: reference/methods.md
           - Supervisor: reference/supervisor.md
           - Programs: reference/programs.md
           - Remote calls: reference/rpc.md

@@ -1,6 +1,8 @@
 """The program in each container: a service that the whole cluster finds by its name."""
 
-from barrel_p2p import GenServer, receive
+import asyncio
+
+from barrel_p2p import GenServer, via
 
 
 class Prices(GenServer):
@@ -12,5 +14,5 @@ class Prices(GenServer):
 
 
 async def main(node):
-    node.registry.register("prices", await Prices.start_link(node.name))
-    await receive()  # until a signal comes
+    await Prices.start_link(node.name, name=via("pool", "prices"))
+    await asyncio.Event().wait()  # until the node stops

@@ -154,10 +154,10 @@ class Options(MembershipOptions):
     """File that exists while the node is ready, for probes of containers. The node touches it every 2 seconds. None: no
     file."""
     dist_gc_sweep_period_ms: int = 60_000
-    """Time between two searches for unused channels, as in the Erlang library."""
+    """Time between two searches for unused connections, as in the Erlang library."""
     dist_gc_min_age_ms: int = 300_000
-    """A channel to a Python node that is no neighbour is closed when it was unused for this long. The default is the
-    Erlang library's."""
+    """A connection to a Python node that is no neighbour is closed when it was unused for this long. The default is
+    the Erlang library's."""
     lease_ms: int = 10_000
     """How long this node counts as alive after others last heard of it. Then they hide its services. The node renews
     its lease five times in this period. The default lets its event loop be blocked for seconds."""
@@ -194,11 +194,11 @@ class Options(MembershipOptions):
     """Appear in ``nodes()`` of Erlang nodes. None: yes over QUIC, where the Erlang library needs it, and no over
     TCP."""
     send_high_water: int = 1 << 20
-    """A channel with more unsent bytes is busy: its senders wait at their next await point. The default is a few
+    """A connection with more unsent bytes is busy: its senders wait at their next await point. The default is a few
     milliseconds of traffic on one machine."""
     send_hard_limit: int = 256 << 20
-    """A channel with more unsent bytes is closed, because its senders never awaited. A large message that made
-    the channel busy doesn't count. The default is twice the largest message."""
+    """A connection with more unsent bytes is closed, because its senders never awaited. A large message that made
+    the connection busy doesn't count. The default is twice the largest message."""
     max_unread_bytes: int = 512 << 20
     """The budget for the unread bytes of all byte streams of this node. Each stream may hold 256 KiB besides. Writers
     wait while the budget is used up. The default lets 64 writers be 8 MiB ahead of their readers."""
@@ -213,8 +213,8 @@ class Options(MembershipOptions):
     """Where entities save their states, unless ``register`` names a store: a ``postgresql://`` URL. None: on the disks
     of their hosts."""
     auto_init: bool = True
-    """Let hosts of entities found the first roster of a cluster by themselves. If it is off, they wait until somebody
-    runs ``barrel entities init`` once."""
+    """Let hosts of entities bootstrap the first roster of a cluster by themselves. If it is off, they wait until
+    somebody runs ``barrel entities init`` once."""
     zone: str | None = None
     """The machine, rack or availability zone of this node. The replicas of a saved state are spread over the zones.
     None: the host part of the node's name."""
@@ -222,13 +222,13 @@ class Options(MembershipOptions):
     """Number of OS processes that run the functions of ``offload``. None: one for each usable processor core."""
     max_message: int = 128 << 20
     """Size limit for a message, in encoded bytes. At least 64 KiB. The lower value of two nodes holds for both, and the
-    sender gets ``MessageTooLarge``. The default was not measured."""
+    sender gets ``MessageTooLarge``."""
     max_share_bytes: int = MAX_SHARE_BYTES
     """Memory limit for the services of one node, and for its group memberships. All nodes together may take four times
     as much. Use one value on all nodes. The default holds over 100,000 of each."""
     max_unauthenticated: int = 64
     """Limit for inbound connections that are in the handshake. A further one replaces one from the most crowded
-    address, or is refused. The default was not measured."""
+    address, or is refused."""
     none_atom: Literal["undefined", "nil"] = "undefined"
     """The atom that represents ``None``: ``undefined`` is usual in Erlang, ``nil`` in Elixir."""
     on_address: OnAddress | None = None

@@ -49,7 +49,7 @@ async def main():
         answers = {}
         print("calls", flush=True)
         while not end.done():
-            answer = await call(via("registry", "prices"), "tea", node=node)
+            answer = await call(via("pool", "prices"), "tea", node=node)
             answers[answer] = answers.get(answer, 0) + 1
             await asyncio.sleep(0.002)  # leave the processor to the containers that start
         print(json.dumps(answers))

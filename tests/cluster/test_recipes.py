@@ -25,15 +25,15 @@ from harness.waiting import LIMIT, until
 #: Other tests run these blocks: a page, and a text in the block.
 ELSEWHERE = [
     ("how-to/erlang-cluster.md", ""),  # tests/interop
+    ("how-to/fleet.md", "def main"),  # test_tutorials.py
     ("how-to/observe.md", "def metrics_of"),  # test_workers.py
     ("how-to/test-a-cluster.md", "# test_"),  # testing/test_pytest_plugin.py
     ("how-to/web.md", "# web.py"),  # test_examples.py
     ("how-to/web.md", "# shop.py"),
     ("reference/election.md", "def read_feed"),  # cluster/test_election_page.py
-    ("tutorials/agents.md", ""),  # test_web_tutorials.py
-    ("tutorials/chat.md", ""),
     ("tutorials/first-cluster.md", "# greeter.py"),  # test_tutorials.py
     ("tutorials/web-service.md", "# shop.py"),
+    ("tutorials/two-machines.md", ""),  # test_two_machines_page.py
     ("tutorials/phoenix.md", "# clerk.py"),  # tests/interop
 ]
 START = "asyncio.run(main())\n"
@@ -165,7 +165,8 @@ async def test_a_node_is_not_ready_while_it_loads() -> None:
     async def load_model() -> None:
         seen.append(node.ready)
 
-    program = await run(block("reference/node.md", "hold_readiness"), load_model=load_model, Agent=lambda _: cart())
+    code = block("reference/node.md", "hold_readiness")
+    program = await run(code, asyncio=asyncio, load_model=load_model, Agent=lambda _: cart())
     async with LocalCluster(1) as cluster:
         (node,) = cluster.nodes
         await until(lambda: node.ready)

@@ -27,11 +27,19 @@ def blocks(page: str, language: str) -> list[str]:
     return re.findall(rf"^```{language}\n(.*?)^```", text, re.MULTILINE | re.DOTALL)
 
 
-@pytest.mark.parametrize("name", ["chat", "agents"])
-def test_a_tutorial_quotes_its_example(name: str) -> None:
-    program = (ROOT / "examples" / name / f"{name}.py").read_text()
-    quoted = [code for code in blocks(f"{name}.md", "python") if "asyncio.run(" not in code]
-    assert len(quoted) >= 2 and all(code in program for code in quoted)
+@pytest.mark.parametrize(
+    ("page", "example"),
+    [
+        ("examples/chat/README.md", "chat/chat.py"),
+        ("examples/agents/README.md", "agents/agents.py"),
+        ("docs/how-to/fleet.md", "fleet/worker.py"),
+    ],
+)
+def test_a_page_quotes_its_example(page: str, example: str) -> None:
+    program = (ROOT / "examples" / example).read_text()
+    found = re.findall(r"^```python\n(.*?)^```", (ROOT / page).read_text(), re.MULTILINE | re.DOTALL)
+    quoted = [code for code in found if "asyncio.run(" not in code]
+    assert quoted and all(code in program for code in quoted)
 
 
 class Prompt:

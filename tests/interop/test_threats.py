@@ -1,4 +1,4 @@
-"""What attackers of SECURITY.md try, and what becomes of it. The page names these tests."""
+"""What the attackers of ``docs/concepts/security.md`` try, and what becomes of it. CONTRIBUTING.md names the tests."""
 
 from __future__ import annotations
 

@@ -78,7 +78,7 @@ def test_examples_that_start_a_node_beyond_loopback_set_a_secret() -> None:
 
 
 def test_the_tests_that_security_claims_rest_on_exist() -> None:
-    text = (ROOT / "SECURITY.md").read_text()
+    text = (ROOT / "CONTRIBUTING.md").read_text().split("### The tests behind security claims")[1].split("\n## ")[0]
     tests = "".join(path.read_text() for path in ROOT.glob("tests/**/test_*.py"))
     named = set(re.findall(r"\b(test_\w+?)(?:_\.\.\.)?`", text))
     functions = {name for name in named if not list(ROOT.glob(f"tests/**/{name}.py"))}
