@@ -92,6 +92,7 @@ nav:
           - Replicate a data type of your own: how-to/own-crdt.md
       - Operate:
           - Run in production: how-to/production.md
+          - Set the secrets: how-to/secrets.md
           - Run a fleet of workers: how-to/fleet.md
           - Deploy your own code: how-to/deploy.md
           - Operate entities: how-to/saved-states.md
@@ -150,6 +151,8 @@ nav:
       - Blocking code, tests, metrics, tracing: api/modules.md
   - Internals:
       - Design: internals/design.md
+      - Thresholds and rare cases: internals/thresholds.md
+      - Files and formats: internals/files.md
       - The handshake: internals/handshake.md
       - The data plane: internals/data-plane.md
       - Congestion control: internals/congestion.md

@@ -60,7 +60,9 @@ class Machine:
         return "Traceback" not in self.get("/readyz")
 
     def restarts(self) -> float:
-        return sum(map(float, re.findall(r"^barrel_p2p_supervisor_restarts_total\S* (\S+)", self.get("/metrics"), re.M)))
+        return sum(
+            map(float, re.findall(r"^barrel_p2p_supervisor_restarts_total\S* (\S+)", self.get("/metrics"), re.M))
+        )
 
 
 @pytest.mark.long
