@@ -60,9 +60,8 @@ class Machine:
         return "Traceback" not in self.get("/readyz")
 
     def restarts(self) -> float:
-        return sum(
-            map(float, re.findall(r"^barrel_p2p_supervisor_restarts_total\S* (\S+)", self.get("/metrics"), re.M))
-        )
+        counts = re.findall(r"^barrel_p2p_supervisor_restarts_total\S* (\S+)", self.get("/metrics"), re.MULTILINE)
+        return sum(map(float, counts))
 
 
 @pytest.mark.long

@@ -64,10 +64,16 @@ def test_links_lead_somewhere() -> None:
     assert not broken, broken
 
 
+def with_its_configuration(block: str, page: Path) -> str:
+    """The block, and the TOML files of its page that it names."""
+    files = re.findall(r"^```toml\n# (\S+)\n(.*?)^```", page.read_text(), re.MULTILINE | re.DOTALL)
+    return block + "".join(text for name, text in files if name in block)
+
+
 def test_examples_that_start_a_node_beyond_loopback_set_a_secret() -> None:
     starts = re.compile(r"^(?=.*(Node\(|run\(|barrel start))(?=.*\w@(?!127\.0\.0\.1|localhost)[\w$]).*", re.MULTILINE)
     examples = [
-        (page, block)
+        (page, with_its_configuration(block, page))
         for page in PAGES
         for block in re.findall(r"^```\w+\n(.*?)^```", page.read_text(), re.MULTILINE | re.DOTALL)
         if starts.search(block)
