@@ -46,7 +46,7 @@ class HeartbeatExchange:
             return
         packing: list[Channel] = []
         for channel in channels:
-            if urgency is Urgency.ALWAYS and channel.understands(Feature.PACKED_HEARTBEATS):
+            if urgency is Urgency.ALWAYS:
                 packing.append(channel)
             elif news := self._leases.news_for(channel.name, heartbeats):
                 self._context.send(channel.name, HEARTBEATS, news, urgency=urgency)

@@ -105,7 +105,7 @@ class Cluster(Struct):
 async def look(source: Source, path: list[Atom]) -> Snapshot:
     """Get the snapshot of the last node of ``path``, or of the target if it is empty. Raises BarrelError."""
     answer = await source.ask(SNAPSHOT, path)
-    if not _fits(answer, _SNAPSHOT) or not _fits(answer.get("services", []), _INSTANCES):  # 0.4.0 sends none
+    if not _fits(answer, _SNAPSHOT):
         name = path[-1] if path else source.target
         raise NotConnected(f"{name} sent an invalid snapshot: it may run another version of barrel_p2p")
     return cast("Snapshot", answer)
@@ -154,10 +154,6 @@ def _are_counts(value: Any) -> bool:
     return isinstance(value, dict) and len(value) <= MAX_PEERS and all(_fits(one, (Atom, int)) for one in value.items())
 
 
-def _is_instance(value: Any) -> bool:
-    return _fits(value, _INSTANCE) and _fits(value.get("busy_seconds", 0), _NUMBER)
-
-
 def _is_schedule(value: Any) -> bool:
     return _fits(value, _SCHEDULE) and ("at" not in value or _fits(value, {"at": _TEXT, "wait": _NUMBER}))
 
@@ -182,16 +178,15 @@ _WORK: Final = {
 }  # fmt: skip
 _INSTANCE: Final = {
     "name": _TEXT, "calls": int, "errors": int, "rejected": int, "seconds": _NUMBER,
-    "buckets": _ListOf(int, MAX_BUCKETS), "mailbox": int,
+    "buckets": _ListOf(int, MAX_BUCKETS), "mailbox": int, "busy_seconds": _NUMBER,
 }  # fmt: skip
-_INSTANCES: Final = _ListOf(_is_instance, MAX_METERS)
 _SNAPSHOT: Final = {
     "node": Atom, "version": _TEXT, "carrier": Atom, "seconds": _NUMBER, "up": _NUMBER, "processes": int,
     "waiting": int, "longest": int, "lag_ms": _NUMBER, "missing": int, "dropped": int, "idle_closed": int,
     "active": _NAMES, "passive": _NAMES, "eager": _NAMES, "lazy": _NAMES, "peers": _ListOf(_PEER),
     "top": _ListOf(_PROCESS), "replicas": _are_counts, "entities": _are_counts, "kinds": _ListOf(_KIND, MAX_KINDS),
     "work": _ListOf(_WORK, MAX_KINDS), "problems": _ListOf(_PROBLEM, MAX_PROBLEMS),
-    "schedules": _ListOf(_is_schedule),
+    "schedules": _ListOf(_is_schedule), "services": _ListOf(_INSTANCE, MAX_METERS),
 }  # fmt: skip
 _DIRECTORY: Final = {
     "members": int,

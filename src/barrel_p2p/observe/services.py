@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Final
 
 from msgspec import Struct
 
@@ -52,20 +52,15 @@ def _instances(now: Cluster, before: Cluster) -> dict[str, dict[str, _Instance]]
         earlier = before.seen.get(node, {})
         past = {work["name"]: work for work in earlier.get("services", ())}
         seconds = seconds_between(snapshot, earlier)
-        for work in snapshot.get("services", ()):
+        for work in snapshot["services"]:
             span = None
             busy = 0.0
             if work["name"] in past and 0.001 < seconds <= snapshot["up"]:
                 span = (seconds, increase(work, past[work["name"]]))
-                busy = max(0.0, _busy_seconds(work) - _busy_seconds(past[work["name"]])) / seconds
+                busy = max(0.0, work["busy_seconds"] - past[work["name"]]["busy_seconds"]) / seconds
             instances = services.setdefault(safe_text(work["name"]), {})
             instances[str(node)] = _Instance(work["mailbox"], span, work["calls"], busy)
     return services
-
-
-def _busy_seconds(work: dict[str, Any]) -> float:
-    """A node of 0.5.0 reports only the handlers that have ended."""
-    return float(work.get("busy_seconds", work["seconds"]))
 
 
 def _figures(instances: list[_Instance]) -> Row:

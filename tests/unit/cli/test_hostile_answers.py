@@ -33,7 +33,7 @@ def test_an_error_is_told_line_by_line(error: RemoteError) -> None:
 
 def snapshot(**more: Any) -> dict[Any, Any]:
     numbers = ("seconds", "up", "processes", "waiting", "longest", "lag_ms", "missing", "dropped", "idle_closed")
-    lists = ("active", "passive", "eager", "lazy", "peers", "top", "kinds", "work", "problems", "schedules")
+    lists = ("active", "passive", "eager", "lazy", "peers", "top", "kinds", "work", "problems", "schedules", "services")
     peer = {
         "node": Atom("b@h"), "kind": Atom("python"), "hidden": False, "sent": 0, "received": 0, "sent_bytes": 0,
         "received_bytes": 0, "queued": 0, "busy": False, "round_trip_ms": None,
