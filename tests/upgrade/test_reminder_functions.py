@@ -28,4 +28,6 @@ def test_the_last_release_swallows_no_reminder_of_a_function(last_release, tmp_p
         assert {kind for kind, _ in old.ask("wait_for", "heard", 1) + new.ask("wait_for", "heard", 1)} == {"other"}
         ticks = new.ask("wait_for", "ticks", 10)
         assert ticks == list(range(ticks[0], ticks[-1] + 1))
-        assert not [line for line in new.complaints() + old.complaints() if "could not join" not in line]
+        of_first_node = ("could not join", "is ready alone")  # while the other one is still starting
+        complaints = new.complaints() + old.complaints()
+        assert not [line for line in complaints if not any(text in line for text in of_first_node)]
