@@ -83,7 +83,7 @@ class BroadcastDriver(PeerDriver):
         """Broadcast an encoded term. It may wait for further broadcasts, but this node's subscribers get it at once."""
         decode = self._context.codec.decode
         self.pacer.submit(partial(self.spread, tag, decode(packed), packed), AROUND_BYTES + len(packed))
-        if tag in self.subscribers:
+        if tag in self.subscribers or tag in self._handlers:
             self._deliver(tag, decode(packed), None)  # a copy, because they may change it
 
     def spread(self, tag: Atom, payload: Any, packed: bytes | None = None) -> None:
