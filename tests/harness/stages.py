@@ -31,6 +31,7 @@ FOLDERS = {
 #: These files don't get the marker of their folder.
 EXCEPTIONS = {
     TESTS / "property" / "test_tls_carrier.py": "cpu_bound",  # its nodes have real sockets and timeouts
+    TESTS / "cluster" / "node" / "test_web_server_stop.py": "newest_python",  # that Python has no FastAPI or uvicorn
     TESTS / "cluster" / "entities" / "test_rolling_update.py": "portable",  # the harness of tests/upgrade needs Unix
 }
 
