@@ -18,7 +18,7 @@ from barrel_p2p.errors import NotConnected
 from barrel_p2p.maps.holders import HOLDERS, Holders
 from barrel_p2p.membership.joining.service import JoiningService
 from barrel_p2p.membership.pulling import pull
-from barrel_p2p.membership.service import Membership
+from barrel_p2p.membership.service import NODE_LEASES, Membership
 from barrel_p2p.overlay.service import Overlay
 from barrel_p2p.replication.driver import STOP_PATIENCE_S, ReplicaDriver
 from barrel_p2p.replication.replica_events import CaughtUp, CopiesMerged, Outcome
@@ -212,6 +212,8 @@ class Syncing:
                 while is_new and not self._overlay.linked:  # another newcomer may take the first neighbour away
                     await self._overlay.join_contacts(STOP_PATIENCE_S)
                     await self._replication.filled(HOLDERS)
+                if is_new and self._holders.lost(name):
+                    await self._await_leases()
         records = [self._table[node] for node in self._holders.of(name)]
         records.sort(key=lambda peer: (peer.is_client, not peer.is_responsive, not peer.is_connected))
         holders = [peer.name for peer in records]
@@ -232,3 +234,9 @@ class Syncing:
         if silent := [*self._holders.of(name), *self._holders.lost(name)]:
             return f"it can't reach {silent[0]}"
         return "no other node has it open" if neighbours and not is_on_disk else None
+
+    async def _await_leases(self) -> None:
+        """A newcomer may get the holders before their leases, and must not take them for dead."""
+        for _ in range(2):  # replicas compare in two round trips, and a peer answers in order
+            await asyncio.gather(*(self._kernel.ping(peer, STOP_PATIENCE_S) for peer in self._overlay.responsive))
+        await self._replication.filled(NODE_LEASES)
