@@ -18,7 +18,7 @@ from barrel_p2p.errors import NotConnected
 from barrel_p2p.maps.holders import HOLDERS, Holders
 from barrel_p2p.membership.joining.service import JoiningService
 from barrel_p2p.membership.pulling import pull
-from barrel_p2p.membership.service import NODE_LEASES, Membership
+from barrel_p2p.membership.service import Membership
 from barrel_p2p.overlay.service import Overlay
 from barrel_p2p.replication.driver import STOP_PATIENCE_S, ReplicaDriver
 from barrel_p2p.replication.replica_events import CaughtUp, CopiesMerged, Outcome
@@ -90,6 +90,11 @@ class Syncing:
         peer = self._table[node]
         return peer.is_connected and peer.is_responsive
 
+    async def _await_leases(self, name: Atom) -> None:
+        """A newcomer may get the holders of a map before their leases, and must not take them for dead."""
+        if self._holders.lost(name):
+            await self._replication.compared(STOP_PATIENCE_S)
+
     # --- catching up --------------------------------------------------------------------------------------------------
 
     async def catch_up(self, name: Atom, replica: ReplicaDriver) -> None:
@@ -97,6 +102,7 @@ class Syncing:
         merged: set[Atom] = set()
         failed: list[Atom] = []
         delay = 0.0
+        has_leases = False
         while not (replica.is_closed or self.is_stopped):
             await self._replication.filled(HOLDERS)
             incomplete_from = replica.machine.incomplete_from
@@ -110,6 +116,10 @@ class Syncing:
                     raise NotConnected(refusal)
                 self.news.clear()
                 await self.news.wait()
+                continue
+            if not missing and not has_leases:
+                await self._await_leases(name)
+                has_leases = True
                 continue
             if not missing:
                 self._warn_if_incomplete(name, incomplete_from)
@@ -212,8 +222,8 @@ class Syncing:
                 while is_new and not self._overlay.linked:  # another newcomer may take the first neighbour away
                     await self._overlay.join_contacts(STOP_PATIENCE_S)
                     await self._replication.filled(HOLDERS)
-                if is_new and self._holders.lost(name):
-                    await self._await_leases()
+                if is_new:
+                    await self._await_leases(name)
         records = [self._table[node] for node in self._holders.of(name)]
         records.sort(key=lambda peer: (peer.is_client, not peer.is_responsive, not peer.is_connected))
         holders = [peer.name for peer in records]
@@ -234,9 +244,3 @@ class Syncing:
         if silent := [*self._holders.of(name), *self._holders.lost(name)]:
             return f"it can't reach {silent[0]}"
         return "no other node has it open" if neighbours and not is_on_disk else None
-
-    async def _await_leases(self) -> None:
-        """A newcomer may get the holders before their leases, and must not take them for dead."""
-        for _ in range(2):  # replicas compare in two round trips, and a peer answers in order
-            await asyncio.gather(*(self._kernel.ping(peer, STOP_PATIENCE_S) for peer in self._overlay.responsive))
-        await self._replication.filled(NODE_LEASES)

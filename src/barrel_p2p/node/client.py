@@ -7,7 +7,6 @@ directory, which goes with the client. The next client removes the directory of 
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import ipaddress
 import os
@@ -143,10 +142,10 @@ class Client(Visitor):
 
 async def await_services_and_groups(node: Node) -> None:
     """Wait until a node that has just joined has copied them from its neighbours."""
-    for _ in range(2):  # replicas compare in two round trips, and a peer answers in order
-        await asyncio.gather(*map(node.ping, node._service(Overlay).responsive))
+    replication = node._service(Replication)
+    await replication.compared(JOIN_S)
     for name in (REGISTRY, GROUPS):  # a program can't tell a part from the whole. A silent peer is given up
-        await node._service(Replication).filled(name)
+        await replication.filled(name)
 
 
 def own_address(target: str) -> str | None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 
@@ -194,6 +195,11 @@ class Replication(PeerListener, NodeService):
     async def filled(self, name: Atom) -> None:
         """Wait while a new replica pulls its first copy."""
         await self._replicas[name].filled.wait()
+
+    async def compared(self, timeout: float) -> None:
+        """Wait until a newcomer has compared its small replicas with those of the neighbours that answer."""
+        for _ in range(2):  # replicas compare in two round trips, and a peer answers in order
+            await asyncio.gather(*(self._context.ping(peer, timeout) for peer in self._overlay.responsive))
 
     def _tell_all(self, event: events.Event) -> None:
         for replica in list(self._replicas.values()):
