@@ -16,6 +16,8 @@ from barrel_p2p.net.inbox import Batch, Inbox
 CloseKind = Literal["local", "application", "transport", "timeout", "unreachable", "reset", "protocol"]
 #: The close code of a connection that gave way to another one between the same nodes. Erlang nodes send only 0.
 GAVE_WAY: Final = 0xB1
+#: The text with which a stopping node closes its connections. It tells a dialler that nothing is misconfigured.
+STOPPING: Final = "the node stops"
 #: Added to the result of ``Connection.send`` after a long message, which others may pass (``rust/src/frame/lanes.rs``).
 WAS_LONG: Final = (sys.maxsize + 1) >> 1
 #: Added to it if the sender must wait for a slow path (``rust/src/quic/channel.rs``). ``Handler.writable`` follows.

@@ -23,7 +23,7 @@ from typing import Any, Final
 from barrel_p2p import _native
 from barrel_p2p._native import NO_MESSAGE as NO_MESSAGE
 from barrel_p2p.errors import ConfigError, NotConnected
-from barrel_p2p.net.connection import GAVE_WAY, CloseKind, CloseReason
+from barrel_p2p.net.connection import GAVE_WAY, STOPPING, CloseKind, CloseReason
 from barrel_p2p.net.quic_connection import REPORTS, QuicConnection
 from barrel_p2p.net.transport import NO_DESCRIPTOR, Transport, cannot_bind, listen_ip
 from barrel_p2p.support import fast
@@ -184,7 +184,7 @@ class QuicTransport(Transport):
             self._endpoint.set_certificate(certificate, private_key, self._identity["alpn"])
         self._identity |= {"certificate": certificate, "private_key": private_key}
 
-    async def close(self, reason: str = "the node stops") -> None:
+    async def close(self, reason: str = STOPPING) -> None:
         """Close all connections and sockets, and tell the peers. Handlers are not called. Idempotent."""
         endpoint, self._endpoint = self._endpoint, None
         if endpoint is None:

@@ -21,7 +21,7 @@ from collections.abc import Callable
 
 from barrel_p2p import _native
 from barrel_p2p.errors import NotConnected
-from barrel_p2p.net.connection import Connection
+from barrel_p2p.net.connection import STOPPING, Connection
 from barrel_p2p.net.tcp_connection import TcpConnection
 from barrel_p2p.net.transport import Transport, cannot_bind, listen_ip
 from barrel_p2p.options import Options
@@ -131,7 +131,7 @@ class TcpTransport(Transport):
         connection.setup_seconds = self.loop.time() - started
         return connection
 
-    async def close(self, reason: str = "the node stops") -> None:
+    async def close(self, reason: str = STOPPING) -> None:
         """Close all connections and the listening socket, without calling handlers. Idempotent."""
         if self._retry is not None:
             self._retry.cancel()

@@ -50,6 +50,7 @@ from msgspec import Struct
 
 from barrel_p2p.distribution.connect import arbiter_events as events
 from barrel_p2p.errors import BarrelError, NotConnected
+from barrel_p2p.net.connection import STOPPING
 from barrel_p2p.support.machine import StartTimer, StopTimer, TableMachine, TimerFired
 from barrel_p2p.support.shown import shown
 from barrel_p2p.term.types import Atom
@@ -206,7 +207,7 @@ class Arbiter(TableMachine[events.Event, events.Action]):
         same = channel is not None and channel.creation == event.creation
         late = channel is not None and same and number <= channel.last_unaware
         if self._stopped or (self._leaves and channel is None and name not in self._wanted):
-            self._out.append(events.Drop(number, f"{self._name} stops"))
+            self._out.append(events.Drop(number, STOPPING))
         elif name == self._name:
             self._out.append(events.TurnAway(number, "it claims this node's own name"))
         elif incoming is None and len(self._incoming) >= self._max_incoming:

@@ -23,7 +23,7 @@ from barrel_p2p.distribution.connect.penalties import Penalties
 from barrel_p2p.distribution.pending import OnTooLarge, Pending
 from barrel_p2p.distribution.routine import routine_level
 from barrel_p2p.errors import BarrelError, MigrationError, NotConnected
-from barrel_p2p.net.connection import CloseKind, CloseReason
+from barrel_p2p.net.connection import STOPPING, CloseKind, CloseReason
 from barrel_p2p.net.quic_connection import QuicConnection
 from barrel_p2p.options import Options
 from barrel_p2p.support.bounded import put_newest
@@ -215,7 +215,7 @@ class Connections(Driver):
         await cancel_and_wait(*self._tasks)
         for connection in list(self._connections.values()):  # the arbiter doesn't know peers without a name yet
             if isinstance(connection, Accepting):
-                connection.abort("the node stops")
+                connection.abort(STOPPING)
         self.refusals.close()
 
     # --- what the connections report ----------------------------------------------------------------------------------

@@ -33,7 +33,7 @@ from barrel_p2p.distribution.limits import largest_frame
 from barrel_p2p.distribution.routine import routine_level
 from barrel_p2p.errors import BarrelError, HandshakeError, InternalError, NotConnected
 from barrel_p2p.net.byte_machine import ByteMachine, Failed, NeedData
-from barrel_p2p.net.connection import GAVE_WAY, CloseReason, Connection, Negotiated
+from barrel_p2p.net.connection import GAVE_WAY, STOPPING, CloseReason, Connection, Negotiated
 from barrel_p2p.net.transport import NO_DESCRIPTOR
 from barrel_p2p.support.backoff import Backoff
 from barrel_p2p.support.machine import EARLY
@@ -338,6 +338,8 @@ class Dialing(Establishing):
         if busy or _is_busy(reason.kind, reason.code):
             text = f"{self._attempt.name} is busy, because many other nodes connect to it. Try again later"
             self._end(NotConnected(text, "busy"))
+        elif (reason.kind, reason.text) == ("application", STOPPING):
+            self._end(NotConnected(f"{self._attempt.name} is stopping", reason.kind))
         else:
             super().closed(reason)
 
@@ -421,6 +423,8 @@ class Accepting(Establishing):
 
     def abort(self, why: str) -> None:
         self._end(NotConnected(why))
+        if why == STOPPING:
+            self.connection.close(0, STOPPING)
 
     def _succeed(self, channel: Channel) -> None:
         self._settings.owner.accepted(self, channel)

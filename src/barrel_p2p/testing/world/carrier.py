@@ -12,6 +12,7 @@ from barrel_p2p.distribution.connect.establish import Accepting, Dialing, Handsh
 from barrel_p2p.distribution.connect.handshake import Framing
 from barrel_p2p.distribution.flags import Flags
 from barrel_p2p.errors import AuthError, NotConnected
+from barrel_p2p.net.connection import STOPPING
 from barrel_p2p.net.discovery.lookup import Found
 from barrel_p2p.net.inbox import Scheduler
 from barrel_p2p.options import Address, Way
@@ -56,7 +57,7 @@ class SimulatedCarrier(Carrier):
 
     async def close(self) -> None:
         for connection in self._leave():
-            connection.close(0, "the node stops")
+            connection.close(0, STOPPING)
 
     def vanish(self) -> None:
         """The process has ended, so nobody tells the peers."""
