@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Final
 
-from benchmarks.messages.plan import HOST_TARGETS, JUMBO_TARGETS, ROWS, TARGETS, TITLES, Target
+from benchmarks.messages.plan import ROWS, TITLES, Target
 from benchmarks.support.figures import markdown, named, show, spread
 
 RESULTS: Final = Path(__file__).resolve().parent / "results"
@@ -45,9 +45,9 @@ def write() -> None:
 
 def text(results: Path = RESULTS) -> str:
     sections = {
-        "hosts": ("Messages between hosts", lambda document: messages(document, HOST_TARGETS)),
-        "jumbo": ("Large messages with jumbo frames", lambda document: messages(document, JUMBO_TARGETS)),
-        "loopback": ("Messages on loopback", lambda document: messages(document, TARGETS)),
+        "hosts": ("Messages between hosts", messages),
+        "jumbo": ("Large messages with jumbo frames", messages),
+        "loopback": ("Messages on loopback", messages),
         "pool": ("Pools", pool),
         "tables": ("Maps, the registry and broadcasts", tables),
         "paths": ("Slow and lossy paths", paths),
@@ -70,40 +70,47 @@ def text(results: Path = RESULTS) -> str:
     return "\n\n".join(parts) + "\n"
 
 
-def messages(document: Document, targets: tuple[Target, ...]) -> str:
+def messages(document: Document) -> str:
     titles = {name: f"{row.about} ({row.unit})" for name, row in ROWS.items()}
+    return _by_system(document["network"], document["rows"], "work", titles, TITLES)
+
+
+def message_targets(document: Document, targets: tuple[Target, ...]) -> str:
     medians = {(row["work"], row["system"]): row["median"] for row in document["rows"]}
     verdicts = [
         (ROWS[target.row].about, TITLES[target.system], target.text(), target.verdict(medians))
         for target in targets
         if (target.row, target.system) in medians
     ]
-    figures = _by_system(document["network"], document["rows"], "work", titles, TITLES)
-    return f"{figures}\n\n{markdown(['workload', 'system', 'target', 'result'], verdicts)}"
+    return markdown(["workload", "system", "target", "result"], verdicts)
 
 
 def pool(document: Document) -> str:
     titles = {row["callers"]: f"{row['callers']} at a time" for row in document["rows"]}
-    medians = {(row["callers"], row["system"]): row["median"] for row in document["rows"]}
-    verdicts = []
-    for (callers, system), median in medians.items():
-        if system in POOL_TARGETS:
-            ratio = medians[callers, "pool"] / median
-            verdict = "met" if ratio >= POOL_TARGETS[system] else "MISSED"
-            verdicts.append(
-                [titles[callers], BALANCERS[system], f"{POOL_TARGETS[system]:g}", f"{ratio:.2f}, {verdict}"]
-            )
-    figures = _by_system("calls per second", document["rows"], "callers", titles, BALANCERS)
-    tables = [figures, markdown(["calls", "the pool beside", "target ratio", "result"], verdicts)]
+    tables = [_by_system("calls per second", document["rows"], "callers", titles, BALANCERS)]
     if "load" in document:
         tables.append(_pool_load(document["load"]))
     return "\n\n".join(tables)
 
 
+def pool_targets(document: Document) -> str:
+    medians = {(row["callers"], row["system"]): row["median"] for row in document["rows"]}
+    verdicts = []
+    for (callers, system), median in medians.items():
+        if system in POOL_TARGETS:
+            ratio = medians[callers, "pool"] / median
+            verdicts.append([f"{callers} at a time", BALANCERS[system], *_verdict(ratio, POOL_TARGETS[system])])
+    return markdown(["calls", "the pool beside", "target ratio", "result"], verdicts)
+
+
+def _verdict(ratio: float, target: float) -> tuple[str, str]:
+    return f"{target:g}", f"{ratio:.2f}, {'met' if ratio >= target else 'MISSED'}"
+
+
 def _pool_load(rows: list[Document]) -> str:
     names = BALANCERS | {"grpc limited": "gRPC with a limit", "nats limited": "NATS with a limit"}
     titles = {
-        "goodput": "goodput at three times the capacity, in % (target: 90)",
+        "goodput": "goodput at three times the capacity, in %",
         "p99": "p99 with 20 callers at 80 % load, in ms",
     }
     values = {(row["figure"], row["system"]): row["value"] for row in rows}
@@ -122,21 +129,22 @@ def tables(document: Document) -> str:
         "join_s": f"a node joins {document['names']:,} names, in seconds",
         "bytes": "its memory for each name, in bytes",
     }
-    rates = {(row["work"], row["system"]): row["median"] for row in document["rows"] if row["figure"] == "rate"}
-    verdicts = []
-    for work, target in TABLE_TARGETS.items():
-        if (work, "otp") in rates:
-            ratio = rates[work, "ours"] / rates[work, "otp"]
-            verdicts.append(
-                [TABLE_WORKS[work], f"{target:g}", f"{ratio:.2f}, {'met' if ratio >= target else 'MISSED'}"]
-            )
     parts = [
         of_figure(f"per second, {document['network']}", "rate"),
         of_figure("CPU time of each, in µs", "cpu_us"),
         _by_system("other figures", document["rows"], "figure", others, TABLE_SYSTEMS),
-        markdown(["beside Mnesia and pg", "target ratio", "result"], verdicts),
     ]
     return "\n\n".join(parts)
+
+
+def table_targets(document: Document) -> str:
+    rates = {(row["work"], row["system"]): row["median"] for row in document["rows"] if row["figure"] == "rate"}
+    verdicts = [
+        [TABLE_WORKS[work], *_verdict(rates[work, "ours"] / rates[work, "otp"], target)]
+        for work, target in TABLE_TARGETS.items()
+        if (work, "otp") in rates
+    ]
+    return markdown(["beside Mnesia and pg", "target ratio", "result"], verdicts)
 
 
 def paths(document: Document) -> str:

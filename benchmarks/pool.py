@@ -295,7 +295,7 @@ if __name__ == "__main__":
     given = parser.parse_args()
     record = Record("pool", given.json, full_size=has_defaults(parser, given))
     figures = uvloop.run(main(given.seconds, given.rounds))
-    print(page.pool(figures))
+    print(page.pool(figures), page.pool_targets(figures), sep="\n\n")
     for system, why in figures["left_out"].items():
         print(f"left out: {system}: {why}")
     record.write(figures)

@@ -109,7 +109,8 @@ def _measure(
         turn = number % len(systems)
         _round(number + 1, options.runs, works, systems[turn:] + systems[:turn], sizes, results)
         path = destination(path)
-    print(f"\n{page.messages(as_json(results), results.targets)}")
+    document = as_json(results)
+    print(f"\n{page.messages(document)}\n\n{page.message_targets(document, results.targets)}")
     for system, why in results.left_out.items():
         print(f"left out: {system}: {why}")
     for failure in results.failures:

@@ -215,5 +215,5 @@ if __name__ == "__main__":
     given = parser.parse_args()
     record = Record("tables", given.json, full_size=has_defaults(parser, given))
     document = main(given.count, given.names, given.rounds, given.baseline)
-    print(page.tables(document))
+    print(page.tables(document), page.table_targets(document), sep="\n\n")
     record.write(document)

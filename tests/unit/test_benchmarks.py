@@ -103,7 +103,7 @@ results = report.Results("between machines", plan.HOST_TARGETS)
 for system, rate in {"nats": 50_000, "ours_quic": 150_000}.items():
     results.add("pubsub_msg_s", system, rate)
 results.add("call_1", "ours_quic", 9_000)
-print(page.messages(report.as_json(results), results.targets))
+print(page.messages(report.as_json(results)), page.message_targets(report.as_json(results), results.targets))
 """
 
 
