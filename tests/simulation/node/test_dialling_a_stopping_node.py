@@ -3,8 +3,15 @@
 import asyncio
 from contextlib import suppress
 
-from barrel_p2p import NotConnected
+import pytest
+
+from barrel_p2p import GenServer, NotConnected, cast, via
 from harness.stories import story
+
+
+class Slow(GenServer):
+    async def handle_cast(self, request):
+        await asyncio.sleep(3)
 
 
 async def dial(host, name):
@@ -26,13 +33,14 @@ async def test_a_stop_at_any_step_of_a_handshake_is_no_refusal(world):
 
 
 @story
-async def test_a_slow_stop_is_no_refusal(world):
-    bob, carol = await world.cluster(2)
+async def test_a_node_that_finishes_its_work_says_that_it_is_stopping(world):
+    bob, _ = await world.cluster(2)
     alice = await world.start("alice")
-    carol.port.slow_ms = 2000
+    worker = await bob.run(Slow.start, name=via("pool", "workers"))
+    await bob.run(cast, worker, "job")
     stopping = asyncio.ensure_future(bob.stop())
-    while not stopping.done():
-        await dial(alice, bob.name)
-        await asyncio.sleep(0.1)
+    await asyncio.sleep(1)
 
-    assert bob.name not in alice.node.nodes()
+    with pytest.raises(NotConnected, match="is stopping"):
+        await alice.run(alice.node.connect, bob.name)
+    await stopping
