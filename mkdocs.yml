@@ -110,8 +110,8 @@ nav:
       - Entities: concepts/entities.md
   - Reference:
       - Processes:
-          - GenServer: reference/gen_server.md
           - Typed methods: reference/methods.md
+          - GenServer: reference/gen_server.md
           - Supervisor: reference/supervisor.md
           - Programs: reference/programs.md
           - Remote calls: reference/rpc.md
@@ -139,6 +139,7 @@ nav:
           - Identity: reference/identity.md
           - Limits: reference/limits.md
           - Compatibility with Erlang: reference/compatibility.md
+          - Calls from Erlang: reference/from-erlang.md
           - Deprecated names: reference/deprecated.md
   - API:
       - api/index.md

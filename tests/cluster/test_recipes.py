@@ -202,7 +202,7 @@ assert b"Elixir.Shop.Order" in (data := encode(Order("tea", 2))) and decode(data
     "offload": f"""
 {block("reference/programs.md", "class Thumbnails")}
 async def main(node):
-    assert await call(await Thumbnails.start(), "cat.png", timeout=None) == ("cat.png", 200)
+    assert await Thumbnails.at(await Thumbnails.start(), timeout=None).make("cat.png") == ("cat.png", 200)
 if __name__ == "__main__":
     run(main, "one@127.0.0.1", cookie_file="cookie")
 """,
