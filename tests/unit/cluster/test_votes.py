@@ -241,3 +241,25 @@ def test_a_leader_that_was_frozen_past_its_lease_does_not_go_on_with_its_old_tok
     late = Heard(B, vote_for(renewal, former=asked[5] + 1))
     assert Lost("billing") in candidate.handle(late, now=5.0, wall_ms=NOW)
     assert candidate.fence("billing", 5.0) is None
+
+
+def test_a_leader_returns_the_vote_of_a_voter_that_has_refused_only_an_earlier_question() -> None:
+    leader = node(A, [A, B, C])
+    first, _ = sent(leader, CandidacyStarted("job", pid(A), 2))
+    sent(leader, Heard(B, vote_for(first)))  # It wins, and asks both voters for a full lease.
+    sent(leader, Heard(C, (Atom("busy"), *first[1:4], 100)))
+
+    actions = leader.handle(Resigned("job"), now=0.5, wall_ms=NOW)
+
+    assert [action.peer for action in actions if isinstance(action, SendTo)] == [B, C]
+
+
+def test_a_voter_that_has_refused_the_last_question_gets_no_notice() -> None:
+    leader = node(A, [A, B, C])
+    first, _ = sent(leader, CandidacyStarted("job", pid(A), 2))
+    last, _ = sent(leader, Heard(B, vote_for(first)))
+    sent(leader, Heard(C, (Atom("busy"), *last[1:4], 100)))
+
+    actions = leader.handle(Resigned("job"), now=0.5, wall_ms=NOW)
+
+    assert [action.peer for action in actions if isinstance(action, SendTo)] == [B]

@@ -181,6 +181,8 @@ class _Bid(Struct):
     raises: int = 0  # of the token, in this attempt
     voters: dict[Atom, None] = field(default_factory=dict)  # who was asked in this attempt
     refusals: dict[Atom, float] = field(default_factory=dict)  # for how long each voter is busy
+    lenders: dict[Atom, None] = field(default_factory=dict)  # the voters that haven't refused the last question
+    number: int = 0  # of that question
 
     def quorum_busy_s(self) -> float:
         """The seconds until a quorum of the voters may be free. Short votes of rivals are usually returned sooner."""
@@ -327,13 +329,14 @@ class Votes(TableMachine[Event, Action]):
 
     def _ask(self, key: Hashable, bid: _Bid) -> None:
         self._number += 1
-        number = self._number
+        number = bid.number = self._number
         bid.lease.ask(number, self._now, remember=max(2 * RENEWALS, ceil(self._lease / ATTEMPT_S)))
         lease = self._lease if bid.leads or bid.is_patient else min(SHORT_LEASE_S, self._lease)
         question = (ASK, bid.name, bid.pid, number, round(lease * 1000), bid.fence)
         voters = bid.scouted[:1] or self._electorate(bid)
         for voter in voters:
             bid.voters[voter] = None
+            bid.lenders[voter] = None
             if voter != self._node:
                 self._out.append(SendTo(voter, question))
         if self._node in voters:
@@ -356,6 +359,8 @@ class Votes(TableMachine[Event, Action]):
         if kind == BUSY:
             bid.lease.withdraw(voter)
             bid.refusals[voter] = seconds
+            if number == bid.number:  # Else it may have granted a later question meanwhile.
+                bid.lenders.pop(voter, None)
             can_win = len(bid.voters) - len(bid.refusals) >= bid.quorum
             if not (self._now < bid.lease.until if bid.leads else can_win):
                 self._give_up(key, bid)
@@ -412,12 +417,12 @@ class Votes(TableMachine[Event, Action]):
             self._out.append(Lost(bid.name))
         self._out += [StopTimer(("end", key)), StopTimer(("renew", key))]
         notice = (FREE, bid.name, bid.pid, self._number)
-        for voter in bid.voters:
+        for voter in bid.lenders:
             if voter == self._node:
                 self._free(notice)
-            elif voter not in bid.refusals:
+            else:
                 self._out.append(SendTo(voter, notice))
-        for table in (bid.lease, bid.voters, bid.refusals):
+        for table in (bid.lease, bid.voters, bid.refusals, bid.lenders):
             table.clear()
 
     def _on_timer_fired(self, event: TimerFired) -> None:
