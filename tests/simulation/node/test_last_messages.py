@@ -21,3 +21,27 @@ async def test_a_stop_waits_for_the_only_message_to_a_neighbour(world):
     await alice.stop()
     await asyncio.sleep(5)
     assert received == [message]
+
+
+@story
+async def test_a_stop_waits_for_a_burst_of_broadcasts(world):
+    alice, bob = await world.cluster(2)
+    payloads = [bytes([number]) * 3000 for number in range(100)]
+    received = []
+
+    async def reader():
+        bob.node.gossip.subscribe("news")
+        while True:
+            _, (_, payload) = await receive()
+            received.append(payload)
+
+    def broadcast_all():
+        for payload in payloads:
+            alice.node.gossip.broadcast("news", payload)
+
+    await bob.run(spawn, reader)
+    world.link(alice, bob).bandwidth = 200_000
+    await alice.run(broadcast_all)
+    await alice.stop()
+    await asyncio.sleep(5)
+    assert received == payloads
