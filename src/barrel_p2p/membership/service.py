@@ -247,7 +247,7 @@ class Membership(PeerListener, NodeService):
         period, half = divmod(round(self._context.now() / self._tick_s), 2)
         late_ms = self._late_ms()
         self._is_busy = late_ms > 0
-        beat = period != self._period or self._is_busy  # The next job may delay the next tick too.
+        beat = period != self._period
         self._period = period
         self._tick_due = self._next_tick(begins_period=half == 0)
         self._timers.start_at("tick", self._tick_due, self._tick)
