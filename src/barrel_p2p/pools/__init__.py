@@ -2,7 +2,6 @@
 
 calls       makes the calls of this node
 directory   follows the instances, and probes those that are suspect
-unleased    tells a node that computes from a node that is gone
 picker      chooses the instance for a call
 open_calls  asks instances about slow calls, and moves those that wait
 moves       chooses the call that moves, and its new instance

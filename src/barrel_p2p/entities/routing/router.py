@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Collection, Coroutine, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from itertools import islice
 from math import inf
 from typing import Any, Final
@@ -13,7 +13,6 @@ from msgspec import Struct
 
 from barrel_p2p._native import Waiter
 from barrel_p2p.cluster.placement.rendezvous import partition
-from barrel_p2p.distribution.channel import Channel
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.entities.atomic.acks import Acks
 from barrel_p2p.entities.atomic.caller import NOT_RUNNING, AtomicCalls
@@ -35,6 +34,7 @@ from barrel_p2p.errors import (
     Overloaded,
     StateUnavailable,
 )
+from barrel_p2p.membership.unleased import is_gone
 from barrel_p2p.metrics.instruments import CALLS
 from barrel_p2p.process.call import GEN_CALL, GEN_CAST, NamedCall, isolated, overloaded
 from barrel_p2p.process.isolation import Isolation
@@ -63,7 +63,6 @@ OWN_FAULT_SHARE: Final = 0.25  # A timeout is this node's fault if it reads answ
 MAX_LOGGED: Final = 10  # The number of lost messages that are logged one by one.
 
 Send = Callable[[str, Atom, Any], None]
-PROBE_S: Final = 2.0  # The timeout of a probe, and the pause between two. It allows a few lost packets.
 
 
 class _Message(Struct, eq=False):
@@ -110,7 +109,7 @@ class Router(Driver, Resolver):
         self._gate = Gate()
         self._waiting: dict[_Message, None] = {}
         self._questions: dict[tuple[str, Atom], list[routes.Ask]] = {}  # Those of one turn share their messages.
-        self._silent = SilentHosts(context)
+        self._watches = Tasks(context.runtime.loop)  # of hosts that may be gone
         self._failures = CallFailures(context.telemetry)
         self._limiter = Limiter(context, self)
         self._probes = Probes(context, send)
@@ -324,8 +323,25 @@ class Router(Driver, Resolver):
 
     def give_up_on(self, node: Atom) -> None:
         """A node has lost its lease, or is out of reach. Its connection may stay for long."""
-        self._silent.watch(node, {pid for pid in self._routes.pids.values() if pid.node == node})
+        calls = self._calls_to(node)
+        if calls and self._context.channel(node) is not None:
+            self._watches.start(self._fail_if_gone(node, calls))
         self.peer_lost(node)
+
+    def _calls_to(self, node: Atom) -> list[Monitor]:
+        peer = self._runtime.peers.get(node)
+        if peer is None:
+            return []
+        entities = {pid for pid in self._routes.pids.values() if pid.node == node}
+        return [call for call in peer.watching.values() if type(call.sink) is Waiter and call.reported_as in entities]
+
+    async def _fail_if_gone(self, node: Atom, calls: list[Monitor]) -> None:
+        """A host that only computes will answer its calls or pass them on. An error would leave their fate unknown."""
+        watching = self._runtime.watching
+        if await is_gone(self._context, node, is_needed=lambda: any(call.ref._etf in watching for call in calls)):
+            for call in calls:
+                assert isinstance(call.reported_as, Pid)
+                self._runtime.down_in(call.reported_as, call.ref, NOCONNECTION, node=node)
 
     def _perform(self, action: Any) -> None:
         match action:
@@ -378,7 +394,7 @@ class Router(Driver, Resolver):
 
     def stop(self) -> None:
         super().stop()
-        self._silent.stop()
+        self._watches.cancel()
         self._limiter.stop()
         self._gate.open()
         for found in self._lookups:  # A task that is no process outlives its node.
@@ -392,38 +408,3 @@ class Router(Driver, Resolver):
     def _stopped_error(self) -> CallTimeout:
         """The call could only time out, so its caller need not wait for that."""
         return CallTimeout._unsent(NOT_RUNNING, "the entity can't be reached", f"{self._context.name} has stopped")
-
-
-class SilentHosts:
-    """Ends the calls to the entities of a silent host, whose connection would stay for a minute.
-
-    A host with a blocked event loop loses its lease too, but its transport still answers. Its callers keep waiting.
-    When it wakes, it answers them or passes them to the next process. An error would leave their outcome unknown.
-    """
-
-    def __init__(self, context: ServiceContext) -> None:
-        self._context = context
-        self._runtime = context.runtime
-        self._watches = Tasks(context.runtime.loop)
-
-    def watch(self, node: Atom, entities: Collection[Pid]) -> None:
-        """Watch the calls that are under way to these processes of a node."""
-        channel, peer = self._context.channel(node), self._runtime.peers.get(node)
-        if channel is None or peer is None:
-            return
-        calls = [call for call in peer.watching.values() if type(call.sink) is Waiter and call.reported_as in entities]
-        if calls:
-            self._watches.start(self._watch(channel, calls))
-
-    async def _watch(self, channel: Channel, calls: list[Monitor]) -> None:
-        while await channel.connection.probe(PROBE_S):
-            await self._context.sleep(PROBE_S)
-            calls = [call for call in calls if call.ref._etf in self._runtime.watching]
-            if not calls:
-                return
-        for call in calls:
-            assert isinstance(call.reported_as, Pid)
-            self._runtime.down_in(call.reported_as, call.ref, NOCONNECTION, node=channel.name)
-
-    def stop(self) -> None:
-        self._watches.cancel()

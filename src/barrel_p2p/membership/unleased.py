@@ -23,6 +23,16 @@ def is_unleased(peer: Peer) -> bool:
     return peer.state is State.DEAD and peer.is_connected
 
 
+async def is_gone(context: ServiceContext, node: Atom, is_needed: Callable[[], bool] = lambda: True) -> bool:
+    """Ping the transport of a node until it fails to answer. False: nobody relies on the node any more."""
+    while is_needed():
+        channel = context.find_channel(node)
+        if channel is None or not await channel.connection.probe(PING_TIMEOUT_S):
+            return True
+        await context.sleep(PING_INTERVAL_S)
+    return False
+
+
 class UnleasedNodes:
     """The connected nodes whose leases have ended. ``on_gone`` gets each whose transport has failed to answer."""
 
@@ -56,10 +66,5 @@ class UnleasedNodes:
         return task
 
     async def _watch(self, node: Atom) -> None:
-        while await self._answers(node):
-            await self._context.sleep(PING_INTERVAL_S)
-        self._on_gone(node)
-
-    async def _answers(self, node: Atom) -> bool:
-        channel = self._context.find_channel(node)
-        return channel is not None and await channel.connection.probe(PING_TIMEOUT_S)
+        if await is_gone(self._context, node):
+            self._on_gone(node)
