@@ -13,7 +13,7 @@ from barrel_p2p._native import Waiter
 from barrel_p2p.errors import Exit, ReceiveConflict
 from barrel_p2p.process.current import caller_in, current, current_process, running_task, runtime_anywhere
 from barrel_p2p.process.names import ServerName
-from barrel_p2p.process.process import DEAD, RUNNING, SLICE_S, Process
+from barrel_p2p.process.process import DEAD, RUNNING, Process
 from barrel_p2p.process.reasons import DOWN, KILLED, NORMAL, as_reason, is_signal
 from barrel_p2p.support import fast
 from barrel_p2p.term import types as _types
@@ -101,7 +101,7 @@ async def receive(match: Callable[[Any], Any] | None = None, timeout: float | No
                     await waiter
                 finally:
                     process.waiter = None
-                process.slice_end = process.runtime.now() + SLICE_S
+                process.slice_end = process.runtime.now() + process.slice_s
                 mailbox = process.mailbox  # it is empty if another task of the process has taken the message
             if mailbox:
                 process.taken += 1
@@ -150,7 +150,7 @@ async def receive(match: Callable[[Any], Any] | None = None, timeout: float | No
         if timeout is not None and deadline is None:
             deadline = loop.time() + timeout
         timed_out = await _wait(process, waiter, deadline, match is not None)
-        process.slice_end = process.runtime.now() + SLICE_S
+        process.slice_end = process.runtime.now() + process.slice_s
     process.taken += 1
     if process.bounded:
         process.release_senders()
@@ -194,20 +194,21 @@ async def _wait(process: Process, waiter: Waiter, deadline: float | None, select
 
 
 async def _give_way(process: Process) -> None:
-    """Let other tasks run once, then wait for the gates. Raise if the process is exiting."""
+    """Let other tasks run, then wait for the gates. Raise if the process is exiting."""
     if process.status != DEAD:  # Without reductions, each later ``receive`` comes here too.
         process.reductions = process.budget
-    await _pause()
+    await _pause(process.pause_turns)
     if process.gates:
         await process.wait_for_gates()
-    process.slice_end = process.runtime.now() + SLICE_S
+    process.slice_end = process.runtime.now() + process.slice_s
     if process.status != RUNNING:
         raise asyncio.CancelledError(process.exit_reason)
 
 
 @_generator_coroutine
-def _pause() -> Generator[None, None, None]:
-    yield
+def _pause(turns: int) -> Generator[None, None, None]:
+    for _ in range(turns):
+        yield
 
 
 # --- links, monitors, exits -------------------------------------------------------------------------------------------

@@ -56,6 +56,8 @@ class Process(StepRunner):
     mailbox: deque[Any] = NO_MAILBOX
     waiter: Waiter | None = None  # set while receive() waits for a message
     reductions: int = REDUCTIONS
+    slice_s: float = SLICE_S
+    pause_turns: int = 1  # the turns of the event loop for which receive() yields
     slice_end: float = 0.0  # from when receive() yields although it finds a message; 0 before its first use
     wakes: int = 0  # how often receive() had to wait: the observer's measure of activity
     taken: int = 0  # counts removed messages, so that a waiting selective receive can correct its position
@@ -160,7 +162,7 @@ class Process(StepRunner):
         """Use up the reductions, unless this is the first ``receive``."""
         if self.slice_end:
             self.reductions = -REDUCTIONS
-        self.slice_end = self.runtime.now() + SLICE_S
+        self.slice_end = self.runtime.now() + self.slice_s
 
     def should_yield(self) -> bool:
         """Whether the process must yield now that ``reductions`` is used up."""

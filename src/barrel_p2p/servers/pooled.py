@@ -9,7 +9,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import logging
 from traceback import walk_tb
 from typing import TYPE_CHECKING, Any, Final, Protocol, cast
@@ -41,7 +40,7 @@ POOL: Final = "pool"
 #: A handler that never awaits keeps the node from learning that callers have left. So a server yields after this time.
 SLICE_S: Final = 0.005
 #: The turns of the event loop that it yields: a timer fires or a signal arrives, and then the caller ends its call.
-TURNS: Final = 3
+PAUSE_TURNS: Final = 3
 
 
 class Offering(Protocol):
@@ -75,7 +74,7 @@ class _PoolResolver(Protocol):
 
 
 class PooledLoop(ServerLoop):
-    __slots__ = ("_casts", "_errors", "_offering", "_servers", "_service", "_slice_end", "_wakes", "calls", "stuck")
+    __slots__ = ("_casts", "_errors", "_offering", "_servers", "_service", "calls", "stuck")
 
     calls: WaitingCalls
     stuck: StuckHandlers
@@ -87,8 +86,6 @@ class PooledLoop(ServerLoop):
         self._servers: Final = resolver.serving
         self._service: Final = name.name
         self._errors: Final = RepeatLog(logger, logging.ERROR, runtime.loop)
-        self._slice_end = 0.0
-        self._wakes = 0
         self._casts = 0  # that have begun
 
     def use_queue(self) -> None:
@@ -106,6 +103,8 @@ class PooledLoop(ServerLoop):
         return sum(map(_is_cast, (self.message, *self.process.mailbox)))
 
     def _enter(self) -> None:
+        self.process.slice_s = SLICE_S
+        self.process.pause_turns = PAUSE_TURNS
         self.calls = self.waiting or WaitingCalls(self)
         self.stuck = StuckHandlers(self, self._subject())
         self._servers.add(self)
@@ -126,12 +125,6 @@ class PooledLoop(ServerLoop):
 
     def _admits(self, message: Any) -> bool:
         process = self.process
-        now = process.runtime.loop.time()
-        if process.wakes != self._wakes:  # It has waited for this message.
-            self._wakes = process.wakes
-            self._slice_end = now + SLICE_S
-        elif now >= self._slice_end:
-            return False
         alias = message[1][1].tail if type(message) is RemoteCall else alias_of_call(message)
         if alias is None:
             self._casts += _is_cast(message)
@@ -142,18 +135,10 @@ class PooledLoop(ServerLoop):
         return (peer is not None and alias._etf in peer.watched) or is_awaited(process, message[1], alias._etf)
 
     async def _admits_later(self, message: Any) -> bool:
-        """The slice has ended, or the caller has left."""
-        clock = self.process.runtime.loop.time
+        """The caller has left."""
         self.timeout = self.last_timeout  # no callback has run that could set it again
-        if clock() < self._slice_end:
-            self.calls.queue.deadlines.pop(alias_of_call(message), None)
-            self._count_dropped(self._method_name(message[2]))
-            return False
-        self.process.put_first(message)  # Its caller can take it back meanwhile.
-        self.message = None
-        for _ in range(TURNS):
-            await asyncio.sleep(0)
-        self._wakes = -1  # The next message begins a slice.
+        self.calls.queue.deadlines.pop(alias_of_call(message), None)
+        self._count_dropped(self._method_name(message[2]))
         return False
 
     def _answer(self, request: Any, address: Any, tag: Any, result: Any) -> None:
