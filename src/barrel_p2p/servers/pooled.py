@@ -25,7 +25,6 @@ from barrel_p2p.servers.method_calls import lacks_method
 from barrel_p2p.servers.results import NOREPLY, Stop
 from barrel_p2p.servers.server_loop import ALREADY_STARTED, REQUESTS, ServerLoop, StartFailure
 from barrel_p2p.servers.stuck import StuckHandlers
-from barrel_p2p.servers.waiting import WaitingCalls
 from barrel_p2p.support.reason_text import reason_text
 from barrel_p2p.support.repeat_log import RepeatLog
 from barrel_p2p.support.shown import name_text, shown
@@ -74,9 +73,8 @@ class _PoolResolver(Protocol):
 
 
 class PooledLoop(ServerLoop):
-    __slots__ = ("_casts", "_errors", "_offering", "_servers", "_service", "calls", "stuck")
+    __slots__ = ("_casts", "_errors", "_offering", "_servers", "_service", "stuck")
 
-    calls: WaitingCalls
     stuck: StuckHandlers
 
     def __init__(self, server: GenServer, name: ServerName, parent: Process | None, runtime: Runtime) -> None:
@@ -88,14 +86,6 @@ class PooledLoop(ServerLoop):
         self._errors: Final = RepeatLog(logger, logging.ERROR, runtime.loop)
         self._casts = 0  # that have begun
 
-    def use_queue(self) -> None:
-        self.waiting = self.calls
-
-    def bypass_queue(self) -> None:
-        """Spare quick calls the cost of the queue. It must be empty."""
-        if not self.calls.limits:
-            self.waiting = None
-
     def finished_casts(self) -> int:
         return self._casts - _is_cast(self.message)
 
@@ -105,7 +95,6 @@ class PooledLoop(ServerLoop):
     def _enter(self) -> None:
         self.process.slice_s = SLICE_S
         self.process.pause_turns = PAUSE_TURNS
-        self.calls = self.waiting or WaitingCalls(self)
         self.stuck = StuckHandlers(self, self._subject())
         self._servers.add(self)
 
@@ -137,7 +126,8 @@ class PooledLoop(ServerLoop):
     async def _admits_later(self, message: Any) -> bool:
         """The caller has left."""
         self.timeout = self.last_timeout  # no callback has run that could set it again
-        self.calls.queue.deadlines.pop(alias_of_call(message), None)
+        if self.waiting is not None:
+            self.waiting.queue.deadlines.pop(alias_of_call(message), None)
         self._count_dropped(self._method_name(message[2]))
         return False
 
@@ -186,9 +176,8 @@ class PooledLoop(ServerLoop):
         self._hand_back_calls()
         self._errors.close()
         self._servers.remove(self)
-        self.calls.close()
         self.stuck.close()
-        del self.calls, self.stuck  # They refer to this loop.
+        del self.stuck  # It refers to this loop.
 
     def _hand_back_calls(self) -> None:
         process = self.process
