@@ -112,24 +112,25 @@ class PooledLoop(ServerLoop):
             self._offering.offer(self._service)
         super()._finish_start(outcome)
 
-    def _admits(self, message: Any) -> bool:
-        process = self.process
+    async def _admits(self, message: Any) -> bool:
         alias = message[1][1].tail if type(message) is RemoteCall else alias_of_call(message)
         if alias is None:
             self._casts += _is_cast(message)
-            return True
-        if self.stuck.timer is None:
-            self.stuck.watch()
-        peer = process.runtime.peers.get(alias.node)  # The usual case of ``is_awaited``, without the cost of its call.
-        return (peer is not None and alias._etf in peer.watched) or is_awaited(process, message[1], alias._etf)
+        else:
+            peer = self.process.runtime.peers.get(alias.node)
+            is_watched = peer is not None and alias._etf in peer.watched  # The usual case, without the cost of a call.
+            if not is_watched and not is_awaited(self.process, message[1], alias._etf):
+                self._skip(alias, message[2])
+                return False
+            if self.stuck.timer is None:
+                self.stuck.watch()
+        return self.waiting is None or await super()._admits(message)
 
-    async def _admits_later(self, message: Any) -> bool:
-        """The caller has left."""
+    def _skip(self, alias: Reference, request: Any) -> None:
         self.timeout = self.last_timeout  # no callback has run that could set it again
         if self.waiting is not None:
-            self.waiting.queue.deadlines.pop(alias_of_call(message), None)
-        self._count_dropped(self._method_name(message[2]))
-        return False
+            self.waiting.queue.deadlines.pop(alias, None)
+        self._count_dropped(self._method_name(request))
 
     def _answer(self, request: Any, address: Any, tag: Any, result: Any) -> None:
         if result is not NOREPLY and type(address) is Reference:
