@@ -22,6 +22,7 @@ from barrel_p2p.node.node import Node
 from barrel_p2p.pools.service import PoolsService
 from barrel_p2p.process.incidents import KEEP_S
 from barrel_p2p.registry.service import RegistryService, name_key
+from barrel_p2p.servers.stuck import stack_of
 from barrel_p2p.storage.embedded.service import EmbeddedStore
 from barrel_p2p.support.shown import shown
 from barrel_p2p.term.types import Atom
@@ -120,13 +121,13 @@ def _of_processes(node: Node) -> Iterator[Finding]:
     for loss in node._service(Losses).recent():
         yield Finding(loss.what, name, loss.detail, subject=loss.subject, age=now - loss.since)
     for server in node._service(PoolsService).serving.servers():
-        if stuck := server.stuck.listed():
-            oldest = min(stuck, key=lambda each: each.since)
-            place = oldest.stack[-1].rpartition("/")[2]
+        orphans = server.orphans
+        if stuck := list(orphans.watch.stuck()):
+            oldest, age = stuck[0]
+            stack = stack_of(oldest)
+            place = stack[-1].rpartition("/")[2]
             detail = f"waits at {place}; handlers without a caller: {len(stuck)}; mailbox: {server.process.queued}"
-            yield Finding(
-                "stuck", name, detail, subject=server.stuck.subject, method=oldest.method, age=now - oldest.since
-            )
+            yield Finding("stuck", name, detail, subject=orphans.subject, method=orphans.method_in(stack), age=age)
     for each in node._runtime.incidents.recent():
         age = now - each.since
         quiet = now - each.last

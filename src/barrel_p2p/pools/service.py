@@ -63,7 +63,7 @@ class PoolsService(NodeService, Resolver):
         counts: Counter[Values] = Counter()
         for server in self.serving.servers():
             if server.process.meter is not None:
-                counts[server.process.meter.label,] += len(server.stuck.listed())
+                counts[server.process.meter.label,] += len(list(server.orphans.watch.stuck()))
         return counts.items()
 
     # --- for callers --------------------------------------------------------------------------------------------------

@@ -5,7 +5,7 @@ results       special results of their callbacks
 start         starts a server
 server_loop   runs a server
 pooled        runs a server that is an instance of a pool
-stuck         reports its handlers that outlive their callers
+stuck         finds stuck handlers, also for entities
 system        answers the requests of OTP's sys
 
 methods       @method, and the form of its requests

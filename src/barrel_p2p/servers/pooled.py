@@ -24,7 +24,7 @@ from barrel_p2p.servers.callers import alias_of_call, monitor_of
 from barrel_p2p.servers.method_calls import lacks_method
 from barrel_p2p.servers.results import NOREPLY, Stop
 from barrel_p2p.servers.server_loop import ALREADY_STARTED, REQUESTS, ServerLoop, StartFailure
-from barrel_p2p.servers.stuck import StuckHandlers
+from barrel_p2p.servers.stuck import Orphans
 from barrel_p2p.support.reason_text import reason_text
 from barrel_p2p.support.repeat_log import RepeatLog
 from barrel_p2p.support.shown import name_text, shown
@@ -73,9 +73,9 @@ class _PoolResolver(Protocol):
 
 
 class PooledLoop(ServerLoop):
-    __slots__ = ("_casts", "_errors", "_offering", "_servers", "_service", "stuck")
+    __slots__ = ("_casts", "_errors", "_offering", "_servers", "_service", "orphans")
 
-    stuck: StuckHandlers
+    orphans: Orphans
 
     def __init__(self, server: GenServer, name: ServerName, parent: Process | None, runtime: Runtime) -> None:
         super().__init__(server, name, parent, screens=True)
@@ -95,7 +95,7 @@ class PooledLoop(ServerLoop):
     def _enter(self) -> None:
         self.process.slice_s = SLICE_S
         self.process.pause_turns = PAUSE_TURNS
-        self.stuck = StuckHandlers(self, self._subject())
+        self.orphans = Orphans(self, self._subject())
         self._servers.add(self)
 
     def _subject(self) -> str:
@@ -122,8 +122,8 @@ class PooledLoop(ServerLoop):
             if not is_watched and not is_awaited(self.process, message[1], alias._etf):
                 self._skip(alias, message[2])
                 return False
-            if self.stuck.timer is None:
-                self.stuck.watch()
+            if not self.orphans.watch.is_on:
+                self.orphans.watch.start()
         return self.waiting is None or await super()._admits(message)
 
     def _skip(self, alias: Reference, request: Any) -> None:
@@ -177,8 +177,8 @@ class PooledLoop(ServerLoop):
         self._hand_back_calls()
         self._errors.close()
         self._servers.remove(self)
-        self.stuck.close()
-        del self.stuck  # It refers to this loop.
+        self.orphans.close()
+        del self.orphans  # It refers to this loop.
 
     def _hand_back_calls(self) -> None:
         process = self.process

@@ -1,18 +1,19 @@
-"""Reports the handlers of a pooled server that go on long after their callers have left."""
+"""Finds stuck handlers. An entity's handler is suspect from its start, and a pool's once its caller has left."""
 
 from __future__ import annotations
 
-import asyncio
 import logging
-from collections.abc import Iterator
-from typing import TYPE_CHECKING, Any, Final
-
-from msgspec import Struct
+from collections.abc import Callable, Iterable, Iterator
+from math import inf
+from operator import itemgetter
+from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 
 from barrel_p2p.process.process import alias_in
+from barrel_p2p.process.runtime import Runtime
 from barrel_p2p.process.stacks import waits_at
 from barrel_p2p.servers.callers import has_left, is_call
 from barrel_p2p.servers.methods import methods_of
+from barrel_p2p.support.clock import LoopClock, Timers
 from barrel_p2p.support.repeat_log import RepeatLog
 from barrel_p2p.term.types import Reference
 
@@ -21,76 +22,110 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger("barrel_p2p.process")
 
-STUCK_S: Final = 30.0  # Six default timeouts. A handler that is only slow has ended by then.
-CHECK_INTERVAL_S: Final = 2.0  # One timer serves all handlers, and stops when none runs.
+STUCK_S: Final = 30.0  # For pools: six default timeouts. A handler that is only slow has ended by then.
+CHECK_INTERVAL_S: Final = 1.0
+
+H = TypeVar("H")
 
 
-class Orphan(Struct):
-    """A handler whose caller has left. It has a ``stack`` once it counts as stuck."""
+class StuckWatch(Generic[H]):
+    """Warns once of each handler that has been suspect for ``limit_s``. One timer runs while any may become stuck.
 
-    since: float
-    stack: tuple[str, ...] = ()
-    method: str = ""
+    ``running()`` yields the handlers with the times since which they are suspect, oldest first. The owner calls
+    ``start`` when a handler begins, unless the watch ``is_on``.
+    """
+
+    def __init__(
+        self,
+        runtime: Runtime,
+        limit_s: float,
+        running: Callable[[], Iterable[tuple[H, float]]],
+        warn: Callable[[H], None],
+    ) -> None:
+        self._now = runtime.now
+        self._limit_s = limit_s
+        self._running = running
+        self._warn = warn
+        self._timers = Timers(LoopClock(runtime.loop))
+        self._warned_until = -inf
+        self.is_on = False
+
+    def start(self) -> None:
+        self.is_on = True
+        self._timers.start("check", CHECK_INTERVAL_S, self._check)
+
+    def close(self) -> None:
+        self._timers.close()
+
+    def stuck(self) -> Iterator[tuple[H, float]]:
+        """The stuck handlers with the seconds for which they have been suspect, oldest first."""
+        now = self._now()
+        for handler, since in self._running():
+            if now - since < self._limit_s:
+                return
+            yield handler, now - since
+
+    def _check(self) -> None:
+        self.is_on = False
+        warned_until = self._warned_until
+        self._warned_until = self._now() - self._limit_s
+        for handler, since in self._running():
+            if since > self._warned_until:
+                self.start()
+                return
+            if since > warned_until:
+                self._warn(handler)
 
 
-class StuckHandlers:
-    """The server calls ``watch`` when a call begins and ``timer`` is None."""
-
-    __slots__ = ("_log", "_loop", "_orphans", "subject", "timer")
+class Orphans:
+    """Watches the handlers of a pooled server whose callers have left. A coroutine stands for each handler."""
 
     def __init__(self, loop: ServerLoop, subject: str) -> None:
         self._loop: Final = loop
         self.subject: Final = subject
         self._log: Final = RepeatLog(logger, logging.WARNING, loop.process.runtime.loop)
-        self._orphans: dict[Reference | None, Orphan] = {}
-        self.timer: asyncio.TimerHandle | None = None
-
-    def watch(self) -> None:
-        self.timer = self._loop.process.runtime.loop.call_later(CHECK_INTERVAL_S, self._check)
-
-    def listed(self) -> list[Orphan]:
-        return [orphan for orphan in self._orphans.values() if orphan.stack]
+        self._left_at: dict[Reference | None, float] = {}
+        self.watch = StuckWatch(loop.process.runtime, STUCK_S, self._running, self._warn)
 
     def close(self) -> None:
         self._log.close()
-        if self.timer is not None:
-            self.timer.cancel()
+        self.watch.close()
+        del self.watch  # It refers to this object.
 
-    def _check(self) -> None:
-        process = self._loop.process
-        now = process.runtime.loop.time()
-        known = self._orphans
-        self._orphans = {}
-        self.timer = None
-        for from_, coroutine in self._handlers():
-            if self.timer is None:
-                self.watch()
-            if not has_left(process, from_):
-                continue
-            alias = alias_in(from_[1])
-            orphan = self._orphans[alias] = known.get(alias) or Orphan(now)
-            if not orphan.stack and now - orphan.since >= STUCK_S:
-                orphan.stack = tuple(waits_at(coroutine)) or ("no line of the program",)
-                orphan.method = self._method_in(orphan.stack)
-                self._warn(orphan.stack)
-
-    def _handlers(self) -> Iterator[tuple[Any, object]]:
-        """The ``from_`` and the coroutine of each call. Tasks come first, because the loop may only wait for one."""
-        loop = self._loop
-        if loop.methods is not None:
-            for task, from_ in loop.methods.running.items():
-                yield from_, task.get_coro()
-        if is_call(loop.message):
-            yield loop.message[1], loop.process.coro
-
-    def _method_in(self, stack: tuple[str, ...]) -> str:
+    def method_in(self, stack: list[str]) -> str:
         """The marked method that was called. Each place ends with the qualified name of its function."""
         functions = (place.rpartition(".")[2] for place in stack)
         return next(filter(methods_of(type(self._loop.server)).__contains__, functions), "")
 
-    def _warn(self, stack: tuple[str, ...]) -> None:
+    def _running(self) -> list[tuple[object, float]]:
+        process = self._loop.process
+        known = self._left_at
+        self._left_at = {}
+        handlers: dict[Reference | None, tuple[object, float]] = {}
+        for from_, coroutine in self._calls():
+            alias = alias_in(from_[1])
+            if has_left(process, from_):
+                self._left_at[alias] = known.get(alias, process.runtime.now())
+            handlers[alias] = (coroutine, self._left_at.get(alias, inf))
+        return sorted(handlers.values(), key=itemgetter(1))
+
+    def _calls(self) -> Iterator[tuple[Any, object]]:
+        """The ``from_`` and the coroutine of each call. Tasks come last, because the loop may only wait for one."""
+        loop = self._loop
+        if is_call(loop.message):
+            yield loop.message[1], loop.process.coro
+        if loop.methods is not None:
+            for task, from_ in loop.methods.running.items():
+                yield from_, task.get_coro()
+
+    def _warn(self, coroutine: object) -> None:
+        stack = stack_of(coroutine)
         text = (
             f"{self.subject} is stuck in a call whose caller left {STUCK_S:g} s ago. Give its waits a timeout, or use "
             "@method(cancellable=True). It waits at"
         )
-        self._log.log(stack, "\n".join([text, *stack]))
+        self._log.log(tuple(stack), "\n".join([text, *stack]))
+
+
+def stack_of(coroutine: object) -> list[str]:
+    return waits_at(coroutine) or ["no line of the program"]

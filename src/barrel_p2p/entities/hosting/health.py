@@ -11,7 +11,7 @@ from bisect import bisect_left
 from collections.abc import Iterable, Iterator
 from functools import partial
 from heapq import nlargest
-from math import inf
+from itertools import islice
 from operator import itemgetter
 from typing import Any, Final
 
@@ -31,7 +31,8 @@ from barrel_p2p.process.traced import Span
 from barrel_p2p.servers.methods import Method, methods_of
 from barrel_p2p.servers.results import CALLER_LEFT, Stop
 from barrel_p2p.servers.server_loop import ServerLoop
-from barrel_p2p.support.clock import Timers, precise_clock
+from barrel_p2p.servers.stuck import StuckWatch, stack_of
+from barrel_p2p.support.clock import precise_clock
 from barrel_p2p.support.reason_text import reason_text
 from barrel_p2p.support.shown import printable, shown
 
@@ -119,13 +120,11 @@ class Health:
         self._tracing = context.runtime.tracing
         self._clock = precise_clock(context.runtime.loop)
         self._problems = Problems(context, kind)
-        self._timers = Timers(context)
         self._methods: dict[str, _Method] = {}  # These are marked methods and callbacks, so their number is bounded.
         self._busy: dict[Activity, ServerLoop] = {}  # These entities run a callback. The oldest comes first.
-        self._is_watching = False
+        self._watch = StuckWatch(context.runtime, STUCK_S, self._running, self._warn_stuck)
         self._is_stopping = False
         self._is_stopped = False
-        self._watched_until = -inf  # The callbacks that began until then have been reported as stuck.
         self._busiest: list[tuple[Key, float]] = []
         self._busiest_at = context.now()
         self._saves = self._telemetry.buckets(instruments.SAVE_DURATION, kind, "ok")
@@ -145,7 +144,7 @@ class Health:
 
     def stop(self) -> None:
         self._is_stopped = True
-        self._timers.close()
+        self._watch.close()
         self._problems.stop()
 
     # --- calls --------------------------------------------------------------------------------------------------------
@@ -159,8 +158,8 @@ class Health:
             activity.span = self._tracing.spans.call(self.kind, key, activity.method.name)
         self._busy[activity] = entity
         activity.began = self._clock()
-        if not self._is_watching:
-            self._watch_in(STUCK_S)
+        if not self._watch.is_on:
+            self._watch.start()
 
     def end(self, activity: Activity, result: Any) -> None:
         """The callback has returned ``result``."""
@@ -252,8 +251,8 @@ class Health:
     def begin_start(self, entity: ServerLoop, activity: Activity) -> None:
         self._busy[activity] = entity
         activity.began = self._clock()
-        if not self._is_watching:
-            self._watch_in(STUCK_S)
+        if not self._watch.is_on:
+            self._watch.start()
 
     def end_start(self, activity: Activity, *, is_ok: bool) -> None:
         self._busy.pop(activity, None)
@@ -353,17 +352,15 @@ class Health:
     def problems(self) -> list[Problem]:
         """The entities that are stuck now, and those that have had a problem recently."""
         now = self._context.now()
-        ahead = self._context.now() - self._clock()
         stuck = []
-        for activity, entity in self._stuck():
+        for activity, age in islice(self._watch.stuck(), MAX_STUCK):
+            entity = self._busy[activity]
             detail = f"waits at {_waits_at(entity)[-1].rpartition('/')[2]}; mailbox: {entity.process.queued}"
-            stuck.append(Problem("stuck", activity.key, activity.method.name, detail, activity.began + ahead, now))
-            if len(stuck) == MAX_STUCK:
-                break
+            stuck.append(Problem("stuck", activity.key, activity.method.name, detail, now - age, now))
         return stuck + self._problems.listed()
 
     def count_stuck(self) -> int:
-        return sum(1 for _ in self._stuck())
+        return sum(1 for _ in self._watch.stuck())
 
     def busiest(self, entities: Iterable[tuple[Activity, int]]) -> list[tuple[Key, float]]:
         """The keys with the most messages a second since the last look. ``entities`` have their numbers of messages."""
@@ -378,33 +375,15 @@ class Health:
             self._busiest_at = self._context.now()
         return self._busiest
 
-    def _stuck(self) -> Iterator[tuple[Activity, ServerLoop]]:
-        latest = self._clock() - STUCK_S
-        for activity, entity in self._busy.items():
-            if activity.began > latest:
-                return
-            yield activity, entity
+    def _running(self) -> Iterator[tuple[Activity, float]]:
+        return ((activity, activity.began) for activity in self._busy)
 
-    def _watch_in(self, seconds: float) -> None:
-        self._is_watching = True
-        self._timers.start("watch", seconds, self._watch)
-
-    def _watch(self) -> None:
-        """Warn once of each callback that has become stuck. One timer serves all callbacks."""
-        now = self._clock()
-        self._is_watching = False
-        reported = self._watched_until
-        self._watched_until = now - STUCK_S
-        for activity, entity in self._busy.items():
-            if activity.began > self._watched_until:
-                self._watch_in(max(activity.began - self._watched_until, STUCK_S / 10))
-                return
-            if activity.began > reported:
-                text = "is stuck in %s for %.0f s (mailbox: %d). `barrel entities restart` ends it. It waits at"
-                method = activity.method.name
-                stack = "\n".join(_waits_at(entity))
-                arguments = (method, now - activity.began, entity.process.queued, stack)
-                self._problems.log("stuck", activity.key, method, Line(logging.WARNING, text + "\n%s", arguments))
+    def _warn_stuck(self, activity: Activity) -> None:
+        entity = self._busy[activity]
+        method = activity.method.name
+        text = "is stuck in %s for %.0f s (mailbox: %d). `barrel entities restart` ends it. It waits at\n%s"
+        arguments = (method, self._clock() - activity.began, entity.process.queued, "\n".join(_waits_at(entity)))
+        self._problems.log("stuck", activity.key, method, Line(logging.WARNING, text, arguments))
 
 
 def _method_name(entity: ServerLoop, name: str) -> str:
@@ -437,7 +416,6 @@ def _cause(error: BaseException) -> Any:
 
 def _waits_at(entity: ServerLoop) -> list[str]:
     """A stream that holds up its key runs in the newest task."""
-    places = waits_at(entity.process.coro)
-    if not places and entity.methods is not None and entity.methods.running:
-        places = waits_at(next(reversed(entity.methods.running)).get_coro())
-    return places or ["no line of the program"]
+    if waits_at(entity.process.coro) or entity.methods is None or not entity.methods.running:
+        return stack_of(entity.process.coro)
+    return stack_of(next(reversed(entity.methods.running)).get_coro())
