@@ -47,6 +47,15 @@ async def test_the_pauses_of_two_nodes_do_not_add_up(world, pause_at):
 
 
 @story
+async def test_a_busy_relay_delays_heartbeats_by_one_job_and_not_by_two(world):
+    alice, relay, carol = await world.cluster(3)
+    world.cut(alice, carol)
+    await asyncio.sleep(10)
+    await run_jobs(relay, 6, 3)
+    assert not [line for line in warnings_of(world) if "counts as dead" in line.text]
+
+
+@story
 async def test_a_busy_node_still_notices_a_death(world):
     alice, bob = await world.cluster(2)
     bob.power_off()
