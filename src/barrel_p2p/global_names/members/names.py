@@ -43,7 +43,7 @@ from barrel_p2p.global_names.driver import GlobalDriver
 from barrel_p2p.global_names.events import ChangeAsked, NameChanged
 from barrel_p2p.global_names.members.requests import CHECKSUM, RETRY, Requests
 from barrel_p2p.global_names.members.table import Holder, NameTable, digest
-from barrel_p2p.global_names.members.waves import WAVE_S, Waves
+from barrel_p2p.global_names.members.waves import WAVE_S, Wave, Waves
 from barrel_p2p.global_names.wire import is_name, is_node
 from barrel_p2p.membership.joining.service import JoiningService
 from barrel_p2p.membership.owned_map import EntryChanged
@@ -347,7 +347,7 @@ class MemberNames(PeerListener):
     def _serve(self, request: Any) -> Any:
         match request:
             case ("wave", origin, int() as creation, int() as number, question) if is_node(origin):
-                return self._waves.received((origin, creation, number), question)
+                return self._waves.received(Wave.from_wire(origin, creation, number), question)
             case ("register", name, Pid() as pid, method, bool() as replace) if is_name(name):
                 is_ours = pid.node == self._context.name and not self._driver.mesh
                 return is_ours and self._register_for_peer(Holder(name, pid, method), replace)

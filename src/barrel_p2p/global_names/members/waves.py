@@ -16,7 +16,7 @@ the origin of the earlier one.
 A wave leaves out each path that is silent, and so reaches the node behind it by other ways.
 
 All paths of a busy node are silent, and it may answer no wave in time. So beside its retries, the origin sends one
-*patient* wave at a time, which waits for silent paths too. A negative number marks it.
+*patient* wave at a time, which waits for silent paths too. On the wire, its number is negative.
 """
 
 from __future__ import annotations
@@ -25,7 +25,9 @@ import asyncio
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from itertools import count
-from typing import Any, Final
+from typing import Any, Final, Self
+
+from msgspec import Struct
 
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.global_names.members.requests import RETRY, Requests
@@ -41,6 +43,21 @@ MAX_DIALS: Final = 4  # missing nodes that a wave goes to directly. They pass it
 
 Answers = dict[Atom, Any]
 Echo = tuple[Answers, dict[Atom, int]]
+
+
+class Wave(Struct, frozen=True):
+    origin: Atom
+    creation: int
+    number: int
+    is_patient: bool
+
+    @classmethod
+    def from_wire(cls, origin: Atom, creation: int, number: int) -> Self:
+        return cls(origin, creation, abs(number), is_patient=number < 0)
+
+    def request(self, question: Any) -> tuple[Any, ...]:
+        number = -self.number if self.is_patient else self.number
+        return Atom("wave"), self.origin, self.creation, number, question
 
 
 class Waves:
@@ -65,7 +82,7 @@ class Waves:
         self._neighbours = neighbours
         self._answer = answer
         self._numbers = count(1)
-        self._seen: dict[tuple[Atom, int, int], float] = {}
+        self._seen: dict[Wave, float] = {}
         self._origins: dict[Atom, int] = {}  # of these waves, with their creations
         self._timers = Timers(self._context)
         self.missed: list[Atom] = []
@@ -112,13 +129,12 @@ class Waves:
     async def _send(self, question: Any, missing: list[Atom], *, is_patient: bool = False) -> Echo:
         """Begin a wave, which also goes directly to some of the missing nodes."""
         context = self._context
-        number = next(self._numbers)
-        wave = (context.name, context.creation, -number if is_patient else number)
+        wave = Wave(context.name, context.creation, next(self._numbers), is_patient)
         self._remember(wave)
         direct = context.rng.sample(missing, min(len(missing), MAX_DIALS))
         return await self._spread(wave, question, direct)
 
-    def received(self, wave: tuple[Atom, int, int], question: Any) -> Any:
+    def received(self, wave: Wave, question: Any) -> Any:
         """Return the reply to a wave of a peer, or a coroutine for it."""
         if wave in self._seen:
             return {}, {}
@@ -153,14 +169,13 @@ class Waves:
         required += [node for node, creation in origins.items() if not self.is_gone(node, creation)]
         return [node for node in dict.fromkeys(required) if node not in answers]
 
-    async def _spread(self, wave: tuple[Atom, int, int], question: Any, direct: list[Atom]) -> Echo:
+    async def _spread(self, wave: Wave, question: Any, direct: list[Atom]) -> Echo:
         answers = {self._context.name: self._answer(question)}
         origins = {node: creation for node, creation in self._origins.items() if not self.is_gone(node, creation)}
         peers = dict.fromkeys([*(peer for peer in self._neighbours() if not self.is_gone(peer)), *direct])
-        request = (Atom("wave"), *wave, question)
-        origin, _, number = wave
-        ask = self._requests.ask_despite_silence if number < 0 else self._requests.ask_directly
-        replies = [ask(peer, request) for peer in peers if peer != origin]
+        request = wave.request(question)
+        ask = self._requests.ask_despite_silence if wave.is_patient else self._requests.ask_directly
+        replies = [ask(peer, request) for peer in peers if peer != wave.origin]
         try:
             if replies:
                 with suppress(TimeoutError):
@@ -177,17 +192,17 @@ class Waves:
                     origins |= {node: run for node, run in recent.items() if is_node(node) and type(run) is int}
         return answers, origins
 
-    def _remember(self, wave: tuple[Atom, int, int]) -> None:
+    def _remember(self, wave: Wave) -> None:
         if len(self._seen) >= MAX_SEEN:
             self._forget(MAX_SEEN // 2)
         if not self._seen:
             self._timers.start("forget", WAVE_S, self._forget)
         self._seen[wave] = self._context.now()
-        self._origins[wave[0]] = wave[1]
+        self._origins[wave.origin] = wave.creation
 
     def _forget(self, at_least: int = 0) -> None:
         oldest = self._context.now() - WAVE_S
         self._seen = {wave: at for wave, at in list(self._seen.items())[at_least:] if at > oldest}
-        self._origins = {origin: creation for origin, creation, _ in self._seen if origin in self._origins}
+        self._origins = {wave.origin: wave.creation for wave in self._seen if wave.origin in self._origins}
         if self._seen:
             self._timers.start("forget", WAVE_S, self._forget)
