@@ -49,7 +49,7 @@ def warnings(world):
 
 
 def held_bytes(host):
-    return host.node._service(PubSubService)._sender.outbox.history.total
+    return host.node._service(PubSubService)._sender.window.history.total
 
 
 def stranger_to(host, hosts):

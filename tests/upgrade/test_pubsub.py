@@ -8,7 +8,7 @@ from contextlib import ExitStack
 from pathlib import Path
 
 from barrel_p2p import receive
-from barrel_p2p.pubsub.outbox import MAX_DIRECT
+from barrel_p2p.pubsub.send_window import MAX_DIRECT
 from harness.cluster import Cluster, run
 from harness.waiting import until
 from upgrade.releases import TODAY, Release

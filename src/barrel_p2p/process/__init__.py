@@ -28,9 +28,8 @@ system       inspects and controls a running server, like OTP's sys
 
 from barrel_p2p.support.moved import keep_importable
 
-keep_importable(
+_MOVED = (
     "child decorated gen_server handles method_calls methods parameters reader_watch results server_loop streamed "
-    "supervisor",
-    old=__name__,
-    new="barrel_p2p.servers",
+    "supervisor"
 )
+keep_importable({f"{__name__}.{name}": f"barrel_p2p.servers.{name}" for name in _MOVED.split()})

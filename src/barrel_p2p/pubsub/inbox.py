@@ -1,4 +1,4 @@
-"""The receiving side of publish/subscribe: takes each chunk of a publisher once and in order. See ``outbox.py``.
+"""The receiving side of publish/subscribe: takes each chunk of a publisher once and in order. See ``send_window.py``.
 
 A subscription counts for the messages that are published after it. So the times of a publisher are translated to our
 clock. Nodes of one host share a clock. Otherwise a frame can't have arrived before it was sent, and that gives the

@@ -13,7 +13,7 @@ from barrel_p2p.membership.service import Membership
 from barrel_p2p.metrics.instruments import PUBSUB_DROPPED
 from barrel_p2p.overlay.broadcast import BroadcastDriver
 from barrel_p2p.process.process import Gate
-from barrel_p2p.pubsub import outbox, wire
+from barrel_p2p.pubsub import send_window, wire
 from barrel_p2p.pubsub.chunks import Packer
 from barrel_p2p.pubsub.known_topics import Topics
 from barrel_p2p.pubsub.messages import Frame, Run, key_of
@@ -59,10 +59,10 @@ class Sender(Driver):
     ) -> None:
         max_bytes = context.options.send_hard_limit * 3 // 4  # the rest is for frames in channels, and the allocator
         window = min(context.options.send_high_water, max_bytes // 4 + 1)
-        self.outbox = outbox.SendWindow(
+        self.window = send_window.SendWindow(
             window=window, max_bytes=max_bytes, way_to=self._way_to, is_connected=is_connected
         )
-        super().__init__(self.outbox, context)
+        super().__init__(self.window, context)
         self._context = context
         self._broadcasts = broadcasts
         self._membership = membership
@@ -92,7 +92,7 @@ class Sender(Driver):
     def flush(self) -> None:
         if chunks := self._packer.take():
             self.flushed_at = self._context.now()
-            self.tell(outbox.Published(chunks))
+            self.tell(send_window.Published(chunks))
 
     def _end_turn(self) -> None:
         self._collects, self._added = self._added, False
@@ -103,11 +103,11 @@ class Sender(Driver):
 
     async def finish(self) -> None:
         """Wait for the acknowledgements, for as long as any arrive."""
-        polls, progress = 0, self.outbox.progress
-        while not self.outbox.is_delivered and polls < PATIENCE_POLLS and not self._stopped:
+        polls, progress = 0, self.window.progress
+        while not self.window.is_delivered and polls < PATIENCE_POLLS and not self._stopped:
             await self._context.sleep(POLL_S)
-            polls, progress = polls + 1 if progress == self.outbox.progress else 0, self.outbox.progress
-        for peer, count in self.outbox.undelivered().items():
+            polls, progress = polls + 1 if progress == self.window.progress else 0, self.window.progress
+        for peer, count in self.window.undelivered().items():
             self._dropped(peer, count, "stopped", first=True)
 
     def stop(self) -> None:
@@ -116,30 +116,30 @@ class Sender(Driver):
             gate.open()
         self.congested.clear()
 
-    def _way_to(self, node: Atom) -> outbox.Way:
+    def _way_to(self, node: Atom) -> send_window.Way:
         peer = self._membership.table[node]
         if peer.path is not PathState.ANSWERS:
             return "silent"
         return "direct" if peer.is_connected else "unconnected"
 
-    def _perform(self, action: outbox.Action) -> None:
+    def _perform(self, action: send_window.Action) -> None:
         match action:
-            case outbox.Send():
+            case send_window.Send():
                 self._send(action)
-            case outbox.CheckPath(peer):
+            case send_window.CheckPath(peer):
                 self._membership.paths.check(peer)
-            case outbox.Congested(run, None):
+            case send_window.Congested(run, None):
                 self.congested.pop(run)[1].open()
-            case outbox.Congested(run, Topics() as topics):
+            case send_window.Congested(run, Topics() as topics):
                 if run in self.congested:  # its topics have changed, so its publishers must look again
                     self.congested[run][1].open()
                 gate = Gate()
                 gate.closed = True
                 self.congested[run] = (topics, gate)
-            case outbox.Dropped(peer, count, reason, first):
+            case send_window.Dropped(peer, count, reason, first):
                 self._dropped(peer, count, reason, first=first)
 
-    def _send(self, action: outbox.Send) -> None:
+    def _send(self, action: send_window.Send) -> None:
         context = self._context
         frame = Frame((context.name, context.creation), context.now(), epoch_ms(context), action.to, action.chunks)
         if action.broadcast:
@@ -149,7 +149,7 @@ class Sender(Driver):
         try:
             context.send(run[0], wire.NAME, wire.of_frame(frame))
         except EncodeError:  # the node was not connected when the message was checked
-            self.tell(outbox.Refused(run, action.chunks[0]))
+            self.tell(send_window.Refused(run, action.chunks[0]))
 
     def _dropped(self, peer: Atom, count: int, reason: str, *, first: bool) -> None:
         self._context.telemetry.count(PUBSUB_DROPPED, peer, reason, by=count)

@@ -29,8 +29,8 @@ from barrel_p2p.pubsub.exported import ExportedTopics
 from barrel_p2p.pubsub.inbox import Arrived
 from barrel_p2p.pubsub.known_topics import PieceReceived, Publishing
 from barrel_p2p.pubsub.messages import Run, key_of
-from barrel_p2p.pubsub.outbox import Joined, PathChanged
 from barrel_p2p.pubsub.receiver import Receiver
+from barrel_p2p.pubsub.send_window import Joined, PathChanged
 from barrel_p2p.pubsub.sender import Sender, epoch_ms
 from barrel_p2p.pubsub.subscribers import Subscribers
 from barrel_p2p.pubsub.topics_driver import TopicsDriver

@@ -9,9 +9,9 @@ from importlib.machinery import ModuleSpec
 from types import ModuleType
 
 
-def keep_importable(modules: str, *, old: str, new: str) -> None:
-    """Let the package ``old`` offer modules of the package ``new``. Spaces separate the names in ``modules``."""
-    sys.meta_path.append(_Importer({f"{old}.{name}": f"{new}.{name}" for name in modules.split()}))
+def keep_importable(new_names: dict[str, str]) -> None:
+    """Let each old name import the module of its new name. Both are full names."""
+    sys.meta_path.append(_Importer(new_names))
 
 
 class _Importer:

@@ -7,7 +7,7 @@ import pytest
 
 from barrel_p2p import Atom, receive, spawn
 from barrel_p2p.overlay.service import Overlay
-from barrel_p2p.pubsub import history, outbox, wire
+from barrel_p2p.pubsub import history, send_window, wire
 from barrel_p2p.pubsub.chunks import Packer, unpack
 from barrel_p2p.pubsub.messages import MAX_TOPICS, Ack, Addressee, Frame, Interest, key_of
 from barrel_p2p.pubsub.topic_set import joined
@@ -321,7 +321,7 @@ async def test_a_message_that_is_too_large_for_one_node_holds_back_no_other(worl
 @pytest.mark.long
 @story
 async def test_many_subscribers_need_no_further_connections(world):
-    hosts = await world.cluster(outbox.MAX_DIRECT + 8)
+    hosts = await world.cluster(send_window.MAX_DIRECT + 8)
     heard = [listen(host, "prices") for host in hosts]
     await asyncio.sleep(10)
     alice, victim = hosts[-1], hosts[3]
