@@ -293,9 +293,8 @@ class HyParView(Links):
 
     def _forward_join(self, peer: str, message: ForwardJoin) -> None:
         joiner, ttl = message.joiner, min(message.ttl, self.config.arwl)  # rule 9
-        if (
-            joiner == self.name or joiner in self._leaves or has_ephemeral_name(joiner)
-        ):  # Erlang sends walks for clients
+        # Erlang nodes send walks for clients too.
+        if joiner == self.name or joiner in self._leaves or has_ephemeral_name(joiner):
             return
         if joiner not in self._active:
             if ttl <= 0 or len(self._active) <= 1:
@@ -407,9 +406,8 @@ class HyParView(Links):
     def _merge(self, names: tuple[str, ...], sent: list[str], origin: str | None = None) -> None:
         """No walk reaches a client, so it takes the word of members as a sign of life."""
         for name in names:
-            if (
-                name != self.name and not self._is_linked(name) and not has_ephemeral_name(name)
-            ):  # Erlang nodes name clients
+            # Erlang nodes name clients too.
+            if name != self.name and not self._is_linked(name) and not has_ephemeral_name(name):
                 self._passive.add(name, self._now, sent, hearsay=name != origin and not self._is_client)
         if self.has_room:
             self._fill()
