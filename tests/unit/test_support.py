@@ -1,11 +1,13 @@
-"""The helpers for backoff, waiting, slices and cancellation."""
+"""The helpers for backoff, waiting, slices, cancellation and warnings."""
 
 import asyncio
+import logging
 
 import pytest
 
 from barrel_p2p.support.backoff import Backoff
 from barrel_p2p.support.clock import LoopClock, Timers
+from barrel_p2p.support.once_log import OnceLog
 from barrel_p2p.support.slices import batched, in_slices
 from barrel_p2p.support.tasks import Tasks, cancel_and_wait, start_task
 from barrel_p2p.support.waiting import wait_until
@@ -15,6 +17,16 @@ def test_a_backoff_doubles_within_its_bounds() -> None:
     backoff = Backoff(0.5, 3.0)
     assert [backoff.after(delay) for delay in (0, 0.5, 1, 2, 3)] == [0.5, 1, 2, 3, 3]
     assert [backoff.nth(n) for n in (-1, 0, 1, 2, 3, 10**9)] == [0.5, 0.5, 1, 2, 3, 3]
+
+
+def test_a_warning_is_logged_once_for_each_text_and_cause(caplog: pytest.LogCaptureFixture) -> None:
+    once = OnceLog(logging.getLogger("test"))
+    for attempt in range(2):
+        once.warning("slow in attempt %d", attempt)
+        for kind in ("cart", "order"):
+            once.warning("%s is large", kind, cause=kind)
+    assert caplog.messages == ["slow in attempt 0", "cart is large", "order is large"]
+    assert {record.pathname for record in caplog.records} == {__file__}, "the log's limit counts by the caller's line"
 
 
 async def test_the_event_loop_turns_after_each_slice() -> None:

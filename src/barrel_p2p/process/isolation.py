@@ -16,6 +16,7 @@ from msgspec import Struct
 
 from barrel_p2p._native import Waiter
 from barrel_p2p.errors import DecodeError, EncodeError, Refused
+from barrel_p2p.support.once_log import OnceLog
 from barrel_p2p.term.codec import Codec, is_term
 from barrel_p2p.term.refusals import with_class
 from barrel_p2p.term.types import Atom
@@ -33,7 +34,7 @@ class Isolation:
         """Without a kind, it doesn't warn."""
         self._codec = codec
         self._kind = kind
-        self._has_warned = kind is None
+        self._once = OnceLog(log)
 
     def copy(self, value: Any) -> Any:
         """The value as another node would get it. One that can't be sent is returned itself, with one warning."""
@@ -43,13 +44,12 @@ class Isolation:
             term = with_class(value, is_term) if isinstance(value, Refused) else value
             copy = self._codec.decode(self._codec.encode(term))
         except (EncodeError, DecodeError) as error:
-            if not self._has_warned:
-                self._has_warned = True
+            if self._kind is not None:
                 text = (
                     "an entity of %r and a process of its node share a value that can't be sent. "
                     "That will fail when the entity runs on another node: %s"
                 )
-                log.warning(text, self._kind, error)
+                self._once.warning(text, self._kind, error)
             return value
         try:
             return _with_classes(value, copy)

@@ -22,6 +22,7 @@ from operator import is_
 from types import NoneType
 from typing import Any, Final, Literal
 
+from barrel_p2p.support.once_log import OnceLog
 from barrel_p2p.term import models, objects, stored, unknown_fields
 from barrel_p2p.term.hints import alternatives, field_hints
 from barrel_p2p.term.hints import hints_of as hints_of
@@ -72,7 +73,7 @@ class _Form:
         self.annotation = annotation
         self.members = [_Member(*each) for each in alternatives(annotation)]
         self.is_choice = sum(each.kind is not NoneType for each in self.members) > 1
-        self.has_warned = False
+        self._once = OnceLog(log)
         kinds = [each.kind for each in self.members]
         has_rival = any(issubclass(kind, (enum.Enum, bytearray)) for kind in kinds)
         #: Any value of these classes fits.
@@ -143,9 +144,7 @@ class _Form:
         return value, True
 
     def _warn(self, reason: str) -> None:
-        if not self.has_warned:
-            self.has_warned = True
-            log.warning("a value for %s stays as it has arrived, because %s", self.annotation, reason)
+        self._once.warning("a value for %s stays as it has arrived, because %s", self.annotation, reason)
 
 
 class _Member:

@@ -20,6 +20,7 @@ from barrel_p2p.cluster.reminders.service import RemindersService
 from barrel_p2p.entities.service import EntitiesService
 from barrel_p2p.node.node import Node
 from barrel_p2p.support.clock import Calendar, wall_ms
+from barrel_p2p.support.once_log import OnceLog
 from barrel_p2p.testing.clock import Alarm
 
 log = logging.getLogger("barrel_p2p.entities")
@@ -117,7 +118,7 @@ class _Work:
         self._nodes = nodes
         self._since: dict[Hashable, float] = {}
         self._failover_since: float | None = None
-        self._has_warned = False
+        self._once = OnceLog(log)
 
     async def until_done(self) -> None:
         loop, quiet, messages = asyncio.get_running_loop(), 0, -1
@@ -133,9 +134,9 @@ class _Work:
             quiet = 0 if is_busy or (turn and messages != before) else quiet + 1
             if quiet == QUIET_TURNS or now - began > 2 * PATIENCE_S:  # The test may keep the nodes busy itself.
                 break
-        if self._since and not self._has_warned:
-            self._has_warned = True
-            log.warning("advance goes on while a handler still runs after %g s, so its timers may be late", PATIENCE_S)
+        if self._since:
+            text = "advance goes on while a handler still runs after %g s, so its timers may be late"
+            self._once.warning(text, PATIENCE_S)
 
     def _awaits_failover(self, now: float) -> bool:
         """Hosts that disagree about who lives run no reminders. That can take a lease, which keeps the real time."""

@@ -30,6 +30,7 @@ from barrel_p2p.membership.peer import PeerChanged
 from barrel_p2p.membership.service import Membership
 from barrel_p2p.support.clock import Timers
 from barrel_p2p.support.machine import EARLY
+from barrel_p2p.support.once_log import OnceLog
 from barrel_p2p.term.node_name import host_of
 from barrel_p2p.term.types import Atom
 
@@ -67,7 +68,8 @@ class Absence:
         self._ended: dict[Atom, float] = dict.fromkeys(self._remembered, inf)  # with the time to forget each
         self._started = self._next_ask = 0.0
         self._met = inf  # since when there has been a member
-        self._has_warned = self._is_stopped = False
+        self._once = OnceLog(log)
+        self._is_stopped = False
         membership.watch(self._peer_changed)
 
     def start(self) -> None:
@@ -104,9 +106,8 @@ class Absence:
             else:
                 for peer in silent:
                     self._kernel.dial(peer, "reminders")
-        if age >= ALONE_S and not self._alive and not self._has_warned:
-            self._has_warned = True
-            log.warning(
+        if age >= ALONE_S and not self._alive:
+            self._once.warning(
                 "the reminders from before this start wait, because %s may have fired them and can't be reached. "
                 "They fire when this node has joined another one, or %d minutes after its start",
                 ", ".join(silent),

@@ -14,6 +14,7 @@ from typing import Any, Final
 from barrel_p2p.storage.due import TIMED, Found
 from barrel_p2p.storage.postgres.address import Address
 from barrel_p2p.storage.postgres.sql import PAGE
+from barrel_p2p.support.once_log import OnceLog
 
 log = logging.getLogger("barrel_p2p.storage")
 
@@ -70,7 +71,7 @@ class TableIndex:
     def __init__(self, address: Address, ask: Callable[..., Awaitable[list[Any]]]) -> None:
         self._address = address
         self._ask = ask
-        self._has_warned = False
+        self._once = OnceLog(log)
 
     async def is_usable(self) -> bool:
         if await self._exists():
@@ -78,14 +79,12 @@ class TableIndex:
         await self._ask(MAKE_INDEX)
         if await self._exists():
             return True
-        if not self._has_warned:
-            self._has_warned = True
-            log.warning(
-                "%s has no index of due reminders, so each host reads all its records every ten minutes. The table is "
-                "large or locked, or this role doesn't own it. Let its owner run:\n%s",
-                self._address,
-                STEPS % "CONCURRENTLY",
-            )
+        self._once.warning(
+            "%s has no index of due reminders, so each host reads all its records every ten minutes. The table is "
+            "large or locked, or this role doesn't own it. Let its owner run:\n%s",
+            self._address,
+            STEPS % "CONCURRENTLY",
+        )
         return False
 
     async def _exists(self) -> bool:
