@@ -15,7 +15,6 @@ import signal
 import sys
 import tempfile
 import time
-from asyncio.subprocess import PIPE, Process
 from pathlib import Path
 from typing import Any, Final
 
@@ -23,6 +22,7 @@ from chaos.checks import History, failures
 from chaos.plan import OF_ONE_NODE, Fault, draw, shape_of
 from harness.net.switch import Switch
 from harness.net.wire import why_no_namespaces
+from harness.os_process import Command
 
 WORKER: Final = Path(__file__).with_name("worker.py")
 REST: Final = 3.0  # seconds of load after the last fault
@@ -42,7 +42,7 @@ class Member:
         self._directory = directory
         self._starts = 0
         self.life = ""
-        self.process: Process | None = None
+        self.command: Command | None = None
         self.in_trouble = asyncio.Lock()
         self.publish()
 
@@ -55,42 +55,22 @@ class Member:
     async def start(self) -> None:
         self._starts += 1
         self.life = f"{self.name}#{self._starts:02}"
-        command = [*self._switch.hosts[self._number].inside, sys.executable, str(WORKER), self.life, self._load]
-        self.process = await asyncio.create_subprocess_exec(
-            *command, cwd=self._directory, stdin=PIPE, stdout=PIPE, limit=1 << 24
-        )
-        assert await self._line() == "ready"
-
-    async def _line(self) -> str:
-        assert self.process is not None and self.process.stdout is not None
-        line = await asyncio.wait_for(self.process.stdout.readline(), ANSWER)
-        assert line, f"{self.life} ended by itself, with status {await self.process.wait()}"
-        return line.decode().strip()
-
-    def tell(self, command: str) -> None:
-        assert self.process is not None and self.process.stdin is not None
-        self.process.stdin.write(f"{command}\n".encode())
-
-    def signal(self, number: signal.Signals) -> None:
-        assert self.process is not None
-        self.process.send_signal(number)
+        words = [*self._switch.hosts[self._number].inside, sys.executable, WORKER, self.life, self._load]
+        log = self._directory / f"{self.life}.log"
+        self.command = Command(self.life, words, log=log, patience=ANSWER, cwd=self._directory)
+        await asyncio.to_thread(self.command.await_start)
 
     async def report(self) -> dict[str, Any]:
-        self.tell("report")
-        answer: dict[str, Any] = json.loads(await self._line())
-        return answer
+        self.command.tell("report")
+        return json.loads(await asyncio.to_thread(self.command.line))
 
     async def stop(self) -> None:
-        """End the node in order."""
-        assert self.process is not None and self.process.stdin is not None
-        self.process.stdin.close()
-        status = await asyncio.wait_for(self.process.wait(), ANSWER)
-        assert status == 0, f"{self.life} ended with status {status}"
+        await asyncio.to_thread(self.command.stop)
+        self.command.close()
 
-    async def kill(self) -> None:
-        if self.process is not None and self.process.returncode is None:
-            self.process.kill()
-            await self.process.wait()
+    def kill(self) -> None:
+        if self.command is not None:
+            self.command.close()
 
 
 class Run:
@@ -111,12 +91,13 @@ class Run:
                     group.create_task(self.suffer(fault))
             await asyncio.sleep(REST)
             for member in self.members:
-                member.tell("quiet")
+                member.command.tell("quiet")
             found = await self._judge()
             await asyncio.gather(*(member.stop() for member in self.members))
             return found
         finally:
-            await asyncio.gather(*(member.kill() for member in self.members))
+            for member in self.members:
+                member.kill()
 
     async def suffer(self, fault: Fault) -> None:
         await asyncio.sleep(fault.at)
@@ -135,11 +116,11 @@ class Run:
     async def _break(self, member: Member, fault: Fault) -> None:
         match fault.kind:
             case "kill":
-                await member.kill()
+                member.kill()
                 await asyncio.sleep(fault.lasts)
                 await member.start()
             case "erase":
-                await member.kill()
+                member.kill()
                 self._erased.update(path.stem for path in self.directory.glob(f"{member.name}#*.jsonl"))
                 shutil.rmtree(self.directory / member.name / "maps")
                 await asyncio.sleep(fault.lasts)
@@ -149,13 +130,13 @@ class Run:
                 await asyncio.sleep(fault.lasts)
                 await member.start()
             case "freeze":
-                member.signal(signal.SIGSTOP)
+                member.command.signal(signal.SIGSTOP)
                 await asyncio.sleep(fault.lasts)
-                member.signal(signal.SIGCONT)
+                member.command.signal(signal.SIGCONT)
             case "clock":
-                member.tell(f"clock {CLOCK}")
+                member.command.tell(f"clock {CLOCK}")
                 await asyncio.sleep(fault.lasts)
-                member.tell("clock 0")
+                member.command.tell("clock 0")
             case "address":
                 self._switch.move(fault.nodes[0])
                 member.publish()

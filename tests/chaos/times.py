@@ -69,13 +69,14 @@ class Timing(Run):
                 await asyncio.sleep(REST)
             return trials
         finally:
-            await asyncio.gather(*(member.kill() for member in self.members))
+            for member in self.members:
+                member.kill()
 
     def _mark(self, text: str) -> None:
         """Let all nodes that live write to the map, on either side of a cut."""
         for member in self.members:
-            if member.process is not None and member.process.returncode is None:
-                member.tell(f"mark {text}")
+            if member.command.is_running:
+                member.command.tell(f"mark {text}")
 
     async def _agreement(self) -> float:
         """Wait until all nodes have the same state, and return the time."""

@@ -306,7 +306,6 @@ async def main() -> None:
 
 
 if __name__ == "__main__":
-    os.dup2(os.open(f"{life}.log", os.O_CREAT | os.O_WRONLY), sys.stderr.fileno())
     ctypes.CDLL(None).prctl(1, signal.SIGKILL)  # PR_SET_PDEATHSIG: a frozen node dies with the run, too
     logging.basicConfig(level="INFO", stream=sys.stderr, format="%(asctime)s %(levelname)s %(name)s %(message)s")
     asyncio.run(main())

@@ -8,7 +8,6 @@ import re
 import select
 import subprocess
 import sys
-import time
 import urllib.error
 import urllib.request
 from contextlib import ExitStack
@@ -166,9 +165,6 @@ def test_the_web_service_keeps_its_cart_when_its_node_is_killed(tmp_path: Path) 
         servers[doomed].kill()
         servers[doomed].wait()
         survivor = next(port for port in servers if port != doomed)
-        deadline = time.monotonic() + 60
-        while (answer := post(survivor, path)) is None:  # safe to retry: a dead node handles nothing
-            assert time.monotonic() < deadline
-            time.sleep(0.2)
+        answer = block_until(lambda: post(survivor, path), 60)  # safe to retry: a dead node handles nothing
         assert answer["items"] == json.loads(promised)["items"]
         assert ports[answer["node"]] != doomed

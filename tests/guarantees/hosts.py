@@ -15,12 +15,9 @@ Times in the documentation are checked by the order of events, or as lower bound
 from __future__ import annotations
 
 import asyncio
-import inspect
 import itertools
-import os
 import signal
 import socket
-import time
 from collections import defaultdict
 from collections.abc import Callable, Iterable
 from pathlib import Path
@@ -28,9 +25,10 @@ from typing import Any
 
 from guarantees import program
 from guarantees.promises import Broken
-from harness.cluster import processes
+from harness import waiting
 from harness.net.switch import Switch
 from harness.net.wire import do
+from harness.os_process import Fork
 
 COOKIE = "the cookie of the guarantees"
 PORT = 4433  # where nodes look for a name that they don't know
@@ -52,10 +50,7 @@ class Host:
     async def start(self, namespace: str, *how: Any) -> None:
         near, far = socket.socketpair()
         with far:
-            self._process = processes.Process(
-                target=program.main, args=(far, namespace, self.directory, *how), daemon=True
-            )
-            await asyncio.to_thread(self._process.start)
+            self._process = await asyncio.to_thread(Fork, program.main, far, namespace, self.directory, *how)
         reader, self._writer = await asyncio.open_connection(sock=near)
         self._listening = asyncio.create_task(self._listen(reader))
         await until(lambda: self.heard["ready"] or self._listening.done())
@@ -89,25 +84,24 @@ class Host:
         return [details[0] for details in self.heard[what]]
 
     def freeze(self) -> None:
-        os.kill(self._process.pid, signal.SIGSTOP)
+        self._process.signal(signal.SIGSTOP)
 
     def thaw(self) -> None:
-        os.kill(self._process.pid, signal.SIGCONT)
+        self._process.signal(signal.SIGCONT)
 
     async def stop(self) -> None:
         """Shut the node down gracefully."""
         program.write(self._writer, "stop")
-        await self._ended()
-        assert self._process.exitcode == 0
+        await self._hear_the_rest()
+        assert await self._process.ended() == 0
 
     async def kill(self) -> None:
-        self._process.kill()
-        await self._ended()
+        await self._process.kill()
+        await self._hear_the_rest()
 
-    async def _ended(self) -> None:
+    async def _hear_the_rest(self) -> None:
         await asyncio.shield(self._listening)
         self._writer.close()
-        await asyncio.to_thread(self._process.join)
 
 
 class Site:
@@ -183,24 +177,12 @@ async def together(hosts: list[Host]) -> None:
     await until(all_know_each_other, 80)
 
 
-async def within(seconds: float, condition: Callable[[], Any]) -> bool:
-    """Whether a condition comes to hold in time. The condition may be a coroutine function."""
-    deadline = time.monotonic() + seconds
-    while True:
-        late = time.monotonic() > deadline
-        result = condition()
-        if await result if inspect.isawaitable(result) else result:
-            return True
-        if late:
-            return False
-        await asyncio.sleep(0.1)
-
-
 async def until(condition: Callable[[], Any], seconds: float = 40) -> None:
-    assert await within(seconds, condition), f"still false after {seconds} s: {inspect.getsource(condition).strip()}"
+    """The conditions ask the nodes, so they are polled less often."""
+    await waiting.until(condition, seconds, step=0.1)
 
 
 async def comes_to_hold(condition: Callable[[], Any], seconds: float, otherwise: str) -> None:
     """The same as ``holds``, for a guarantee that takes time."""
-    if not await within(seconds, condition):
+    if not await waiting.within(seconds, condition):
         raise Broken(otherwise)

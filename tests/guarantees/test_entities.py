@@ -12,12 +12,13 @@ import pytest
 from barrel_p2p import CallError, CallTimeout, GenServer, NodeDown, StateUnavailable, call, entity, is_alive, self_pid
 from barrel_p2p.testing.world.connection import SimulatedConnection
 from guarantees import program
-from guarantees.hosts import LEASE_S, each, until, within
+from guarantees.hosts import LEASE_S, each, until
 from guarantees.program import KIND, ask_entities, host_entities
 from guarantees.promises import holds, promise
 from harness.erlang.nodes import Epmd
 from harness.names import STATES, many
 from harness.stories import story
+from harness.waiting import within
 
 KEYS = many(34)
 FEW_KEYS = KEYS[:8]

@@ -7,10 +7,11 @@ from collections import Counter
 import pytest
 
 from guarantees import program
-from guarantees.hosts import comes_to_hold, each, together, until, within
+from guarantees.hosts import comes_to_hold, each, together, until
 from guarantees.program import hear_reminders, remind_all
 from guarantees.promises import holds, promise
 from harness.names import STATES, many
+from harness.waiting import within
 
 KEYS = many(51)
 

@@ -11,10 +11,6 @@
 from __future__ import annotations
 
 import asyncio
-import multiprocessing
-import os
-import signal
-import sys
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
@@ -22,30 +18,23 @@ from typing import Any
 
 from barrel_p2p import Atom, Node
 from harness import member as member_program
+from harness.os_process import Fork, processes
 from harness.waiting import until
 
 COOKIE = "test cookie"
-
-if sys.platform == "win32":
-    processes = multiprocessing.get_context("spawn")
-else:
-    # Members are forked by a process that has imported what a node needs. The imports take most of a node's start.
-    processes = multiprocessing.get_context("forkserver")
-    processes.set_forkserver_preload(["barrel_p2p.node.node", "barrel_p2p.distribution.connect.carrier_quic"])
 
 #: Options of every node, such as those that choose the carrier (see ``tests/cluster/conftest.py``).
 common: dict[str, Any] = {}
 
 
-class Member:
+class Member(Fork):
     """An OS process that runs a node."""
 
     def __init__(self, name: Atom, options: dict[str, Any]) -> None:
         self.name = name
         self.port = 0
         self._line, far = processes.Pipe()
-        self._process = processes.Process(target=member_program.run, args=({"name": name, **options}, far), daemon=True)
-        self._process.start()
+        super().__init__(member_program.run, {"name": name, **options}, far)
         far.close()
 
     async def ready(self) -> None:
@@ -55,25 +44,14 @@ class Member:
         except EOFError:
             raise AssertionError(f"{self.name} did not start") from None
 
-    def signal(self, number: signal.Signals) -> None:
-        assert self._process.pid is not None
-        os.kill(self._process.pid, number)
-        if number == signal.SIGKILL:
-            self._process.join()  # it holds its port and its data directory until the kernel has ended it
-
-    def kill_now(self) -> None:
-        """Kill it without a turn of the event loop."""
-        self._process.kill()
-        self._process.join()
-
     async def kill(self) -> None:
-        self._process.kill()
-        await self.stop()
+        await super().kill()
+        self._line.close()
 
     async def stop(self) -> None:
         """End it the polite way: its node stops in order."""
         self._line.close()
-        await asyncio.to_thread(self._process.join)
+        await self.ended()
 
 
 class Cluster:
@@ -106,7 +84,7 @@ class Cluster:
 
     async def member(self, name: str, **options: Any) -> Member:
         """A node in an OS process of its own, killed when the test ends."""
-        # The first start waits for the fork server. Nodes on a blocked loop would be patient with dead peers.
+        # A start can block. Nodes on a blocked loop would be patient with dead peers.
         member = await asyncio.to_thread(Member, Atom(f"{name}@127.0.0.1"), self.options(name, **options))
         self._stack.push_async_callback(member.kill)
         await member.ready()

@@ -6,6 +6,7 @@ import asyncio
 import inspect
 import time
 from collections.abc import Callable
+from typing import TypeVar
 
 from harness.wine import WINE
 
@@ -13,27 +14,41 @@ from harness.wine import WINE
 LIMIT = 90.0 if WINE else 20.0
 STEP = 0.01
 
+Result = TypeVar("Result")
 
-async def until(condition: Callable[[], object], seconds: float = LIMIT) -> None:
-    """Poll a condition until it holds. The condition may be a coroutine function."""
+
+class Stuck(AssertionError):
+    """Something that must happen has not happened."""
+
+
+async def within(seconds: float, condition: Callable[[], object], step: float = 0.1) -> bool:
+    """Whether a condition comes to hold in time. The condition may be a coroutine function."""
     deadline = time.monotonic() + seconds
     while True:
+        is_late = time.monotonic() > deadline
         holds = condition()
-        if inspect.iscoroutine(holds):
-            holds = await holds
-        if holds:
-            return
-        assert time.monotonic() < deadline, _late(condition, seconds)
-        await asyncio.sleep(STEP)
+        if await holds if inspect.iscoroutine(holds) else holds:
+            return True
+        if is_late:
+            return False
+        await asyncio.sleep(step)
 
 
-def block_until(condition: Callable[[], object], seconds: float = LIMIT) -> None:
-    """Poll a condition until it holds, for tests without an event loop."""
+async def until(condition: Callable[[], object], seconds: float = LIMIT, *, step: float = STEP, what: str = "") -> None:
+    """Poll a condition until it holds. The failure shows ``what``, or else the source of the condition."""
+    if not await within(seconds, condition, step):
+        raise _stuck(condition, seconds, what)
+
+
+def block_until(condition: Callable[[], Result], seconds: float = LIMIT) -> Result:
+    """Poll a condition until it holds, for tests without an event loop. Returns its last result."""
     deadline = time.monotonic() + seconds
-    while not condition():
-        assert time.monotonic() < deadline, _late(condition, seconds)
+    while not (result := condition()):
+        if time.monotonic() > deadline:
+            raise _stuck(condition, seconds)
         time.sleep(STEP)
+    return result
 
 
-def _late(condition: Callable[[], object], seconds: float) -> str:
-    return f"still false after {seconds:g} s: {inspect.getsource(condition).strip()}"
+def _stuck(condition: Callable[[], object], seconds: float, what: str = "") -> Stuck:
+    return Stuck(f"still false after {seconds:g} s: {what or inspect.getsource(condition).strip()}")

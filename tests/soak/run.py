@@ -15,15 +15,16 @@ import gc
 import json
 import logging
 import os
-import subprocess
 import sys
 import tempfile
 import time
 from collections import Counter
+from contextlib import ExitStack
 from itertools import count
 
 import barrel_p2p
 from barrel_p2p import Node
+from harness.os_process import Command
 from soak import load
 
 HOSTS = ("ann", "bob", "cy")
@@ -95,36 +96,26 @@ class Child:
         }
 
 
-def start(role: str, directory: str) -> subprocess.Popen:
-    command = [sys.executable, "-m", "soak.run", "--child", role, directory]
-    return subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
-
-
-def stop(child: subprocess.Popen) -> None:
-    try:
-        child.communicate(timeout=60)
-    except subprocess.TimeoutExpired:
-        child.kill()
-        raise
-
-
 def collect(minutes: int, directory: str) -> dict[str, list[dict]]:
-    children = {role: start(role, directory) for role in (*HOSTS, CLIENTS)}
-    samples: dict[str, list[dict]] = {role: [] for role in children}
-    try:
+    def start(role: str) -> Command:
+        words = [sys.executable, "-m", "soak.run", "--child", role, directory]
+        return stack.enter_context(Command(role, words, patience=60))
+
+    with ExitStack() as stack:
+        children = {role: start(role) for role in (*HOSTS, CLIENTS)}
+        samples: dict[str, list[dict]] = {role: [] for role in children}
         for minute in range(1, minutes + 1):
             time.sleep(60)
             for role, child in children.items():
-                print(file=child.stdin, flush=True)
-                samples[role].append(now := json.loads(child.stdout.readline()))
+                child.tell("sample")
+                samples[role].append(now := json.loads(child.line()))
                 figures = now["resources"] | now["blocks"] | now["join"] | now["done"]
                 print(f"minute {minute}, {role}:", ", ".join(f"{k} {v}" for k, v in figures.items() if v), flush=True)
             if minute == max(minutes // 6, 1):
-                stop(children[HOSTS[-1]])
-                children[HOSTS[-1]] = start(HOSTS[-1], directory)
-    finally:
+                children[HOSTS[-1]].stop()
+                children[HOSTS[-1]] = start(HOSTS[-1])
         for child in reversed(children.values()):
-            stop(child)
+            child.stop()
     return samples
 
 

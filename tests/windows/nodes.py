@@ -10,12 +10,13 @@ import sys
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
-from subprocess import PIPE, Popen
+from subprocess import PIPE
 from typing import Any
 
 from barrel_p2p import Node
 from harness.cluster import COOKIE
 from harness.net.ports import reserve_port
+from harness.os_process import Command
 from harness.paths import ROOT
 from windows import program
 
@@ -39,16 +40,17 @@ async def windows_node(directory: Path, **options: Any) -> AsyncIterator[None]:
     script = 'echo $$; exec wine "$TEST_WINDOWS_PYTHON" "$@"'
     command = [ROOT / ".ci" / "wine", "in-namespace", "sh", "-c", script, "-", f"Z:{program.__file__}", settings]
     # Wine needs pipes as the standard streams, and uvloop would give it sockets.
-    with await asyncio.to_thread(Popen, command, cwd=directory, stdin=PIPE, stdout=PIPE, stderr=PIPE) as process:
-        log = asyncio.create_task(asyncio.to_thread(process.stderr.read))
-        pid = int(await asyncio.to_thread(process.stdout.readline))
+    with await asyncio.to_thread(Command, WINDOWS, command, cwd=directory, stderr=PIPE) as wine:
+        log = asyncio.create_task(asyncio.to_thread(wine.process.stderr.read))
+        pid = int(await asyncio.to_thread(wine.line, "its start"))
         try:
-            assert await asyncio.to_thread(process.stdout.readline), "the Windows node didn't start"
+            await asyncio.to_thread(wine.line, "its start")
             yield
         finally:
             with suppress(ProcessLookupError):
                 os.kill(pid, signal.SIGKILL)
             print((await log).decode(errors="replace"), file=sys.stderr)
+            await asyncio.to_thread(wine.process.wait)
 
 
 async def ask(node: Node, function: str, *args: Any) -> Any:

@@ -4,8 +4,9 @@ import asyncio
 import time
 from contextlib import asynccontextmanager
 
-from guarantees.hosts import each, within
+from guarantees.hosts import each
 from harness.logs import BLOCKED_LOOP
+from harness.waiting import within
 from workloads import program
 from workloads.checker import judge
 

@@ -7,15 +7,17 @@ import itertools
 import json
 import os
 import time
-from asyncio.subprocess import PIPE, Process
 from collections.abc import Callable, Collection, Sequence
 from pathlib import Path
-from typing import Any, Final
+from subprocess import PIPE
+from typing import IO, Any, Final
 
 from chaos.entities.checks import Append, Phase, Save
 from chaos.entities.load import BUSY
 from harness.net.switch import Switch
+from harness.os_process import Command
 from harness.storage.postgres import Postgres
+from harness.waiting import until
 
 PROGRAM: Final = Path(__file__).with_name("program.py")
 PLACES: Final = 4  # on the switch: three hosts, and the successor of one
@@ -23,22 +25,20 @@ DATABASE: Final = PLACES  # the place of the database
 PATIENCE: Final = 100.0  # seconds for anything that must happen, on a machine that is busy
 
 
-class Stuck(Exception):
-    """The run can't go on."""
-
-
 async def wait_for(condition: Callable[[], object], what: str) -> None:
-    deadline = time.monotonic() + PATIENCE
-    while not condition():
-        if time.monotonic() > deadline:
-            raise Stuck(f"waited {PATIENCE:g} s in vain until {what}")
-        await asyncio.sleep(0.1)
+    await until(condition, PATIENCE, step=0.1, what=what)
+
+
+async def reader_of(pipe: IO[bytes]) -> asyncio.StreamReader:
+    reader = asyncio.StreamReader(limit=1 << 24)
+    await asyncio.get_running_loop().connect_read_pipe(lambda: asyncio.StreamReaderProtocol(reader), pipe)
+    return reader
 
 
 class Host:
     """A node that is started again and again in the same directory. ``life`` is the name of the current run."""
 
-    process: Process
+    command: Command
 
     def __init__(self, cluster: Cluster, name: str, place: int) -> None:
         self._cluster = cluster
@@ -67,59 +67,48 @@ class Host:
             "contact_nodes": [f"{(contact or cluster.hosts[0]).name}@chaos"],
             **cluster.options,
         }
-        self.process = await asyncio.create_subprocess_exec(
-            *(*cluster.switch.hosts[self.place].inside, *cluster.pinned),
-            *(cluster.python, PROGRAM, str(number), json.dumps(options)),
-            cwd=cluster.directory,
-            env={**os.environ, "PYTHONPATH": str(PROGRAM.parents[2])},
-            stdin=PIPE,
-            stdout=PIPE,
-            stderr=PIPE,
-            limit=1 << 24,
-        )
+        machine = [*cluster.switch.hosts[self.place].inside, *cluster.pinned]
+        words = [*machine, cluster.python, PROGRAM, str(number), json.dumps(options)]
+        environ = {**os.environ, "PYTHONPATH": str(PROGRAM.parents[2])}
+        self.command = Command(self.life, words, patience=PATIENCE, cwd=cluster.directory, env=environ, stderr=PIPE)
         self._unanswered = 1
         self._readers = asyncio.gather(self._read_events(), self._copy_log())
         await self._until_done("has started")
         if load:
             await self.tell(f"load {cluster.rate}")
 
-    async def tell(self, command: str) -> None:
-        assert self.process.stdin is not None
+    async def tell(self, line: str) -> None:
+        self._check_alive()
         self._unanswered += 1
-        self.process.stdin.write(f"{command}\n".encode())
-        await self._until_done(f"has finished `{command}`")
+        self.command.tell(line)
+        await self._until_done(f"has finished `{line}`")
 
     async def stop(self) -> None:
-        """End the node in order."""
-        assert self.process.stdin is not None
-        self.process.stdin.close()
-        await wait_for(lambda: self.process.returncode is not None, f"{self.life} has stopped")
+        await asyncio.to_thread(self.command.stop)
         await self.kill()
-        if self.process.returncode:
-            raise Stuck(f"{self.life} ended with status {self.process.returncode}")
 
     async def kill(self) -> None:
         readers, self._readers = self._readers, None
         if readers is not None:
-            if self.process.returncode is None:
-                self.process.kill()
-            await asyncio.gather(self.process.wait(), readers)
+            with self.command:
+                await asyncio.to_thread(self.command.kill)
+                await readers
 
     def has_answers(self, since: float) -> bool:
         self._check_alive()
         return all(self.acknowledged.get(key, 0) > since for key in BUSY)
 
     def _check_alive(self) -> None:
-        if self.process.returncode is not None:
-            raise Stuck(f"{self.life} ended by itself, with status {self.process.returncode}")
+        if not self.command.is_running:
+            raise self.command.failure(f"has ended by itself, with status {self.command.process.returncode}")
 
     async def _until_done(self, what: str) -> None:
         await wait_for(lambda: self._check_alive() or not self._unanswered, f"{self.life} {what}")
 
     async def _read_events(self) -> None:
-        assert self.process.stdout is not None
+        events = await reader_of(self.command.process.stdout)
         appends = self._cluster.appends
-        while (line := await self.process.stdout.readline()).endswith(b"\n"):
+        while (line := await events.readline()).endswith(b"\n"):
             event = json.loads(line)
             match event["what"]:
                 case "began":
@@ -140,9 +129,9 @@ class Host:
 
     async def _copy_log(self) -> None:
         """The host can't write the file itself while its disk is full."""
-        assert self.process.stderr is not None
+        errors = await reader_of(self.command.process.stderr)
         with (self._cluster.directory / f"{self.life}.log").open("wb", buffering=0) as log:
-            while data := await self.process.stderr.read(1 << 16):
+            while data := await errors.read(1 << 16):
                 log.write(data)
 
 

@@ -29,12 +29,13 @@ from typing import Final
 
 from chaos.entities import core
 from chaos.entities.checks import Phase, failures, failures_under_load, recovery
-from chaos.entities.cluster import DATABASE, PLACES, Cluster, Stuck, wait_for
+from chaos.entities.cluster import DATABASE, PLACES, Cluster, wait_for
 from chaos.entities.load import BUSY, BUSY_PAUSE, KEYS
 from chaos.entities.situations import SITUATIONS, Situation, draw
 from harness.net.switch import Switch
 from harness.net.wire import why_no_namespaces
 from harness.storage.postgres import Postgres
+from harness.waiting import Stuck
 
 RECOVERY: Final = 13.0  # seconds: the default lease, and three more
 LOAD: Final = 0.6  # of the capacity

@@ -13,7 +13,8 @@ from pathlib import Path
 from random import Random
 from typing import Final
 
-from chaos.entities.cluster import DATABASE, Cluster, Host, Stuck, wait_for
+from chaos.entities.cluster import DATABASE, Cluster, Host, wait_for
+from harness.waiting import Stuck
 
 LASTS: Final = 18.0  # seconds of a fault: longer than a recovery may take, so that a late one shows
 PARTITION: Final = 30.0
@@ -94,11 +95,11 @@ async def replacement(cluster: Cluster, rng: Random) -> None:
 async def full_disk(cluster: Cluster, rng: Random) -> None:
     """A limit on the size of files makes every write of the host fail."""
     host = rng.choice(cluster.hosts)
-    soft, hard = resource.prlimit(host.process.pid, resource.RLIMIT_FSIZE)
-    resource.prlimit(host.process.pid, resource.RLIMIT_FSIZE, (0, hard))
+    soft, hard = resource.prlimit(host.command.process.pid, resource.RLIMIT_FSIZE)
+    resource.prlimit(host.command.process.pid, resource.RLIMIT_FSIZE, (0, hard))
     cluster.phase(f"the disk of {host.name} is full")
     await asyncio.sleep(LASTS)
-    resource.prlimit(host.process.pid, resource.RLIMIT_FSIZE, (soft, hard))
+    resource.prlimit(host.command.process.pid, resource.RLIMIT_FSIZE, (soft, hard))
     cluster.phase("the disk has room")
 
 
@@ -111,10 +112,10 @@ async def blocked_loop(cluster: Cluster, rng: Random) -> None:
 
 async def frozen_host(cluster: Cluster, rng: Random) -> None:
     host = rng.choice(cluster.hosts)
-    host.process.send_signal(signal.SIGSTOP)
+    host.command.signal(signal.SIGSTOP)
     cluster.phase(f"{host.name} is frozen", without=[host])
     await asyncio.sleep(LASTS)
-    host.process.send_signal(signal.SIGCONT)
+    host.command.signal(signal.SIGCONT)
     cluster.phase(f"{host.name} runs again")
 
 

@@ -16,7 +16,8 @@ from barrel_p2p import Atom, ConfigError, MapClosed, Node
 from barrel_p2p.disk.database import Database
 from barrel_p2p.term.codec import decode, encode
 from barrel_p2p.term.keys import canonical, key_bytes, term_key, term_map
-from harness.cluster import Cluster, new_cluster, processes
+from harness.cluster import Cluster, new_cluster
+from harness.os_process import processes
 from harness.volumes import full_disk
 from harness.waiting import until
 

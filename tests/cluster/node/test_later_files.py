@@ -20,8 +20,9 @@ from barrel_p2p.entities.hosts import discovery
 from barrel_p2p.entities.keys import Key
 from barrel_p2p.net import certificate
 from barrel_p2p.storage.embedded.service import EmbeddedStore
-from harness.cluster import Cluster, processes, run
+from harness.cluster import Cluster, run
 from harness.member import Lines
+from harness.os_process import processes
 from harness.waiting import until
 
 KIND = "conversation"

@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import asyncio
 import os
-import signal
 import socket
 import subprocess
 from collections.abc import Sequence
@@ -19,7 +18,8 @@ from typing import Self
 
 from harness import needs
 from harness.net.ports import reserve_port
-from harness.waiting import block_until
+from harness.os_process import Command
+from harness.waiting import Stuck, block_until
 
 COOKIE = "interop-cookie"
 HOST = "127.0.0.1"
@@ -110,7 +110,7 @@ class Epmd:
         self.kill()
 
 
-class Erlang:
+class Erlang(Command):
     """An ``erl`` node. All expressions run in one process, and share its variables and its mailbox.
 
     Args:
@@ -122,19 +122,14 @@ class Erlang:
     def __init__(
         self, epmd: Epmd, alive: str, *flags: str, cookie: str = COOKIE, short: bool = False, cwd: Path | None = None
     ) -> None:
-        self.name = f"{alive}@{'localhost' if short else epmd.host}"
+        name = f"{alive}@{'localhost' if short else epmd.host}"
         interface = "{" + epmd.host.replace(".", ",") + "}"
-        options = ["-noshell", "-sname" if short else "-name", self.name, "-setcookie", cookie, "-start_epmd", "false"]
+        options = ["-noshell", "-sname" if short else "-name", name, "-setcookie", cookie, "-start_epmd", "false"]
         options += ["-kernel", "inet_dist_use_interface", interface, "-kernel", "logger_level", "error"]
-        self.process = subprocess.Popen(
-            [*epmd.inside, needs.program("erl"), *options, *flags, "-eval", LOOP.replace("\n", " ")],
-            cwd=cwd,
-            stdin=subprocess.PIPE,
-            stdout=subprocess.PIPE,
-            env=epmd.environment,
-        )
-        self.log: list[str] = []
-        assert self._line() == "ready"
+        words = [*epmd.inside, needs.program("erl"), *options, *flags, "-eval", LOOP.replace("\n", " ")]
+        super().__init__(name, words, cwd=cwd, env=epmd.environment)
+        self.printed: list[str] = []
+        self.await_start()
 
     def eval(self, expressions: str) -> str:
         """The value of the expressions, as ``~0tp`` prints it. AssertionError if they raise."""
@@ -146,37 +141,13 @@ class Erlang:
         return await asyncio.get_running_loop().run_in_executor(None, self.eval, expressions)
 
     def send(self, expressions: str) -> None:
-        assert self.process.stdin is not None
-        self.process.stdin.write(" ".join(expressions.split()).encode() + b"\n")
-        self.process.stdin.flush()
+        self.tell(" ".join(expressions.split()))
 
     def answer(self) -> str:
-        while True:
-            line = self._line()
-            if line.startswith("= "):
-                return line[2:]
+        while not (line := self.line()).startswith("= "):
             assert not line.startswith("! "), line
-            self.log.append(line)
+            self.printed.append(line)
+        return line[2:]
 
-    def _line(self) -> str:
-        assert self.process.stdout is not None
-        line = self.process.stdout.readline()
-        assert line, f"{self.name} ended: {self.log}"
-        return line.decode().rstrip("\n")
-
-    def signal(self, number: signal.Signals) -> None:
-        self.process.send_signal(number)
-
-    def kill(self) -> None:
-        self.process.send_signal(signal.SIGCONT)
-        self.process.kill()
-        self.process.wait()
-
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self.kill()
-        for pipe in (self.process.stdin, self.process.stdout):
-            assert pipe is not None
-            pipe.close()
+    def failure(self, text: str) -> Stuck:
+        return super().failure(f"{text}: {self.printed}")

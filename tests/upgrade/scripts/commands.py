@@ -23,7 +23,7 @@ async def obey(program: object) -> None:
     """Run the methods of ``program`` that the test names, until the test closes the input or dies."""
     lines = asyncio.StreamReader(limit=1 << 24)
     await asyncio.get_running_loop().connect_read_pipe(lambda: asyncio.StreamReaderProtocol(lines), sys.stdin)
-    print(json.dumps({"result": "started"}), flush=True)
+    print("ready", flush=True)
     while line := await lines.readline():
         method, arguments = json.loads(line)
         try:
