@@ -15,6 +15,18 @@ def apart_from_pauses(caplog: pytest.LogCaptureFixture) -> list[logging.LogRecor
     return [record for record in caplog.records if BLOCKED_LOOP not in str(record.msg)]
 
 
-def warnings_of(world) -> list:
-    """The warnings and errors of a simulated world, without those about a blocked loop."""
-    return [line for line in world.log if line.level >= logging.WARNING and BLOCKED_LOOP not in line.text]
+def warnings_in(caplog: pytest.LogCaptureFixture, about: str | None = None) -> list[str]:
+    """The warnings and errors of real nodes, without those about a blocked loop. ``about`` selects those of a peer."""
+    records = [record for record in apart_from_pauses(caplog) if record.levelno >= logging.WARNING]
+    return [record.getMessage() for record in records if about in (None, getattr(record, "peer", None))]
+
+
+def logged(world, text: str = "", level: int | None = None) -> list[str]:
+    """The lines of a simulated world that contain a text. By default, they may have any level."""
+    return [line.text for line in world.log if text in line.text and level in (None, line.level)]
+
+
+def warnings_of(world, text: str = "") -> list:
+    """The warnings and errors of a simulated world that contain a text, without those about a blocked loop."""
+    lines = [line for line in world.log if line.level >= logging.WARNING and BLOCKED_LOOP not in line.text]
+    return [line for line in lines if text in line.text]

@@ -1,7 +1,6 @@
 """Publishers and subscribers on simulated hosts."""
 
 import asyncio
-import logging
 
 from barrel_p2p import receive, spawn
 from barrel_p2p.pubsub.service import PubSubService
@@ -42,10 +41,6 @@ def burst(host, numbers, size=100):
 def dropped(host, what="pubsub"):
     series = host.node.telemetry.metrics()[f"barrel_p2p.{what}.dropped"].series
     return {reason: count for (_, reason), count in series.items()}
-
-
-def warnings(world):
-    return [line.text for line in world.log if line.level >= logging.WARNING and "miss" in line.text]
 
 
 def held_bytes(host):

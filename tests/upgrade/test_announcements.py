@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import json
-import logging
 import re
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
@@ -16,7 +15,7 @@ import pytest
 from barrel_p2p import Atom, HandshakeError, call
 from barrel_p2p.distribution.announcement import OURS
 from harness.cluster import Cluster, run
-from harness.logs import apart_from_pauses
+from harness.logs import warnings_in
 from harness.waiting import until
 from upgrade.releases import V0_1_0, V0_2_0, V0_3_0, V0_4_0, Release, built
 
@@ -70,10 +69,6 @@ def features_asked_for(release: Release) -> set[str]:
     return {values[name] for name in re.findall(r"\bFeature\.([A-Z_]+)", sources)}
 
 
-def warnings(caplog: pytest.LogCaptureFixture) -> list[str]:
-    return [record.getMessage() for record in apart_from_pauses(caplog) if record.levelno >= logging.WARNING]
-
-
 @pytest.mark.parametrize("it_dials", [True, False])
 def test_a_node_of_the_last_release_serves_what_it_announces(
     tmp_path: Path, caplog: pytest.LogCaptureFixture, last_release: Release, options: dict[str, Any], it_dials: bool
@@ -91,7 +86,7 @@ def test_a_node_of_the_last_release_serves_what_it_announces(
             assert features_asked_for(last_release) <= OURS.features
             await until(lambda: BILLING in orders.members())
             assert set(await call(("names", BILLING), sorted(OURS.features), timeout=30)) <= theirs.features
-            assert warnings(caplog) == []
+            assert warnings_in(caplog) == []
 
     run(story, tmp_path)
 
@@ -108,10 +103,10 @@ def test_an_earlier_release_is_refused_and_named_once(
         orders = await cluster.node("orders", **options)
         async with started(release, cluster.options("billing", **options)) as program:
             program.stdin.write(f"{orders.name}\n".encode())
-            await until(lambda: warnings(caplog))
+            await until(lambda: warnings_in(caplog))
             with pytest.raises(HandshakeError, match="too old"):
                 await orders.connect(BILLING)
-            (line,) = warnings(caplog)
+            (line,) = warnings_in(caplog)
             assert f"it runs barrel_p2p {version}" in line and f"Upgrade {BILLING}" in line
             assert not orders.nodes()
 

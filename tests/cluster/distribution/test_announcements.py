@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 from pathlib import Path
 from typing import Any
 from unittest.mock import patch
@@ -19,6 +18,7 @@ from barrel_p2p.distribution.connect import handshake_wire as wire
 from barrel_p2p.options import Options
 from harness.cli.shell import Shell, failed, marks
 from harness.cluster import COOKIE, Cluster, new_cluster
+from harness.logs import warnings_in
 from harness.waiting import until
 
 pytestmark = pytest.mark.usefixtures("carrier")
@@ -32,11 +32,6 @@ TOO_OLD = Announcement("0.0.9", 0, OURS.oldest - 1, frozenset())
 async def announcing(cluster: Cluster, name: str, announcement: Announcement) -> Node:
     with patch.object(carriers, "OURS", announcement):
         return await cluster.node(name)
-
-
-def warnings(caplog: pytest.LogCaptureFixture, about: Node) -> list[str]:
-    loud = [record for record in caplog.records if record.levelno >= logging.WARNING]
-    return [record.getMessage() for record in loud if getattr(record, "peer", None) == about.name]
 
 
 @pytest.mark.parametrize("we_dial", [True, False])
@@ -102,10 +97,10 @@ async def test_a_peer_without_a_common_version_is_refused_and_named_once(
                 assert not await dialer.ping(acceptor.name)
             assert error.value.details["release"] == theirs.release
             assert orders.nodes() == billing.nodes() == []
-            assert warnings(caplog, billing) == [str(error.value)]
+            assert warnings_in(caplog, billing.name) == [str(error.value)]
             assert str(error.value).startswith(f"{billing.name} is too {verdict} for this node")
             assert all(word in str(error.value) for word in (theirs.release, OURS.release, "Upgrade"))
-            assert len(warnings(caplog, orders)) == 1
+            assert len(warnings_in(caplog, orders.name)) == 1
 
 
 async def test_a_refused_peer_is_let_in_after_its_upgrade_and_named_again_after_a_rollback(
@@ -121,7 +116,7 @@ async def test_a_refused_peer_is_let_in_after_its_upgrade_and_named_again_after_
         finally:
             await billing.stop()
         await until(lambda: not orders.nodes())
-    assert [line.startswith(f"{billing.name} is too old") for line in warnings(caplog, billing)] == [True, True]
+    assert [line.startswith(f"{billing.name} is too old") for line in warnings_in(caplog, billing.name)] == [True, True]
 
 
 async def test_the_doctor_explains_it(tmp_path: Path, carrier: str) -> None:

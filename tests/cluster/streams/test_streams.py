@@ -34,7 +34,7 @@ from barrel_p2p import (
 from barrel_p2p.distribution.announcement import Feature
 from barrel_p2p.distribution.channel import Channel
 from harness.cluster import Cluster, new_cluster
-from harness.logs import apart_from_pauses
+from harness.logs import warnings_in
 from harness.member import echo_stream
 from harness.waiting import until
 
@@ -379,7 +379,7 @@ async def test_a_handler_may_give_its_stream_away_and_a_reset_by_the_peer_is_no_
     assert await other.readexactly(1) == b"x"
     other.reset(3)
     await until(lambda: bob.streams.statistics()[alice.name].open == 1, 5)
-    assert [r.getMessage() for r in apart_from_pauses(caplog) if r.levelno >= logging.WARNING] == []
+    assert warnings_in(caplog) == []
 
 
 async def test_a_block_that_raises_resets(cluster: Cluster) -> None:

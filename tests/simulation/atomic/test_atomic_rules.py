@@ -28,6 +28,7 @@ from barrel_p2p.entities.keys import Key
 from barrel_p2p.entities.record.record import EMPTY, HOLD_S, Reply, decode
 from barrel_p2p.servers.methods import methods_of
 from harness.costs import work_of
+from harness.logs import logged
 from harness.stories import story
 
 
@@ -86,10 +87,6 @@ async def pinned(host, at_least_s=1):
     return sum(reply.pinned_s >= at_least_s for reply in record.replies.values())
 
 
-def logged(world, text):
-    return sum(text in str(line) for line in world.log)
-
-
 @pytest.mark.parametrize("how", ["now", "later"])
 @story
 async def test_a_key_is_the_same_in_a_second_run_and_differs_otherwise(world, how):
@@ -120,7 +117,7 @@ async def test_a_key_has_no_scope_and_a_derived_id_gets_one_warning(world):
     keys = [await host.run(Job.ref(key, request_id="same").now) for key in (1, 2)]
     await asyncio.sleep(60)
     assert [await host.run(tea(key).add, 1) for key in keys] == [11, 22]
-    assert logged(world, "use idempotency_key()") == 1
+    assert len(logged(world, "use idempotency_key()")) == 1
 
 
 @story
@@ -310,7 +307,7 @@ async def test_an_attribute_that_makes_refusals_slow_is_named_once(world, monkey
     for _ in range(4):
         with pytest.raises(SoldOut):
             await host.run(tea().add, -1)
-    assert logged(world, "because self.lock can") == 1
+    assert len(logged(world, "because self.lock can")) == 1
 
 
 @story

@@ -19,6 +19,7 @@ from barrel_p2p.cluster.reminders.subscribers import SPARE
 from barrel_p2p.replication.hlc import to_term
 from barrel_p2p.replication.map_state import Put
 from barrel_p2p.testing.world import World
+from harness.logs import logged
 from harness.replication.contents import keys_of, pairs_of
 from harness.stories import story
 
@@ -52,10 +53,6 @@ def remind(host, keys, seconds):
 
 def stored(host):
     return host.node.reminders._service.copy._state.map
-
-
-def warnings(world, text):
-    return [line for line in world.log if line.level == logging.WARNING and text in line.text]
 
 
 # --- nodes that were away ---------------------------------------------------------------------------------------------
@@ -106,7 +103,7 @@ def test_a_node_that_starts_before_its_network_repeats_nothing(role):
         await away.start()
         await remind(away, ["new"], 0)
         await asyncio.sleep(REMEMBER_S + 20 if role == "seed" else 2 * ALONE_S)
-        assert len(warnings(world, "can't be reached")) == 1
+        assert len(logged(world, "can't be reached", logging.WARNING)) == 1
         await away.restart()
         await asyncio.sleep(2 * ALONE_S)
         away.plug_in()
@@ -235,13 +232,13 @@ async def test_a_client_loses_no_reminder_in_silence(world):
     await remind(client, KEYS, 0)
     await client.stop()
     await world.until(lambda: fired == Counter(KEYS))
-    assert not warnings(world, "may be lost")
+    assert not logged(world, "may be lost", logging.WARNING)
 
     client = await world.client(contact_nodes=[shop.name])
     client.unplug()
     await remind(client, ["cut off"], 0)
     await client.stop()
-    assert warnings(world, "1 reminders of this client may be lost")
+    assert logged(world, "1 reminders of this client may be lost", logging.WARNING)
 
 
 # --- clients ----------------------------------------------------------------------------------------------------------

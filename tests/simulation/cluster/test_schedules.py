@@ -17,16 +17,13 @@ from barrel_p2p.cluster.reminders.kinds import SCHEDULE, parked
 from barrel_p2p.cluster.reminders.runner import FINISH_S, Runner
 from barrel_p2p.cluster.reminders.runs import MAX_RUNNING
 from barrel_p2p.testing.world import World
+from harness.logs import logged
 from harness.replication.contents import keys_of
 from harness.stories import story
 
 FIRST = int(os.environ.get("TEST_FIRST_SEED", "0"))
 SEEDS = range(FIRST, FIRST + int(os.environ.get("TEST_SEEDS", "3")))
 HOUR = 3600
-
-
-def logged(world, level, text):
-    return [line for line in world.log if line.level == level and text in line.text]
 
 
 def stored(host):
@@ -220,7 +217,7 @@ async def test_after_an_outage_a_daily_job_runs_once_and_the_others_are_logged(w
     await host.start()
     await asyncio.sleep(60)
     assert ticks == [before.next_run.timestamp() + 48 * HOUR]
-    assert len(logged(world, logging.WARNING, "skips its runs")) == 1
+    assert len(logged(world, "skips its runs", logging.WARNING)) == 1
     assert host.node.reminders._service.runner.schedules()[0].next_run.timestamp() == ticks[0] + 24 * HOUR
 
 
@@ -245,7 +242,7 @@ async def test_a_run_that_hangs_is_logged_until_it_ends(world):
     await world.until(lambda: ticks.node)
     ticks.takes = 0.3
     await asyncio.sleep(45)
-    warnings = logged(world, logging.WARNING, "of the schedule 'tick' has taken")
+    warnings = logged(world, "of the schedule 'tick' has taken", logging.WARNING)
     assert len(warnings) == 2 and not ticks.missed()
 
 
@@ -254,7 +251,7 @@ async def test_a_long_run_within_its_period_is_not_logged(world):
     ticks = Ticks(takes=25, seconds=30)
     await world.start("alone", ticks.app)
     await world.until(lambda: ticks)
-    assert not logged(world, logging.WARNING, "has taken")
+    assert not logged(world, "has taken", logging.WARNING)
 
 
 # --- changed schedules ------------------------------------------------------------------------------------------------
@@ -433,7 +430,7 @@ async def test_failures_are_logged_and_retried_with_backoff(world):
     await remind(host, [("mail", 1)], 0, [1])
     await world.until(lambda: not stored(host))
     assert [round(later - earlier) for earlier, later in pairwise(times)] == [1, 2, 4, 8]
-    assert len(logged(world, logging.ERROR, "the reminder ('mail', 1)")) == 4
+    assert len(logged(world, "the reminder ('mail', 1)", logging.ERROR)) == 4
 
 
 @pytest.mark.parametrize(("end", "takes", "begun"), [("kill", 10, 2), ("stop", 10, 1), ("stop", FINISH_S + 10, 2)])
@@ -529,10 +526,10 @@ async def test_a_key_that_misses_its_function_is_logged(world):
     handler.node.reminders.handle("invoice", lambda key, payload: None)
     await asyncio.sleep(1)
     await remind(other, [("invoice", 1), "for a subscriber that starts later"], 60)
-    assert not logged(world, logging.WARNING, "no function")
+    assert not logged(world, "no function", logging.WARNING)
     await remind(other, ["invoice", ["invoice", 1]], 60)
     await remind(handler, [("invoise", 1)], 60)
-    assert len(logged(world, logging.WARNING, "no function")) == 3
+    assert len(logged(world, "no function", logging.WARNING)) == 3
 
 
 @story

@@ -21,6 +21,7 @@ from barrel_p2p import (
     send_after,
 )
 from barrel_p2p.errors import StaleEpoch
+from harness.logs import logged
 from harness.stories import story
 
 KEYS = range(12)
@@ -91,10 +92,6 @@ def ask(host, key, request="notes", timeout=300):
 
 def ask_all(host, request="notes", keys=KEYS):
     return asyncio.gather(*(ask(host, key, request) for key in keys))
-
-
-def logged(world, text):
-    return [line for line in map(str, world.log) if text in line]
 
 
 async def seconds_of(world, work):

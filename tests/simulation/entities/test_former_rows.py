@@ -12,6 +12,7 @@ from barrel_p2p import Entity, Refused, idempotency_key, method, sendable
 from barrel_p2p.entities.keys import Key
 from barrel_p2p.entities.record.record import Origin
 from barrel_p2p.storage.contract import unavailable
+from harness.logs import logged
 from harness.storage.database import Database
 from harness.storage.records import record_of, store_of
 from harness.stories import story
@@ -79,10 +80,6 @@ async def texts(host):
     return stored
 
 
-def count_lines(world, text):
-    return sum(text in line.text for line in world.log)
-
-
 @pytest.fixture(autouse=True)
 def runs(monkeypatch):
     monkeypatch.setattr(Note, "runs", [])
@@ -100,7 +97,7 @@ async def test_a_record_of_this_release_is_not_adopted_even_from_a_backup(world,
         assert not await each.run(each.node.entities.delete, Note, KEY)
         await each.run(Note.ref(KEY).write, "enum")
         assert await texts(each) == ["enum", "plain"]
-    assert not count_lines(world, "0.3.0")
+    assert not logged(world, "0.3.0")
 
 
 @story
@@ -109,7 +106,7 @@ async def test_the_two_forms_are_two_request_ids(world):
     for id_, text in [(FORMER, "x"), (KEY, "xx")] * 2:
         assert await host.run(Note.ref("ann", request_id=id_).append, "x") == text
         await asyncio.sleep(2)
-    assert not count_lines(world, "0.3.0")
+    assert not logged(world, "0.3.0")
 
 
 @story
@@ -119,7 +116,7 @@ async def test_an_earlier_record_is_not_adopted_once_the_plain_key_has_saved(wor
     await backdate(host)
     await host.run(Note.ref(FORMER).write, "plain")
     assert await texts(host) == [None, "plain"]
-    assert count_lines(world, "starts empty") == 1
+    assert len(logged(world, "starts empty")) == 1
 
 
 @pytest.mark.parametrize("deletion", ["save", "delete", "delete before the first use"])
@@ -136,7 +133,7 @@ async def test_adoption_and_deletion_spare_the_plain_key(world, deletion):
     else:
         assert await host.run(host.node.entities.delete, Note, KEY)
     assert await texts(host) == [None, "old"]
-    assert count_lines(world, "adopts the record") == 1
+    assert len(logged(world, "adopts the record")) == 1
 
 
 @pytest.mark.parametrize("failing_write", [None, 1, 2])
@@ -173,7 +170,7 @@ async def test_a_later_reminder_stays_with_the_plain_key(world):
     await host.run(Note.ref(KEY).read)
     await asyncio.sleep(10)
     assert {kind for kind, _ in Note.runs} == {int}
-    assert count_lines(world, "stay with the second: ['send']") == 1
+    assert len(logged(world, "stay with the second: ['send']")) == 1
 
 
 @story

@@ -1,7 +1,6 @@
 """Maps and the registry mean the same between any two members, and keep few connections."""
 
 import asyncio
-import logging
 from statistics import median
 
 import pytest
@@ -11,6 +10,7 @@ from hypothesis import strategies as st
 from barrel_p2p import Atom, GenServer, NoProc, NotConnected, call, receive, spawn, stop, via
 from barrel_p2p.maps.holders import partners
 from barrel_p2p.membership.relays import Relays
+from harness.logs import warnings_of
 from harness.stories import story
 
 LARGE = dict.fromkeys(range(3000), "x" * 100)
@@ -30,10 +30,6 @@ async def opened(host, entries=(), name="stock", **options):
     shared = await host.run(host.node.maps.open, name, **options)
     await host.run(shared.aupdate, entries)
     return shared
-
-
-def warnings(world):
-    return [line.text for line in world.log if line.level >= logging.WARNING and "map stock" in line.text]
 
 
 @given(st.sets(st.integers(0, 999), min_size=1, max_size=30))
@@ -120,7 +116,7 @@ async def test_the_wait_for_a_map_is_bounded_and_logged(world, monkeypatch):
     await asyncio.sleep(30)
     assert not new.node.ready
     await world.until(lambda: new.node.ready, within=40)
-    assert "has not caught up" in warnings(world)[-1]
+    assert "has not caught up" in warnings_of(world, "map stock")[-1].text
 
 
 @pytest.mark.long
@@ -138,7 +134,7 @@ async def test_synced_ends_with_its_source_and_a_graceful_stop_finishes_the_copy
     await world.until(lambda: copy)
     await old.stop() if is_graceful else old.kill()
     await asyncio.wait_for(waiting, 20)
-    assert (len(copy) == len(LARGE)) == is_graceful == (not warnings(world))
+    assert (len(copy) == len(LARGE)) == is_graceful == (not warnings_of(world, "map stock"))
 
 
 @story
@@ -162,14 +158,14 @@ async def test_a_script_delivers_its_writes_to_a_distant_holder_or_says_that_it_
 
     script = await world.start("script", write, contact_nodes=[contact.name])
     await script.stop()
-    assert copy == LARGE and not warnings(world)
+    assert copy == LARGE and not warnings_of(world, "map stock")
     script.unplug()
     await (await script.start()).stop()
-    assert len(warnings(world)) == 1 and "has not joined" in warnings(world)[0]
+    assert len(warnings_of(world, "map stock")) == 1 and "has not joined" in warnings_of(world, "map stock")[0].text
     script.plug_in()
     await holder.run(holder.node.maps.close, "stock")
     await (await script.start()).stop()
-    assert "no other node has it open" in warnings(world)[1]
+    assert "no other node has it open" in warnings_of(world, "map stock")[1].text
 
 
 @story
@@ -221,7 +217,7 @@ async def test_synced_warns_if_the_only_source_is_out_of_reach(world, fault):
         await world.until(lambda: copy)
         await old.run(old.node.maps.close, "stock")
     await new.run(copy.synced)
-    assert len(copy) < len(LARGE) and "out of reach" in warnings(world)[-1]
+    assert len(copy) < len(LARGE) and "out of reach" in warnings_of(world, "map stock")[-1].text
 
 
 @story
@@ -230,7 +226,7 @@ async def test_a_map_that_is_closed_before_the_join_warns_of_its_writes(world):
     script = await world.start("script", contact_nodes=[contact.name])
     await opened(script, {"apples": 3})
     await script.run(script.node.maps.close, "stock")
-    assert "closed before" in warnings(world)[0]
+    assert "closed before" in warnings_of(world, "map stock")[0].text
 
 
 class Game(GenServer):

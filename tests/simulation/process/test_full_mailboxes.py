@@ -7,6 +7,7 @@ import pytest
 from barrel_p2p import CallTimeout, GenServer, Refused, call, cast, entity, receive, register, send, spawn
 from barrel_p2p.distribution.announcement import Feature
 from barrel_p2p.process import bounded, process
+from harness.logs import logged
 from harness.stories import story
 
 KEYS = range(20)
@@ -59,10 +60,6 @@ async def setting(world, place, server=Log):
 
 def mailbox_of(host):
     return max((each.mailbox for each in host.node._runtime.processes.values()), key=len)
-
-
-def losses(world):
-    return [line for line in map(str, world.log) if "a message is lost" in line]
 
 
 @anywhere
@@ -128,7 +125,7 @@ async def test_a_flood_to_a_stuck_entity_is_held_or_reported(world, place, monke
     await asyncio.sleep(120)
     items = await sender.run(call, name, "items")
     assert items == list(range(len(items)))
-    assert bool(losses(world)) == (len(items) < 300) == (place == "old")
+    assert bool(logged(world, "a message is lost")) == (len(items) < 300) == (place == "old")
 
 
 @pytest.mark.long

@@ -12,7 +12,8 @@ from barrel_p2p.pubsub.chunks import Packer, unpack
 from barrel_p2p.pubsub.messages import MAX_TOPICS, Ack, Addressee, Frame, Interest, key_of
 from barrel_p2p.pubsub.topic_set import joined
 from barrel_p2p.term.codec import Codec
-from harness.pubsub import SMALL, burst, dropped, held_bytes, labels, listen, publish, stranger_to, tap, warnings
+from harness.logs import warnings_of
+from harness.pubsub import SMALL, burst, dropped, held_bytes, labels, listen, publish, stranger_to, tap
 from harness.stories import story
 
 
@@ -181,8 +182,8 @@ async def test_a_publisher_that_never_waits_keeps_its_limit_and_counts_what_it_d
     assert labels(healthy) == list(range(6000))
     assert labels(stuck) == sorted(set(labels(stuck))) and labels(stuck)[-1] == 5999
     assert dropped(alice) == {"overflow": 6000 - len(stuck)}
-    (line,) = warnings(world)
-    assert bob.name in line and "send_hard_limit" in line
+    (line,) = warnings_of(world, "miss")
+    assert bob.name in line.text and "send_hard_limit" in line.text
 
 
 @story
@@ -219,7 +220,7 @@ async def test_a_short_partition_loses_nothing_and_a_long_one_is_counted(world):
     world.heal()
     await world.until(lambda: labels(got)[-1] == 134)
     assert labels(got) == sorted(set(labels(got)))
-    assert dropped(alice)["absent"] > 0 and warnings(world)
+    assert dropped(alice)["absent"] > 0 and warnings_of(world, "miss")
 
 
 @story
@@ -230,7 +231,7 @@ async def test_a_subscriber_learns_that_a_publisher_heard_of_it_too_late(world):
     await bob.run(lambda: None)
     await alice.run(burst, alice, range(3000), 2000)
     await world.until(lambda: got and labels(got)[-1] == 2999)
-    assert len(got) < 3000 and dropped(bob) == {"late": 1} and warnings(world)
+    assert len(got) < 3000 and dropped(bob) == {"late": 1} and warnings_of(world, "miss")
 
 
 @story
@@ -477,7 +478,7 @@ async def test_gossip_slows_its_sender_and_a_loss_is_reported(world):
 
     await alice.run(gossip, alice, range(100, 500), 100_000)
     await asyncio.sleep(10)
-    assert len(got) < 500 and dropped(alice, "plumtree")["overflow"] >= 500 - len(got) and warnings(world)
+    assert len(got) < 500 and dropped(alice, "plumtree")["overflow"] >= 500 - len(got) and warnings_of(world, "miss")
 
 
 @story

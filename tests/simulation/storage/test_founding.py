@@ -9,6 +9,7 @@ from barrel_p2p.distribution.connect.connections import Connections
 from barrel_p2p.membership.joining.redials import MAX_DIALLERS
 from barrel_p2p.storage.embedded.service import EmbeddedStore
 from barrel_p2p.testing.world import World
+from harness.logs import logged
 from harness.storage.histories import KIND, Lines, app, is_settled, roster_of, store_of
 from harness.stories import story
 
@@ -18,10 +19,6 @@ KEYS = [f"customer-{number}" for number in range(6)]
 async def ask(host, line, timeout=5):
     calls = [host.run(call, entity(KIND, key), line, timeout) for key in KEYS]
     return await asyncio.gather(*calls, return_exceptions=True)
-
-
-def logged(world, text):
-    return [line for line in world.log if text in line.text]
 
 
 async def seed_and_hosts(world, *, seed_app=None, **options):
@@ -186,7 +183,7 @@ async def test_no_roster_is_founded_until_somebody_runs_init(world):
     assert await asks_for_init(hosts[1])
     assert not any(roster_of(host) or host.node.ready for host in hosts)
     first, *later = logged(world, "barrel entities init")
-    assert "no state" in first.text and len(later) == len(hosts) and all("is not ready" in one.text for one in later)
+    assert "no state" in first and len(later) == len(hosts) and all("is not ready" in one for one in later)
     with pytest.raises(Refused, match="barrel entities init"):
         await hosts[0].run(hosts[0].node.entities.forget_host, KIND, accept_loss=True)
     assert await seed.run(seed.node.entities.init) is True

@@ -6,9 +6,10 @@ import pytest
 
 from barrel_p2p import StateUnavailable
 from barrel_p2p.storage.embedded.roster.plan import GONE_S
+from harness.logs import logged
 from harness.storage.histories import KIND, LEASE, is_settled, roster_of
 from harness.stories import story
-from simulation.storage.test_roster import KEYS, ask, hosts_of, lines, logged, settled
+from simulation.storage.test_roster import KEYS, ask, hosts_of, lines, settled
 
 BEFORE = [["before"]] * len(KEYS)
 

@@ -7,6 +7,7 @@ import pytest
 from barrel_p2p import GenServer, StateUnavailable, call, entity
 from barrel_p2p.storage.embedded.service import EmbeddedStore
 from barrel_p2p.storage.embedded.wire import List
+from harness.logs import logged
 from harness.storage.histories import KIND, LEASE, Lines, is_settled, roster_of
 from harness.stories import story
 
@@ -38,10 +39,6 @@ async def unavailable(host, line=None, keys=KEYS):
     errors = await ask(host, line, keys, timeout=5)
     assert [type(error) for error in errors] == [StateUnavailable] * len(keys)
     return str(errors[0])
-
-
-def logged(world, text):
-    return [line.text for line in world.log if text in line.text]
 
 
 async def rows_on(host):

@@ -8,6 +8,7 @@ import pytest
 from barrel_p2p import ConfigError, GenServer, StateUnavailable, call, entity
 from barrel_p2p.disk.formats import Format
 from barrel_p2p.entities.keys import Key
+from harness.logs import logged
 from harness.storage.database import Database, IdentifiedDatabase
 from harness.stories import story
 
@@ -82,10 +83,6 @@ async def test_a_host_that_may_only_read_is_not_ready_and_leaves_its_keys_to_oth
     await world.until(lambda: second.node.ready)
 
 
-def logged(world):
-    return "\n".join(line.text for line in world.log)
-
-
 def delete(host, name):
     host.disk.restore({file: data for file, data in host.disk.backup().items() if not file.startswith(name)})
 
@@ -119,7 +116,7 @@ async def test_states_on_disks_block_a_new_store_until_all_are_restored(world, t
     await first.run(first.node.entities.restore, "cart", tmp_path / "early")
     await refuses(first, "on (its )?disk")
     assert not any(host.node.ready for host in hosts)
-    assert f"barrel entities restore {first.name} cart FILE" in logged(world)
+    assert logged(world, f"barrel entities restore {first.name} cart FILE")
     await first.run(first.node.entities.restore, "cart", tmp_path / "whole")
     await all_ready(world, *hosts)
     assert await asyncio.gather(*(add(first, "milk", key) for key in keys)) == [["tea", "milk"]] * len(keys)
@@ -154,7 +151,7 @@ async def test_a_host_with_another_database_is_not_ready_and_leaves_its_keys_to_
     await asyncio.sleep(10)
     assert await asyncio.gather(*(add(second, "milk", key) for key in range(12))) == [["tea", "milk"]] * 12
     assert first.node.ready and not second.node.ready
-    assert f"{second.name} has another database for 'cart' than {first.name}" in logged(world)
+    assert logged(world, f"{second.name} has another database for 'cart' than {first.name}")
     await second.stop()
     await second.start(shop(IdentifiedDatabase(good.rows)))
     await all_ready(world, second)
@@ -173,7 +170,7 @@ async def test_new_hosts_with_two_databases_never_use_both(world):
     assert used == [host.node.ready for host in hosts] and not all(used)
     assert len(errors) == (0 if any(used) else len(calls))
     assert all(type(each) is StateUnavailable and "has another database" in str(each) for each in errors)
-    assert "has another database" in logged(world)
+    assert logged(world, "has another database")
 
 
 @story

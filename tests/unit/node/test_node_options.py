@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 import tomllib
 from pathlib import Path
 from typing import get_type_hints
@@ -14,7 +13,7 @@ import barrel_p2p
 from barrel_p2p import Node
 from barrel_p2p.node.node_options import NodeOptions
 from barrel_p2p.options import Options
-from harness.logs import apart_from_pauses
+from harness.logs import warnings_in
 from harness.paths import ROOT
 
 
@@ -31,7 +30,7 @@ def test_a_node_warns_of_the_default_cookie(tmp_path: Path, caplog: pytest.LogCa
     async def warnings(**options: str) -> str:
         caplog.clear()
         async with Node("alice@127.0.0.1", data_dir=tmp_path / "alice", discovery_dir=None, **options):
-            return "\n".join(line.message for line in apart_from_pauses(caplog) if line.levelno >= logging.WARNING)
+            return "\n".join(warnings_in(caplog))
 
     assert "has the default cookie, which is public" in asyncio.run(warnings())
     assert asyncio.run(warnings(cookie="my own")) == ""
