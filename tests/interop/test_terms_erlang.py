@@ -12,13 +12,14 @@ from collections.abc import Iterator
 from typing import Any
 
 import pytest
-from hypothesis import HealthCheck, Phase, assume, given, settings
+from hypothesis import Phase, assume, given, settings
 
 from barrel_p2p.errors import EncodeError
 from barrel_p2p.term.codec import Codec
 from barrel_p2p.term.maps import exact_key
 from barrel_p2p.term.types import Atom
 from harness import needs
+from harness.examples import examples
 from harness.term.structs import terms_with_structs
 from harness.term.terms import as_erlang_has_it, terms
 
@@ -83,12 +84,7 @@ def erlang() -> Iterator[Erlang]:
 
 
 @pytest.mark.long
-@settings(
-    max_examples=500,
-    deadline=None,
-    phases=[Phase.generate, Phase.shrink],
-    suppress_health_check=[HealthCheck.too_slow],
-)
+@settings(examples(500), phases=[Phase.generate, Phase.shrink])
 @given(terms())
 def test_random_terms_survive_the_way_through_erlang(erlang: Erlang, term: Any) -> None:
     codec = Codec()

@@ -14,6 +14,7 @@ from barrel_p2p.errors import EncodeError
 from barrel_p2p.term import types
 from barrel_p2p.term.codec import Codec
 from barrel_p2p.term.types import Atom, Pid
+from harness.examples import examples
 from harness.term.terms import terms
 
 FORMS = [(True, True), (True, False), (False, True), (False, False)]  # fragments, atom cache
@@ -114,7 +115,7 @@ def test_large_messages_with_many_atoms_between_small_ones(fragments: bool, atom
         assert len(bytes_of(sent[2:] * 2, fragments, True)) < 1.6 * len(bytes_of(sent[2:], fragments, True))
 
 
-@settings(max_examples=300, deadline=None)
+@examples(300)
 @given(data=st.binary(max_size=200), form=st.sampled_from(FORMS))
 def test_no_bytes_do_harm(data: bytes, form: tuple[bool, bool]) -> None:
     for payload in (data, b"\x83D" + data, b"\x83E" + data, b"\x83F" + data):
@@ -122,7 +123,7 @@ def test_no_bytes_do_harm(data: bytes, form: tuple[bool, bool]) -> None:
         assert end is None or end[0] == "protocol"
 
 
-@settings(max_examples=200, deadline=None)
+@examples(200)
 @given(place=st.floats(0, 1), bit=st.integers(0, 7))
 def test_a_flipped_bit_gives_other_messages_or_an_end(place: float, bit: int) -> None:
     data = bytearray(bytes_of([(control(i), [Atom(f"a{i}"), {Atom("k"): i}]) for i in range(4)], True, True))

@@ -10,12 +10,13 @@ from collections.abc import Callable
 from itertools import pairwise
 
 import pytest
-from hypothesis import example, given, settings
+from hypothesis import example, given
 from hypothesis import strategies as st
 
 from barrel_p2p.global_names.wire import METHODS
 from barrel_p2p.term.types import Atom, Pid
 from harness import names
+from harness.examples import examples
 from harness.global_names.global_world import World
 
 seeds = st.integers(0, 2**32 - 1)
@@ -131,14 +132,14 @@ def tell(story: str, seed: int) -> None:
 
 
 @pytest.mark.long
-@settings(max_examples=150, deadline=None)
+@examples(150)
 @given(seeds)
 def test_nodes_that_join_agree_on_every_name(seed: int) -> None:
     tell("a_cluster_forms", seed)
 
 
 @pytest.mark.long
-@settings(max_examples=150, deadline=None)
+@examples(150)
 @given(seeds)
 def test_nodes_that_lose_each_other_form_partitions_that_agree(seed: int) -> None:
     tell("links_are_cut", seed)
@@ -164,7 +165,7 @@ def test_a_lie_to_each_node_does_not_dissolve_the_cluster() -> None:
 
 
 @pytest.mark.long
-@settings(max_examples=150, deadline=None)
+@examples(150)
 @given(seeds)
 @example(3758539)  # a node dies after it took a name away on all nodes but the stalled one
 def test_the_dead_and_the_stalled_hold_nobody_up_for_good(seed: int) -> None:
@@ -172,13 +173,13 @@ def test_the_dead_and_the_stalled_hold_nobody_up_for_good(seed: int) -> None:
 
 
 @pytest.mark.long
-@settings(max_examples=150, deadline=None)
+@examples(150)
 @given(seeds)
 def test_without_a_mesh_neighbours_agree(seed: int) -> None:
     tell("a_bounded_overlay", seed)
 
 
-@settings(max_examples=150, deadline=None)
+@examples(150)
 @given(seeds)
 def test_two_nodes_do_not_cancel_each_others_sessions_for_ever(seed: int) -> None:
     tell("a_link_flaps", seed)

@@ -44,6 +44,7 @@ from barrel_p2p.overlay.hyparview.events import (
 )
 from barrel_p2p.overlay.hyparview.machine import HyParView
 from barrel_p2p.support.machine import StartTimer, StopTimer, TimerFired
+from harness.examples import examples
 
 ME = "me@host"
 PEERS = [f"{letter}@host" for letter in "abcdefghij"]
@@ -189,7 +190,7 @@ class World:
 
 
 @pytest.mark.long
-@settings(max_examples=500, deadline=None)
+@examples(500)
 @given(st.integers(0, 1000), st.sampled_from([0, 5, 10]), steps)
 def test_the_invariants_of_one_node_hold(seed: int, erlang: int, steps: list[tuple[Any, float]]) -> None:
     world = World(seed, erlang)

@@ -6,12 +6,13 @@ from collections import deque
 from dataclasses import dataclass, field
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from barrel_p2p.overlay import idle_close as events
 from barrel_p2p.overlay.idle_close import IdleClose
 from barrel_p2p.term.types import Atom
+from harness.examples import examples
 
 A, B = Atom("a@h"), Atom("b@h")
 
@@ -135,7 +136,7 @@ def play(steps: list[tuple[object, ...]]) -> World:
 
 
 @pytest.mark.long
-@settings(max_examples=500, deadline=None)
+@examples(500)
 @given(st.lists(step, max_size=60))
 def test_no_message_is_lost_and_all_arrive_in_order(steps: list[tuple[object, ...]]) -> None:
     world = play(steps)

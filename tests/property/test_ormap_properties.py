@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from barrel_p2p.replication.entry import Entry, join
@@ -14,6 +14,7 @@ from barrel_p2p.replication.wire import Rules, delta_term, read_entries
 from barrel_p2p.term.codec import decode, encode
 from barrel_p2p.term.keys import term_key
 from barrel_p2p.term.types import Atom
+from harness.examples import examples
 
 nodes = st.sampled_from([Atom("a@h"), Atom("b@h"), Atom("é@h")])
 stamps = st.integers(1, 6)
@@ -46,14 +47,14 @@ same_key = entries(key=Atom("k"))
 
 
 @pytest.mark.long
-@settings(max_examples=1000, deadline=None)
+@examples(1000)
 @given(same_key, same_key)
 def test_it_commutes(a: Entry, b: Entry) -> None:
     assert whole(join(a, b)) == whole(join(b, a))
 
 
 @pytest.mark.long
-@settings(max_examples=1000, deadline=None)
+@examples(1000)
 @given(same_key, same_key, same_key)
 def test_it_associates(a: Entry, b: Entry, c: Entry) -> None:
     """The winner is the same. The dots of other nodes may differ after a tombstone, and decide nothing."""
@@ -73,7 +74,7 @@ batches = st.lists(st.lists(entries(), max_size=6), max_size=6)
 
 
 @pytest.mark.long
-@settings(max_examples=300, deadline=None)
+@examples(300)
 @given(batches, st.randoms(use_true_random=False))
 def test_maps_that_got_the_same_are_equal(parts: list[list[Entry]], rng: Any) -> None:
     one, other = ORMap(), ORMap()
@@ -92,7 +93,7 @@ def test_maps_that_got_the_same_are_equal(parts: list[list[Entry]], rng: Any) ->
 
 
 @pytest.mark.long
-@settings(max_examples=300, deadline=None)
+@examples(300)
 @given(batches)
 def test_a_delta_of_the_changes_brings_another_map_up_to_date(parts: list[list[Entry]]) -> None:
     one, other = ORMap(), ORMap()
@@ -140,7 +141,7 @@ def _hashable(term: Any) -> bool:
 
 
 @pytest.mark.long
-@settings(max_examples=300, deadline=None)
+@examples(300)
 @given(st.dictionaries(words | st.integers() | st.text(), entryish, max_size=5) | terms)
 def test_reading_never_raises_and_counts_everything(term: Any) -> None:
     def check(entry: Entry) -> str | None:

@@ -6,7 +6,7 @@ from random import Random
 from typing import Any
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from barrel_p2p.overlay.hyparview.events import Left, PeerDown, PeerLingers, PeerLost, PeerUp
@@ -22,6 +22,7 @@ from barrel_p2p.overlay.plumtree.events import (
 )
 from barrel_p2p.overlay.plumtree.machine import Plumtree, PlumtreeConfig
 from barrel_p2p.support.machine import StartTimer, TimerFired
+from harness.examples import examples
 
 PEERS = [*"abcdef"]
 CONFIG = PlumtreeConfig(
@@ -46,7 +47,7 @@ events = st.one_of(
 
 
 @pytest.mark.long
-@settings(max_examples=500, deadline=None)
+@examples(500)
 @given(st.lists(st.tuples(events, st.sampled_from([0.0, 0.3, 5.0])), max_size=80))
 def test_the_invariants_of_one_node_hold(steps: list[tuple[Any, float]]) -> None:
     machine = Plumtree("me", CONFIG)
@@ -169,7 +170,7 @@ graphs = st.builds(
 
 
 @pytest.mark.long
-@settings(max_examples=300, deadline=None)
+@examples(300)
 @given(graphs, st.lists(st.integers(0, 11), min_size=2, max_size=5))
 def test_after_one_broadcast_the_eager_links_are_a_tree_for_every_sender(graph: Graph, origins: list[int]) -> None:
     count = len(graph.nodes)
@@ -184,7 +185,7 @@ def test_after_one_broadcast_the_eager_links_are_a_tree_for_every_sender(graph: 
 
 
 @pytest.mark.long
-@settings(max_examples=300, deadline=None)
+@examples(300)
 @given(graphs, st.data())
 def test_the_next_broadcast_repairs_a_tree_that_lost_links(graph: Graph, data: Any) -> None:
     count = len(graph.nodes)

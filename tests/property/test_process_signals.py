@@ -13,12 +13,13 @@ from dataclasses import dataclass, field
 from typing import Any
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from barrel_p2p import Atom, Pid, Reference, receive
 from barrel_p2p.process.process import DEAD, RUNNING, Process
 from barrel_p2p.process.runtime import Runtime
+from harness.examples import examples
 from harness.process.processes import check_empty
 
 pytestmark = pytest.mark.slow_path
@@ -210,7 +211,7 @@ operations = st.one_of(
 
 
 @pytest.mark.long
-@settings(max_examples=300, deadline=None)
+@examples(300)
 @given(traps=st.lists(st.booleans(), min_size=4, max_size=4), schedule=st.lists(operations, min_size=5, max_size=60))
 def test_every_link_and_monitor_fires_exactly_once_and_order_is_kept(traps: list[bool], schedule: list[Any]) -> None:
     asyncio.run(play(traps, schedule))

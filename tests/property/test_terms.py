@@ -5,18 +5,19 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-from hypothesis import example, given, settings
+from hypothesis import example, given
 from hypothesis import strategies as st
 
 from barrel_p2p.errors import DecodeError, EncodeError
 from barrel_p2p.term.codec import Codec
+from harness.examples import examples
 from harness.term.reference_codec import ReferenceCodec
 from harness.term.terms import exact_key, terms
 
 # the strategy is recursive, and hypothesis wonders at the length of its repr
 pytestmark = pytest.mark.filterwarnings("ignore:Generating overly large repr")
 
-CASES = settings(max_examples=400, deadline=None)
+CASES = examples(400)
 
 
 def outcome(codec: Any, data: bytes) -> Any:
