@@ -17,6 +17,7 @@ import subprocess
 import sys
 import tempfile
 from collections.abc import Iterator, Mapping, Sequence
+from functools import cache
 from pathlib import Path
 from typing import Self
 
@@ -158,10 +159,8 @@ class Postgres:
             process.wait(LIMIT)
 
     def _create(self) -> None:
-        if os.geteuid() == 0:
-            shutil.chown(self._directory, _owner().pw_uid, _owner().pw_gid)
-        options = ["--no-sync", "--no-locale", "--encoding=UTF8", "--username=postgres", "--auth=trust"]
-        _run([*_as_owner(), str(programs() / "initdb"), *options, "--wal-segsize=4", str(self._data)])
+        _give_to_owner(self._directory)
+        _run([*_as_owner(), "cp", "-Rp", str(Path(_template().name, "data")), str(self._data)])
         (self._data / "pg_hba.conf").write_text("local all all trust\nhost all all all scram-sha-256\n")
         place = {"listen_addresses": self.address, "port": self.port, "unix_socket_directories": self._directory}
         with (self._data / "postgresql.conf").open("a") as file:
@@ -172,6 +171,21 @@ class Postgres:
         if process is not None:
             process.send_signal(how)
             process.wait(LIMIT)
+
+
+@cache
+def _template() -> tempfile.TemporaryDirectory[str]:
+    """The files of a new server. A copy is much faster than ``initdb``."""
+    directory = tempfile.TemporaryDirectory(prefix="postgres-")
+    _give_to_owner(Path(directory.name))
+    options = ["--no-sync", "--no-locale", "--encoding=UTF8", "--username=postgres", "--auth=trust", "--wal-segsize=4"]
+    _run([*_as_owner(), str(programs() / "initdb"), *options, str(Path(directory.name, "data"))])
+    return directory
+
+
+def _give_to_owner(directory: Path) -> None:
+    if os.geteuid() == 0:
+        shutil.chown(directory, _owner().pw_uid, _owner().pw_gid)
 
 
 def _owner() -> pwd.struct_passwd:
