@@ -1,4 +1,7 @@
-"""mypy and pyright report each wrong use in ``tests/typing/handles.py``, and nothing else."""
+"""pyright reports each wrong use in ``tests/typing/handles.py``, and nothing else.
+
+``make lint`` shows the same for mypy, whose strict mode reports each ``ignore`` that hides no error.
+"""
 
 from __future__ import annotations
 
@@ -26,18 +29,10 @@ def program(tmp_path: Path) -> Path:
     return path
 
 
-def run(module: str, *arguments: str | Path) -> str:
-    return subprocess.run([sys.executable, "-m", module, *arguments], cwd=ROOT, capture_output=True, text=True).stdout
-
-
-def test_mypy(program: Path) -> None:
-    report = run("mypy", "--follow-imports=silent", "--cache-dir=/dev/null", program)
-    assert {int(number) for number in re.findall(r"handles\.py:(\d+): error", report)} == WRONG, report
-
-
 def test_pyright(program: Path) -> None:
     """basedpyright is pyright with its own Node.js, so it downloads nothing. ``standard`` is pyright's default."""
     settings = {"typeCheckingMode": "standard", "extraPaths": [str(ROOT / "src")]}
     program.with_name("pyrightconfig.json").write_text(json.dumps(settings))
-    report = run("basedpyright", "--pythonpath", sys.executable, "--project", program.parent)
+    command = [sys.executable, "-m", "basedpyright", "--pythonpath", sys.executable, "--project", program.parent]
+    report = subprocess.run(command, cwd=ROOT, capture_output=True, text=True).stdout
     assert {int(number) for number in re.findall(r"handles\.py:(\d+):\d+ - error", report)} == WRONG, report
