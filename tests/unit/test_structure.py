@@ -5,6 +5,7 @@ from __future__ import annotations
 import ast
 import re
 from collections.abc import Iterator
+from functools import cache
 from pathlib import Path
 
 from barrel_p2p.support import platform
@@ -50,13 +51,8 @@ UPWARD_TYPES = {PACKAGE / "entities" / "entity.py"}
 
 def imports(path: Path, *, types: bool) -> Iterator[str]:
     """The modules that a file imports, with those for type checkers only if ``types`` is set."""
-    types = types and path not in UPWARD_TYPES
-    tree = ast.parse(path.read_text())
-    skipped: set[ast.AST] = set()
-    for node in ast.walk(tree):
-        if isinstance(node, ast.If) and "TYPE_CHECKING" in ast.dump(node.test) and not types:
-            skipped.update(inner for statement in node.body for inner in ast.walk(statement))
-        if node in skipped:
+    for node, is_for_types in import_statements(path):
+        if is_for_types and (not types or path in UPWARD_TYPES):
             continue
         if isinstance(node, ast.ImportFrom) and node.module and node.module.partition(".")[0] == "barrel_p2p":
             for name in node.names:
@@ -67,6 +63,16 @@ def imports(path: Path, *, types: bool) -> Iterator[str]:
             yield from (name.name for name in node.names if name.name.startswith("barrel_p2p."))
 
 
+@cache
+def import_statements(path: Path) -> list[tuple[ast.AST, bool]]:
+    """Each statement, and whether only type checkers see it."""
+    nodes = list(ast.walk(ast.parse(path.read_text())))
+    blocks = [node.body for node in nodes if isinstance(node, ast.If) and "TYPE_CHECKING" in ast.dump(node.test)]
+    for_types = {inner for block in blocks for statement in block for inner in ast.walk(statement)}
+    return [(node, node in for_types) for node in nodes if isinstance(node, ast.Import | ast.ImportFrom)]
+
+
+@cache
 def file_of(module: str) -> Path | None:
     path = PACKAGE.parent.joinpath(*module.split("."))
     return next((file for file in (path.with_suffix(".py"), path / "__init__.py") if file.exists()), None)
@@ -147,6 +153,7 @@ OUTSIDE_THE_CONTEXT = re.compile(
 )
 
 
+@cache
 def statements(path: Path) -> list[str]:
     """The lines of a file without comments and docstrings."""
     return [line.strip() for line in re.sub(r'(?s)""".*?"""', "", ast.unparse(ast.parse(path.read_text()))).split("\n")]
