@@ -6,7 +6,7 @@ import os
 import socket
 import subprocess
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack
 
 import pytest
 
@@ -24,6 +24,7 @@ from barrel_p2p.term.types import Atom
 from harness import needs
 from harness.distribution.pairs import HIDDEN, events_of
 from harness.erlang.nodes import COOKIE, Epmd
+from harness.os_process import Command
 
 pytestmark = pytest.mark.newest_erlang
 
@@ -31,31 +32,18 @@ PYTHON = Atom("python@127.0.0.1")
 PATIENCE = 20.0  # seconds for one answer of a node on a busy machine
 
 
-@contextmanager
-def erlang_node(epmd: Epmd, alive: str, then: str = "ok") -> Iterator[subprocess.Popen[bytes]]:
-    """``erl -name`` that says ready and evaluates ``then``; what it logs comes out of ``stdout``."""
+def erlang_node(epmd: Epmd, alive: str, then: str = "ok") -> Command:
+    """``erl -name`` that says ready and evaluates ``then``; its log follows as further lines."""
     options = ["-noinput", "-name", f"{alive}@127.0.0.1", "-setcookie", COOKIE]
     options += ["-kernel", "inet_dist_use_interface", "{127,0,0,1}"]
-    node = subprocess.Popen(
-        [needs.program("erl"), *options, "-eval", f'io:format("ready~n"), {then}.'],
-        stdin=subprocess.DEVNULL,
-        stdout=subprocess.PIPE,
-        stderr=subprocess.STDOUT,
-        env=epmd.environment,
-    )
-    try:
-        assert node.stdout is not None
-        assert node.stdout.readline() == b"ready\n"
-        yield node
-    finally:
-        node.kill()
-        node.wait()
-        assert node.stdout is not None
-        node.stdout.close()
+    words = [needs.program("erl"), *options, "-eval", f'io:format("ready~n"), {then}.']
+    node = Command(alive, words, stderr=subprocess.STDOUT, env=epmd.environment)
+    node.await_start()
+    return node
 
 
 @pytest.fixture(scope="module")
-def erlang(epmd: Epmd) -> Iterator[tuple[Atom, int, subprocess.Popen[bytes]]]:
+def erlang(epmd: Epmd) -> Iterator[tuple[Atom, int, Command]]:
     with erlang_node(epmd, "erlang") as node:
         yield Atom("erlang@127.0.0.1"), epmd.port_of("erlang"), node
 
@@ -96,18 +84,15 @@ def dial(port: int, peer: Atom, setup: HandshakeConfig) -> Connected | Failed:
     return event
 
 
-def log_until(node: subprocess.Popen[bytes], word: str) -> str:
+def log_until(node: Command, word: str) -> str:
     """Read the node's log up to a line with ``word`` (pytest's timeout is the bound)."""
-    assert node.stdout is not None
-    lines = []
-    for line in node.stdout:
-        lines.append(line.decode())
-        if word in lines[-1]:
-            break
-    return "".join(lines)
+    log = ""
+    while word not in log:
+        log += node.line(f"its log: {log}") + "\n"
+    return log
 
 
-Erlang = tuple[Atom, int, "subprocess.Popen[bytes]"]
+Erlang = tuple[Atom, int, Command]
 
 # What a node without any of the eleven old flags may send since OTP 25.
 DIGEST_ONLY = Flags.MANDATORY_25_DIGEST | Flags.V4_NC | Flags.UNLINK_ID

@@ -16,6 +16,7 @@ from barrel_p2p import Atom, HandshakeError, call
 from barrel_p2p.distribution.announcement import OURS
 from harness.cluster import Cluster, run
 from harness.logs import warnings_in
+from harness.os_process import Command
 from harness.waiting import until
 from upgrade.releases import V0_1_0, V0_2_0, V0_3_0, V0_4_0, Release, built
 
@@ -49,16 +50,10 @@ def options(request: pytest.FixtureRequest) -> dict[str, Any]:
 
 
 @asynccontextmanager
-async def started(release: Release, options: dict[str, Any]) -> AsyncIterator[asyncio.subprocess.Process]:
-    pipe = asyncio.subprocess.PIPE
-    words = ("-c", PROGRAM, BILLING, json.dumps(options))
-    program = await asyncio.create_subprocess_exec(release.python, *words, stdin=pipe, stdout=pipe)
-    try:
-        assert await program.stdout.readline() == b"up\n"
+async def started(release: Release, options: dict[str, Any]) -> AsyncIterator[Command]:
+    with Command(BILLING, [release.python, "-c", PROGRAM, BILLING, json.dumps(options)]) as program:
+        await asyncio.to_thread(program.await_start, "up")
         yield program
-    finally:
-        program.kill()
-        await program.communicate()
 
 
 def features_asked_for(release: Release) -> set[str]:
@@ -77,7 +72,7 @@ def test_a_node_of_the_last_release_serves_what_it_announces(
         orders = await cluster.node("orders", **options)
         async with started(last_release, cluster.options("billing", **options)) as program:
             if it_dials:
-                program.stdin.write(f"{orders.name}\n".encode())
+                program.tell(orders.name)
             else:
                 await orders.join(BILLING)
             await until(lambda: BILLING in orders.active_view())
@@ -102,7 +97,7 @@ def test_an_earlier_release_is_refused_and_named_once(
     async def story(cluster: Cluster) -> None:
         orders = await cluster.node("orders", **options)
         async with started(release, cluster.options("billing", **options)) as program:
-            program.stdin.write(f"{orders.name}\n".encode())
+            program.tell(orders.name)
             await until(lambda: warnings_in(caplog))
             with pytest.raises(HandshakeError, match="too old"):
                 await orders.connect(BILLING)

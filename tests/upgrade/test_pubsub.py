@@ -10,6 +10,7 @@ from pathlib import Path
 from barrel_p2p import receive
 from barrel_p2p.pubsub.send_window import MAX_DIRECT
 from harness.cluster import Cluster, run
+from harness.os_process import Command
 from harness.waiting import until
 from upgrade.releases import TODAY, Release
 from upgrade.running import Program, addresses
@@ -40,8 +41,7 @@ def test_messages_pass_between_releases_once(tmp_path: Path, last_release: Relea
         nodes[-1].pubsub.subscribe("orders")
         nodes[-1].pubsub.subscribe("invoices")
         options = json.dumps(cluster.options("billing", active_size=3))
-        program = await asyncio.create_subprocess_exec(last_release.python, "-c", PROGRAM, OLD, options, nodes[0].name)
-        try:
+        with Command(OLD, [last_release.python, "-c", PROGRAM, OLD, options, nodes[0].name]) as program:
             await until(lambda: all(OLD in node.members() for node in nodes))
             for at, node in enumerate(nodes):  # at least half of them are no neighbours of the old node
                 orders = list(range(100 * at, 100 * at + 20))
@@ -52,11 +52,7 @@ def test_messages_pass_between_releases_once(tmp_path: Path, last_release: Relea
                 assert sorted(one[1] for one in got if isinstance(one, tuple)) == orders
             nodes[0].pubsub.broadcast("orders", "stop")
             assert await receive(timeout=30) == "stop"
-            assert await program.wait() == 0
-        finally:
-            if program.returncode is None:
-                program.kill()
-                await program.wait()
+            await asyncio.to_thread(program.stop)
 
     run(story, tmp_path)
 

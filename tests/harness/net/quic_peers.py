@@ -8,7 +8,6 @@ import datetime
 import functools
 import json
 import random
-import signal
 import sys
 import time
 from collections.abc import AsyncIterator
@@ -26,6 +25,7 @@ from barrel_p2p.net.quic import QuicTransport
 from barrel_p2p.net.quic_connection import QuicConnection
 from barrel_p2p.term.codec import Codec
 from barrel_p2p.term.types import Atom, Pid
+from harness.os_process import Command
 from harness.paths import ROOT
 from harness.waiting import until
 
@@ -175,51 +175,25 @@ class LossyPath(asyncio.DatagramProtocol):
                 self.transport.sendto(*self._late.pop())
 
 
-class Child:
+class Child(Command):
     """A peer in a process of its own, driven by lines of JSON."""
 
-    def __init__(self, process: asyncio.subprocess.Process) -> None:
-        self.process = process
-        self.port = 0
+    port = 0
 
     async def ask(self, command: str, **arguments: Any) -> Any:
-        await self.tell(command, **arguments)
+        self.tell(json.dumps([command, arguments]))
         return await self.answer()
 
-    async def tell(self, command: str, **arguments: Any) -> None:
-        assert self.process.stdin is not None
-        self.process.stdin.write(json.dumps([command, arguments]).encode() + b"\n")
-        await self.process.stdin.drain()
-
     async def answer(self) -> Any:
-        assert self.process.stdout is not None
-        async with asyncio.timeout(20):
-            return json.loads(await self.process.stdout.readline())
-
-    def signal(self, number: signal.Signals) -> None:
-        self.process.send_signal(number)
+        return json.loads(await asyncio.to_thread(self.line))
 
 
 @contextlib.asynccontextmanager
 async def child(*, port: int = 0, **options: int) -> AsyncIterator[Child]:
-    process = await asyncio.create_subprocess_exec(
-        sys.executable,
-        "-m",
-        "harness.net.quic_peers",
-        json.dumps({"port": port, **options}),
-        cwd=ROOT / "tests",
-        stdin=asyncio.subprocess.PIPE,
-        stdout=asyncio.subprocess.PIPE,
-    )
-    peer = Child(process)
-    try:
+    words = [sys.executable, "-m", "harness.net.quic_peers", json.dumps({"port": port, **options})]
+    with Child("the peer", words, patience=20, cwd=ROOT / "tests") as peer:
         peer.port = await peer.answer()
         yield peer
-    finally:
-        with contextlib.suppress(ProcessLookupError):
-            process.send_signal(signal.SIGCONT)
-            process.kill()
-        await process.wait()
 
 
 async def run_child(options: dict[str, Any]) -> None:

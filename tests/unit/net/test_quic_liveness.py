@@ -36,8 +36,7 @@ async def test_a_killed_process_is_noticed_within_a_second(we_dial: bool, busy: 
         other = await connect(site, peer, we_dial=not we_dial)
         assert await connection.connection.probe(2.0)
         await asyncio.sleep(0.5)  # let both fall silent, so that only keep-alives are left
-        peer.signal(signal.SIGKILL)
-        await peer.process.wait()
+        await asyncio.to_thread(peer.kill)
         with LoopClock() as clock:
             if busy:
                 for n in range(100):
@@ -97,8 +96,7 @@ async def test_a_peer_that_moves_is_still_watched() -> None:
         await peer.ask("migrate")
         await until(lambda: connection.connection.stats()["migrations"])
         await asyncio.sleep(0.2)
-        peer.signal(signal.SIGKILL)
-        await peer.process.wait()
+        await asyncio.to_thread(peer.kill)
         with LoopClock() as clock:
             assert (await connection.end()).kind == "unreachable"
         assert clock.seconds < 1.0
@@ -165,8 +163,7 @@ async def test_a_restarted_peer_on_the_same_port_resets_old_connections() -> Non
     async with child() as first:
         port = first.port
         connection = (await site.dial(port)).start()
-        first.signal(signal.SIGKILL)
-        await first.process.wait()
+        await asyncio.to_thread(first.kill)
         second = await Site().listen(port)  # the same reset key
         reason = await connection.end(2)
         assert reason.kind == "reset"
