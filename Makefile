@@ -112,6 +112,9 @@ sim-long: setup  ## The long forms, for a release: 200 whole nodes, a day beside
 	$(BIN)/barrel sim tests/simulation/overlay/malicious_day.toml
 	TEST_NODES=100 TEST_SEEDS=200 $(PYTEST) -n auto tests/simulation/membership/test_distant_nodes.py tests/simulation/global_names/test_global_names.py
 
+sim-seeds: setup  ## All seeds of the random stories, of which CI runs only the first (some three minutes of CPU time)
+	TEST_SEEDS=release $(PYTEST) -n auto $$(grep -rl --include='test_*.py' for_release= tests)
+
 sim-sick: setup  ## Each feature beside a sick node, and after random faults (SEEDS=200: some twenty minutes of CPU time)
 	TEST_SEEDS=$(or $(SEEDS),200) $(PYTEST) -n auto tests/simulation/membership/test_sick_node.py
 
@@ -193,7 +196,7 @@ bench-load: setup postgres  ## Three hosts at three times their capacity (some t
 
 release-check:  ## All checks of a release (root only, some hours)
 	.ci/run
-	.ci/run audit docs test-released test-as-user test-windows test-tools alerts fuzz oracle sim sim-long sim-sick sim-recovery chaos
+	.ci/run audit docs test-released test-as-user test-windows test-tools alerts fuzz oracle sim sim-long sim-seeds sim-sick sim-recovery chaos
 	$(MAKE) workloads SEEDS=50
 	for seed in 1 2 3 4 5; do $(MAKE) chaos-entities SEED=$$seed || exit; done
 	$(MAKE) optimized

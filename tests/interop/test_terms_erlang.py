@@ -19,7 +19,7 @@ from barrel_p2p.term.codec import Codec
 from barrel_p2p.term.maps import exact_key
 from barrel_p2p.term.types import Atom
 from harness import needs
-from harness.examples import examples
+from harness.samples import examples
 from harness.term.structs import terms_with_structs
 from harness.term.terms import as_erlang_has_it, terms
 

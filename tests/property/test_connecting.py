@@ -16,7 +16,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from harness.distribution.dialers import World
-from harness.examples import examples
+from harness.samples import examples
 
 #: By itself, hypothesis prefers schedules that are too short for two connections to meet.
 schedules = st.binary(min_size=120, max_size=300) | st.binary(max_size=60)

@@ -14,7 +14,7 @@ from barrel_p2p.errors import EncodeError
 from barrel_p2p.term import types
 from barrel_p2p.term.codec import Codec
 from barrel_p2p.term.types import Atom, Pid
-from harness.examples import examples
+from harness.samples import examples
 from harness.term.terms import terms
 
 FORMS = [(True, True), (True, False), (False, True), (False, False)]  # fragments, atom cache

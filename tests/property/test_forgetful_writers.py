@@ -14,6 +14,7 @@ from barrel_p2p.replication.replica_events import PeerDown, WriteAsked
 from barrel_p2p.term.types import Atom
 from harness.replication.contents import pairs_of
 from harness.replication.replicas import World
+from harness.samples import seeds
 
 HOUR_MS = 3_600_000
 
@@ -62,7 +63,7 @@ class Restarts(World):
 
 @pytest.mark.long
 @pytest.mark.parametrize("nodes", [2, 3, 5])
-@pytest.mark.parametrize("seed", range(15))
+@pytest.mark.parametrize("seed", seeds(5, for_release=15))
 def test_what_a_forgetful_node_writes_stays_although_its_clock_went_back(seed: int, nodes: int) -> None:
     world = Restarts(seed, nodes)
     forgetful = world.rng.choice(world.names)

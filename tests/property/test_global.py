@@ -16,8 +16,8 @@ from hypothesis import strategies as st
 from barrel_p2p.global_names.wire import METHODS
 from barrel_p2p.term.types import Atom, Pid
 from harness import names
-from harness.examples import examples
 from harness.global_names.global_world import World
+from harness.samples import examples
 
 seeds = st.integers(0, 2**32 - 1)
 NAMES = [names.NAMES[kind] for kind in ("japanese", "nested", "zero")]

@@ -21,6 +21,7 @@ from barrel_p2p.term.types import Atom, Pid
 from barrel_p2p.testing.world import World
 from harness.names import NAMES
 from harness.random_faults import LEASE_MS, LOSSY, write_during_faults
+from harness.samples import seeds
 
 PG = Atom("pg")
 GROUPS = [NAMES["cyrillic"], NAMES["nested"]]
@@ -46,7 +47,7 @@ class Program:
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("seed", range(10))
+@pytest.mark.parametrize("seed", seeds(3, for_release=10))
 def test_all_nodes_agree_on_the_members_and_every_monitor_has_heard_how_it_came(seed: int) -> None:
     world = World(seed, network=LOSSY)
     programs: dict[Atom, Program] = {}

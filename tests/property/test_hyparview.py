@@ -44,7 +44,7 @@ from barrel_p2p.overlay.hyparview.events import (
 )
 from barrel_p2p.overlay.hyparview.machine import HyParView
 from barrel_p2p.support.machine import StartTimer, StopTimer, TimerFired
-from harness.examples import examples
+from harness.samples import examples
 
 ME = "me@host"
 PEERS = [f"{letter}@host" for letter in "abcdefghij"]

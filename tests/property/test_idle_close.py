@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from barrel_p2p.overlay import idle_close as events
 from barrel_p2p.overlay.idle_close import IdleClose
 from barrel_p2p.term.types import Atom
-from harness.examples import examples
+from harness.samples import examples
 
 A, B = Atom("a@h"), Atom("b@h")
 

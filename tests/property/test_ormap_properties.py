@@ -14,7 +14,7 @@ from barrel_p2p.replication.wire import Rules, delta_term, read_entries
 from barrel_p2p.term.codec import decode, encode
 from barrel_p2p.term.keys import term_key
 from barrel_p2p.term.types import Atom
-from harness.examples import examples
+from harness.samples import examples
 
 nodes = st.sampled_from([Atom("a@h"), Atom("b@h"), Atom("é@h")])
 stamps = st.integers(1, 6)

@@ -22,7 +22,7 @@ from barrel_p2p.overlay.plumtree.events import (
 )
 from barrel_p2p.overlay.plumtree.machine import Plumtree, PlumtreeConfig
 from barrel_p2p.support.machine import StartTimer, TimerFired
-from harness.examples import examples
+from harness.samples import examples
 
 PEERS = [*"abcdef"]
 CONFIG = PlumtreeConfig(

@@ -19,8 +19,8 @@ from hypothesis import strategies as st
 from barrel_p2p import Atom, Pid, Reference, receive
 from barrel_p2p.process.process import DEAD, RUNNING, Process
 from barrel_p2p.process.runtime import Runtime
-from harness.examples import examples
 from harness.process.processes import check_empty
+from harness.samples import examples
 
 pytestmark = pytest.mark.slow_path
 

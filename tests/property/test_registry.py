@@ -17,13 +17,14 @@ from barrel_p2p.term.types import Atom, Pid
 from barrel_p2p.testing.world import World
 from harness.names import LABELS, STATES, nth
 from harness.random_faults import LOSSY, write_during_faults
+from harness.samples import seeds
 
 NAMES = [LABELS["japanese"], LABELS["module"], LABELS["uuid"]]
 LEASE = 1000
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("seed", range(20))
+@pytest.mark.parametrize("seed", seeds(7, for_release=20))
 def test_after_splits_deaths_and_returns_all_nodes_know_what_is_offered_and_nothing_else(seed: int) -> None:
     world = World(seed, network=LOSSY)
     offers: dict[Atom, dict[Any, Pid]] = {}

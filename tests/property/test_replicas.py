@@ -7,13 +7,13 @@ The world, and what is checked, is ``harness.replication.replicas``. To replay a
 
 from __future__ import annotations
 
-import os
 import sys
 from typing import Any
 
 import pytest
 
 from harness.replication.replicas import World
+from harness.samples import seeds
 
 KINDS: dict[str, dict[str, Any]] = {
     "two": {"nodes": 2, "steps": 200},
@@ -22,7 +22,7 @@ KINDS: dict[str, dict[str, Any]] = {
     "three, calm": {"nodes": 3, "lossy": 0, "doubled": 0, "steps": 200},
     "three, hardly connected": {"nodes": 3, "lossy": 70, "steps": 200},
 }
-SEEDS = int(os.environ.get("TEST_SEEDS", "20"))
+SEEDS = seeds(7, for_release=20)
 
 
 def play(kind: str, seed: int) -> World:
@@ -41,9 +41,9 @@ def play(kind: str, seed: int) -> World:
 @pytest.mark.parametrize("kind", KINDS)
 def test_replicas_converge_to_what_was_written_last(kind: str) -> None:
     collected = 0
-    for seed in range(SEEDS):
+    for seed in SEEDS:
         collected += play(kind, seed).collected
-    assert collected > SEEDS  # else the schedules would not test what tombstones are remembered for
+    assert collected > len(SEEDS)  # else the schedules would not test what tombstones are remembered for
 
 
 if __name__ == "__main__":

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from barrel_p2p.errors import DecodeError, EncodeError
 from barrel_p2p.term.codec import Codec
-from harness.examples import examples
+from harness.samples import examples
 from harness.term.reference_codec import ReferenceCodec
 from harness.term.terms import exact_key, terms
 

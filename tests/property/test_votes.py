@@ -28,6 +28,7 @@ from barrel_p2p.replication.hlc import Clock
 from barrel_p2p.support.machine import StartTimer, StopTimer, TimerFired
 from barrel_p2p.term.types import Atom, Pid
 from harness.names import nth
+from harness.samples import seeds
 from harness.timeline import Timeline
 
 NAMES = [Atom(f"n{number}@h") for number in range(5)]
@@ -149,7 +150,7 @@ class World(Timeline):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("seed", range(50))
+@pytest.mark.parametrize("seed", seeds(17, for_release=50))
 def test_never_two_leaders_and_tokens_grow(seed: int) -> None:
     world = World(seed)
     world.run(STORY_S)

@@ -5,7 +5,6 @@
 
 from __future__ import annotations
 
-import os
 from random import Random
 
 import pytest
@@ -14,12 +13,11 @@ from barrel_p2p.options import MembershipOptions
 from barrel_p2p.testing import Scenario, checkers, run
 from barrel_p2p.testing.cluster import Cluster
 from barrel_p2p.testing.scenario import JoinPlan, Network
-
-SEEDS = int(os.environ.get("TEST_SEEDS", "10"))  # about a second each
+from harness.samples import seeds
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("seed", range(SEEDS))
+@pytest.mark.parametrize("seed", seeds(3, for_release=10))
 def test_fifty_nodes_recover_from_chaos(seed: int) -> None:
     """The checkers run all the time. A broken promise fails the test."""
     report = run("chaos", seed=seed)
