@@ -32,7 +32,7 @@ demo: setup  ## Twelve nodes on this machine, step by step (under 30 s once buil
 check: setup  ## Run this before each commit: linters, quick tests, and whether each stage of CI can start (some two minutes)
 	@.ci/run lint test-quick collect
 
-test: test-rust programs  ## The tests of Python and Rust, without the long ones (many of them wait, so six at a time: WORKERS=6)
+test: test-rust programs $(VENV)/.compiled  ## The tests of Python and Rust, without the long ones (many of them wait, so six at a time: WORKERS=6)
 	$(PYTEST) -m "not long" $(call workers,6)
 
 lint: lint-python lint-rust  ## ruff, mypy --strict, stubtest, rustfmt, clippy
@@ -278,6 +278,10 @@ $(VENV)/.built: $(RUST) | $(VENV)/.packages
 	@echo "building the Rust extension (two to four minutes the first time)"
 	@rm -f $(VENV)/.optimized
 	@$(BIN)/maturin develop --profile quick --locked > $(VENV)/build.log 2>&1 || { cat $(VENV)/build.log; exit 1; }
+	@touch $@
+
+$(VENV)/.compiled: | setup  # else all workers would compile the same tests at the same time
+	@$(PYTEST) $(COLLECT)
 	@touch $@
 
 $(VENV)/.optimized: $(VENV)/.packages $(RUST) .ci/train.py
