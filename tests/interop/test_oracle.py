@@ -1,19 +1,18 @@
 """Random scripts have the same effects here as on real OTP. ``make oracle`` runs more seeds."""
 
 import logging
-import os
 
 import pytest
 
 from barrel_p2p.process.signals import Signals
+from harness.samples import seeds
 from interop.oracle.judging import Judge
 from interop.oracle.sides import both_sides, otp_release
 
 pytestmark = [pytest.mark.newest_erlang, pytest.mark.long]
 
 OLDEST_OTP = 29
-FIRST_SEED = int(os.environ.get("TEST_FIRST_SEED", "0"))
-SEEDS = range(FIRST_SEED, FIRST_SEED + int(os.environ.get("TEST_SEEDS", "40")))
+SEEDS = seeds(40)
 SEEDS_PER_TEST = 20  # They share the start of four nodes.
 
 

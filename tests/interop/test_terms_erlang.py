@@ -7,7 +7,6 @@ it, whether it took all the bytes, and sends the term back.
 
 from __future__ import annotations
 
-import subprocess
 from collections.abc import Iterator
 from typing import Any
 
@@ -19,6 +18,7 @@ from barrel_p2p.term.codec import Codec
 from barrel_p2p.term.maps import exact_key
 from barrel_p2p.term.types import Atom
 from harness import needs
+from harness.os_process import Command
 from harness.samples import examples
 from harness.term.structs import terms_with_structs
 from harness.term.terms import as_erlang_has_it, terms
@@ -50,37 +50,24 @@ Loop().
 """
 
 
-class Erlang:
+class Erlang(Command):
     """A node that answers each term."""
 
     def __init__(self) -> None:
-        erl = needs.program("erl")
-        self.process = subprocess.Popen(
-            [erl, "-noshell", "-noinput", "-boot", "start_clean", "-eval", ECHO],
-            stdin=subprocess.PIPE,
-            stdout=subprocess.PIPE,
-        )
+        super().__init__("erl", [needs.program("erl"), "-noshell", "-noinput", "-boot", "start_clean", "-eval", ECHO])
 
     def ask(self, data: bytes) -> bytes:
-        assert self.process.stdin and self.process.stdout
         self.process.stdin.write(len(data).to_bytes(4, "big") + data)
         self.process.stdin.flush()
         size = int.from_bytes(self.process.stdout.read(4), "big")
         assert size, "the node ended"
         return self.process.stdout.read(size)
 
-    def close(self) -> None:
-        assert self.process.stdin and self.process.stdout
-        self.process.stdin.close()
-        self.process.stdout.close()
-        self.process.wait(10)
-
 
 @pytest.fixture(scope="module")
 def erlang() -> Iterator[Erlang]:
-    erlang = Erlang()
-    yield erlang
-    erlang.close()
+    with Erlang() as erlang:
+        yield erlang
 
 
 @pytest.mark.long

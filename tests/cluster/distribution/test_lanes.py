@@ -7,11 +7,12 @@ from unittest.mock import patch
 import pytest
 from msgspec.structs import replace
 
-from barrel_p2p import GenServer, call, monitor, receive, register, self_pid, send, spawn
+from barrel_p2p import call, monitor, receive, register, self_pid, send, spawn
 from barrel_p2p.distribution.channel import Urgency
 from barrel_p2p.distribution.connect import carrier as carriers
 from barrel_p2p.distribution.control import reg_send
 from barrel_p2p.term.types import Atom
+from harness.process.processes import Echo
 from harness.waiting import until
 
 pytestmark = pytest.mark.usefixtures("carrier")
@@ -90,11 +91,6 @@ async def test_an_urgent_message_to_a_process_ends_the_connection(cluster):
     alice._kernel.channel(bob.name).connection.send_urgent(control, "past the full mailbox")
     await until(lambda: channel.close_kind)
     assert channel.close_kind == "protocol"
-
-
-class Echo(GenServer):
-    async def handle_call(self, request, from_):
-        return request
 
 
 @pytest.mark.parametrize("connected", [True, False], ids=["channel", "queue"])

@@ -1,7 +1,6 @@
 """Both ends of a real stream read, write, cancel and close at random. ``TEST_SEEDS=2000`` runs more programs."""
 
 import asyncio
-import os
 from random import Random
 
 import pytest
@@ -10,12 +9,12 @@ from barrel_p2p import StreamClosed, StreamError, _native, receive, self_pid
 from barrel_p2p.net import quic_connection
 from barrel_p2p.net.quic_stream import ByteStream
 from harness.cluster import new_cluster
+from harness.samples import seeds
 from harness.waiting import until
 
 MiB = 1 << 20
 CONTENT = Random(0).randbytes(MiB + 13) * 24
-FIRST = int(os.environ.get("TEST_FIRST_SEED", "1"))
-SEEDS = range(FIRST, FIRST + int(os.environ.get("TEST_SEEDS", "80")))
+SEEDS = seeds(80, first=1)
 
 
 class End:

@@ -7,7 +7,6 @@ Soon after the last fault, all work must have ended. ``TEST_SEEDS=300`` runs mor
 """
 
 import asyncio
-import os
 from collections import Counter
 from contextlib import suppress
 from random import Random
@@ -17,10 +16,9 @@ import pytest
 from barrel_p2p import CallTimeout, Entity, Refused, idempotency_key, method
 from barrel_p2p.entities.atomic import replies
 from barrel_p2p.testing.world import Killed, World
+from harness.samples import seeds
 from harness.storage.records import count_held, record_of
 
-FIRST = int(os.environ.get("TEST_FIRST_SEED", "1"))
-SEEDS = range(FIRST, FIRST + int(os.environ.get("TEST_SEEDS", "2")))
 STEPS = ["remind", "pending", "debit", "save debit", "declined", "credit", "save credit", "done"]
 ACCOUNTS = ["hot", "ann", "bob", "eve"]
 OPENING = 1000
@@ -281,7 +279,7 @@ async def run_bank(world):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.parametrize("seed", seeds(2, first=1))
 def test_every_transfer_ends_the_money_is_exact_and_no_reply_stays_held(seed, monkeypatch, tmp_path):
     world = World(seed)
     monkeypatch.setattr(replies, "MAX_EXTERNAL", 1)  # as if hundreds of other calls came between any two

@@ -1,7 +1,6 @@
 """``node.election.lock`` lets one task of the cluster in at a time. ``TEST_SEEDS=200`` runs more random faults."""
 
 import asyncio
-import os
 from contextlib import suppress
 from contextvars import Context
 from random import Random
@@ -12,10 +11,8 @@ from barrel_p2p import CallTimeout, LockLost, NameTaken, exit, spawn
 from barrel_p2p.cluster.election import votes
 from barrel_p2p.cluster.election.locks import Locks
 from barrel_p2p.testing.world import Killed, World
+from harness.samples import seeds
 from harness.stories import story
-
-FIRST = int(os.environ.get("TEST_FIRST_SEED", "1"))
-SEEDS = range(FIRST, FIRST + int(os.environ.get("TEST_SEEDS", "2")))
 
 
 async def voters(world, size=3):
@@ -270,6 +267,6 @@ async def random_faults(world):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.parametrize("seed", seeds(2, first=1))
 def test_one_holder_at_a_time_growing_tokens_and_every_waiter_gets_through(seed):
     World(seed).play(random_faults)

@@ -5,7 +5,6 @@
 
 import asyncio
 import logging
-import os
 from collections import Counter
 
 import pytest
@@ -21,10 +20,10 @@ from barrel_p2p.replication.map_state import Put
 from barrel_p2p.testing.world import World
 from harness.logs import logged
 from harness.replication.contents import keys_of, pairs_of
+from harness.samples import seeds
 from harness.stories import story
 
-FIRST = int(os.environ.get("TEST_FIRST_SEED", "0"))
-SEEDS = range(FIRST, FIRST + int(os.environ.get("TEST_SEEDS", "1")))
+SEEDS = seeds(1)
 KEYS = [f"invoice {number}" for number in range(12)]
 DAY = 86_400
 

@@ -4,16 +4,15 @@
 """
 
 import asyncio
-import os
 from collections import Counter
 
 import pytest
 
 from barrel_p2p import receive, spawn
 from harness.crashes import crash, lossy_world, reunited, running, split, start_all
+from harness.samples import seeds
 
-FIRST = int(os.environ.get("TEST_FIRST_SEED", "0"))
-SEEDS = range(FIRST, FIRST + int(os.environ.get("TEST_SEEDS", "1")))
+SEEDS = seeds(1)
 NODES = 7
 QUORUMS = {"plain": None, "voted": 4}
 PARTED = 70  # seconds; connections end after a minute

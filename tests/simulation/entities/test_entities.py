@@ -4,7 +4,6 @@
 """
 
 import asyncio
-import os
 from dataclasses import dataclass
 from functools import partial
 
@@ -13,9 +12,9 @@ import pytest
 from barrel_p2p import BarrelError, CallTimeout, GenServer, call, entity
 from barrel_p2p.testing.scenario import Clocks, Network
 from barrel_p2p.testing.world import Host, World
+from harness.samples import seeds
 
-FIRST = int(os.environ.get("TEST_FIRST_SEED", "1"))
-SEEDS = range(FIRST, FIRST + int(os.environ.get("TEST_SEEDS", "1")))
+SEEDS = seeds(1, first=1)
 
 KIND = "conversation"
 LEASE = 2.0

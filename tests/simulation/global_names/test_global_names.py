@@ -4,7 +4,6 @@
 """
 
 import asyncio
-import os
 from contextlib import suppress
 
 import pytest
@@ -27,10 +26,10 @@ from barrel_p2p.testing.scenario import Network
 from barrel_p2p.testing.world import World
 from barrel_p2p.testing.world.world import LAN
 from harness.process.processes import Adder, idle
+from harness.pubsub import stranger_to
+from harness.samples import seeds
 from harness.stories import story
 
-FIRST_SEED = int(os.environ.get("TEST_FIRST_SEED", "0"))
-SEEDS = range(FIRST_SEED, FIRST_SEED + int(os.environ.get("TEST_SEEDS", "2")))
 WAN = Network(latency_ms=(5.0, 60.0), jitter_ms=10.0)
 NAMES = ["scheduler", ("billing", "eu-west", 7)]
 NAME = NAMES[0]
@@ -38,10 +37,6 @@ NAME = NAMES[0]
 
 def seen(hosts, name=NAME):
     return {host.node.global_.whereis_name(name) for host in hosts}
-
-
-def far_from(host, hosts):
-    return next(other for other in hosts if other is not host and other.name not in host.node.nodes())
 
 
 async def take(host, name=NAME, **options):
@@ -90,7 +85,7 @@ class Race:
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.parametrize("seed", seeds(2))
 def test_racing_nodes_leave_one_holder_whom_all_know(seed):
     """Without a kill or a partition, there are never two."""
     faults = ("kill", "power_off", "partition") if seed % 2 else ()
@@ -144,7 +139,7 @@ async def test_each_change_is_known_everywhere_when_it_returns_and_dials_nobody(
     hosts = await world.cluster(14)
     hosts.append(await world.client(contact_nodes=[hosts[0].name]))
     await asyncio.sleep(30)
-    first, second = hosts[5], far_from(hosts[5], hosts)
+    first, second = hosts[5], stranger_to(hosts[5], hosts)
     connections = [set(host.node.nodes()) for host in hosts]
     old = await take(first)
     assert old and seen(hosts) == {old}
@@ -165,7 +160,7 @@ async def test_a_name_belongs_to_the_node_of_its_process(world):
     hosts = await world.cluster(12)
     await asyncio.sleep(10)
     registrar = hosts.pop()
-    owner = far_from(registrar, hosts)
+    owner = stranger_to(registrar, hosts)
     pid = await owner.run(spawn, idle)
     assert await registrar.run(registrar.node.global_.register_name, NAME, pid)
     assert not await registrar.run(registrar.node.global_.register_name, "second name", pid)
@@ -173,7 +168,7 @@ async def test_a_name_belongs_to_the_node_of_its_process(world):
     await asyncio.sleep(15)
     assert seen(hosts) == {pid}
     await owner.run(exit, pid, "kill")
-    assert await take(far_from(owner, hosts)), "an outdated table refuses nothing"
+    assert await take(stranger_to(owner, hosts)), "an outdated table refuses nothing"
 
 
 @pytest.mark.long

@@ -4,21 +4,19 @@
 """
 
 import asyncio
-import os
 
 import pytest
 
 from barrel_p2p import Node, receive, send, spawn
 from barrel_p2p.testing.world import World
 from harness.features import ROWS, Shop, Stock, Uses, use
+from harness.samples import seeds
 from harness.stories import story
 
 LEASE_S = 10
 NOTICED_S = 15  # the lease, a tick, and the time in which another node takes over
 PROMPT_S = 1.5
 SIZE = 8  # more than one view holds
-FIRST_SEED = int(os.environ.get("TEST_FIRST_SEED", "1"))
-SEEDS = range(FIRST_SEED, FIRST_SEED + int(os.environ.get("TEST_SEEDS", "2")))
 
 
 def test_every_service_of_a_node_has_a_row():
@@ -228,6 +226,6 @@ async def random_history(world):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.parametrize("seed", seeds(2, first=1))
 def test_all_features_work_within_two_leases_after_the_last_fault(seed):
     World(seed).play(random_history)

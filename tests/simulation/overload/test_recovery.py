@@ -7,7 +7,6 @@ a disturbance. The rounds after the disturbance must become as good as the peace
 import asyncio
 import itertools
 import math
-import os
 
 import pytest
 
@@ -15,9 +14,8 @@ from barrel_p2p.testing.world import World
 from harness.recovery.fleet import RUSH, SPARE, Fleet
 from harness.recovery.load import set_timeouts
 from harness.recovery.plans import TIGHT, draw
+from harness.samples import seeds
 
-FIRST_SEED = int(os.environ.get("TEST_FIRST_SEED", "1"))
-SEEDS = range(FIRST_SEED, FIRST_SEED + int(os.environ.get("TEST_SEEDS", "2")))
 HARD_SEEDS = [
     40,  # Saves take most of their timeout.
     913,  # A pool just fits.
@@ -86,7 +84,7 @@ async def run_with_disturbance(world, plan, most_failures, fewest_answers):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("seed", sorted({*SEEDS, *HARD_SEEDS}))
+@pytest.mark.parametrize("seed", sorted({*seeds(2, first=1), *HARD_SEEDS}))
 def test_a_fleet_serves_as_well_as_before_after_a_passing_disturbance(seed):
     plan = draw(seed)
     set_timeouts(plan)

@@ -26,10 +26,6 @@ from harness.logs import warnings_of
 from harness.stories import story
 
 
-def texts(world):
-    return [line.text for line in warnings_of(world)]
-
-
 class Part(GenServer):
     async def init(self, ends, label, seconds=0):
         process_flag("trap_exit", True)
@@ -95,7 +91,7 @@ async def test_a_crash_of_init_is_logged_if_no_starter_is_left_to_get_it(world):
         await asyncio.sleep(5)
 
     await (await world.start("a")).run(program)
-    (text,) = texts(world)
+    (text,) = [line.text for line in warnings_of(world)]
     assert "no such table" in text
 
 
@@ -170,7 +166,7 @@ async def test_a_child_on_another_node_gets_more_than_five_seconds_only_if_it_tr
 
     await ann.run(program)
     assert bool(flushed) == traps_exits
-    assert sum("is cut off" in text and "trap exits" in text for text in texts(world)) == (not traps_exits)
+    assert sum("trap exits" in line.text for line in warnings_of(world, "is cut off")) == (not traps_exits)
 
 
 @pytest.mark.parametrize("is_wrapped", [False, True])
@@ -189,4 +185,4 @@ async def test_a_method_that_is_meant_as_a_child_gets_a_warning_with_the_remedy(
     host = await world.start("a")
     await host.run(spawn, program)
     await asyncio.sleep(11)
-    assert sum("Chat.listen" in text and "functools.partial" in text for text in texts(world)) == (not is_wrapped)
+    assert sum("functools.partial" in line.text for line in warnings_of(world, "Chat.listen")) == (not is_wrapped)

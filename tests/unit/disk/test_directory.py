@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import subprocess
 import sys
 from pathlib import Path
 
@@ -11,6 +10,7 @@ import pytest
 
 from barrel_p2p.disk.directory import DataDir
 from barrel_p2p.errors import ConfigError
+from harness.os_process import Command
 
 
 def test_a_second_node_is_refused_and_told_by_whom(tmp_path: Path) -> None:
@@ -33,18 +33,12 @@ def test_a_dead_process_holds_nothing(tmp_path: Path) -> None:
         "import sys; from barrel_p2p.disk.directory import DataDir\n"
         f"d = DataDir({str(tmp_path)!r}).lock(); print('locked', flush=True); sys.stdin.read()"
     )
-    holder = subprocess.Popen(
-        [sys.executable, "-c", program],
-        stdin=subprocess.PIPE,
-        stdout=subprocess.PIPE,
-        env={**os.environ, "PYTHONPATH": os.pathsep.join(sys.path)},
-    )
-    with holder:
-        assert holder.stdout is not None and holder.stdout.readline() == b"locked\n"
-        with pytest.raises(ConfigError, match=f"process {holder.pid}"):
+    environ = {**os.environ, "PYTHONPATH": os.pathsep.join(sys.path)}
+    with Command("the holder", [sys.executable, "-c", program], env=environ) as holder:
+        holder.await_start("locked")
+        with pytest.raises(ConfigError, match=f"process {holder.process.pid}"):
             DataDir(tmp_path).lock()
         holder.kill()
-        holder.wait()
         DataDir(tmp_path).lock().release()
 
 

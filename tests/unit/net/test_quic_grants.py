@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import os
 from contextlib import AsyncExitStack, asynccontextmanager
 from random import Random
 
@@ -12,6 +11,7 @@ import pytest
 from barrel_p2p.net.quic_stream import WINDOW
 from barrel_p2p.support.tasks import cancel_and_wait
 from harness.net.quic_peers import CONTROL, LossyPath, Site
+from harness.samples import seeds
 from harness.waiting import until
 
 pytestmark = pytest.mark.slow
@@ -21,8 +21,6 @@ BASE_WINDOW = 256 << 10
 LOAN = WINDOW - BASE_WINDOW
 STREAM_LIMIT = 239  # of QUIC's 256 streams, the distribution takes 17
 DATA = Random(0).randbytes(WINDOW + MiB)
-FIRST = int(os.environ.get("TEST_FIRST_SEED", "1"))
-SEEDS = range(FIRST, FIRST + int(os.environ.get("TEST_SEEDS", "2")))
 
 
 class Peer:
@@ -93,7 +91,7 @@ async def read_for_ever(reader):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.parametrize("seed", seeds(2, first=1))
 async def test_as_many_streams_as_peers_may_open_are_read_in_any_order(seed):
     rng = Random(seed)
     budget = rng.choice([1, 3 * MiB, 20 * MiB])

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import os
 import time
 from contextlib import asynccontextmanager
 from random import Random
@@ -12,13 +11,12 @@ import pytest
 
 from barrel_p2p.net.quic_stream import WINDOW
 from harness.net.quic_peers import CONTROL, LossyPath, sites
+from harness.samples import seeds
 from harness.waiting import until
 
 pytestmark = pytest.mark.slow
 
 MiB = 1 << 20
-FIRST = int(os.environ.get("TEST_FIRST_SEED", "1"))
-SEEDS = range(FIRST, FIRST + int(os.environ.get("TEST_SEEDS", "4")))
 MIXTURES = [(60, 60, 1000), (1, 200, 1300), (30, 30, 30, 9000), (1, 60, 1000, 1000, 70_000)]
 
 
@@ -87,7 +85,7 @@ async def new_feed(rng, *, mtu=64_000, is_lossy=False, credits=True):
             path.transport.close()
 
 
-@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.parametrize("seed", seeds(4, first=1))
 async def test_a_receiver_that_is_a_whole_window_behind_loses_nothing(seed):
     rng = Random(seed)
     async with new_feed(rng, mtu=rng.choice([1400, 64_000]), is_lossy=seed % 3 == 0) as feed:
