@@ -47,6 +47,13 @@ def own_directory(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
 
 
+@pytest.fixture(autouse=True, scope="module")
+def frozen_heap():
+    """Each row collects garbage, and needn't examine the objects of earlier files."""
+    gc.collect()
+    gc.freeze()
+
+
 @contextmanager
 def cell(operation, situation):
     try:
@@ -83,6 +90,7 @@ async def check_complaints(bench):
 
 
 @promise("node", "tasks", "turns", "waits-end", "no-effect", "ended-process", "cancellation")
+@pytest.mark.cpu_bound
 @rows(SIMULATED)
 def test_simulated_nodes(operation, caplog):
     World().play(lambda world: healthy_cluster(operation, Bench(world, caplog)))

@@ -85,7 +85,7 @@ async def new_feed(rng, *, mtu=64_000, is_lossy=False, credits=True):
             path.transport.close()
 
 
-@pytest.mark.parametrize("seed", seeds(4, first=1))
+@pytest.mark.parametrize("seed", seeds(2, first=1, for_release=4))
 async def test_a_receiver_that_is_a_whole_window_behind_loses_nothing(seed):
     rng = Random(seed)
     async with new_feed(rng, mtu=rng.choice([1400, 64_000]), is_lossy=seed % 3 == 0) as feed:
