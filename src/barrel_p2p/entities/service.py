@@ -38,6 +38,7 @@ from barrel_p2p.servers.gen_server import GenServer
 from barrel_p2p.storage.service import Stores
 from barrel_p2p.support.clock import Timers
 from barrel_p2p.support.machine import EARLY
+from barrel_p2p.support.once_log import OnceLog
 from barrel_p2p.support.shown import shown
 from barrel_p2p.term.types import Atom
 
@@ -82,7 +83,7 @@ class EntitiesService(PeerListener, NodeService):
         self._unready: dict[str, bool] = {}  # These kinds have not caught up. True: one may need states.
         self.on_unready: list[Callable[[], None]] = []
         self._unsent: dict[Atom, list[tuple[str, Any]]] = {}  # These messages wait for a channel.
-        self._warned: dict[tuple[str, Atom], None] = {}  # These hosts have another quorum.
+        self._once = OnceLog(log)
         self._joins = Timers(context)  # They delay what this node tells the registry.
         self._variables = copy_context()
         self._variables.run(current.set, None)
@@ -268,10 +269,9 @@ class EntitiesService(PeerListener, NodeService):
     def _check_quorums(self, kind: str, ours: int | None, opinion: Opinion) -> None:
         for node, settings in opinion.settings.items():
             theirs = settings.get("quorum")
-            if theirs != ours and (kind, node) not in self._warned:
-                self._warned[kind, node] = None
+            if theirs != ours:
                 text = "%s hosts %s with quorum=%s, and this node with quorum=%s: give all hosts the same number"
-                log.warning(text, node, kind, theirs, ours, extra={"peer": node})
+                self._once.warning(text, node, kind, theirs, ours, cause=(kind, node), extra={"peer": node})
 
     def _services_changed(self, changes: Sequence[ServiceChange]) -> None:
         for name in dict.fromkeys(change.name for change in changes if isinstance(change.name, Atom)):

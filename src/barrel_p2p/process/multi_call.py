@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 from collections.abc import Iterable
 from contextlib import suppress
 from threading import get_ident
@@ -16,8 +15,6 @@ from barrel_p2p.process.requests import Request, answer_of, send_request, wait_f
 from barrel_p2p.process.runtime import Runtime
 from barrel_p2p.term.node_name import has_ephemeral_name
 from barrel_p2p.term.types import Atom
-
-logger = logging.getLogger("barrel_p2p.process")
 
 
 async def multi_call(
@@ -85,24 +82,18 @@ def abcast(nodes: Iterable[str], name: str, request: Any, *, node: Any = None) -
 def warn_of_missed_members(runtime: Runtime, names: list[Atom]) -> None:
     """Warn once if a client addresses exactly its connected nodes, and the cluster has further members."""
     node = runtime.node
-    if (
-        node is None
-        or runtime.has_missed_members
-        or not has_ephemeral_name(runtime.name)
-        or get_ident() != runtime.thread
-    ):
+    if node is None or not has_ephemeral_name(runtime.name) or get_ident() != runtime.thread:
         return
     others = set(names) - {runtime.name}
     if others != set(node.nodes()):
         return
     missed = set(node.members()) - others
     if missed:
-        runtime.has_missed_members = True
         text = (
             "a request of %s goes to its connected nodes, and leaves out %d of the members. To reach the whole "
             "cluster, pass node.members() instead of node.nodes()"
         )
-        logger.warning(text, runtime.name, len(missed))
+        runtime.once.warning(text, runtime.name, len(missed))
 
 
 def _names(runtime: Runtime, nodes: Iterable[str], name: str) -> list[Atom]:

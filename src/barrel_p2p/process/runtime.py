@@ -31,6 +31,7 @@ from barrel_p2p.process.task import new_task
 from barrel_p2p.process.traced import Tracing
 from barrel_p2p.support.clock import Clock, LoopClock, precise_clock
 from barrel_p2p.support.clock import Timer as Handle
+from barrel_p2p.support.once_log import OnceLog
 from barrel_p2p.support.reason_text import reason_text
 from barrel_p2p.support.shown import Shown
 from barrel_p2p.term.types import Atom, Pid, Reference
@@ -95,7 +96,6 @@ class Runtime(Signals):
         self.remote_resolver: Callable[[Atom, Atom], Resolver] | None = None
         #: The ``Node`` that these processes belong to. It sets this.
         self.node: Any = None
-        self.has_missed_members = False  # see ``multi_call.warn_of_missed_members``
         #: Whether local requests carry a trace context. The node sets it.
         self.tracing = Tracing()
         #: The I/O server of this node, the default group leader.
@@ -108,7 +108,7 @@ class Runtime(Signals):
         self.worker_count: int | None = None  # see the option ``offload_workers``
         #: The node has stopped. Tasks that are no processes may still use it.
         self.has_stopped = False
-        self._warnings: set[str] = set()  # of ``warn_if_stopped``
+        self.once = OnceLog(logger)
         self.loop: Final = asyncio.get_running_loop()
         self.now: Final = precise_clock(self.loop)
         self.calendar: Clock = LoopClock(self.loop)  # the clock of ``own_timers``
@@ -452,9 +452,9 @@ class Runtime(Signals):
 
     def warn_if_stopped(self, consequence: str) -> None:
         """Warn once of an operation that a stopped node accepts in vain. An error would break a program's cleanup."""
-        if self.has_stopped and consequence not in self._warnings:
-            self._warnings.add(consequence)
-            logger.warning("%s has stopped, so %s. End your tasks before their node", self.name, consequence)
+        if self.has_stopped:
+            text = "%s has stopped, so %s. End your tasks before their node"
+            self.once.warning(text, self.name, consequence, cause=consequence)
 
     def _signal_all(self, reason: Any) -> None:
         """The processes must end although nobody waits for them. Supervisors end their own children."""

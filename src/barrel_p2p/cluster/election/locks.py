@@ -22,6 +22,7 @@ from barrel_p2p.membership.service import Membership
 from barrel_p2p.process.current import caller_in
 from barrel_p2p.process.reasons import TIMEOUT
 from barrel_p2p.support.clock import Timers
+from barrel_p2p.support.once_log import OnceLog
 from barrel_p2p.support.shown import Shown
 from barrel_p2p.support.waiting import raise_next_turn, wait_until
 from barrel_p2p.term.keys import term_key
@@ -59,7 +60,7 @@ class Locks(NodeService):
         self._members = membership.table
         self._queues: dict[Hashable, _Queue] = {}
         self._timers = Timers(context)
-        self._has_warned = False
+        self._once = OnceLog(log)
         self._is_stopped = False
         self._turn_ended = asyncio.Event()
 
@@ -157,12 +158,11 @@ class Locks(NodeService):
 
     def _check_quorum(self, name: Any, quorum: int) -> None:
         voters = len(self._members.python_members())
-        if self._has_warned or quorum <= voters < 2 * quorum:
+        if quorum <= voters < 2 * quorum:
             return
-        self._has_warned = True
         effect = "nobody gets it" if voters < quorum else "two nodes can hold it during a partition"
         text = "the lock %s has quorum=%d among %d living Python members, so %s. Use a majority of all your nodes"
-        log.warning(text, Shown(name), quorum, voters, effect)
+        self._once.warning(text, Shown(name), quorum, voters, effect)
 
     def _obstacle(self, name: Any, quorum: int) -> str:
         voters = len(self._members.python_members())

@@ -42,6 +42,7 @@ from barrel_p2p.process.names import ServerName
 from barrel_p2p.process.reasons import KILLED, SHUTDOWN, STATE_UNAVAILABLE, TIMEOUT, is_signal, is_word
 from barrel_p2p.servers.server_loop import REPLY_NOT_SENT
 from barrel_p2p.support.backoff import Backoff
+from barrel_p2p.support.once_log import OnceLog
 from barrel_p2p.term.types import Atom
 
 log = logging.getLogger("barrel_p2p.entities")
@@ -93,7 +94,7 @@ class AtomicCalls:
         self._acks = acks
         self._prefix = context.rng.randbytes(wire.ID_BYTES - 6)
         self._numbers = count()
-        self._warned: set[str] = set()  # kinds
+        self._once = OnceLog(log)
 
     async def call(
         self, to: ServerName, request: Any, names: tuple[str, ...], timeout: float | None, given: Any
@@ -156,10 +157,8 @@ class AtomicCalls:
         own = run.request_id
         if own is None or _is_key(given) or not (given == own or (isinstance(given, tuple) and own in given)):
             return False
-        if run.entity.kind not in self._warned:
-            self._warned.add(run.entity.kind)
-            text = "%s derives an id from self.request_id, which holds only within that call: use idempotency_key()"
-            log.warning(text, run.entity.activity)
+        text = "%s derives an id from self.request_id, which holds only within that call: use idempotency_key()"
+        self._once.warning(text, run.entity.activity, cause=run.entity.kind)
         return True
 
     async def _retry(self, call: _Call) -> Any:

@@ -23,6 +23,7 @@ from barrel_p2p.storage.embedded.due import ReplicaIndexes
 from barrel_p2p.storage.embedded.kind import KindStore
 from barrel_p2p.storage.postgres import PostgresStore
 from barrel_p2p.storage.service import Stores, mark, refuse_marked
+from barrel_p2p.support.once_log import OnceLog
 from barrel_p2p.support.tasks import Tasks
 from barrel_p2p.term.types import Atom
 
@@ -67,7 +68,7 @@ class StateStore:
         self.embedded: KindStore | None = None
         self._has_saved: Callable[[], None] | None = has_saved
         self._disagreement: str | None = None
-        self._has_warned = False
+        self._once = OnceLog(log)
         self.has_only_reminders = False  # The entities may set reminders, but take no state.
         self._check: StoreCheck | None = None
         self.stepped_at = -inf
@@ -159,9 +160,8 @@ class StateStore:
         return self.embedded is None or self.embedded.has_saved
 
     def warn_of_unused_state(self) -> None:
-        if not self._has_warned:
-            self._has_warned = True
-            log.warning("%s saves a state that its init doesn't take: write init(self, key, state=None)", self.kind)
+        text = "%s saves a state that its init doesn't take: write init(self, key, state=None)"
+        self._once.warning(text, self.kind)
 
     def is_ready(self) -> bool:
         return self._is_in_use if self.embedded is None else self.embedded.is_ready
