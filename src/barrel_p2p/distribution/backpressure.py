@@ -63,7 +63,7 @@ class Backpressure:
         with suppress(ChannelOverflow):  # the channel closes, which is reported
             self._send(notice)
 
-    def hold(self, sender: Process | None, control: tuple[Any, ...], message: Any) -> None:
+    def suspend_sender(self, sender: Process | None, control: tuple[Any, ...], message: Any) -> None:
         """Suspend the sender of a message if its receiver is full."""
         at = _RECEIVER_AT.get(control[0])
         gate = None if at is None else self._gates.get(control[at])

@@ -180,7 +180,7 @@ class Channel:
             return
         queued = self.put(sender, control, message)
         if self._backpressure is not None:
-            self._backpressure.hold(sender, control, message)
+            self._backpressure.suspend_sender(sender, control, message)
         if queued > self._busy_above:
             self._busy(sender, queued)
         else:
@@ -227,7 +227,7 @@ class Channel:
     def _sent_much(self, sender: Process | None, control: Control, queued: int, message: Any = None) -> None:
         """Handle a long message, a queue above the high-water mark, or a receiver that may be full."""
         if self._backpressure is not None:
-            self._backpressure.hold(sender, control, message)
+            self._backpressure.suspend_sender(sender, control, message)
         if (queued := self._note(sender, control, queued)) > self._busy_above:
             self._busy(sender, queued)
 

@@ -41,6 +41,7 @@ from msgspec import Struct
 from barrel_p2p.membership.lease_table import NodeAlive, NodeDead, NodeRestarted
 from barrel_p2p.membership.owned_index import OwnedIndex
 from barrel_p2p.options import MAX_SHARE_BYTES
+from barrel_p2p.replication import hlc
 from barrel_p2p.replication.crdt import Applied
 from barrel_p2p.replication.entry import Entry, tombstone
 from barrel_p2p.replication.hlc import MAX_AHEAD_MS, Clock, pack, successor
@@ -324,7 +325,7 @@ class OwnedMap:
         if self._runs is None or self._pid_of is None:
             return False
         pid = self._pid_of(entry)
-        return pid.node == entry.node and self._runs.is_superseded(pid, (entry.stamp >> 32) + MAX_AHEAD_MS)
+        return pid.node == entry.node and self._runs.is_superseded(pid, hlc.wall_ms(entry.stamp) + MAX_AHEAD_MS)
 
     def _is_former(self, entry: Entry, after_ms: int) -> bool:
         """Whether another run has the lease of the entry's node, and has renewed it after this time."""
@@ -364,7 +365,7 @@ class OwnedMap:
                     self._await_lease(node, new.stamp, wall_ms)
                 self._index.add(index, node, new)
                 # An entry that is newer than the last heartbeat may be of a new run, whose heartbeat it has overtaken.
-                self._show_or_hide(index, new, told, is_former=self._is_former(new, new.stamp >> 32))
+                self._show_or_hide(index, new, told, is_former=self._is_former(new, hlc.wall_ms(new.stamp)))
             elif change.removed:
                 self._index.remove(index, node)
                 if self._index.hide(index, node):
@@ -456,7 +457,7 @@ class OwnedMap:
         hidden_at = self._hidden[node]
         if node not in self.state.seen:
             return hidden_at + KEEP_DEAD_MS
-        alive_at = self.state.seen.heard(node) >> 32
+        alive_at = hlc.wall_ms(self.state.seen.heard(node))
         return max(alive_at + KEEP_DEAD_MS, hidden_at + MIN_HIDDEN_MS)
 
     # --- reviews ------------------------------------------------------------------------------------------------------
