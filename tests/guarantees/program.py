@@ -23,6 +23,7 @@ from typing import Any
 import barrel_p2p
 from barrel_p2p import Atom, GenServer, Node, call, cast, entity, monitor, receive, self_pid, send, spawn
 from barrel_p2p.pubsub.service import PubSubService
+from harness.internals import service_behind, service_of
 
 KIND = "conversation"
 WAIT_S = 60  # for calls that must succeed
@@ -344,7 +345,7 @@ async def remind_all(node: Node, keys: list[Any], seconds: float, payload: Any =
 
 
 def stored_reminders(node: Node) -> list[Any]:
-    return [entry.key for entry in node.reminders._service.copy.entries()]
+    return [entry.key for entry in service_behind(node.reminders).copy.entries()]
 
 
 def tick_each_second(node: Node) -> None:
@@ -498,7 +499,7 @@ def count_topic(node: Node) -> None:
 
 
 def knows_subscribers(node: Node, names: list[str]) -> bool:
-    known = node._service(PubSubService)._interests.all()
+    known = service_of(node, PubSubService)._interests.all()
     return set(names) <= {each.interest.run[0] for each in known if each.present and each.interest.keys}
 
 

@@ -14,6 +14,7 @@ from barrel_p2p.distribution.remote import guests
 from barrel_p2p.servers.gen_server import GenServer
 from harness.erlang.beside_erlang import PY, beside_erlang, shell_of
 from harness.erlang.nodes import Epmd, Erlang
+from harness.internals import kernel_of, runtime_of
 from harness.process.processes import nothing_more
 
 pytestmark = pytest.mark.newest_erlang
@@ -22,13 +23,13 @@ pytestmark = pytest.mark.newest_erlang
 def record(node: Node) -> list[Any]:
     """The control messages that come from now on."""
     seen: list[Any] = []
-    deliver = node._kernel.signals_in.received
+    deliver = kernel_of(node).signals_in.received
 
     def received(channel: Channel, batch: Batch) -> None:
         seen.extend(control for control, _ in batch)
         deliver(channel, batch)
 
-    node._kernel.signals_in.received = received  # type: ignore[method-assign]
+    kernel_of(node).signals_in.received = received  # type: ignore[method-assign]
     return seen
 
 
@@ -148,7 +149,7 @@ async def test_an_abandoned_spawn(node: Node, erlang: Erlang) -> None:
     assert await erlang.ask("process_flag(trap_exit, true), " + abandon) == "true"
     # OTP ends a linked process whose request was abandoned
     assert await erlang.ask(f"pong = net_adm:ping('{PY}'), pong = net_adm:ping('{PY}').") == "pong"
-    assert [p for p in node._runtime.processes.values() if isinstance(p.label, tuple)] == []
+    assert [p for p in runtime_of(node).processes.values() if isinstance(p.label, tuple)] == []
     assert await erlang.ask("receive X -> X after 50 -> none end.") == "none"
 
 
@@ -161,9 +162,9 @@ async def test_links_and_monitors_that_are_taken_back(node: Node, erlang: Erlang
 
     seen = record(node)
     pid = spawn(worker)
-    runtime_process = node._runtime.find(pid)
+    runtime_process = runtime_of(node).find(pid)
     assert runtime_process is not None
-    node._runtime.register("worker", pid)
+    runtime_of(node).register("worker", pid)
     send(await shell_of(erlang), (Atom("pid"), pid))
     await erlang.ask("process_flag(trap_exit, true), {pid, P} = receive M -> M end.")
     await erlang.ask("[begin link(P), unlink(P) end || _ <- lists:seq(1, 20)], link(P), unlink(P), link(P).")
@@ -180,11 +181,11 @@ async def test_links_and_monitors_that_are_taken_back(node: Node, erlang: Erlang
     assert await erlang.ask("receive X -> X after 100 -> none end.") == "none"
     names = {Op(control[0]).name for control in seen}
     assert {"LINK", "UNLINK_ID", "MONITOR_P", "DEMONITOR_P"} <= names, names
-    assert not node._runtime.peers.get(Atom(erlang.name)), "nothing is left of them"
+    assert not runtime_of(node).peers.get(Atom(erlang.name)), "nothing is left of them"
 
 
 async def test_a_peer_can_not_take_the_nodes_own_servers_along(node: Node, erlang: Erlang) -> None:
-    servers = {name: node._runtime.names[name].pid for name in ("net_kernel", "rex", "user", "global_name_server")}
+    servers = {name: runtime_of(node).names[name].pid for name in ("net_kernel", "rex", "user", "global_name_server")}
     shell = await shell_of(erlang)
     for pid in servers.values():
         send(shell, (Atom("pid"), pid))
@@ -199,4 +200,4 @@ async def test_a_peer_can_not_take_the_nodes_own_servers_along(node: Node, erlan
         await erlang.ask(junk % (name, PY))
     assert await erlang.ask(f"net_adm:ping('{PY}').") == "pong"
     assert await erlang.ask(f"rpc:block_call('{PY}', no, such, []), ok.") == "ok"
-    assert {name: node._runtime.names[name].pid for name in servers} == servers
+    assert {name: runtime_of(node).names[name].pid for name in servers} == servers

@@ -37,6 +37,7 @@ from harness.erlang.beside_erlang import PY, python_node
 from harness.erlang.elixir import Elixir
 from harness.erlang.erlang_net import until_erlang
 from harness.erlang.nodes import Epmd
+from harness.internals import runtime_of
 from harness.paths import ROOT
 from harness.process.processes import nothing_more
 
@@ -232,7 +233,7 @@ async def test_what_elixir_prints_for_python_appears_here(epmd: Epmd, elixir: El
         assert "".join(printed) == "GRÜSSE\n%{done: true}\n"
         printed.clear()
         user = f':erpc.call(:"{PY}", :shop, :user, [])'
-        node.export(lambda: node._runtime.user, module="shop", name="user")
+        node.export(lambda: runtime_of(node).user, module="shop", name="user")
         assert await elixir.run(f'IO.write({user}, ["a", ?b, "€"]); IO.gets({user}, "> ")') == "eof"
         assert "".join(printed) == "ab€"
 

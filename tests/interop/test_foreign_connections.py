@@ -13,6 +13,7 @@ from barrel_p2p import AuthError, HandshakeError, Node, NotConnected, link, moni
 from barrel_p2p.distribution.connect.establish import Accepting, Dialing
 from foreign import ForeignError, ForeignNode
 from harness.distribution.beside_foreign import ALICE, COOKIE, as_alice, connect
+from harness.internals import kernel_of
 from harness.waiting import until
 
 pytestmark = pytest.mark.asyncio_loop
@@ -22,7 +23,7 @@ GREATER, SMALLER = "erl@127.0.0.1", "aaa@127.0.0.1"
 
 def coming_in(alice: Node) -> bool:
     """Whether a peer has told its name and was let in, but its channel is not up yet."""
-    return any(isinstance(c, Accepting) and c.creation for c in alice._kernel.connections._connections.values())
+    return any(isinstance(c, Accepting) and c.creation for c in kernel_of(alice).connections._connections.values())
 
 
 # --- both dial at the same time ---------------------------------------------------------------------------------------
@@ -278,7 +279,7 @@ async def test_a_strangers_last_words_begin_no_line_in_the_log(
 
     async with as_alice(tmp_path) as alice, ForeignNode(GREATER, cookie=COOKIE) as erl:
         wire = await erl.connect(alice.listen_address)
-        await until(lambda: alice._kernel.connections._connections)
+        await until(lambda: kernel_of(alice).connections._connections)
         wire.close_app(7, words)
         await until(ours)
 

@@ -17,6 +17,7 @@ from foreign import ForeignNode, Link
 from foreign.library import HAND_OVER
 from harness.cluster import COOKIE, Cluster, ask
 from harness.distribution.beside_foreign import ERL, connect
+from harness.internals import service_of
 from harness.waiting import until
 
 ERL2 = Atom("erl2@127.0.0.1")
@@ -43,7 +44,7 @@ async def test_an_unused_channel_stays_open(cluster: Cluster) -> None:
     _, alice = await cluster.neighbours("bob", "alice", **idle)
     async with ForeignNode(ERL, cookie=COOKIE) as erl:
         channel = await connect(alice, erl)
-        alice._service(Overlay).idle.release(ERL)  # as when it leaves the view
+        service_of(alice, Overlay).idle.release(ERL)  # as when it leaves the view
         await alice.connect(carol.name)
         await until(lambda: carol.name not in alice.nodes())  # a Python node would dial again
         await messages_flow(erl, channel)

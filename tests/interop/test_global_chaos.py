@@ -12,6 +12,7 @@ import pytest
 from barrel_p2p import Atom, BarrelError, CallTimeout, Node
 from harness.erlang.erlang_net import ECHO, new_net, until_erlang
 from harness.erlang.nodes import Epmd, Erlang
+from harness.internals import runtime_of
 from harness.process.processes import idle
 from harness.waiting import until
 
@@ -20,7 +21,7 @@ NAMES = "xyzuvw"
 
 async def register(node: Node, name: str) -> None:
     with suppress(CallTimeout):
-        await node.global_.register_name(Atom(name), node._runtime.spawn(idle).pid, timeout=15)
+        await node.global_.register_name(Atom(name), runtime_of(node).spawn(idle).pid, timeout=15)
 
 
 async def act(rng: random.Random, who: Node | Erlang, other: str) -> None:
@@ -74,7 +75,7 @@ async def test_a_mixed_cluster_agrees_whatever_happened(tmp_path: Path, seed: in
                 if await together():
                     break
                 await asyncio.sleep(1.0)
-            pid = nodes[0]._runtime.spawn(idle).pid
+            pid = runtime_of(nodes[0]).spawn(idle).pid
             assert await nodes[0].global_.register_name(Atom("last"), pid, timeout=30)
             assert await erlangs[0].ask(f"global:register_name(very_last, {ECHO}).") == "yes"
             tables = []

@@ -42,6 +42,7 @@ from barrel_p2p.term.maps import TermMap
 from barrel_p2p.term.types import Export, ImproperList, Reference
 from harness.distribution.tcp_peer import Peer, config, tcp_node
 from harness.erlang.nodes import COOKIE, Epmd
+from harness.internals import kernel_of, runtime_of
 from harness.logs import apart_from_pauses
 from harness.paths import ROOT
 from harness.process.processes import idle
@@ -106,9 +107,9 @@ async def test_links_and_monitors_of_one_peer_are_bounded(
             else:
                 signal(eve, int(Op.MONITOR_P), ME, pid, ref(number))
             if number % 100 == 99:
-                await until(lambda number=number: alice._runtime.count_links_and_monitors(EVE) in (number + 1, 0))
-        await until(lambda: alice._kernel.connections.open[EVE].received_messages >= 1001)
-        assert alice._runtime.count_links_and_monitors(EVE) == 1000
+                await until(lambda number=number: runtime_of(alice).count_links_and_monitors(EVE) in (number + 1, 0))
+        await until(lambda: kernel_of(alice).connections.open[EVE].received_messages >= 1001)
+        assert runtime_of(alice).count_links_and_monitors(EVE) == 1000
 
 
 async def test_a_death_that_overflows_a_channel_is_told_no_further(
@@ -121,10 +122,10 @@ async def test_a_death_that_overflows_a_channel_is_told_no_further(
         for number in range(2000):
             signal(eve, int(Op.LINK), Pid(EVE, number, 0, 5), pid)
             signal(eve, int(Op.MONITOR_P), ME, pid, ref(number))
-        await until(lambda: alice._runtime.count_links_and_monitors(EVE) == 4000)
+        await until(lambda: runtime_of(alice).count_links_and_monitors(EVE) == 4000)
         exit(pid, bytes(1 << 20))
         await until(lambda: EVE not in alice.nodes())
-        assert EVE not in alice._kernel.connections._pending, "the rest of it waits for the next connection"
+        assert EVE not in kernel_of(alice).connections._pending, "the rest of it waits for the next connection"
 
     assert caplog.text.count("could not signal the end of a process to another node") == 1
 
@@ -133,7 +134,7 @@ async def test_who_asks_and_never_reads_the_answers_loses_its_channel(
     epmd: Epmd, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     async with alice_and_eve(epmd, tmp_path) as (alice, eve):
-        channel = alice._kernel.connections.channels[EVE]
+        channel = kernel_of(alice).connections.channels[EVE]
         channel._hard_limit = 1 << 20
         one = b"\x83D\0" + Codec().encode((int(Op.UNLINK_ID), 5, ME, spawn(idle)))[1:]
         frames = (len(one).to_bytes(4, "big") + one) * 1000
@@ -163,26 +164,26 @@ async def test_a_bounded_mailbox_holds_up_its_senders_whatever_they_send_by(
         fields = (ME, Atom(""), Atom("slow")) if way is Op.REG_SEND_TT else (ME, to)
         for _ in range(20_000):
             eve.message((int(way), *fields, *([1] if way.name.endswith("TT") else [])), 1)
-        process = alice._runtime.find(pid)
+        process = runtime_of(alice).find(pid)
         assert process is not None
-        await until(lambda: alice._kernel.connections.channels[EVE].waiting_for)
+        await until(lambda: kernel_of(alice).connections.channels[EVE].waiting_for)
         assert len(process.mailbox) < 5_000, "the batch that was being read, and no more"
 
 
 async def test_no_message_passes_for_the_nodes_order_to_end(epmd: Epmd, tmp_path: Path) -> None:
     async with alice_and_eve(epmd, tmp_path) as (alice, eve):
-        servers = dict(alice._runtime.names)
+        servers = dict(runtime_of(alice).names)
         assert {"user", "rex", "net_kernel", "global_name_server"} <= servers.keys()
         for name, process in servers.items():
-            order = (Atom("EXIT"), alice._runtime.pid, Atom("shutdown"))
+            order = (Atom("EXIT"), runtime_of(alice).pid, Atom("shutdown"))
             eve.message((int(Op.REG_SEND), ME, Atom(""), Atom(name)), order)
             eve.message((int(Op.SEND_SENDER), ME, process.pid), order)
             eve.message((int(Op.SEND_SENDER_TT), ME, process.pid, 1), order)
         signal(eve, int(Op.LINK), ME, spawn(idle))
-        await until(lambda: alice._runtime.count_links_and_monitors(EVE))
+        await until(lambda: runtime_of(alice).count_links_and_monitors(EVE))
         for _ in range(10):
             await asyncio.sleep(0)
-        assert alice._runtime.names == servers
+        assert runtime_of(alice).names == servers
         async with tcp_node(epmd, tmp_path, "bob@127.0.0.1") as bob:
             assert await bob.ping(alice.name)
 
@@ -191,14 +192,14 @@ async def test_no_clash_of_global_names_ends_a_process_of_the_node(epmd: Epmd, t
     """Any member may ask for a clash to be settled, and says itself who clashes."""
 
     async with alice_and_eve(epmd, tmp_path) as (alice, eve):
-        servers, victim = dict(alice._runtime.names), spawn(idle)
+        servers, victim = dict(runtime_of(alice).names), spawn(idle)
         kill = Export(Atom("global"), Atom("random_exit_name"), 3)
         for pid in (*(process.pid for process in servers.values()), victim):
             arguments = [kill, Atom("x"), Pid(Atom("aaa@h"), 1, 0, 1), pid]
             asked = [ref(1), Atom("global"), Atom("resolve_it"), arguments]
             eve.message((int(Op.SPAWN_REQUEST), ref(1), ME, ME, (Atom("erpc"), Atom("execute_call"), 4), []), asked)
-        await until(lambda: alice._runtime.find(victim) is None)
-        assert alice._runtime.names == servers
+        await until(lambda: runtime_of(alice).find(victim) is None)
+        assert runtime_of(alice).names == servers
 
 
 async def test_all_that_can_be_called_before_anything_is_exported(epmd: Epmd, tmp_path: Path) -> None:
@@ -238,15 +239,15 @@ async def test_nobody_answers_a_call_that_was_made_to_another(epmd: Epmd, tmp_pa
 
     async with alice_and_eve(epmd, tmp_path) as (alice, eve):
         server = await Slow.start()
-        one, two, three = alice._runtime.reference().ids
+        one, two, three = runtime_of(alice).reference().ids
         answer = asyncio.create_task(ask(server))
         await asked.wait()
         for step in range(1, 300):
             for ids in ((one + step, two, three), (one, two + step, three), (one, two, three + step)):
-                guess = Reference(alice.name, alice._runtime.creation, tuple(word & 0xFFFFFFFF for word in ids))
+                guess = Reference(alice.name, runtime_of(alice).creation, tuple(word & 0xFFFFFFFF for word in ids))
                 eve.message((int(Op.ALIAS_SEND), ME, guess), (ImproperList((Atom("alias"),), guess), "forged"))
         signal(eve, int(Op.LINK), ME, server)
-        await until(lambda: alice._runtime.count_links_and_monitors(EVE))
+        await until(lambda: runtime_of(alice).count_links_and_monitors(EVE))
         tried.set()
         assert await answer == "right"
 
@@ -263,10 +264,10 @@ async def test_exits_of_unknown_processes_are_kept_for_spawns_that_link_alone(ep
             await spawn_link("m:f", node=EVE)
 
         asking, bearing = spawn(ask), spawn(bear)
-        await until(lambda: len(alice._kernel.spawner._requests) == 2)
+        await until(lambda: len(kernel_of(alice).spawner._requests) == 2)
         for pid in (asking, bearing):
             eve.message((int(Op.PAYLOAD_EXIT), Pid(EVE, 99, 0, 5), pid), b"reason")
-        kept = {request.owner: request.early_exits for request in alice._kernel.spawner._requests.values()}
+        kept = {request.owner: request.early_exits for request in kernel_of(alice).spawner._requests.values()}
         await until(lambda: kept[bearing])
         assert kept[asking] == {}
 
@@ -278,7 +279,7 @@ class Dialled(PeerListener):
     """The names that a node has dialled in vain."""
 
     def __init__(self, node: Node) -> None:
-        self._connections = node._kernel.connections
+        self._connections = kernel_of(node).connections
         self._connections.listen(self)
         self._names: list[Atom] = []
 
@@ -324,7 +325,7 @@ async def test_the_services_of_a_node_answer_nobody_but_the_node_that_asks(epmd:
 
         alice.export(speak, module="m")
         for name, message in FOR_OTHERS:
-            process = alice._runtime.find_name(name)
+            process = runtime_of(alice).find_name(name)
             assert process is not None
             eve.message((int(Op.REG_SEND), ME, Atom(""), Atom(name)), message)
             eve.message((int(Op.REG_SEND_TT), ME, Atom(""), Atom(name), 1), message)
@@ -368,7 +369,7 @@ async def test_a_server_that_is_made_to_answer_strangers_keeps_nobody_from_conne
             for number in range(1200):
                 victim = Pid(Atom(f"x{number}@127.0.0.2"), 1, 0, 1)
                 eve.message((int(Op.SEND_SENDER), ME, server), (Atom("$gen_call"), (victim, 1), 1))
-            await until(lambda: len(alice._kernel.connections._pending) >= MAX_WANTED)
+            await until(lambda: len(kernel_of(alice).connections._pending) >= MAX_WANTED)
             await alice.connect(bob.name)
 
 
@@ -391,7 +392,7 @@ async def test_no_member_parts_two_others(epmd: Epmd, tmp_path: Path) -> None:
             await alice.connect(bob.name)
             await until(lambda: alice.global_.nodes() == [bob.name])
             spawn(watch, node=alice)
-            process = alice._runtime.names["global_name_server"]
+            process = runtime_of(alice).names["global_name_server"]
             for number in range(60):
                 for said in (
                     (Atom("remove_connection"), bob.name),
@@ -404,7 +405,7 @@ async def test_no_member_parts_two_others(epmd: Epmd, tmp_path: Path) -> None:
                     eve.message((int(Op.REG_SEND), ME, Atom(""), Atom("global_name_server")), said)
                     eve.message((int(Op.SEND_SENDER), ME, process.pid), said)
             signal(eve, int(Op.LINK), ME, process.pid)
-            await until(lambda: alice._runtime.count_links_and_monitors(EVE))
+            await until(lambda: runtime_of(alice).count_links_and_monitors(EVE))
             assert await alice.ping(bob.name)
             assert not lost.is_set() and alice.global_.nodes() == [bob.name]
 
@@ -440,14 +441,14 @@ async def test_a_spawn_with_an_impossible_name_is_refused(
     epmd: Epmd, tmp_path: Path, caplog: pytest.LogCaptureFixture, name: Any
 ) -> None:
     async with alice_and_eve(epmd, tmp_path) as (alice, eve):
-        before = list(alice._runtime.names)
+        before = list(runtime_of(alice).names)
         mfa = (Atom("m"), Atom("f"), 0)
         eve.message((int(Op.SPAWN_REQUEST), ref(1), ME, ME, mfa, [(Atom("name"), name)]), [])
         async with asyncio.timeout(5):
             answer = b""
             while b"badarg" not in answer:
                 answer += await eve.read()
-        assert list(alice._runtime.names) == before and EVE in alice.nodes()
+        assert list(runtime_of(alice).names) == before and EVE in alice.nodes()
 
     assert not apart_from_pauses(caplog)
 
@@ -462,7 +463,7 @@ async def test_a_flood_of_spawns_is_told_once(
         for number in range(1000):
             eve.message((int(Op.SPAWN_REQUEST), ref(number), ME, ME, (Atom("m"), Atom("idle"), 0), []), [])
         signal(eve, int(Op.LINK), ME, spawn(idle))
-        await until(lambda: alice._runtime.count_links_and_monitors(EVE))
+        await until(lambda: runtime_of(alice).count_links_and_monitors(EVE))
 
     assert [record.getMessage().partition(";")[0] for record in apart_from_pauses(caplog)] == [
         f"{EVE} has 3 processes running here"
@@ -537,7 +538,7 @@ async def test_requests_that_wait_for_a_slow_terminal_have_a_budget_of_bytes(
         tcp_node(epmd, tmp_path, "alice@127.0.0.1", on_output=slowly) as alice,
         member(alice) as eve,
     ):
-        user = alice._runtime.find_name("user")
+        user = runtime_of(alice).find_name("user")
         assert user is not None
         for number in range(200):
             request = (Atom("put_chars"), Atom("unicode"), b"x" * 100_000)
@@ -614,5 +615,5 @@ async def test_the_table_of_monitors_has_no_numbers_of_a_peer_as_keys(epmd: Epmd
 
     async with alice_and_eve(epmd, tmp_path) as (alice, eve):
         signal(eve, int(Op.MONITOR_P), ME, spawn(idle), ref(1))
-        await until(lambda: alice._runtime.count_links_and_monitors(EVE) == 1)
-        assert all(type(key) is bytes for key in alice._runtime.peers[EVE].watched)
+        await until(lambda: runtime_of(alice).count_links_and_monitors(EVE) == 1)
+        assert all(type(key) is bytes for key in runtime_of(alice).peers[EVE].watched)

@@ -26,6 +26,7 @@ from barrel_p2p import (
 )
 from harness.erlang.beside_erlang import PY, beside_erlang, shell_of
 from harness.erlang.nodes import Epmd, Erlang
+from harness.internals import runtime_of
 
 pytestmark = pytest.mark.newest_erlang
 
@@ -228,7 +229,7 @@ async def test_a_flood_of_text_waits_and_the_node_goes_on(epmd: Epmd, tmp_path: 
 
     async with beside_erlang(epmd, tmp_path, on_output=slow_terminal) as (node, erlang):
         count = 20_000
-        process = node._runtime.find_name("user")
+        process = runtime_of(node).find_name("user")
         assert process is not None
         send(await shell_of(erlang), (Atom("user"), process.pid))
         await erlang.ask("receive {user, U} -> U end.")

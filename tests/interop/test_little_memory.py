@@ -19,6 +19,7 @@ from barrel_p2p.distribution.flags import DEFAULT
 from barrel_p2p.term.codec import Codec
 from harness.distribution.tcp_peer import Peer, config, tcp_node
 from harness.erlang.nodes import COOKIE, Epmd
+from harness.internals import runtime_of
 from harness.net.quic_peers import CONTROL, pair
 from harness.waiting import until
 
@@ -51,7 +52,7 @@ def a_large_answer_over_tcp(epmd_port: str, directory: str) -> None:
 
     async def answer(alice: Node, eve: Peer) -> None:
         with pytest.raises(MemoryError):
-            alice._runtime.send(None, ("nobody", "bob@127.0.0.1"), binary)
+            runtime_of(alice).send(None, ("nobody", "bob@127.0.0.1"), binary)
         alice.disconnect("eve@127.0.0.1")
 
     beside_eve(epmd_port, directory, answer)

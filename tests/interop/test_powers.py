@@ -19,6 +19,7 @@ from barrel_p2p.term.codec import Codec
 from barrel_p2p.term.types import Reference
 from harness.distribution.tcp_peer import Peer, config, tcp_node
 from harness.erlang.nodes import COOKIE, Epmd
+from harness.internals import runtime_of
 from harness.process.processes import idle
 from harness.waiting import until
 
@@ -92,9 +93,9 @@ async def test_the_state_of_a_server_and_its_work(
                 answer = await heard(eve, refused, shown)
                 return answer == shown
 
-            server = alice._runtime.find(pid)
+            server = runtime_of(alice).find(pid)
             assert server is not None
-            aliases = [alice._runtime.alias(server) for _ in range(3)] if way == "alias" else []
+            aliases = [runtime_of(alice).alias(server) for _ in range(3)] if way == "alias" else []
             allowed = admin and way != "rex"  # a relay has no powers
             assert await ask(0, Atom("get_state")) == allowed
             assert await ask(1, Atom("suspend")) == allowed
@@ -123,7 +124,7 @@ async def test_a_member_may_stop_a_server_as_by_an_exit_signal(epmd: Epmd, tmp_p
         pid = await Safe.start()
         eve.message((int(Op.SEND), NOBODY, pid), (SYSTEM, (ME, ref(1)), (Atom("terminate"), Atom("normal"))))
         await heard(eve, (ref(1), Atom("ok")))
-        await until(lambda: alice._runtime.find(pid) is None)
+        await until(lambda: runtime_of(alice).find(pid) is None)
 
 
 @ADMIN
@@ -132,7 +133,7 @@ async def test_the_output_of_a_process(
 ) -> None:
     with caplog.at_level(logging.INFO):
         async with alice_and_eve(epmd, tmp_path, admin=admin) as (alice, eve):
-            process = alice._runtime.find(spawn(idle))
+            process = runtime_of(alice).find(spawn(idle))
             assert process is not None
             eve.frame(b"\x83D\0" + Codec().encode((int(Op.GROUP_LEADER), ME, process.pid))[1:])
             eve.message(
@@ -174,7 +175,7 @@ async def test_the_log_of_a_crash_does_not_control_the_terminal(
     async with alice_and_eve(epmd, tmp_path, admin=False) as (alice, eve):
         pid = await Rude.start()
         eve.message((int(Op.SEND), NOBODY, pid), (Atom("$gen_cast"), "\x1b[2J\x9bevil"))
-        await until(lambda: alice._runtime.find(pid) is None)
+        await until(lambda: runtime_of(alice).find(pid) is None)
 
     assert "ValueError: what is \\u001b[2J\\u009bevil?" in caplog.text
     assert "\x1b[2J" not in caplog.text and "\x9b" not in caplog.text

@@ -47,6 +47,7 @@ from barrel_p2p.process import system
 from harness.distribution.tcp_peer import tcp_node
 from harness.erlang.beside_erlang import PY, beside_erlang, load
 from harness.erlang.nodes import Epmd, Erlang
+from harness.internals import runtime_of, service_of
 from harness.pools import POOL, Worker
 from harness.process.processes import nothing_more
 from harness.waiting import until
@@ -106,7 +107,7 @@ async def test_a_gen_server_over_there_is_an_instance_of_a_pool_and_answers_prob
     node.registry.register("work", await node.rpc(erlang.name, "erlang", "whereis", [Atom("counter")]))
     with pytest.raises(CallTimeout):
         await call(POOL, Atom("never"), timeout=0.05)
-    (instance,) = node._service(PoolsService)._calls._directory._pools[b"work"].picker.instances.values()
+    (instance,) = service_of(node, PoolsService)._calls._directory._pools[b"work"].picker.instances.values()
     assert instance.is_suspect and await call(POOL, Atom("inc")) == 11
     await until(lambda: not instance.is_suspect)
     assert await call(POOL, Atom("inc")) == 12, "a probe would crash any of its handlers"
@@ -184,7 +185,7 @@ async def test_one_request_to_many_nodes_over_there(node: Node, erlang: Erlang, 
         with pytest.raises(NodeDown):
             await late
         await nothing_more()
-        assert not node._runtime.aliases
+        assert not runtime_of(node).aliases
 
 
 async def test_the_node_dies_during_a_call(node: Node, erlang: Erlang) -> None:

@@ -28,6 +28,7 @@ from barrel_p2p import (
 )
 from harness.erlang.beside_erlang import PY, beside_erlang, load, shell_of
 from harness.erlang.nodes import Epmd, Erlang
+from harness.internals import runtime_of
 from harness.process.processes import nothing_more
 
 pytestmark = pytest.mark.newest_erlang
@@ -182,7 +183,7 @@ async def test_an_erlang_supervisor_restarts_python_processes(node: Node, erlang
     assert len(started) == 2 and len(ended) == 1
     # the supervisor ends, and its Python children with it
     ref = monitor(started[1])
-    workers = [p for p in node._runtime.processes.values() if isinstance(p.label, tuple) and p.label[3] == "work"]
+    workers = [p for p in runtime_of(node).processes.values() if isinstance(p.label, tuple) and p.label[3] == "work"]
     assert len(workers) == 1
     worker_ref = monitor(workers[0].pid)
     await erlang.ask("gen_server:stop(Sup, shutdown, 10000).")

@@ -26,6 +26,7 @@ from barrel_p2p.distribution.key_rotation import NAME, ROTATED
 from foreign import ForeignError, ForeignNode
 from foreign.relay import Relay
 from harness.async_tests import async_fixture
+from harness.internals import runtime_of
 from harness.waiting import until
 
 pytestmark = pytest.mark.asyncio_loop  # as ``run_loop`` of the harness explains
@@ -275,7 +276,7 @@ async def test_a_member_can_speak_for_nobody_else_and_stays_away_longer_each_tim
     bobs = Pid(bob.name, 1, 0, 1)
     await eve.dial(alice.name, alice.listen_address)
     await until(lambda: EVE in alice.nodes())
-    eve.send((1, bobs, alice._runtime.pid))  # LINK in the name of a process of bob's
+    eve.send((1, bobs, runtime_of(alice).pid))  # LINK in the name of a process of bob's
     await until(lambda: EVE not in alice.nodes())
     with pytest.raises((ForeignError, HandshakeError), match="not_allowed"):
         await eve.dial(alice.name, alice.listen_address)
@@ -284,7 +285,7 @@ async def test_a_member_can_speak_for_nobody_else_and_stays_away_longer_each_tim
     await asyncio.sleep(1.1)  # what the first offence costs
     await eve.dial(alice.name, alice.listen_address)
     await until(lambda: EVE in alice.nodes())
-    eve.send((1, bobs, alice._runtime.pid))
+    eve.send((1, bobs, runtime_of(alice).pid))
     await until(lambda: EVE not in alice.nodes())
     assert "stays away for 1 s" in caplog.text and "stays away for 2 s" in caplog.text
     assert await alice.ping(bob.name)

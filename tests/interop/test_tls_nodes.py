@@ -23,6 +23,7 @@ from barrel_p2p.net.tls_files import is_named, load
 from barrel_p2p.term.codec import Codec
 from harness.distribution.tcp_peer import Peer, tcp_node
 from harness.erlang.nodes import Epmd
+from harness.internals import kernel_of
 from harness.net.authority import LOOPBACK, Authority
 from harness.waiting import until
 
@@ -35,7 +36,7 @@ def ca(tmp_path: Path) -> Authority:
 
 
 def connection_of(node: Node, peer: str) -> Any:
-    return node._kernel.channels[Atom(peer)].connection
+    return kernel_of(node).channels[Atom(peer)].connection
 
 
 async def test_each_faulty_file_is_named(epmd: Epmd, tmp_path: Path, ca: Authority) -> None:
@@ -123,7 +124,7 @@ async def test_a_dialer_without_a_certificate_gets_no_status(epmd: Epmd, tmp_pat
 
 async def test_unfinished_tls_handshakes_have_places_and_a_deadline(epmd: Epmd, tmp_path: Path, ca: Authority) -> None:
     async with tcp_node(epmd, tmp_path, max_unauthenticated=2, setup_timeout_ms=1000, **ca.issue()) as node:
-        carrier = node._kernel.carrier
+        carrier = kernel_of(node).carrier
         peers = await asyncio.gather(*(Peer.connect(node) for _ in range(8)))
         for peer in peers:
             peer.writer.write(b"\x16\x03\x01\x10\x00")
@@ -145,7 +146,7 @@ async def test_a_sender_waits_for_a_peer_that_does_not_read(epmd: Epmd, tmp_path
 
     async with tcp_node(epmd, tmp_path, **ca.issue()) as node, tcp_node(epmd, tmp_path, BOB, **ca.issue()) as bob:
         await bob.connect(node.name)
-        await until(lambda: Atom(node.name) in bob._kernel.channels and Atom(BOB) in node._kernel.channels)
+        await until(lambda: Atom(node.name) in kernel_of(bob).channels and Atom(BOB) in kernel_of(node).channels)
         connection_of(bob, node.name).pause()
         spawn(produce, self_pid(), node=node)
         await until(lambda: connection_of(node, BOB).queued >= node.options.send_high_water)

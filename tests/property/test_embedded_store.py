@@ -14,13 +14,14 @@ from barrel_p2p.storage.embedded.roster.messages import Accept, Hello, Prepare, 
 from barrel_p2p.storage.embedded.roster.roster import Roster, Voter, Voters
 from barrel_p2p.storage.embedded.service import EmbeddedStore
 from barrel_p2p.testing.world import World
+from harness.internals import service_of
 from harness.storage.histories import KIND, app, is_settled
 
 ANN = b"\x07ann"
 
 
 def member(host):
-    return host.node._service(EmbeddedStore).kinds[KIND].driver
+    return service_of(host.node, EmbeddedStore).kinds[KIND].driver
 
 
 async def two_hosts(world):

@@ -26,6 +26,7 @@ from barrel_p2p.distribution.flags import DEFAULT, Flags
 from barrel_p2p.term.codec import encode
 from harness.distribution.tcp_peer import Peer, tcp_node
 from harness.erlang.nodes import COOKIE, Epmd
+from harness.internals import kernel_of
 from harness.net.authority import Authority
 from harness.waiting import until
 
@@ -192,8 +193,8 @@ async def test_damaged_bytes_cost_only_their_own_connection(
     async def scenario(damage: Damage) -> None:
         arrived.clear()
         await meet(node, context, Atom(f"peer{next(numbers)}@127.0.0.1"), damage)
-        await until(lambda: not node._kernel.carrier.strangers() and list(node._kernel.channels) == [friend.name])
-        assert await friend.ping(node.name) and node._kernel.channels[friend.name] is channel
+        await until(lambda: not kernel_of(node).carrier.strangers() and list(kernel_of(node).channels) == [friend.name])
+        assert await friend.ping(node.name) and kernel_of(node).channels[friend.name] is channel
         assert [one.getMessage() for one in caplog.records if one.exc_info] == [], "a fault of the node itself"
         if damage is NO_DAMAGE:
             assert arrived == MESSAGES
@@ -211,6 +212,6 @@ async def test_damaged_bytes_cost_only_their_own_connection(
     ):
         register("sink", spawn(sink, node=node))
         assert await friend.ping(node.name)
-        channel = node._kernel.channels[friend.name]
+        channel = kernel_of(node).channels[friend.name]
         await asyncio.to_thread(check)
         await scenario(NO_DAMAGE)

@@ -11,6 +11,7 @@ from barrel_p2p.membership.service import Membership
 from barrel_p2p.metrics.meter import MAX_NAMES
 from barrel_p2p.registry.service import RegistryService
 from barrel_p2p.testing.growth import tables
+from harness.internals import service_of
 
 TOMBSTONES = ("._dead", "._dead_in", "._dead_in[]", "._buckets[]")  # the ends of their tables' paths
 #: Tables with a fixed bound that a soak doesn't reach: the buckets of a map, and the heap with replaced reminders.
@@ -46,7 +47,7 @@ def prepare_host(node: Node, **map_options) -> None:
     node.entities.register(Ticket, idle_timeout=1)
     node.maps.open("sessions", persist=True, **map_options)
     for number in range(MAX_NAMES):  # the first names keep their metrics, so only later ones show a leak
-        node._service(RegistryService).meters.track(f"early user {number}", "registry")
+        service_of(node, RegistryService).meters.track(f"early user {number}", "registry")
 
 
 async def log_in(node: Node, user: str) -> None:
@@ -94,7 +95,7 @@ async def visit(node: Node, user: str, **map_options) -> None:
 
 def table_sizes(node: Node) -> dict[str, int]:
     """The largest table at each path, from the services, the connections and the metrics of a node."""
-    kernel = node._service(Membership)._context
+    kernel = service_of(node, Membership)._context
     roots = {kind.__name__: service for kind, service in node._services._services.items()}
     for part in (kernel.connections, kernel.runtime, kernel.telemetry, kernel.carrier):
         for name in (*getattr(part, "__dict__", ()), *getattr(part, "__slots__", ())):

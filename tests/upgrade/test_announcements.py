@@ -15,6 +15,7 @@ import pytest
 from barrel_p2p import Atom, HandshakeError, call
 from barrel_p2p.distribution.announcement import OURS
 from harness.cluster import Cluster, run
+from harness.internals import kernel_of
 from harness.logs import warnings_in
 from harness.os_process import Command
 from harness.waiting import until
@@ -76,7 +77,7 @@ def test_a_node_of_the_last_release_serves_what_it_announces(
             else:
                 await orders.join(BILLING)
             await until(lambda: BILLING in orders.active_view())
-            theirs = orders._kernel.connections.open[BILLING].announcement
+            theirs = kernel_of(orders).connections.open[BILLING].announcement
             assert theirs.newest == OURS.newest - 1
             assert features_asked_for(last_release) <= OURS.features
             await until(lambda: BILLING in orders.members())

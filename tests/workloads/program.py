@@ -7,6 +7,7 @@ from weakref import WeakKeyDictionary
 from barrel_p2p import BarrelError, GenServer, call, receive, spawn, via
 from barrel_p2p.membership.peer import State
 from barrel_p2p.membership.service import Membership
+from harness.internals import service_of
 from workloads.checker import Report
 
 POOL = via("pool", "orders")
@@ -43,7 +44,7 @@ def observe(node):
                     report.changed_neighbours += 1
 
     report.connections = len(node.nodes())
-    node._service(Membership).watch(peer_changed)
+    service_of(node, Membership).watch(peer_changed)
     spawn(count_neighbours)
 
 

@@ -20,6 +20,7 @@ from barrel_p2p.distribution import key_rotation
 from barrel_p2p.distribution.connect import carrier_quic
 from barrel_p2p.distribution.key_rotation import NAME, ROTATED
 from harness.cluster import Cluster, new_cluster
+from harness.internals import kernel_of, runtime_of
 from harness.waiting import until
 
 NAMES = ("a", "b", "c", "d", "e")
@@ -59,12 +60,12 @@ async def test_every_node_of_a_cluster_under_load_changes_key_and_certificate(tm
         got: dict[Atom, Counter[tuple[Atom, int]]] = {node.name: Counter() for node in nodes}
         downs: list[Any] = []
         stop = asyncio.Event()
-        sinks = {node.name: node._runtime.spawn(sink, (got[node.name],)) for node in nodes}
+        sinks = {node.name: runtime_of(node).spawn(sink, (got[node.name],)) for node in nodes}
         sources = []
         for node in nodes:
             targets = [sinks[other.name].pid for other in nodes if other is not node]
-            sources.append(node._runtime.spawn(source, (node.name, targets, stop, sent)))
-            node._runtime.spawn(watch, (targets, downs))
+            sources.append(runtime_of(node).spawn(source, (node.name, targets, stop, sent)))
+            runtime_of(node).spawn(watch, (targets, downs))
         await until(lambda: min((sent[node.name] for node in nodes), default=0) > 20)
         before = {node.name: node.keys.public_key for node in nodes}
         for node in nodes:
@@ -190,27 +191,27 @@ async def test_what_a_member_says_of_its_key_on_a_live_channel_is_checked(
                 (ROTATED, 17),
                 "hello",
             ):
-                channel = alice._kernel.connections.up(bob.name)
+                channel = kernel_of(alice).connections.up(bob.name)
                 assert channel is not None
-                channel.send_to_name(alice._runtime.pid, NAME, said)
+                channel.send_to_name(runtime_of(alice).pid, NAME, said)
             assert await alice.ping(bob.name)
             assert bob.keys.pins[alice.name] == pinned and bob.nodes() == [alice.name]
 
-            old = encode_chain(alice._kernel.key_rotation._quic().chain)
+            old = encode_chain(kernel_of(alice).key_rotation._quic().chain)
             await alice.rotate_identity()
             await until(lambda: knows(bob, alice))
-            first = encode_chain(alice._kernel.key_rotation._quic().chain)
+            first = encode_chain(kernel_of(alice).key_rotation._quic().chain)
             await alice.rotate_identity()
             await until(lambda: knows(bob, alice))
-            channel = alice._kernel.connections.up(bob.name)
+            channel = kernel_of(alice).connections.up(bob.name)
             assert channel is not None
             for replay in (old, first):
-                channel.send_to_name(alice._runtime.pid, NAME, (ROTATED, replay))
+                channel.send_to_name(runtime_of(alice).pid, NAME, (ROTATED, replay))
             assert await alice.ping(bob.name) and knows(bob, alice)
 
             for _ in range(100):  # a few changes are accepted, then the node ignores the member
                 new = Identity.generate()
-                channel.send_to_name(alice._runtime.pid, NAME, (ROTATED, encode_chain([link(mine, new)])))
+                channel.send_to_name(runtime_of(alice).pid, NAME, (ROTATED, encode_chain([link(mine, new)])))
             assert await alice.ping(bob.name) and knows(bob, alice)
     assert caplog.text.count("its pin stays") <= 16
 
@@ -219,7 +220,7 @@ async def test_a_new_certificate_is_used_at_once_and_live_channels_stay(cluster:
     async with AsyncExitStack() as stack:
         alice, bob, carol = [await started(cluster, stack, name) for name in ("alice", "bob", "carol")]
         await bob.connect(alice.name)
-        channel = alice._kernel.connections.up(bob.name)
+        channel = kernel_of(alice).connections.up(bob.name)
         crt = cluster.directory / "alice/quic/node.crt"
         before = crt.read_bytes()
         await alice.rotate_cert()
@@ -228,15 +229,15 @@ async def test_a_new_certificate_is_used_at_once_and_live_channels_stay(cluster:
         }
         await carol.connect(alice.name)
         assert (
-            alice._kernel.connections.up(bob.name) is channel
+            kernel_of(alice).connections.up(bob.name) is channel
             and await alice.ping(bob.name)
             and await carol.ping(alice.name)
         )
-        there = carol._kernel.connections.up(alice.name)
+        there = kernel_of(carol).connections.up(alice.name)
         assert there is not None
         shown = there.connection.certificate_der  # type: ignore[attr-defined]
-        assert shown == alice._kernel.key_rotation._quic()._certificate.certificate_der
-        assert (there.connection is not channel) and bob._kernel.connections.up(alice.name) is not None
+        assert shown == kernel_of(alice).key_rotation._quic()._certificate.certificate_der
+        assert (there.connection is not channel) and kernel_of(bob).connections.up(alice.name) is not None
 
 
 async def test_the_secret_of_stateless_resets_outlives_a_change(

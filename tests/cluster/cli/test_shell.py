@@ -14,6 +14,7 @@ from barrel_p2p.membership.service import Membership
 from harness.cli.shell import BARREL, Shell
 from harness.cli.terminal import Terminal
 from harness.cluster import COOKIE
+from harness.internals import service_of
 from harness.paths import ROOT
 from harness.waiting import until
 
@@ -88,7 +89,7 @@ async def test_a_shell_with_a_name_is_no_member_and_owns_no_keys(cluster, tmp_pa
     nodes = await cluster.neighbours("alice", "carol")
 
     async def view():
-        await until(lambda: all(node._service(Membership).table.alive("ops@127.0.0.1") for node in nodes))
+        await until(lambda: all(service_of(node, Membership).table.alive("ops@127.0.0.1") for node in nodes))
         return [name for node in nodes for name in (*node.members(), *map(node.placement.place, range(100)))]
 
     nodes[0].export(view, module="shop")

@@ -11,6 +11,7 @@ import pytest
 from barrel_p2p import Atom, NameTaken, Node, exit, receive, self_pid, spawn
 from barrel_p2p.process.process import Process
 from harness.cluster import Cluster, ask, new_cluster
+from harness.internals import kernel_of, runtime_of
 from harness.names import NAMES
 from harness.waiting import until
 
@@ -118,7 +119,7 @@ def _candidate(node: Node, name: Any, **options: Any) -> Process:
         while True:
             await receive()
 
-    process = node._runtime.find(spawn(stand, node=node))
+    process = runtime_of(node).find(spawn(stand, node=node))
     assert process is not None
     return process
 
@@ -141,5 +142,5 @@ async def test_wrong_arguments_are_refused(cluster: Cluster) -> None:
 
 async def test_a_malformed_vote_is_counted(cluster: Cluster) -> None:
     alice, bob = await cluster.neighbours("alice", "bob")
-    bob._kernel.send(alice.name, Atom("barrel_p2p_votes"), "nonsense")
+    kernel_of(bob).send(alice.name, Atom("barrel_p2p_votes"), "nonsense")
     await until(lambda: alice.statistics().overlay.refused == {"barrel_p2p_votes: malformed": 1})

@@ -15,6 +15,7 @@ from barrel_p2p import Atom, Node, StoreError, receive, self_pid
 from barrel_p2p.cluster.reminders import absence
 from barrel_p2p.maps.disk import MapFile
 from harness.cluster import Cluster, ask, new_cluster
+from harness.internals import service_behind
 from harness.names import NAMES, STATES, many, nth
 from harness.replication.contents import keys_of
 from harness.waiting import until
@@ -70,7 +71,7 @@ async def test_of_two_writes_in_a_row_on_different_nodes_the_second_wins(cluster
 
 
 def _reminders(node: Node) -> list[object]:
-    return keys_of(node.reminders._service.copy._state.map)
+    return keys_of(service_behind(node.reminders).copy._state.map)
 
 
 async def test_a_reminder_outlives_its_owner_and_the_whole_cluster(
@@ -115,5 +116,5 @@ async def test_wrong_reminders_are_refused_and_a_full_disk_is_reported(
     monkeypatch.setattr(MapFile, "save", full)
     with pytest.raises(StoreError):
         await reminders.remind("invoice 17", 0)
-    assert keys_of(reminders._service.copy._state.map) == []
+    assert keys_of(service_behind(reminders).copy._state.map) == []
     assert self_pid()

@@ -18,6 +18,7 @@ from barrel_p2p.distribution.connect import handshake_wire as wire
 from barrel_p2p.options import Options
 from harness.cli.shell import Shell, failed, marks
 from harness.cluster import COOKIE, Cluster, new_cluster
+from harness.internals import kernel_of
 from harness.logs import warnings_in
 from harness.waiting import until
 
@@ -39,7 +40,7 @@ async def announcing(cluster: Cluster, name: str, announcement: Announcement) ->
 async def test_nodes_with_a_common_version_work_together(cluster: Cluster, theirs: Announcement, we_dial: bool) -> None:
     billing, orders = await announcing(cluster, "billing", theirs), await cluster.node("orders")
     await (orders.join(billing.name) if we_dial else billing.join(orders.name))
-    channel = orders._kernel.connections.open[billing.name]
+    channel = kernel_of(orders).connections.open[billing.name]
     assert channel.announcement == replace(theirs, max_message=Options().max_message)
     assert all(channel.understands(feature) for feature in Feature)
     assert await orders.ping(billing.name) and await billing.ping(orders.name)
@@ -52,8 +53,8 @@ async def test_the_largest_announcement_passes_in_both_directions(cluster: Clust
 
     billing, orders = [await announcing(cluster, name, largest) for name in ("billing", "orders")]
     await orders.connect(billing.name)
-    assert orders._kernel.connections.open[billing.name].announcement == largest
-    assert billing._kernel.connections.open[orders.name].announcement == largest
+    assert kernel_of(orders).connections.open[billing.name].announcement == largest
+    assert kernel_of(billing).connections.open[orders.name].announcement == largest
 
 
 @pytest.mark.parametrize("connected", [True, False], ids=["channel", "queue"])
@@ -63,15 +64,15 @@ async def test_a_peer_gets_only_what_it_understands(cluster: Cluster, connected:
     got: list[Any] = []
     names = Atom(Feature.VOTES.value), Atom(Feature.REMINDERS.value)
     for name in names:
-        billing._kernel.signals_in.deliver_to(name, lambda channel, message: got.append(message))
+        kernel_of(billing).signals_in.deliver_to(name, lambda channel, message: got.append(message))
     if connected:
         await orders.connect(billing.name)
-    way = orders._kernel.connections.to(billing.name)
+    way = kernel_of(orders).connections.to(billing.name)
     for name in names:
-        way.send_to_name(orders._kernel.runtime.pid, name, ("for", name))
+        way.send_to_name(kernel_of(orders).runtime.pid, name, ("for", name))
     await until(lambda: got)
     assert got == [("for", Feature.REMINDERS)]
-    assert not orders._kernel.connections.open[billing.name].understands(Feature.VOTES)
+    assert not kernel_of(orders).connections.open[billing.name].understands(Feature.VOTES)
 
 
 async def test_each_name_that_a_node_serves_is_a_feature_or_is_shared_with_erlang(cluster: Cluster) -> None:
@@ -80,7 +81,7 @@ async def test_each_name_that_a_node_serves_is_a_feature_or_is_shared_with_erlan
     shared = otp | replicas | {"barrel_p2p_bridge", "barrel_p2p_plumtree", "barrel_p2p_router"}
 
     orders = await cluster.node("orders")
-    assert set(orders._kernel.signals_in._receivers) - shared - OURS.features == set()
+    assert set(kernel_of(orders).signals_in._receivers) - shared - OURS.features == set()
 
 
 @pytest.mark.parametrize(("theirs", "verdict"), [(TOO_NEW, "new"), (TOO_OLD, "old")], ids=["new", "old"])

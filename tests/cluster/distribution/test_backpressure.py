@@ -11,6 +11,7 @@ import pytest
 from barrel_p2p import ChannelOverflow, Node, call, link, process_flag, receive, self_pid, send, spawn
 from barrel_p2p.process.bounded import BoundedProcess
 from harness.cluster import Cluster, new_cluster
+from harness.internals import kernel_of, runtime_of
 from harness.waiting import until
 
 pytestmark = [pytest.mark.usefixtures("carrier"), pytest.mark.slow_path]
@@ -100,12 +101,12 @@ async def test_lost_connections_leave_nothing_at_a_process_with_a_full_mailbox(
 ) -> None:
     monkeypatch.setattr("barrel_p2p.process.bounded.MAX_BYTES", 1)
     bob = await cluster.node("bob")
-    process = alice._runtime.spawn(asyncio.Event().wait, max_mailbox=1)
+    process = runtime_of(alice).spawn(asyncio.Event().wait, max_mailbox=1)
     for _ in range(3):
         assert await bob.ping(alice.name)
         for number in range(3):
             send(process.pid, number)
-        await until(lambda: alice._kernel.connections.channels[bob.name].waiting_for)
+        await until(lambda: kernel_of(alice).connections.channels[bob.name].waiting_for)
         alice.disconnect(bob.name)
         await until(lambda: bob.name not in alice.nodes() and alice.name not in bob.nodes())
     assert isinstance(process, BoundedProcess) and not process.on_room and not process.on_overflow_end
@@ -126,7 +127,7 @@ async def test_a_full_mailbox_suspends_only_its_own_remote_senders(cluster: Clus
     bob, go_on, sent, got = await cluster.node("bob"), asyncio.Event(), [], []
     assert await bob.ping(alice.name)
     full = spawn(reader, node=alice, max_mailbox=5)
-    sender = bob._runtime.spawn(writer)
+    sender = runtime_of(bob).spawn(writer)
     await until(lambda: sender.gates and not bob.statistics().peers[alice.name].busy)
     count = len(sent)
     assert await bob.ping(alice.name) and await alice.ping(bob.name)

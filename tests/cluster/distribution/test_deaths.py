@@ -30,6 +30,7 @@ from barrel_p2p import (
 from barrel_p2p.distribution.control import Op
 from harness.cluster import Cluster, Member, new_cluster
 from harness.costs import LoopClock
+from harness.internals import kernel_of
 from harness.process.processes import nothing_more
 
 pytestmark = [pytest.mark.usefixtures("carrier"), pytest.mark.slow_path]
@@ -53,7 +54,7 @@ async def test_a_channel_that_is_closed_for_a_bug_of_ours_is_lost_like_any_other
 
         pids = [await watched(alice, bob.name) for _ in range(2)]
         refs = {monitor(pid) for pid in pids}
-        alice._kernel.signals_in._handlers[Op.PAYLOAD_MONITOR_P_EXIT] = bug
+        kernel_of(alice).signals_in._handlers[Op.PAYLOAD_MONITOR_P_EXIT] = bug
         exit(pids[0], Atom("news that meets the bug"))
         down = [await receive(timeout=5) for _ in pids]
         assert {message[1] for message in down} == refs and {message[4] for message in down} == {NOCONNECTION}

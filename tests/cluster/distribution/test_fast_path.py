@@ -42,6 +42,7 @@ from barrel_p2p.process.signals import Monitor
 from barrel_p2p.term.types import ImproperList
 from harness import slow_path
 from harness.cluster import Cluster, new_cluster, run
+from harness.internals import runtime_of
 from harness.waiting import until
 
 pytestmark = [pytest.mark.usefixtures("carrier"), pytest.mark.skipif(slow_path.EVERYWHERE, reason="no fast path")]
@@ -135,7 +136,7 @@ class World:
                 except BarrelError as error:
                     self.see(error)
 
-        late_reply = (alias_tag(self.nodes[1]._runtime.reference()), 1)
+        late_reply = (alias_tag(runtime_of(self.nodes[1]).reference()), 1)
         message = self.rng.choice([1, None, ("two", "parts"), late_reply, NO_TERM])
         self.note(spawn(sends, self.rng.choice(self.receivers[-8:]), message, self.rng.choice([1, 3])))
 
@@ -151,7 +152,7 @@ class World:
         self.note(spawn(calls, to, request, timeout, max_mailbox=self.rng.choice([None, None, None, 2])))
 
     def note(self, pid: Pid) -> Pid:
-        self.processes += filter(None, (node._runtime.find(pid) for node in self.nodes))
+        self.processes += filter(None, (runtime_of(node).find(pid) for node in self.nodes))
         return pid
 
     def see(self, what: Any) -> None:
@@ -164,7 +165,7 @@ class World:
             state[f"{number} has seen"] = self.plain(self.seen.get(process.pid))
             state[f"{number} is known"] = process.pid.id in process.runtime.processes
         for node in self.nodes:
-            runtime = node._runtime
+            runtime = runtime_of(node)
             peers = runtime.peers.values()
             tables = [runtime.watching, runtime.aliases, *(p.watching for p in peers), *(p.watched for p in peers)]
             state[f"tables of {node.name}"] = [self.plain(table) for table in tables if table]
@@ -282,10 +283,10 @@ async def test_a_process_that_returns_ends_like_one_that_exits(cluster: Cluster)
             raise Exit(Atom("normal"))
 
     node = await cluster.node("alice")
-    rust, python = (node._runtime.find(spawn(ends, by_exit)) for by_exit in (False, True))
+    rust, python = (runtime_of(node).find(spawn(ends, by_exit)) for by_exit in (False, True))
     for process in (rust, python):
         send(process.pid, "end")
-    await until(lambda: not node._runtime.find(rust.pid) and not node._runtime.find(python.pid))
+    await until(lambda: not runtime_of(node).find(rust.pid) and not runtime_of(node).find(python.pid))
     different = {slot for slot in Process.__slots__ if getattr(rust, slot) != getattr(python, slot)}
     assert different - {"slice_end"} == {"coro", "pid"}  # Each has read the clock.
 

@@ -12,6 +12,7 @@ from barrel_p2p.distribution.channel import Urgency
 from barrel_p2p.distribution.connect import carrier as carriers
 from barrel_p2p.distribution.control import reg_send
 from barrel_p2p.term.types import Atom
+from harness.internals import kernel_of
 from harness.process.processes import Echo
 from harness.waiting import until
 
@@ -24,14 +25,14 @@ LARGE = bytes(24_000_000)  # more than the windows and buffers of a receiver tha
 async def pair(cluster):
     """Two connected nodes, and what a service of the second one gets. The test is a process of the first."""
     bob, alice, got = await cluster.node("bob"), await cluster.node("alice"), []
-    bob._kernel.serve(SERVICE, lambda channel, message: got.append(message))
+    kernel_of(bob).serve(SERVICE, lambda channel, message: got.append(message))
     await alice.connect(bob.name)
     assert await alice.ping(bob.name)
     return alice, bob, got
 
 
 def tell(sender, receiver, message, urgency=Urgency.NONE):
-    sender._kernel.send(receiver.name, SERVICE, message, urgency=urgency)
+    kernel_of(sender).send(receiver.name, SERVICE, message, urgency=urgency)
 
 
 @pytest.mark.parametrize(
@@ -45,7 +46,7 @@ async def test_an_urgent_message_passes_a_large_one(cluster, announcement):
     tell(alice, bob, "last")
     await until(lambda: len(got) == 3)
     assert got == ["new_atom", ("new_atom", LARGE), "last"]
-    assert bob._kernel.channel(alice.name).connection.arrived > len(LARGE)
+    assert kernel_of(bob).channel(alice.name).connection.arrived > len(LARGE)
 
 
 async def test_no_message_passes_an_urgent_one(cluster):
@@ -67,7 +68,7 @@ async def test_an_overflowing_mailbox_stops_urgent_messages_only_over_tcp(cluste
 
     monkeypatch.setattr("barrel_p2p.process.bounded.MAX_BYTES", 1)
     alice, bob, got = await pair(cluster)
-    go_on, channel = asyncio.Event(), bob._kernel.channel(alice.name)
+    go_on, channel = asyncio.Event(), kernel_of(bob).channel(alice.name)
     spawn(reader, node=bob, max_mailbox=1)
     for number in range(3):
         send(("full", bob.name), number)
@@ -86,9 +87,9 @@ async def test_an_overflowing_mailbox_stops_urgent_messages_only_over_tcp(cluste
 @pytest.mark.parametrize("carrier", ["barrel_p2p"], indirect=True)
 async def test_an_urgent_message_to_a_process_ends_the_connection(cluster):
     alice, bob, _ = await pair(cluster)
-    channel = bob._kernel.channel(alice.name)
-    control = reg_send(alice._kernel.runtime.pid, Atom("orders"))
-    alice._kernel.channel(bob.name).connection.send_urgent(control, "past the full mailbox")
+    channel = kernel_of(bob).channel(alice.name)
+    control = reg_send(kernel_of(alice).runtime.pid, Atom("orders"))
+    kernel_of(alice).channel(bob.name).connection.send_urgent(control, "past the full mailbox")
     await until(lambda: channel.close_kind)
     assert channel.close_kind == "protocol"
 
@@ -115,7 +116,7 @@ async def test_other_processes_pass_a_large_message_but_its_sender_does_not(clus
     await until(lambda: len(got) == 3)
     assert got == ["other", LARGE, "after"]
     assert await alice.ping(bob.name) and await alice.ping(bob.name)
-    await until(lambda: send(to, "again") or alice._kernel.channel(bob.name).passing is None)
+    await until(lambda: send(to, "again") or kernel_of(alice).channel(bob.name).passing is None)
 
 
 async def test_a_call_and_its_answer_pass_large_messages_but_a_ping_does_not(cluster):

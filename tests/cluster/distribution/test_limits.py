@@ -34,6 +34,7 @@ from barrel_p2p.distribution import limits
 from barrel_p2p.distribution.remote import signals_in
 from barrel_p2p.options import MIN_ACCEPTED
 from barrel_p2p.term.types import Atom
+from harness.internals import kernel_of, runtime_of, service_behind
 from harness.waiting import until
 
 pytestmark = pytest.mark.usefixtures("carrier")
@@ -151,7 +152,7 @@ class Ways:
         await until(lambda: len(self.there.groups.which()) > count)
 
     async def reminder(self, shape, size):
-        theirs = self.there.reminders._service.copy._state.map
+        theirs = service_behind(self.there.reminders).copy._state.map
         count = len(theirs)
         await self.here.reminders.remind_after(next(numbers), 3600, SHAPES[shape](size))
         await until(lambda: len(theirs) > count)
@@ -214,7 +215,7 @@ def no_trouble(caplog):
 
 
 def channel_of(ways):
-    return ways.here._kernel.connections.open[ways.there.name]
+    return kernel_of(ways.here).connections.open[ways.there.name]
 
 
 @pytest.mark.parametrize("lower", ["here", "there"])
@@ -282,10 +283,10 @@ async def test_an_entry_that_a_new_node_cannot_take_holds_back_no_other(cluster,
     ours["last"] = 3
     await asyncio.sleep(0)
     await large.join(small.name)
-    channel = large._kernel.connections.open[small.name]
+    channel = kernel_of(large).connections.open[small.name]
     await until(lambda: set(theirs) == {"before", "after", "last"})
     assert f"misses a part of barrel_p2p_map_replica$films: a message of {MIN_ACCEPTED // 1000}" in caplog.text
-    assert large._kernel.connections.open[small.name] is channel
+    assert kernel_of(large).connections.open[small.name] is channel
 
 
 @pytest.mark.parametrize("way", ["send", "call", "rpc", "exit"])
@@ -294,7 +295,7 @@ async def test_a_message_that_waits_for_the_connection(cluster, caplog, way):
     got = []
     server = await Server.start(got, name="server")
     victim = spawn(receive)
-    watched = small._runtime.find(victim)
+    watched = runtime_of(small).find(victim)
     small.export(len, module="limits", name="len")
     large = await cluster.node("large")
     send(server, bytes(2 * LOW))  # accepted, so it arrives
@@ -310,7 +311,7 @@ async def test_a_message_that_waits_for_the_connection(cluster, caplog, way):
             await large.rpc(small.name, "limits", "len", [value], timeout=30)
     else:
         exit(victim, value)
-        await until(lambda: small._runtime.find(victim) is not watched)
+        await until(lambda: runtime_of(small).find(victim) is not watched)
     await call(server, "last", timeout=30)
     assert got == [bytes(2 * LOW), "last"]
 

@@ -21,6 +21,7 @@ from barrel_p2p import (
     unalias,
 )
 from harness.cluster import Cluster, Member, new_cluster
+from harness.internals import runtime_of
 
 pytestmark = [pytest.mark.usefixtures("carrier"), pytest.mark.slow_path]
 
@@ -129,7 +130,7 @@ async def test_calls_from_a_thousand_coroutines_a_tenth_cancelled(alice: Node, b
             assert answer == ("echo", ("id", i))
     with pytest.raises(TimeoutError):  # no reply strayed into the mailbox
         await receive(timeout=0.2)
-    assert not alice._runtime.aliases and not alice._runtime.watching
+    assert not runtime_of(alice).aliases and not runtime_of(alice).watching
 
 
 async def test_a_call_to_a_name_that_nobody_has(cluster: Cluster) -> None:

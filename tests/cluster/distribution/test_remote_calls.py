@@ -29,6 +29,7 @@ from barrel_p2p import (
 )
 from barrel_p2p.distribution.control import Op
 from harness.cluster import Cluster, Member
+from harness.internals import kernel_of, runtime_of
 from harness.waiting import LIMIT, until
 
 pytestmark = [pytest.mark.usefixtures("carrier"), pytest.mark.slow_path]
@@ -51,9 +52,9 @@ async def test_the_monitor_of_a_call_ends_whoever_answers(cluster: Cluster) -> N
         reply(await receive(), "from carol")
 
     server = await Forwarder.start(node=bob)
-    process = bob._runtime.find(server)
+    process = runtime_of(bob).find(server)
     assert process is not None
-    with carol._runtime.block():
+    with runtime_of(carol).block():
         pid = spawn(answers)
     assert await alice.ping(bob.name)
     assert await call(server, "here", node=alice) == "from bob"
@@ -63,7 +64,7 @@ async def test_the_monitor_of_a_call_ends_whoever_answers(cluster: Cluster) -> N
     with pytest.raises(CallTimeout):
         await call(server, pid, 0.05, node=alice)
     await until(lambda: not process.monitored_by)
-    assert not alice._runtime.watching and not alice._runtime.aliases
+    assert not runtime_of(alice).watching and not runtime_of(alice).aliases
 
 
 async def test_only_the_node_of_the_server_can_give_a_short_answer_and_only_once(cluster: Cluster) -> None:
@@ -79,7 +80,7 @@ async def test_only_the_node_of_the_server_can_give_a_short_answer_and_only_once
         (bob, tag.tail, "right"),
         (bob, tag.tail, "again"),
     ):
-        node._kernel.connections.to(alice.name).send(None, (int(Op.ANSWER), ref), text)
+        kernel_of(node).connections.to(alice.name).send(None, (int(Op.ANSWER), ref), text)
         assert await node.ping(alice.name)
     assert await calling == "right"
     exit(server, "kill")
@@ -93,7 +94,7 @@ async def test_answered_calls_neither_keep_a_channel_open_nor_leave_anything_beh
     await bob.connect(alice.name)
     assert await call(await Forwarder.start(node=bob), "here") == "from bob"
     await until(lambda: bob.name not in alice.nodes())
-    await until(lambda: bob.name not in alice._runtime.peers and alice.name not in bob._runtime.peers)
+    await until(lambda: bob.name not in runtime_of(alice).peers and alice.name not in runtime_of(bob).peers)
 
 
 async def test_rpc_returns_results_and_raises_what_happened(alice: Node, bob: Member) -> None:
@@ -132,7 +133,7 @@ async def test_rpc_returns_results_and_raises_what_happened(alice: Node, bob: Me
         await alice.rpc("bobb@127.0.0.1", "member", "nodes", [])
     with pytest.raises(NodeDown, match=why):
         await call(("member", "bobb@127.0.0.1"), "hello")
-    assert not alice._runtime.watching
+    assert not runtime_of(alice).watching
 
 
 async def test_rpc_on_the_own_node_asks_the_same_exports(alice: Node) -> None:

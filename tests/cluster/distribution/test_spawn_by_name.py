@@ -22,6 +22,7 @@ from barrel_p2p import (
 from barrel_p2p.distribution.announcement import Feature
 from barrel_p2p.distribution.remote import spawner
 from barrel_p2p.testing import LocalCluster
+from harness.internals import kernel_of
 from harness.waiting import LIMIT
 
 
@@ -67,6 +68,6 @@ async def test_the_bound_of_a_mailbox_holds_on_another_node(monkeypatch: pytest.
         with pytest.raises(RemoteError, match="badarg"):
             await spawn(floods_itself, node=bob.name, max_mailbox=2, when_full="explode")
 
-        alice._kernel.channels[bob.name].lacks = frozenset({Feature.SPAWN_BOUND})
+        kernel_of(alice).channels[bob.name].lacks = frozenset({Feature.SPAWN_BOUND})
         with pytest.raises(NotSupported, match="Erlang node"):
             await spawn(floods_itself, node=bob.name, max_mailbox=2)

@@ -26,6 +26,7 @@ from barrel_p2p.replication.driver import REPLICA
 from barrel_p2p.replication.wire import SLICE_ENTRIES
 from barrel_p2p.term import io_lib, maps
 from harness.cluster import Cluster, new_cluster
+from harness.internals import kernel_of, service_of
 from harness.process.processes import Echo
 from harness.waiting import until
 
@@ -76,7 +77,7 @@ async def test_the_event_loop_turns_between_costly_messages_of_one_peer(cluster:
         received.append(message)
         turns.work(6 * MAX_BATCH_S)
 
-    alice._kernel.signals_in.deliver_to(COSTLY, receive)
+    kernel_of(alice).signals_in.deliver_to(COSTLY, receive)
     for number in range(60):
         send((COSTLY, alice.name), number)
     assert await turns.until(lambda: len(received) == 60) < 10
@@ -124,14 +125,14 @@ async def test_a_closed_connection_keeps_no_delta_that_is_not_merged_yet(cluster
     await until(lambda: values)
     alice.disconnect(bob.name)
     merged = len(values)
-    await until(lambda: not alice._kernel.carrier.scheduler._queue)
+    await until(lambda: not kernel_of(alice).carrier.scheduler._queue)
     assert len(values) == merged < len(live)
 
 
 async def test_no_message_overtakes_a_large_delta(cluster: Cluster) -> None:
     alice, bob = await cluster.neighbours("alice", "bob")
     copy, seen = alice.maps.open("m"), []
-    alice._kernel.signals_in.deliver_to(COSTLY, lambda *_: seen.append(len(copy)))
+    kernel_of(alice).signals_in.deliver_to(COSTLY, lambda *_: seen.append(len(copy)))
     live = {number: (Atom("value"), 1, {(bob.name, (Atom("timestamp"), 1, 0)): True}) for number in range(60)}
     send((Atom("barrel_p2p_map_replica$m"), alice.name), (REPLICA, (Atom("full_sync"), bob.name, live)))
     send((COSTLY, alice.name), "look")
@@ -162,9 +163,9 @@ async def test_the_event_loop_turns_while_thousands_of_nodes_appear_and_vanish(c
         turns.work(SLICE)
         (alive.add if isinstance(change, NodeAlive) else alive.remove)(change.node)
 
-    alice._service(Membership).watch(OnLease(watch))
+    service_of(alice, Membership).watch(OnLease(watch))
     names = [Atom(f"n{number}@nowhere") for number in range(200)]
-    number = alice._kernel.wall_ms()
+    number = kernel_of(alice).wall_ms()
     send((HEARTBEATS, alice.name), dict.fromkeys(names, (number, 60000, 1)))
     assert await turns.until(lambda: len(alive) == 200) < 10
     send((HEARTBEATS, alice.name), dict.fromkeys(names, (number + 1, 0, 1)))
@@ -173,7 +174,7 @@ async def test_the_event_loop_turns_while_thousands_of_nodes_appear_and_vanish(c
 
 async def test_work_that_fails_does_not_end_the_turns(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     async with new_cluster(tmp_path) as cluster:
-        turns = (await cluster.node("alice"))._kernel.carrier.scheduler
+        turns = kernel_of(await cluster.node("alice")).carrier.scheduler
         done = asyncio.Event()
         turns.queue([].pop)
         turns.queue(done.set)
@@ -223,7 +224,7 @@ async def test_many_calls_leave_before_the_turn_is_over(cluster: Cluster, alice:
     bob = await cluster.node("bob")
     server = await Echo.start(node=bob)
     assert await alice.ping(bob.name)
-    connection = alice._kernel.connections.channels[bob.name].connection
+    connection = kernel_of(alice).connections.channels[bob.name].connection
     queued = []
 
     async def look() -> None:

@@ -24,6 +24,7 @@ from barrel_p2p import (
 )
 from barrel_p2p.entities.hosts import discovery
 from harness.cluster import Cluster, ask
+from harness.internals import runtime_of, service_behind
 from harness.member import Lines
 from harness.names import NAMES, STATES, many, nth
 from harness.waiting import until
@@ -125,7 +126,7 @@ async def test_what_was_saved_survives_kill_9_and_a_key_that_always_runs_is_back
 
 def what_remains(node: Node) -> int:
     """How many entries the tables of a node have for its entities."""
-    service = node.entities._service
+    service = service_behind(node.entities)
     host, routes = service.hosts[KIND].machine, service._router._routes
     driver = service.hosts[KIND]
     tables = [
@@ -135,7 +136,7 @@ def what_remains(node: Node) -> int:
         driver._starting,
         driver._fetches,
         driver.states.embedded.driver.rounds,
-        node._runtime.successors,
+        runtime_of(node).successors,
     ]
     return sum(map(len, [*tables, routes.pids, routes._searches, service._router._waiting]))
 

@@ -30,6 +30,7 @@ from barrel_p2p import (
 )
 from barrel_p2p.global_names.machine import GlobalNames
 from harness.cluster import Cluster
+from harness.internals import runtime_of
 from harness.names import NAMES
 from harness.process.processes import Adder, idle
 from harness.waiting import until
@@ -108,7 +109,7 @@ async def test_nodes_that_meet_resolve_a_clash(cluster: Cluster) -> None:
     pids: dict[str, list[Any]] = {}
     for method in ("random_exit_name", "random_notify_name", "notify_all_name", "none"):
         for node in (alice, bob):
-            pid = node._runtime.spawn(tell).pid
+            pid = runtime_of(node).spawn(tell).pid
             pids.setdefault(method, []).append(pid)
             assert await node.global_.register_name(method, pid, resolve=method)  # type: ignore[arg-type]
     await alice.connect(bob.name, bob.listen_address)
@@ -119,7 +120,7 @@ async def test_nodes_that_meet_resolve_a_clash(cluster: Cluster) -> None:
         assert node.global_.whereis_name("random_notify_name") == pids["random_notify_name"][0]
         assert node.global_.whereis_name("notify_all_name") is node.global_.whereis_name("none") is None
     loser = pids["random_exit_name"][1]
-    await until(lambda: bob._runtime.find(loser) is None)
+    await until(lambda: runtime_of(bob).find(loser) is None)
     conflict = Atom("global_name_conflict")
     a, b = pids["notify_all_name"]
     told = [await receive(timeout=5) for _ in range(3)]
@@ -168,7 +169,7 @@ async def test_a_stopped_node_costs_time_and_no_more(cluster: Cluster) -> None:
 
 async def test_many_register_at_once(cluster: Cluster) -> None:
     alice, bob = await pair(cluster)
-    pids = [node._runtime.spawn(idle).pid for node in (alice, bob) * 50]
+    pids = [runtime_of(node).spawn(idle).pid for node in (alice, bob) * 50]
     asked = [node.global_.register_name(i // 4, pids[i], timeout=50) for i, node in enumerate((alice, bob) * 50)]
     done = await asyncio.gather(*asked)
     assert [sum(done[i : i + 4]) for i in range(0, 100, 4)] == [1] * 25  # of four who want a name one gets it
@@ -200,7 +201,7 @@ async def test_who_uses_no_global_names_pays_nothing_for_them(cluster: Cluster) 
     assert await carol.global_.register_name("late", pid)
     await until(lambda: bob.global_.whereis_name("late") == pid)
     assert alice.statistics().peers[bob.name].sent_messages == 0, "bob was asked by carol, and asks nobody himself"
-    assert await alice.global_.register_name("early", alice._runtime.spawn(idle).pid), "alice wakes, and wakes bob"
+    assert await alice.global_.register_name("early", runtime_of(alice).spawn(idle).pid), "alice wakes, and wakes bob"
     await until(lambda: bob.global_.whereis_name("early") is not None)
 
 
@@ -210,13 +211,13 @@ async def test_without_a_mesh_a_name_is_known_to_the_neighbours(cluster: Cluster
         await middle.connect(end.name, end.listen_address)
     for node in (left, middle, right):
         await node.global_.sync()
-    pid = left._runtime.spawn(idle).pid
+    pid = runtime_of(left).spawn(idle).pid
     assert await left.global_.register_name(NAMES["pair"], pid)
     assert middle.global_.whereis_name(NAMES["pair"]) == pid
     assert right.global_.whereis_name(NAMES["pair"]) is None
     assert right.nodes() == [middle.name] == right.global_.nodes()
     # yet nobody near gets it as well, for the node between them could know one of the two only
-    assert not await right.global_.register_name(NAMES["pair"], right._runtime.spawn(idle).pid)
+    assert not await right.global_.register_name(NAMES["pair"], runtime_of(right).spawn(idle).pid)
     await right.connect(left.name, left.listen_address)
     await right.global_.sync()
     assert right.global_.whereis_name(NAMES["pair"]) == pid
@@ -233,13 +234,13 @@ async def test_the_loser_of_a_clash_is_told_though_the_winner_cannot_reach_it(
 
     nodes = [await cluster.node(name, on_address=address, setup_timeout_ms=500) for name in names[:2]]
     winner, loser, between = *nodes, await cluster.node(names[2])
-    pids = {node: node._runtime.spawn(idle).pid for node in (winner, loser)}
+    pids = {node: runtime_of(node).spawn(idle).pid for node in (winner, loser)}
     for node, pid in pids.items():
         assert await node.global_.register_name(NAMES["pair"], pid)
     for node in (winner, loser):
         await between.connect(node.name, node.listen_address)
         await between.global_.sync()
-    await until(lambda: loser._runtime.find(pids[loser]) is None)
+    await until(lambda: runtime_of(loser).find(pids[loser]) is None)
     assert winner.global_.whereis_name(NAMES["pair"]) == between.global_.whereis_name(NAMES["pair"]) == pids[winner]
     assert loser.name not in winner.nodes()
 
@@ -256,9 +257,9 @@ async def test_the_process_of_the_service_is_told_nothing_it_does_not_understand
 
 async def test_a_forged_answer_does_not_end_a_monitor(cluster: Cluster) -> None:
     alice, bob = await pair(cluster)
-    pid = alice._runtime.spawn(idle).pid
+    pid = runtime_of(alice).spawn(idle).pid
     assert await alice.global_.register_name(NAMES["pair"], pid)
-    (monitor,) = [one for one in alice._runtime.peers[bob.name].watched.values() if one.reported_as == pid]
+    (monitor,) = [one for one in runtime_of(alice).peers[bob.name].watched.values() if one.reported_as == pid]
     send((Atom("global_name_server"), bob.name), (ImproperList((Atom("alias"),), monitor.ref), True))
     await bob.global_.sync()
     assert bob.global_.whereis_name(NAMES["pair"]) == pid

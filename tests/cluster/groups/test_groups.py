@@ -12,6 +12,7 @@ from barrel_p2p import Atom, NoProc, call, exit, is_alive, monitor, receive, sel
 from barrel_p2p.membership.service import Membership
 from barrel_p2p.replication.service import Replication
 from harness.cluster import Cluster, ask
+from harness.internals import service_of
 from harness.names import NAMES
 from harness.process.processes import Adder, idle
 from harness.waiting import until
@@ -127,8 +128,8 @@ async def test_published_nodes_over_tcp_need_no_overlay(cluster: Cluster, epmd: 
     await bob.join(alice.name)  # both ways tell the same now
     await until(
         lambda: (
-            bob._service(Membership).table.alive(alice.name)
-            and bob._service(Replication).sizes["barrel_p2p_groups"] == 1
+            service_of(bob, Membership).table.alive(alice.name)
+            and service_of(bob, Replication).sizes["barrel_p2p_groups"] == 1
         )
     )
     assert bob.groups.members(NAMES["uuid"]) == [member]

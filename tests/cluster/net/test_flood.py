@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from barrel_p2p import Node, receive, register, self_pid, send
+from harness.internals import kernel_of, runtime_of
 
 GENERATOR = Path(__file__).parents[2] / "foreign" / "flood.py"
 RATE, SECONDS = 3_000, 2.0
@@ -36,7 +37,7 @@ async def test_peers_live_on_and_strangers_get_in(tmp_path: Path, then: str) -> 
 
     async with asyncio.timeout(90), node(tmp_path, "bob") as bob, node(tmp_path, "alice") as alice:
         host, port = alice.listen_address
-        alice._runtime.spawn(echo)
+        runtime_of(alice).spawn(echo)
         await bob.connect(alice.name, alice.listen_address)
         before = memory()
         arguments = [host, str(port), "--rate", str(RATE), "--seconds", str(SECONDS), "--then", then]
@@ -74,7 +75,7 @@ async def most_strangers(of: Node, over: asyncio.Future[object]) -> int:
     """Look often, because strangers that hang up hold their places only for a moment."""
     most = 0
     while not over.done():
-        most = max(most, of._kernel.carrier.strangers())
+        most = max(most, kernel_of(of).carrier.strangers())
         await asyncio.sleep(0)
     return most
 

@@ -15,6 +15,7 @@ from barrel_p2p import CallError, GenServer, call, cast, sendable
 from barrel_p2p.net.quic import QuicTransport
 from barrel_p2p.net.tcp_connection import TcpConnection
 from harness.cluster import new_cluster
+from harness.internals import kernel_of
 from harness.waiting import until
 
 SINK = ("sink", "bob@127.0.0.1")
@@ -85,8 +86,8 @@ def test_a_caught_interrupt_closes_the_connection_whose_messages_it_has_cost(tmp
     async def story():
         async with new_cluster(tmp_path) as cluster:
             alice, bob = await connected(cluster, carrier)
-            channel = bob._kernel.channel(alice.name)
-            bob._kernel.serve("interrupted", lambda *_: Interrupter(is_armed=True))
+            channel = kernel_of(bob).channel(alice.name)
+            kernel_of(bob).serve("interrupted", lambda *_: Interrupter(is_armed=True))
             interrupter = Interrupter()
             interrupter.is_armed = place == "decoding"
             with pytest.raises(CallError, match=r"noconnection|nodedown|connection"):

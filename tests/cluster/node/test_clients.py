@@ -19,6 +19,7 @@ from barrel_p2p.membership.service import Membership
 from barrel_p2p.node.client import PREFIX
 from barrel_p2p.node.config import load
 from harness.cluster import Cluster
+from harness.internals import service_of
 from harness.paths import ROOT
 from harness.process.processes import Echo
 from harness.waiting import until
@@ -67,8 +68,8 @@ async def test_a_client_in_a_cluster_is_reached_but_owns_no_keys(cluster: Cluste
         assert await call(via("registry", "echo"), "the first call", node=visitor) == "the first call"
         await until(
             lambda: (
-                visitor._service(Membership).table.alive(bob.name)
-                and bob._service(Membership).table.alive(visitor.name)
+                service_of(visitor, Membership).table.alive(bob.name)
+                and service_of(bob, Membership).table.alive(visitor.name)
             )
         )
         for node in (alice, bob, visitor):

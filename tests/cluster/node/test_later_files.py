@@ -21,6 +21,7 @@ from barrel_p2p.entities.keys import Key
 from barrel_p2p.net import certificate
 from barrel_p2p.storage.embedded.service import EmbeddedStore
 from harness.cluster import Cluster, run
+from harness.internals import service_behind, service_of
 from harness.member import Lines
 from harness.os_process import processes
 from harness.waiting import until
@@ -180,7 +181,7 @@ async def is_refused(text, key=KEY):
 
 
 def roster_of(node):
-    return node.entities._service.hosts[KIND].states.embedded.driver
+    return service_behind(node.entities).hosts[KIND].states.embedded.driver
 
 
 async def hosts(cluster: Cluster, *names):
@@ -244,7 +245,7 @@ def test_a_good_copy_on_another_host_serves(tmp_path, names, damage):
         nodes = await hosts(cluster, *names)
         if len(names) == 2 and damage is not damage_rows:  # a voter has lost its votes, and one of two is no majority
             await is_refused("barrel entities forget-host", KEYS[0])
-            bob = nodes[1]._service(EmbeddedStore).kinds[KIND]
+            bob = service_of(nodes[1], EmbeddedStore).kinds[KIND]
             await until(lambda: "new disk" in bob.unavailable_reason(None), 60)
             await nodes[1].entities.forget_host(KIND, accept_loss=True)
         assert await asyncio.gather(*map(lines, KEYS)) == [[key] for key in KEYS]

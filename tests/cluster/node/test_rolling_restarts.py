@@ -13,6 +13,7 @@ from barrel_p2p.distribution.connect.connections import Connections
 from barrel_p2p.distribution.connect.establish import Accepting
 from barrel_p2p.overlay.service import Overlay
 from harness.cluster import Cluster
+from harness.internals import runtime_of, service_of
 from harness.process.processes import Several
 from harness.waiting import until
 
@@ -69,7 +70,7 @@ async def test_no_call_is_lost_while_nodes_restart_in_turn(cluster: Cluster) -> 
                 nodes[which] = await started(names[which])
             done = True
         assert all(caller.result() > RESTARTS for caller in callers)
-        assert sum(client._service(Overlay).idle.closed for client in clients) > 0
+        assert sum(service_of(client, Overlay).idle.closed for client in clients) > 0
     finally:
         for node in nodes:
             await node.stop()
@@ -103,7 +104,7 @@ async def test_a_node_that_stops_finishes_the_calls_of_others(cluster: Cluster) 
         server = await Late.start_link()  # it ends with the block
         running = [asyncio.create_task(call(server, request, node=alice)) for request in ("later", "one", "two")]
         running.append(asyncio.create_task(alice.rpc(guest.name, "m", "work")))
-        await until(lambda: guest._runtime.count_links_and_monitors(alice.name) == len(running))
+        await until(lambda: runtime_of(guest).count_links_and_monitors(alice.name) == len(running))
     assert await asyncio.gather(*running) == ["late", "one", "two", "worked"]
 
 
@@ -116,7 +117,7 @@ async def test_a_node_that_stops_finishes_the_calls_that_come_through_a_proxy(cl
     proxy = await alice.registry.proxy("late")
     node = {"alice": alice, "bob": bob, "guest": guest}[caller]
     calls = [asyncio.create_task(call(proxy, request, node=node)) for request in ("later", "one", "two")]
-    await until(lambda: len(guest._runtime.processes[server.id].mailbox) == 1)  # "two", while "one" is handled
+    await until(lambda: len(runtime_of(guest).processes[server.id].mailbox) == 1)  # "two", while "one" is handled
     await guest.stop()
     if node is not guest:
         assert await asyncio.gather(*calls) == ["late", "one", "two"]
@@ -178,7 +179,7 @@ async def test_a_node_that_stops_waits_for_nothing_but_calls_and_not_for_ever(cl
         assert await call(server, "one") == "one"
         if limit < 1:
             endless = asyncio.create_task(call(server, "never", timeout=None, node=alice))
-            await until(lambda guest=guest: guest._runtime.count_links_and_monitors(alice.name) == 2)
+            await until(lambda guest=guest: runtime_of(guest).count_links_and_monitors(alice.name) == 2)
         async with asyncio.timeout(10):
             await guest.stop()
     with pytest.raises(CallError):

@@ -11,6 +11,7 @@ import pytest
 
 from barrel_p2p import ConfigError, Entity, Node, StateUnavailable, client, method
 from barrel_p2p.net.discovery import slots
+from harness.internals import service_behind
 from harness.net.ports import reserve_ports
 from harness.waiting import until
 
@@ -154,7 +155,7 @@ async def test_workers_that_stop_before_they_are_ready_leave_all_states_to_one(w
     async with AsyncExitStack() as stack:
         nodes, joined, await_turn = [worker() for _ in range(4)], [], slots.Slot.await_turn
         await asyncio.gather(*(hosts(stack, [node]) for node in nodes))
-        services = [node.entities._service for node in nodes]
+        services = [service_behind(node.entities) for node in nodes]
 
         async def note_turn(slot):
             joined.extend("counter" in service._joined for service in services)

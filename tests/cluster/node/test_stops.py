@@ -19,6 +19,7 @@ from barrel_p2p.net.quic_connection import QuicConnection
 from barrel_p2p.overlay.service import Overlay
 from barrel_p2p.process.runtime import Runtime
 from harness.cluster import Cluster
+from harness.internals import kernel_of
 from harness.net.ports import reserve_port
 from harness.waiting import until
 
@@ -123,7 +124,7 @@ async def test_a_dialer_that_is_turned_away_before_its_first_stream_dials_again(
 
     with monkeypatch.context() as patch:
         patch.setattr(QuicTransport, "dial", slow_dial)
-        patch.setattr(bob._kernel.connections._carrier._transport, "_on_accept", lambda new: new.close(0, "busy"))
+        patch.setattr(kernel_of(bob).connections._carrier._transport, "_on_accept", lambda new: new.close(0, "busy"))
         await alice.connect(bob.name)
 
 
@@ -156,7 +157,7 @@ async def test_a_dialer_that_is_gone_before_it_is_heard_leaves_nothing(
     with monkeypatch.context() as patch, pytest.raises((NotConnected, AuthError)):
         patch.setattr(QuicConnection, "open_uni", gone)
         await bob.connect(alice.name)
-    assert not alice._kernel.connections._connections and "internal error" not in caplog.text
+    assert not kernel_of(alice).connections._connections and "internal error" not in caplog.text
     await bob.connect(alice.name)
 
 

@@ -25,6 +25,7 @@ from barrel_p2p import (
     wait_response,
 )
 from harness.cluster import Cluster
+from harness.internals import service_behind
 from harness.waiting import until
 
 BOB = "bob@127.0.0.1"
@@ -141,7 +142,7 @@ async def test_each_public_method_works_in_a_thread_or_refuses(cluster: Cluster)
 async def test_a_read_in_a_thread_leaves_changes_to_the_event_loop(cluster: Cluster) -> None:
     node = await cluster.node("alice")
     node.registry.register("desk")
-    registry, entities, groups = node.registry._service, node.entities._service, node.groups._service
+    registry, entities, groups = map(service_behind, (node.registry, node.entities, node.groups))
     registry.found.clear()
     asyncio.get_running_loop().set_debug(True)
 

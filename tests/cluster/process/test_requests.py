@@ -27,6 +27,7 @@ from barrel_p2p import (
 from barrel_p2p.process import system
 from barrel_p2p.process.current import current_process
 from harness.cluster import Cluster, Member
+from harness.internals import kernel_of, runtime_of
 from harness.waiting import until
 from harness.wine import WINE
 
@@ -72,7 +73,7 @@ async def test_one_answers_one_is_slow_one_has_no_name_one_is_dead(cluster: Clus
     assert await asking == ([(bob.name, 4)], [carol.name])
     with pytest.raises(NodeDown):
         await slow
-    assert not alice._runtime.aliases and not alice._runtime.watching
+    assert not runtime_of(alice).aliases and not runtime_of(alice).watching
     with pytest.raises(TimeoutError):
         await receive(timeout=0)
 
@@ -100,7 +101,7 @@ async def test_a_channel_that_overflows_costs_the_answer_of_its_node_alone(clust
         """Leave so many bytes of room, or a few more, in the channel to bob, who does not read."""
         await alice.connect(bob.name)
         bob.signal(signal.SIGSTOP)
-        connection = alice._kernel.connections.channels[bob.name].connection
+        connection = kernel_of(alice).connections.channels[bob.name].connection
         while (room := LIMIT - connection.queued - left) > 100:
             send(("nobody", bob.name), bytes(min(room - 100, 50_000)))
             await asyncio.sleep(0)
@@ -110,7 +111,7 @@ async def test_a_channel_that_overflows_costs_the_answer_of_its_node_alone(clust
         with pytest.raises(ChannelOverflow):
             send_request(("adder", bob.name), bytes(1000))
         await asyncio.sleep(0)
-        assert not alice._runtime.aliases and not alice._runtime.watching
+        assert not runtime_of(alice).aliases and not runtime_of(alice).watching
         bob.signal(signal.SIGCONT)
 
     await fill(0)
@@ -120,7 +121,7 @@ async def test_a_channel_that_overflows_costs_the_answer_of_its_node_alone(clust
     abcast([bob.name, carol.name], "trapper", "hello")
     assert await receive(timeout=5) == ("trapped", ("$gen_cast", "hello"))
     bob.signal(signal.SIGCONT)
-    assert not alice._runtime.aliases and not alice._runtime.watching
+    assert not runtime_of(alice).aliases and not runtime_of(alice).watching
 
 
 async def test_a_full_mailbox_does_not_hold_up_the_answers(alice: Node, bob: Member) -> None:

@@ -12,6 +12,7 @@ from barrel_p2p.overlay import idle_channels
 from barrel_p2p.overlay.idle_close import Unused
 from barrel_p2p.overlay.service import Overlay
 from harness.cluster import Cluster
+from harness.internals import kernel_of, service_of
 from harness.process.processes import Several
 from harness.waiting import until
 
@@ -85,11 +86,11 @@ async def test_a_call_during_the_close_of_an_unused_channel_is_answered(
     server = await Worker.start([], node=bob)
     for number, (asker, other) in enumerate([(alice, bob), (bob, alice)], 1):
         assert await alice.ping(bob.name)
-        asker._service(Overlay).idle.tell(Unused(other.name))
-        while alice._kernel.connections.up(bob.name):  # noqa: ASYNC110 - the moment is too short for `until`
+        service_of(asker, Overlay).idle.tell(Unused(other.name))
+        while kernel_of(alice).connections.up(bob.name):  # noqa: ASYNC110 - the moment is too short for `until`
             await asyncio.sleep(0)
         assert await call(server, "now", node=alice) == number
-        assert asker._service(Overlay).idle.closed == 1
+        assert service_of(asker, Overlay).idle.closed == 1
 
 
 async def test_a_call_through_a_proxy_fails_with_its_service(cluster: Cluster) -> None:

@@ -39,6 +39,7 @@ from barrel_p2p.replication.hlc import pack, to_term
 from barrel_p2p.replication.service import Replication
 from barrel_p2p.support.clock import wall_ms
 from harness.cluster import Cluster, new_cluster
+from harness.internals import runtime_of, service_of
 from harness.names import LABELS, STATES
 from harness.process.processes import Adder, idle
 from harness.waiting import until
@@ -165,7 +166,7 @@ async def test_a_neighbour_is_asked_for_a_name_that_is_no_text(
 ) -> None:
     alice, bob = await cluster.neighbours("alice", "bob")
     monkeypatch.setattr(search, "WAIT_S", 3600.0)
-    alice._service(Replication).close(REPLICA)
+    service_of(alice, Replication).close(REPLICA)
     bob.registry.register((1, 2), spawn(idle, node=bob))
     assert await alice.registry.whereis((1, 2), retries=0) is not None
 
@@ -222,7 +223,7 @@ async def test_the_services_of_a_killed_node_go_with_its_lease(cluster: Cluster)
     expected.append((Atom("DOWN"), ref, Atom("process"), proxy, (Atom("shutdown"), gone)))  # type: ignore[arg-type]
     got = [await receive(timeout=5) for _ in range(4)]
     assert sorted(map(repr, got)) == sorted(map(repr, expected))
-    assert bob.members() == [alice.name, bob.name] and not bob._service(Membership).table.alive(victim.name)
+    assert bob.members() == [alice.name, bob.name] and not service_of(bob, Membership).table.alive(victim.name)
     again = await cluster.member("victim", lease_ms=2000, contact_nodes=[alice.name])
     pid2 = await bob.rpc(again.name, "member", "register_services", ["s", 1])
     assert pid2 != pid
@@ -339,10 +340,10 @@ async def test_a_node_that_stops_is_dead_at_once(cluster: Cluster) -> None:
     alice, bob = await cluster.neighbours("alice", "bob", lease_ms=30_000)
     guest = await cluster.member("guest", lease_ms=30_000, contact_nodes=[alice.name])
     await bob.rpc(guest.name, "member", "register_services", ["s", 50])
-    await until(lambda: len(bob.registry.list()) == 50 and bob._service(Membership).table.alive(guest.name))
+    await until(lambda: len(bob.registry.list()) == 50 and service_of(bob, Membership).table.alive(guest.name))
     await guest.stop()
     await until(lambda: not bob.registry.list() and not alice.registry.list(), 3)
-    await until(lambda: not bob._service(Membership).table.alive(guest.name), 3)
+    await until(lambda: not service_of(bob, Membership).table.alive(guest.name), 3)
 
 
 @pytest.mark.long
@@ -501,7 +502,7 @@ async def test_the_overlay_finds_what_gossip_has_not_brought(cluster: Cluster, m
         await other.join(one.name)
     first, last = chain[0], chain[-1]
     for node in chain[:-1]:  # these hear nothing of services
-        node._service(Replication).close(REPLICA)
+        service_of(node, Replication).close(REPLICA)
     pid = spawn(idle)
     last.registry.register("far", pid, {"zone": "eu-west"})
     found = await first.registry.whereis("far", retries=2)
@@ -520,7 +521,7 @@ async def test_whereis_returns_the_metadata_of_a_service_that_gossip_has_not_bro
 ) -> None:
     alice, bob = await cluster.neighbours("alice", "bob")
     if gossip == "lost":
-        bob._service(Replication).close(REPLICA)
+        service_of(bob, Replication).close(REPLICA)
     meta = {"shard": 1, Atom("zones"): ["eu-west", "東京"], "certificate": bytes(range(256)) * 20}
     pid = spawn(idle, node=alice)
     alice.registry.register(name, pid, meta)
@@ -538,7 +539,7 @@ async def test_whereis_finds_a_service_whose_node_tells_no_metadata(cluster: Clu
         return answer
 
     alice, bob = await cluster.neighbours("alice", "bob")
-    bob._service(Replication).close(REPLICA)
+    service_of(bob, Replication).close(REPLICA)
     alice.export(lookup, module="barrel_p2p")
     pid = spawn(idle, node=alice)
     alice.registry.register("thumbnails", pid, {"shard": 1})
@@ -624,7 +625,7 @@ async def test_bad_entries_are_refused_one_by_one_and_the_rest_is_applied(cluste
 async def test_hostile_searches_are_dropped_and_counted(cluster: Cluster) -> None:
     alice, mallory = await cluster.neighbours("alice", "bob")
     other = Pid(Atom("eve@127.0.0.1"), 1, 0, 1)
-    ref = alice._runtime.reference()
+    ref = runtime_of(alice).reference()
     body = (REQ, "x", 4, mallory.name, [])
     bad = [
         7,
@@ -642,8 +643,8 @@ async def test_hostile_searches_are_dropped_and_counted(cluster: Cluster) -> Non
     for message in bad:
         send(("barrel_p2p_router", alice.name), message)
     await until(lambda: refused(alice, "barrel_p2p_router") == {"malformed": len(bad)})
-    exit(alice._runtime.names["barrel_p2p_router"].pid, Atom("kill"))
-    send(alice._runtime.names["barrel_p2p_router"].pid, (ref, (Atom("found"), alice.name, other)))
+    exit(runtime_of(alice).names["barrel_p2p_router"].pid, Atom("kill"))
+    send(runtime_of(alice).names["barrel_p2p_router"].pid, (ref, (Atom("found"), alice.name, other)))
     await until(lambda: refused(alice, "barrel_p2p_router").get("late") == 1)
     with pytest.raises(TimeoutError):
         await receive(timeout=0)
@@ -665,14 +666,14 @@ async def test_forged_and_malformed_leases_are_refused(cluster: Cluster) -> None
         send(("barrel_p2p_news", alice.name), junk)
     await until(lambda: refused(alice, leases) == {"no_map": 2, "bad_key": 1, "invalid_value": 1})
     send((leases, alice.name), (SYNC, (sync, mallory.name, {**bad, Atom("e@h"): (now, 10**30, 1)})))
-    await until(lambda: alice._service(Membership).table.alive(Atom("e@h")))
+    await until(lambda: service_of(alice, Membership).table.alive(Atom("e@h")))
     assert sum(refused(alice, leases).values()) == len(bad) + 4
     send((leases, alice.name), (SYNC, (sync, mallory.name, {alice.name: (now + 3_600_000, 0, 1)})))
     members = "barrel_p2p_members_replica"
     send((members, alice.name), (SYNC, (sync, mallory.name, {b"x": now, Atom("m@h"): now, Atom("f@h"): now + 10**9})))
-    await until(lambda: alice._service(Membership).table.alive(Atom("m@h")))
+    await until(lambda: service_of(alice, Membership).table.alive(Atom("m@h")))
     assert sum(refused(alice, members).values()) == 2
     await asyncio.sleep(3)
-    assert mallory._service(Membership).table.alive(alice.name), "its own word goes on above the forged one"
+    assert service_of(mallory, Membership).table.alive(alice.name), "its own word goes on above the forged one"
     left = [alice.name, mallory.name, Atom("e@h")]
     await until(lambda: alice.members() == left, 10)  # the lease of the Erlang member has ended

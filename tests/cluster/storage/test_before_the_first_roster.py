@@ -9,16 +9,17 @@ from barrel_p2p.storage.embedded.orders import Merge
 from barrel_p2p.storage.embedded.versions import version
 from barrel_p2p.storage.embedded.wire import Row
 from harness.cluster import Cluster
+from harness.internals import kernel_of, service_behind
 from harness.waiting import until
 
 
 @pytest.mark.parametrize("leaving", ["alice", "zoe"], ids=["it has the first name", "the other host founds"])
 async def test_a_host_that_stops_before_there_is_a_roster_hands_its_states_over(cluster: Cluster, leaving: str) -> None:
     nodes = await cluster.neighbours(leaving, "bob")
-    file = StateFile(nodes[0]._kernel, "entities/cart.db", lambda _: None, repr)
+    file = StateFile(kernel_of(nodes[0]), "entities/cart.db", lambda _: None, repr)
     await file.perform(Merge([Row(b"ann", 0, version(1, 1, 1 << 63), b"", 3, b"tea")]))
     await file.close()
-    alice, bob = kinds = [node.entities._service._stores.embedded.open("cart") for node in nodes]
+    alice, bob = kinds = [service_behind(node.entities)._stores.embedded.open("cart") for node in nodes]
     names = [node.name for node in nodes]
     for kind in kinds:
         kind.set_hosts(names, is_complete=False)

@@ -14,6 +14,7 @@ from barrel_p2p.errors import StaleEpoch
 from barrel_p2p.storage import PostgresStore, Store
 from harness.async_tests import async_fixture
 from harness.cluster import new_cluster
+from harness.internals import service_behind
 from harness.storage.postgres import Postgres
 from harness.waiting import until
 
@@ -55,7 +56,7 @@ class AllKinds:
 async def on_three_hosts(request: pytest.FixtureRequest) -> AsyncIterator[NewStore]:
     async with new_cluster(request.getfixturevalue("tmp_path")) as cluster:
         nodes = await cluster.neighbours("alice", "bob", "carol")
-        stores = [node.entities._service._stores.embedded for node in nodes]
+        stores = [service_behind(node.entities)._stores.embedded for node in nodes]
         kinds = [store.open(kind) for store in stores for kind in (KINDS if "kinds" in request.node.name else ["cart"])]
         for kind in kinds:
             kind.set_hosts([node.name for node in nodes], is_complete=True)

@@ -34,6 +34,7 @@ from barrel_p2p import (
 from barrel_p2p.distribution.announcement import Feature
 from barrel_p2p.distribution.channel import Channel
 from harness.cluster import Cluster, new_cluster
+from harness.internals import runtime_of
 from harness.logs import warnings_in
 from harness.member import echo_stream
 from harness.waiting import until
@@ -164,7 +165,7 @@ async def test_a_tag_that_nobody_takes_is_refused(cluster: Cluster) -> None:
     with pytest.raises(NameTaken):
         bob.streams.register_acceptor(b"somebody", echo_stream)
     with pytest.raises(NoProc):
-        bob.streams.register_acceptor("dead", Pid(bob.name, 1 << 27, 0, bob._runtime.creation))
+        bob.streams.register_acceptor("dead", Pid(bob.name, 1 << 27, 0, runtime_of(bob).creation))
     assert bob.streams.unregister_acceptor("somebody")
     assert not bob.streams.unregister_acceptor("somebody")
     stream = await alice.streams.open("somebody", BOB)

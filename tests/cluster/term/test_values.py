@@ -29,6 +29,7 @@ from barrel_p2p import (
     whereis,
 )
 from harness.cluster import Cluster
+from harness.internals import runtime_of
 from harness.process.processes import idle
 from harness.waiting import until
 
@@ -129,9 +130,9 @@ async def test_arrays_end_no_service_and_no_supervisor(cluster: Cluster) -> None
     """An array has no truth value when it is compared with a word, and any node can send one in place of a word."""
 
     alice, bob = await cluster.node("alice"), await cluster.node("bob")
-    array, pid = numpy.arange(3), alice._runtime.pid
+    array, pid = numpy.arange(3), runtime_of(alice).pid
     supervisor = await Supervisor.start_link([ChildSpec("echo", Echo, name="echo")], name="shop")
-    services = [name for name in bob._runtime.names if name != "echo"]
+    services = [name for name in runtime_of(bob).names if name != "echo"]
     watched = {name: whereis(name) for name in services}
     requests = [array, (array,), (array, 1), (array, 1, 2), (array, 1, 2, 3), (array, 1, 2, 3, 4)]
     messages = [
@@ -145,9 +146,9 @@ async def test_arrays_end_no_service_and_no_supervisor(cluster: Cluster) -> None
     ]
     for name in services:
         for message in messages:
-            alice._runtime.send(None, (name, bob.name), message)
+            runtime_of(alice).send(None, (name, bob.name), message)
     victim = whereis("echo")
-    alice._runtime.remote.exit(pid, victim, (array, 1))
+    runtime_of(alice).remote.exit(pid, victim, (array, 1))
     await until(lambda: whereis("echo") not in (None, victim))
     assert await call(("echo", bob.name), 1, node=alice) == 1
     assert {name: whereis(name) for name in services} == watched and is_alive(supervisor)

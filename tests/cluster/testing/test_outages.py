@@ -21,6 +21,7 @@ from barrel_p2p import (
 )
 from barrel_p2p.testing import LocalCluster
 from harness.erlang.nodes import Epmd
+from harness.internals import kernel_of
 from harness.waiting import until
 
 
@@ -58,7 +59,7 @@ async def test_a_killed_node_says_no_goodbye(caplog: pytest.LogCaptureFixture) -
         await until(lambda: bob.name in alice.members())
         running = asyncio.create_task(call(server, 600, timeout=None))
         await until(lambda: busy)
-        channel = alice._kernel.channel(bob.name)
+        channel = kernel_of(alice).channel(bob.name)
 
         await cluster.kill(bob)
 

@@ -6,6 +6,7 @@ import pytest
 
 from barrel_p2p import Entity, GenServer, method, process_flag, spawn
 from barrel_p2p.testing import LocalCluster
+from harness.internals import service_behind
 
 
 @pytest.mark.long
@@ -93,6 +94,6 @@ async def test_a_node_that_is_killed_before_its_kind_has_joined_leaves_no_timer(
     async with LocalCluster(2) as cluster:
         node = cluster.nodes[1]
         node.entities.register("cart", GenServer)
-        service = node.entities._service
+        service = service_behind(node.entities)
         await cluster.kill(node)
         assert "join" not in service._joins

@@ -24,6 +24,7 @@ from barrel_p2p.web.extra import make_app
 from harness import needs
 from harness.cli.shell import BARREL, Shell
 from harness.cluster import Cluster, new_cluster
+from harness.internals import service_of
 from harness.process.processes import Echo
 from harness.waiting import block_until, until
 from harness.web.asgi import get
@@ -96,7 +97,7 @@ async def test_a_client_is_no_node_that_fails_to_answer(tmp_path: Path) -> None:
         (node,) = cluster.nodes
         node.maps.open("prices")["tea"] = 3
         async with client(cookie=COOKIE, discovery_dir=tmp_path / "discovery", contact_nodes=[node.name]) as worker:
-            await until(lambda: worker.name in node._service(Overlay).linked)
+            await until(lambda: worker.name in service_of(node, Overlay).linked)
             now = await crawl(Source.within(node), 10)
             page = (await get(app(node), "/")).text
     text = View(node.name).frame(now, now, "")
@@ -108,7 +109,7 @@ async def test_a_client_is_no_node_that_fails_to_answer(tmp_path: Path) -> None:
 
 async def test_recent_events_tell_who_came_and_went_and_why(cluster: Cluster) -> None:
     alice, bob = await cluster.neighbours("alice", "bob")
-    kinds = [event[1] for event in alice._service(RecentEvents)]
+    kinds = [event[1] for event in service_of(alice, RecentEvents)]
     assert kinds == ["node_up"]
 
     async def crash() -> None:
@@ -121,7 +122,7 @@ async def test_recent_events_tell_who_came_and_went_and_why(cluster: Cluster) ->
     send(pid, "go")
     await until(lambda: not alice.registry.lookup("prices"))
     await bob.stop()
-    await until(lambda: next(iter(alice._service(RecentEvents)))[1] == "node_down")
+    await until(lambda: next(iter(service_of(alice, RecentEvents)))[1] == "node_down")
     page = (await get(app(alice), "/")).text
     for text in ("</a> is gone", "</a> lost the service <b>prices</b>: ValueError: no apples", "</a> joined"):
         assert text in page, text

@@ -13,6 +13,7 @@ import barrel_p2p as bp
 from barrel_p2p import ChildSpec, DynamicSupervisor, Supervisor, global_, method, via
 from barrel_p2p.testing.outages import Outages
 from barrel_p2p.testing.world.environment import SimulatedEnvironment
+from harness.internals import runtime_of
 from harness.waiting import LIMIT
 
 POOL = via("pool", "workers")
@@ -185,7 +186,7 @@ class Bench:
         """Count what an operation could leave behind. Entities and the children of supervisors have an owner."""
         found = Counter(map(_kind_of, asyncio.all_tasks()))
         for node in self.nodes:
-            runtime = node._runtime
+            runtime = runtime_of(node)
             found["process"] -= len(runtime.supervisors) + len(node.entities.running(Cart))
             found["block"] += sum(process.coro is None for process in runtime.processes.values())
             found["name"] += len(runtime.names) + len(node.global_.registered_names())

@@ -12,6 +12,7 @@ from barrel_p2p.entities.keys import Key
 from barrel_p2p.entities.record.record import decode
 from barrel_p2p.errors import NodeDown, StaleEpoch
 from barrel_p2p.process import bounded
+from harness.internals import service_behind
 from harness.storage.database import Database
 from harness.stories import story
 
@@ -129,7 +130,7 @@ def owner_and_other(hosts, key):
 
 
 async def record_of(host, key):
-    states = host.node.entities._service.hosts["account"].states
+    states = service_behind(host.node.entities).hosts["account"].states
     return decode(await host.run(states.store.read, "account", Key(key).row()))
 
 

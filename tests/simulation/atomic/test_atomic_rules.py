@@ -28,6 +28,7 @@ from barrel_p2p.entities.keys import Key
 from barrel_p2p.entities.record.record import EMPTY, HOLD_S, Reply, decode
 from barrel_p2p.servers.methods import methods_of
 from harness.costs import work_of
+from harness.internals import kernel_of, service_behind
 from harness.logs import logged
 from harness.stories import story
 
@@ -82,7 +83,7 @@ def tea(request_id=None, timeout=5):
 
 
 async def pinned(host, at_least_s=1):
-    store = host.node.entities._service.hosts["stock"].states.store
+    store = service_behind(host.node.entities).hosts["stock"].states.store
     record = decode(await host.run(store.read, "stock", Key("tea").row()))
     return sum(reply.pinned_s >= at_least_s for reply in record.replies.values())
 
@@ -312,7 +313,7 @@ async def test_an_attribute_that_makes_refusals_slow_is_named_once(world, monkey
 
 @story
 async def test_the_work_for_a_call_does_not_grow_with_the_ids_of_its_key(world):
-    table, work = replies.Replies((await shop(world)).node._kernel, {}), []
+    table, work = replies.Replies(kernel_of((await shop(world)).node), {}), []
 
     def call():
         header = CallHeader(digest(len(work)), is_external=True, ticket=digest(-len(work)))

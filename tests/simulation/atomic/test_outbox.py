@@ -12,6 +12,7 @@ from barrel_p2p.entities.atomic import holds, replies
 from barrel_p2p.entities.atomic.receiver import AckReceiver
 from barrel_p2p.entities.atomic.wire import Ack, encode_acks
 from barrel_p2p.entities.record.record import decode
+from harness.internals import service_behind
 from harness.storage.records import count_held, record_of, store_of
 from harness.stories import story
 
@@ -509,6 +510,6 @@ async def test_malformed_acknowledgements_change_nothing(world):
     damaged = [good[:place] + world.rng.randbytes(1) + good[place + 1 :] for place in range(len(good))]
     messages = [(wire.ACKS, 1, keys, data) for keys in (["shop"], [], 7) for data in (good, b"", "text", *damaged)]
     for message in (*messages, (wire.ACKS,), (wire.ACKED, 1, b"\1"), (wire.ACKED, [], None)):
-        await caller.run(caller.node.entities._service.send, "ledger", ledgers.name, message)
+        await caller.run(service_behind(caller.node.entities).send, "ledger", ledgers.name, message)
     assert await booked(world, caller) == 1
     assert not [line for line in world.log if line.level > 30]

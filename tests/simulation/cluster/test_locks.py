@@ -11,6 +11,7 @@ from barrel_p2p import CallTimeout, LockLost, NameTaken, exit, spawn
 from barrel_p2p.cluster.election import votes
 from barrel_p2p.cluster.election.locks import Locks
 from barrel_p2p.testing.world import Killed, World
+from harness.internals import service_of
 from harness.samples import seeds
 from harness.stories import story
 
@@ -39,7 +40,7 @@ async def test_tasks_of_one_node_take_turns_in_order_and_leave_nothing_behind(wo
     host, *_ = await voters(world)
     fences = await host.run(lambda: asyncio.gather(*(turn(host, 0.1, timeout=5) for _ in range(20))))
     assert fences == sorted(set(fences))
-    assert not host.node._service(Locks)._queues and host.node.election.leader("job") is None
+    assert not service_of(host.node, Locks)._queues and host.node.election.leader("job") is None
 
 
 @story

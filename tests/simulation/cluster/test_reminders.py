@@ -18,6 +18,7 @@ from barrel_p2p.cluster.reminders.subscribers import SPARE
 from barrel_p2p.replication.hlc import to_term
 from barrel_p2p.replication.map_state import Put
 from barrel_p2p.testing.world import World
+from harness.internals import service_behind
 from harness.logs import logged
 from harness.replication.contents import keys_of, pairs_of
 from harness.samples import seeds
@@ -51,7 +52,7 @@ def remind(host, keys, seconds):
 
 
 def stored(host):
-    return host.node.reminders._service.copy._state.map
+    return service_behind(host.node.reminders).copy._state.map
 
 
 # --- nodes that were away ---------------------------------------------------------------------------------------------
@@ -291,7 +292,7 @@ async def test_a_request_that_a_frozen_member_reads_late_does_not_undo_a_cancel(
     hosts = await world.cluster(3, fired.listen)
     client = await world.client(contact_nodes=[hosts[0].name])
     await remind(client, ["first"], 30)
-    frozen = world.hosts[client.node.reminders._service._relay._member]
+    frozen = world.hosts[service_behind(client.node.reminders)._relay._member]
     frozen.freeze(8)
     await remind(client, ["cancelled", "kept"], 30)
     await client.run(client.node.reminders.cancel, "cancelled")
@@ -305,7 +306,7 @@ async def test_members_among_many_clients_still_repair_each_other(world):
     for _ in range(8):
         await world.client(contact_nodes=[first.name, second.name])
     await asyncio.sleep(5)
-    state = first.node.reminders._service.copy._state
+    state = service_behind(first.node.reminders).copy._state
     state.write(Put("missed", (1 << 42, None, to_term(state.clock.last))), state.clock.last >> 32)  # no broadcast
     await world.until(lambda: keys_of(stored(second)) == ["missed"], within=70)
 

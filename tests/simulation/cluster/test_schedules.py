@@ -17,6 +17,7 @@ from barrel_p2p.cluster.reminders.kinds import SCHEDULE, parked
 from barrel_p2p.cluster.reminders.runner import FINISH_S, Runner
 from barrel_p2p.cluster.reminders.runs import MAX_RUNNING
 from barrel_p2p.testing.world import World
+from harness.internals import service_behind
 from harness.logs import logged
 from harness.replication.contents import keys_of
 from harness.stories import story
@@ -27,7 +28,7 @@ HOUR = 3600
 
 
 def stored(host):
-    return [key for key in keys_of(host.node.reminders._service.copy._state.map) if not key[0].startswith("$")]
+    return [key for key in keys_of(service_behind(host.node.reminders).copy._state.map) if not key[0].startswith("$")]
 
 
 def remind(host, keys, seconds, payload=None):
@@ -162,7 +163,7 @@ async def test_a_node_that_begins_a_schedule_anew_hides_no_missed_runs_of_its_cl
     assert ticks.missed()
     await old.start()
     await old.run(old.node.join, new.name)
-    await world.until(lambda: len(new.node.reminders._service.copy.entries()) == 1 and not ticks.missed())
+    await world.until(lambda: len(service_behind(new.node.reminders).copy.entries()) == 1 and not ticks.missed())
     await ticks.go_on(world)
     assert len(ticks) == len(set(ticks)) and not ticks.missed()
 
@@ -195,7 +196,7 @@ async def test_a_long_run_is_not_repeated_by_nodes_that_join(world):
         host.jump_clock(offset - host.node.reminders._context.wall_ms() / 1000)
         await host.run(ticks.app, host.node)
         await asyncio.sleep(1)
-        if first.node.reminders._service.runner.schedules()[0].node != first.name:
+        if service_behind(first.node.reminders).runner.schedules()[0].node != first.name:
             break
     assert not ticks and number < 19
     await asyncio.sleep(90)
@@ -208,7 +209,7 @@ async def test_after_an_outage_a_daily_job_runs_once_and_the_others_are_logged(w
     ticks = Ticks(cron="0 3 * * *", timezone="Asia/Tokyo")
     host = await world.start("alone", ticks.app)
     await asyncio.sleep(10)
-    [before] = host.node.reminders._service.runner.schedules()
+    [before] = service_behind(host.node.reminders).runner.schedules()
     assert (before.name, before.when, before.node) == ("tick", "0 3 * * * (Asia/Tokyo)", host.name)
     assert (before.next_run.hour, before.next_run.minute) == (18, 0)
     wait = before.next_run.timestamp() - host.node.reminders._context.wall_ms() / 1000
@@ -218,7 +219,7 @@ async def test_after_an_outage_a_daily_job_runs_once_and_the_others_are_logged(w
     await asyncio.sleep(60)
     assert ticks == [before.next_run.timestamp() + 48 * HOUR]
     assert len(logged(world, "skips its runs", logging.WARNING)) == 1
-    assert host.node.reminders._service.runner.schedules()[0].next_run.timestamp() == ticks[0] + 24 * HOUR
+    assert service_behind(host.node.reminders).runner.schedules()[0].next_run.timestamp() == ticks[0] + 24 * HOUR
 
 
 @story
@@ -320,7 +321,7 @@ def test_a_schedule_that_0_2_0_has_stored_goes_on(next_run, written, expected):
         host.jump_clock(written)
         await host.start()
         at_ms = parked((midnight + next_run) * 1000, host.wall_ms())
-        await host.run(host.node.reminders._service.copy.put, (SCHEDULE + "tick", 1000), at_ms, midnight * 1000)
+        await host.run(service_behind(host.node.reminders).copy.put, (SCHEDULE + "tick", 1000), at_ms, midnight * 1000)
         await host.stop()
         ticks = Ticks(seconds=60)
         await run_at(host, midnight + 200, ticks)
@@ -334,7 +335,7 @@ async def test_nodes_that_disagree_on_a_schedule_take_turns_without_a_burst(worl
     daily, often = Ticks(seconds=DAY), Ticks(takes=0, seconds=2)
     hosts = await world.cluster(2, daily.app)
     await asyncio.sleep(7)
-    runner = hosts[0].node.reminders._service.runner
+    runner = service_behind(hosts[0].node.reminders).runner
     owner = world.hosts[runner.schedules()[0].node]
     [other] = [host for host in hosts if host is not owner]
     await other.stop()
@@ -348,9 +349,9 @@ async def test_nodes_that_disagree_on_a_schedule_take_turns_without_a_burst(worl
         assert left - 2 <= often[0] <= left + 2 and often == list(range(often[0], often[-1] + 1, 2))
         await owner.start()
     await asyncio.sleep(10)
-    writes = [entry.stamp for entry in other.node.reminders._service.copy.entries()]
+    writes = [entry.stamp for entry in service_behind(other.node.reminders).copy.entries()]
     await asyncio.sleep(10)
-    assert writes == [entry.stamp for entry in other.node.reminders._service.copy.entries()]
+    assert writes == [entry.stamp for entry in service_behind(other.node.reminders).copy.entries()]
     assert not daily
 
 

@@ -12,6 +12,7 @@ import pytest
 
 from barrel_p2p import NOREPLY, Atom, CallError, Entity, GenServer, Refused, call, cast, entity, method
 from barrel_p2p.distribution.announcement import Feature
+from harness.internals import kernel_of, runtime_of
 from harness.logs import warnings_of
 from harness.stories import story
 
@@ -94,7 +95,7 @@ async def test_a_subclass_of_refused_arrives_as_that_class(world, place):
         return [line async for line in account.statement(5)]
 
     async def request():
-        return await GenServer.send_request(await name.whereis(caller.node._runtime), ("charge", 5))
+        return await GenServer.send_request(await name.whereis(runtime_of(caller.node)), ("charge", 5))
 
     calls = [lambda: account.charge(5), lambda: account.charge(amount=5), lambda: account.charge_slowly(5)]
     for each in (*calls, read, request, lambda: call(name, 5)):
@@ -133,7 +134,7 @@ async def test_a_node_that_knows_no_classes_of_refusals_gets_a_plain_one(world):
     caller = await caller_of(world, "other node", Account)
     host = next(each for each in world.hosts.values() if each is not caller)
     await caller.run(caller.node.connect, host.name)
-    host.node._kernel.connections.up(Atom(caller.name)).lacks |= {Feature.REFUSAL_CLASSES}
+    kernel_of(host.node).connections.up(Atom(caller.name)).lacks |= {Feature.REFUSAL_CLASSES}
     with pytest.raises(Refused, match="5 are missing") as refusal:
         await caller.run(Account.ref("ann", timeout=60).charge, 5)
     assert type(refusal.value) is Refused
@@ -270,7 +271,7 @@ async def test_decorators_may_add_and_take_arguments(world, place):
         assert await caller.run(cart.drop, "key", 1, 2) == ("key", 0, (1, 2))
         assert await caller.run(cart.drop, "key", second=2, retries=3) == ("key", 3, (0, 2))
         assert await caller.run(cart.count, second=2, first=1) == (1, 2)
-    pid = await caller.run(entity("cart", "ann").whereis, caller.node._runtime)
+    pid = await caller.run(entity("cart", "ann").whereis, runtime_of(caller.node))
     for wrong in (cart.add, lambda: cart.add(5), lambda: cart.pay("5"), cart.drop, lambda: cart.count(1, third=3)):
         with pytest.raises(Refused, match="wrong arguments for Cart"):
             await caller.run(wrong)
@@ -332,7 +333,7 @@ async def test_a_decorator_may_look_at_the_arguments_that_it_passes_on(world, pl
     assert await caller.run(ledger.book, 5) == await caller.run(ledger.book, amount=5) == ("book", 5, 20)
     assert await caller.run(ledger.mark, Status.PAID) == ("PAID", "marked")
     assert await caller.run(ledger.share, 0) == "failed"
-    pid = await caller.run(entity("ledger", "ann").whereis, caller.node._runtime)
+    pid = await caller.run(entity("ledger", "ann").whereis, runtime_of(caller.node))
     for wrong in (ledger.book, lambda: ledger.mark("lost"), lambda: ledger.share("two")):
         with pytest.raises(Refused, match="wrong arguments for Ledger"):
             await caller.run(wrong)

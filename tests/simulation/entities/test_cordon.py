@@ -11,6 +11,7 @@ from barrel_p2p.distribution.connect import carrier
 from barrel_p2p.entities.hosts import cordon
 from barrel_p2p.overlay.service import Overlay
 from barrel_p2p.registry.service import RegistryService
+from harness.internals import kernel_of, service_of
 from harness.storage.database import Database
 from harness.storage.histories import RECOVERY, is_settled
 from harness.stories import story
@@ -71,7 +72,7 @@ def owners(host):
 
 
 def reports(hosts):
-    return [name for host in hosts for name in host.node._service(RegistryService).names() if cordon.is_report(name)]
+    return [name for host in hosts for name in service_of(host.node, RegistryService).names() if cordon.is_report(name)]
 
 
 async def without_reports(hosts, seconds):
@@ -202,7 +203,7 @@ async def test_hosts_that_are_two_releases_apart_count_as_a_broken_path(world, m
             await world.start(name, lambda node: node.entities.register(KIND, Counter), contact_nodes=contacts)
         )
     between, old, new = hosts
-    await world.until(lambda: old.name in new.node._kernel.incompatible_peers)
+    await world.until(lambda: old.name in kernel_of(new.node).incompatible_peers)
     await counts(hosts)
     assert set(owners(new)) == {between.name}
 
@@ -219,7 +220,7 @@ async def test_a_broken_path_stalls_no_kind_with_a_quorum(world):
 async def test_hosts_that_are_no_neighbours_notice_their_broken_path_by_a_call(world):
     hosts = await with_disks(world, 9)
     one = hosts[0]
-    neighbours = one.node._service(Overlay).active
+    neighbours = service_of(one.node, Overlay).active
     other = next(world.hosts[owner] for owner in owners(one) if owner != one.name and owner not in neighbours)
     world.cut(one, other)
     await counts([one, other])

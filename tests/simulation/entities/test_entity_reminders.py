@@ -16,6 +16,7 @@ from barrel_p2p.entities.reminders import alarms
 from barrel_p2p.storage.contract import unavailable
 from barrel_p2p.storage.due import due_of
 from barrel_p2p.testing.world import World
+from harness.internals import kernel_of, service_behind
 from harness.storage.bits import query
 from harness.storage.database import Database
 from harness.stories import story
@@ -57,7 +58,8 @@ def is_clean(hosts, store):
         states = [state for host in hosts for (state,) in query(host.disk.open[FILE], "SELECT data FROM states")]
     else:
         states = [state for _, state in store.rows.values()]
-    return not any(map(due_of, states)) and not any(host.node.reminders._service.copy.entries() for host in hosts)
+    tables = [service_behind(host.node.reminders).copy for host in hosts]
+    return not any(map(due_of, states)) and not any(table.entries() for table in tables)
 
 
 either_store = pytest.mark.parametrize("make_store", [lambda: None, Database], ids=["embedded", "database"])
@@ -344,7 +346,7 @@ async def test_a_reminder_does_not_wait_for_the_next_scan_if_its_write_seemed_to
 async def test_a_host_holds_only_its_own_reminders_that_are_due_soon(world, sent, monkeypatch):
     monkeypatch.setattr(alarms, "MAX_TIMES", 20)
     hosts = await world.cluster(3, lambda node: node.entities.register(Outbox))
-    held = [host.node.entities._service.hosts["outbox"].alarms._times for host in hosts[1:]]
+    held = [service_behind(host.node.entities).hosts["outbox"].alarms._times for host in hosts[1:]]
 
     async def plan():
         await asyncio.gather(*(Outbox.ref(key, timeout=60).plan("plain", 120) for key in range(600)))
@@ -352,7 +354,7 @@ async def test_a_host_holds_only_its_own_reminders_that_are_due_soon(world, sent
     await hosts[0].run(plan)
     hosts[0].kill()
     await asyncio.sleep(60)
-    assert not any(held) and not any(host.node.reminders._service.copy.entries() for host in hosts[1:])
+    assert not any(held) and not any(service_behind(host.node.reminders).copy.entries() for host in hosts[1:])
     await asyncio.sleep(55)
     assert [len(times) for times in held] == [20, 20] and not sent
     await asyncio.sleep(10)
@@ -361,11 +363,11 @@ async def test_a_host_holds_only_its_own_reminders_that_are_due_soon(world, sent
 
 async def set_in_table(node, store, key, name, seconds):
     """Set a reminder as 0.2.0 does. ``tests/upgrade`` has the real releases."""
-    at_ms = node._kernel.wall_ms() + 1000 * seconds
+    at_ms = kernel_of(node).wall_ms() + 1000 * seconds
     if store is not None:
         claim, _ = await store.take(ledger_kind("outbox"), Key(key).row())
-        await store.write(claim, node._kernel.codec.encode_stored((key, {name: at_ms})))
-    await node.reminders._service.put((ENTITY + "outbox", key, name), at_ms, at_ms)
+        await store.write(claim, kernel_of(node).codec.encode_stored((key, {name: at_ms})))
+    await service_behind(node.reminders).put((ENTITY + "outbox", key, name), at_ms, at_ms)
 
 
 @pytest.mark.long
@@ -375,7 +377,7 @@ async def set_in_table(node, store, key, name, seconds):
 async def test_reminders_move_from_the_table_into_the_records(world, sent, make_store, is_killed):
     store = make_store()
     caller, _, third = await world.cluster(3, lambda node: node.entities.register(Outbox, store=store))
-    table = caller.node.reminders._service.copy
+    table = service_behind(caller.node.reminders).copy
     await asyncio.sleep(20)
     for key in range(40):
         await caller.run(set_in_table, caller.node, store, key, "plain", key and 30 + key)
@@ -398,7 +400,7 @@ async def test_the_reminders_of_one_key_are_found_without_a_walk_through_the_tab
     for _ in range(2):  # The second time, the table comes from the disk.
         with monkeypatch.context() as patch:
             patch.delattr(Copy, "entries")
-            table = host.node.entities._service.hosts["outbox"].table_reminders
+            table = service_behind(host.node.entities).hosts["outbox"].table_reminders
             assert list(await host.run(table.times, Key("ann"))) == ["mail"]
         await asyncio.sleep(1)
         host.kill()

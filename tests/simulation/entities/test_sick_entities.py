@@ -9,6 +9,7 @@ import pytest
 from barrel_p2p import CallError, Entity, Refused, cast, entity, exit, method, self_pid
 from barrel_p2p.entities.hosting.problems import LISTED_S, MAX_LINES, MAX_LISTED
 from barrel_p2p.entities.service import EntitiesService
+from harness.internals import service_of
 from harness.logs import warnings_of
 from harness.stories import story
 
@@ -102,7 +103,7 @@ def series(host, name):
 
 def problems(host):
     """A blocked loop is measured on the real clock, so in a simulation it shows only a pause of the machine."""
-    health = host.node._service(EntitiesService).hosts["account"].health
+    health = service_of(host.node, EntitiesService).hosts["account"].health
     return {(each.what, each.key.term, each.method): each for each in health.problems() if each.what != "blocking"}
 
 

@@ -25,6 +25,7 @@ from barrel_p2p import (
 from barrel_p2p.testing.scenario import Network
 from barrel_p2p.testing.world import World
 from barrel_p2p.testing.world.world import LAN
+from harness.internals import runtime_of
 from harness.process.processes import Adder, idle
 from harness.pubsub import stranger_to
 from harness.samples import seeds
@@ -260,7 +261,7 @@ async def test_a_connected_node_shares_names_before_it_joins_and_after_it_leaves
     await guest.run(guest.node.join, door.name)
     await world.until(lambda: seen(hosts) == {pid}, 60)
     await asyncio.sleep(1)
-    assert not door.node._runtime.is_bound_to(guest.name)
+    assert not runtime_of(door.node).is_bound_to(guest.name)
 
     async def stay_connected():
         guest.node.monitor_node(door.name)

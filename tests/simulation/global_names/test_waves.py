@@ -7,6 +7,7 @@ import pytest
 from barrel_p2p import receive, spawn
 from barrel_p2p.global_names.service import GlobalService
 from barrel_p2p.testing.world import World
+from harness.internals import service_of
 from harness.stories import story
 
 
@@ -15,7 +16,7 @@ async def test_a_late_echo_does_not_hide_a_client_that_a_later_wave_has_reported
     origin, busy = await world.cluster(2)
     client = await world.client(contact_nodes=[origin.name])
     await asyncio.sleep(3)
-    waves = origin.node._service(GlobalService)._names._waves
+    waves = service_of(origin.node, GlobalService)._names._waves
     patient_began = asyncio.Event()
     client_reported = asyncio.Event()
 

@@ -9,6 +9,7 @@ import pytest
 
 from barrel_p2p import Atom
 from barrel_p2p.term.plain_classes import name_of
+from harness.internals import kernel_of
 from harness.stories import story
 
 
@@ -50,7 +51,7 @@ async def test_a_replica_erases_no_field_that_its_class_lacks(world):
         invoices = host.node.maps.open("invoices", persist=True)
         await asyncio.sleep(30)
         assert invoices[1] == Invoice(Status.OPEN, 2)
-        return host.node._kernel.codec.encode(invoices[1])
+        return kernel_of(host.node).codec.encode(invoices[1])
 
     one, two = await world.cluster(2)
     await one.run(put, one)

@@ -7,6 +7,7 @@ import pytest
 from barrel_p2p import NotConnected, call, entity
 from barrel_p2p.membership.peer import PathState
 from barrel_p2p.membership.service import Membership
+from harness.internals import service_of
 from harness.storage.histories import KIND, app, is_settled
 from harness.stories import story
 
@@ -33,7 +34,7 @@ async def test_a_heartbeat_disproves_a_dial_to_a_wrong_port_for_good(world):
     await new.start(contact_nodes=[seed.name])
     await world.until(lambda: hidden.name in new.node.members())
     changes = []
-    new.node._service(Membership).watch(changes.append)
+    service_of(new.node, Membership).watch(changes.append)
 
     async def refuse(name):
         raise NotConnected("nobody listens on that port", "unreachable")

@@ -7,6 +7,7 @@ import pytest
 from barrel_p2p import Atom, GenServer, NoProc, Pid, call, receive, via
 from barrel_p2p.membership.heartbeats import PACKED
 from barrel_p2p.membership.service import Membership
+from harness.internals import kernel_of, service_of
 from harness.logs import warnings_of
 from harness.pubsub import tap
 from harness.stories import story
@@ -43,11 +44,11 @@ async def test_heartbeats_name_no_node_that_the_neighbour_knows(world):
 async def test_malformed_heartbeats_close_only_their_channel(world):
     alice, bob, carol = await world.cluster(3)
     await asyncio.sleep(3)
-    channels = dict(alice.node._kernel.channels)
-    await bob.run(bob.node._kernel.send, alice.name, PACKED, (Atom("beats"), [], b"\xff" * 6))
+    channels = dict(kernel_of(alice.node).channels)
+    await bob.run(kernel_of(bob.node).send, alice.name, PACKED, (Atom("beats"), [], b"\xff" * 6))
     await asyncio.sleep(30)
-    assert alice.node._kernel.channel(bob.name) is not channels[bob.name]
-    assert alice.node._kernel.channel(carol.name) is channels[carol.name]
+    assert kernel_of(alice.node).channel(bob.name) is not channels[bob.name]
+    assert kernel_of(alice.node).channel(carol.name) is channels[carol.name]
     assert not [line for line in world.log if "counts as dead" in line.text]
 
 
@@ -165,9 +166,9 @@ async def test_a_run_whose_clock_was_ahead_does_not_supersede_the_next_one(world
     alice, owner = await world.cluster(2)
     owner.jump_clock(2 * 3600)
     await asyncio.sleep(10)
-    now_ms = alice.node._kernel.wall_ms()
-    of_another_run = Pid(Atom(owner.name), 1, 0, owner.node._kernel.creation + 1)
-    membership = alice.node._service(Membership)
+    now_ms = kernel_of(alice.node).wall_ms()
+    of_another_run = Pid(Atom(owner.name), 1, 0, kernel_of(owner.node).creation + 1)
+    membership = service_of(alice.node, Membership)
     assert membership.is_superseded(of_another_run, now_ms - 60_000)
     assert not membership.is_superseded(of_another_run, now_ms + 60_000)
 

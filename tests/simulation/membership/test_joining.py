@@ -8,6 +8,7 @@ from barrel_p2p.membership.joining.file import FILE
 from barrel_p2p.membership.joining.machine import GRACE, MAX_FORMER, REMEMBER
 from barrel_p2p.membership.joining.service import JoiningService
 from barrel_p2p.testing.world import World
+from harness.internals import service_of
 from harness.logs import warnings_of
 from harness.stories import story
 
@@ -79,7 +80,7 @@ async def test_nodes_that_start_in_a_partition_merge_after_it(world):
 async def test_a_contact_is_absent_until_it_has_been_a_member(world):
     (first, second, third), names = pods(world, 3)
     await first.start(contact_nodes=names)
-    joining = first.node._service(JoiningService)
+    joining = service_of(first.node, JoiningService)
     assert joining.absent_contacts == names[1:]
     await second.start(contact_nodes=names)
     await world.until(lambda: joining.absent_contacts == [third.name])
@@ -87,7 +88,7 @@ async def test_a_contact_is_absent_until_it_has_been_a_member(world):
     await asyncio.sleep(100)
     assert joining.absent_contacts == [third.name]
     await third.start()
-    assert third.node._service(JoiningService).absent_contacts == []
+    assert service_of(third.node, JoiningService).absent_contacts == []
 
 
 # --- contacts that are dead, or of no use -----------------------------------------------------------------------------

@@ -8,6 +8,7 @@ from barrel_p2p import receive, self_pid, spawn
 from barrel_p2p.membership import owned_map
 from barrel_p2p.registry.service import RegistryService
 from harness.costs import work_of
+from harness.internals import service_of
 from harness.stories import story
 
 NAMES = [f"user:{number}" for number in range(14)]
@@ -42,7 +43,7 @@ def shown(host):
 
 
 def stored(host):
-    return len(host.node._service(RegistryService).state.entries)
+    return len(service_of(host.node, RegistryService).state.entries)
 
 
 async def listen(node, events, name=None, pattern=None):
@@ -140,4 +141,4 @@ async def test_a_subscription_ends_with_its_process(world):
     await host.run(host.node.registry.subscribe, "never registered")
     await host.run(host.node.registry.subscribe, pattern="never")
     await asyncio.sleep(1)
-    assert not host.node._service(RegistryService).subscribers
+    assert not service_of(host.node, RegistryService).subscribers

@@ -10,6 +10,7 @@ from barrel_p2p.membership.service import Membership
 from barrel_p2p.testing.scenario import Network
 from barrel_p2p.testing.world import World
 from harness.crashes import running
+from harness.internals import kernel_of, service_of
 from harness.stories import story
 
 NODES = 14
@@ -56,7 +57,7 @@ class Cluster:
 
 
 def membership(node):
-    return node._service(Membership)
+    return service_of(node, Membership)
 
 
 def play(story):
@@ -94,7 +95,7 @@ async def test_all_hear_of_a_restart_soon(cluster, seed, host, *_):
         await host.run(host.node.connect, seed.name)
         await asyncio.gather(host.run(host.node.join, seed.name), asyncio.sleep(SOON + 0.3))  # and for the join
         creations = {membership(other.node).table[host.name].creation for other in cluster.hosts}
-        assert creations == {host.node._kernel.creation}
+        assert creations == {kernel_of(host.node).creation}
 
 
 @pytest.mark.long

@@ -7,6 +7,7 @@ import pytest
 
 from barrel_p2p.overlay.service import Overlay
 from barrel_p2p.testing.world import World
+from harness.internals import service_of
 from harness.storage.histories import app
 
 
@@ -15,7 +16,7 @@ async def the_only_neighbour_fails(world):
     for host in hosts:
         await host.start(app, contact_nodes=[other.name for other in hosts])
     await world.until(lambda: all(len(host.node.nodes()) == 3 == len(host.node.members()) - 1 for host in hosts))
-    views = [list(host.node._service(Overlay).active) for host in hosts]
+    views = [list(service_of(host.node, Overlay).active) for host in hosts]
     hub = next((world.hosts[view[0]] for view in views if len(view) == 1), None)
     if hub is None:
         return False

@@ -14,6 +14,7 @@ from barrel_p2p.observe import health
 from barrel_p2p.observe.crawl import Source, crawl
 from barrel_p2p.storage.embedded.service import EmbeddedStore
 from harness.alerts import alerts
+from harness.internals import service_of
 from harness.paths import ROOT
 from harness.stories import story
 
@@ -120,7 +121,7 @@ async def test_a_host_is_behind_after_a_partition_until_it_has_caught_up(world):
     for host in (first, second):
         world.link(host, away).bandwidth = 10_000
     world.heal()
-    await world.until(away.node._service(EmbeddedStore).kinds["note"].repair.is_behind)
+    await world.until(service_of(away.node, EmbeddedStore).kinds["note"].repair.is_behind)
     assert await signs() == (1, True)
     await asyncio.sleep(60)
     assert await signs() == (0, False)

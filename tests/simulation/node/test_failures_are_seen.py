@@ -10,6 +10,7 @@ from barrel_p2p.metrics import prometheus_text
 from barrel_p2p.node.failures import AppFailures
 from barrel_p2p.node.losses import Losses
 from harness.alerts import alerts
+from harness.internals import service_of
 from harness.stories import story
 
 
@@ -49,7 +50,7 @@ async def test_all_members_count_a_failed_app_and_a_dead_node_but_no_stop(world,
     *others, worker = await world.cluster(12)
     await asyncio.sleep(10)
     if end == "failed":
-        await worker.run(worker.node._service(AppFailures).report)
+        await worker.run(service_of(worker.node, AppFailures).report)
     if end == "dead":
         worker.kill()
     else:
@@ -57,10 +58,10 @@ async def test_all_members_count_a_failed_app_and_a_dead_node_but_no_stop(world,
     await asyncio.sleep(30)
     for host in others:
         assert series(host, "members.lost") == {("dead",): end == "dead", ("failed",): end == "failed"}
-        problems = [(loss.what, loss.subject) for loss in host.node._service(Losses).recent()]
+        problems = [(loss.what, loss.subject) for loss in service_of(host.node, Losses).recent()]
         assert problems == ([] if end == "stopped" else [(end, worker.name)])
     await worker.start()
-    await world.until(lambda: not any(host.node._service(Losses).recent() for host in others))
+    await world.until(lambda: not any(service_of(host.node, Losses).recent() for host in others))
 
 
 @story

@@ -12,6 +12,7 @@ from barrel_p2p.membership.service import Membership
 from barrel_p2p.pubsub.service import PubSubService
 from barrel_p2p.registry.service import RegistryService
 from barrel_p2p.replication.service import Replication
+from harness.internals import service_of
 from harness.stories import story
 
 
@@ -68,9 +69,9 @@ async def test_a_past_client_is_in_no_table_and_no_log(world, caplog):
     await client.stop()
     await asyncio.sleep(70)
     for host, shared in zip(hosts, maps, strict=True):
-        registry = host.node._service(RegistryService).state.entries.state
+        registry = service_of(host.node, RegistryService).state.entries.state
         assert client.name not in shared._state.seen and client.name not in registry.seen
-        assert host.node._service(Membership).table[client.name].creation is None
+        assert service_of(host.node, Membership).table[client.name].creation is None
         assert client.name not in host.node.passive_view()
     assert not [
         line
@@ -86,7 +87,7 @@ async def test_only_members_that_have_registered_are_in_the_vector_of_the_regist
     others.append(await world.start("late", contact_nodes=[others[0].name]))
     await asyncio.sleep(5)
     for host in [writer, *others]:
-        registry = host.node._service(RegistryService).state.entries.state
+        registry = service_of(host.node, RegistryService).state.entries.state
         assert set(registry.testimony(0)) == {writer.name}
 
 
@@ -244,7 +245,7 @@ async def test_synced_ends_when_the_map_is_closed(world):
 async def test_nonsense_about_copies_is_harmless(world):
     alice, bob = await world.cluster(2)
     shared = await opened(bob, {"apples": 3})
-    name, context = Atom("barrel_p2p_map_replica$stock"), alice.node._service(Replication)._context
+    name, context = Atom("barrel_p2p_map_replica$stock"), service_of(alice.node, Replication)._context
     for sums in (None, b"1", bytes(8), b"\xff" * 16, bytes(1 << 15)):
         await alice.run(context.send, bob.name, Atom(Feature.COPIES.value), (Atom("pull"), name, 1, sums))
     for term in ((Atom("marked"), name), (Atom("mark"), 5), (Atom("pull"), [], 1, b""), 7):
@@ -310,5 +311,5 @@ async def test_subscriptions_count_at_once_while_clients_and_faults_change_the_o
     world.heal()
     await asyncio.sleep(30)
     assert boxes == [[number] for number in range(150)]
-    run = (web.name, web.node._service(PubSubService)._run[1])
-    assert len(api.node._service(PubSubService)._topics.machine.of(run).keys) == 190
+    run = (web.name, service_of(web.node, PubSubService)._run[1])
+    assert len(service_of(api.node, PubSubService)._topics.machine.of(run).keys) == 190

@@ -6,6 +6,7 @@ from random import Random
 import pytest
 
 from barrel_p2p import Atom, exit, receive, send, spawn
+from harness.internals import kernel_of
 from harness.pubsub import tap
 from harness.stories import story
 
@@ -143,7 +144,7 @@ async def test_a_write_after_a_pause_leaves_at_once(world, write):
     alice, bob = await with_maps(world)
 
     async def messages_after_one_turn(number):
-        channel = alice.node._kernel.channel(bob.name)
+        channel = kernel_of(alice.node).channel(bob.name)
         before = channel.sent_messages
         await write(alice.node, number)
         await asyncio.sleep(0)
@@ -157,7 +158,7 @@ async def test_a_write_after_a_pause_leaves_at_once(world, write):
 @story
 async def test_a_writer_that_never_pauses_holds_nothing_back_for_long(world):
     alice, bob = await with_maps(world)
-    channel = alice.node._kernel.channel(bob.name)
+    channel = kernel_of(alice.node).channel(bob.name)
 
     def broadcast_without_await():
         before = channel.sent_messages

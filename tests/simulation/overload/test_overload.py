@@ -17,6 +17,7 @@ from barrel_p2p.entities.hosts.views import Views
 from barrel_p2p.entities.keys import Key
 from barrel_p2p.storage.contract import Claim, Store
 from barrel_p2p.testing.growth import tables
+from harness.internals import kernel_of, service_behind
 from harness.stories import story
 
 both = pytest.mark.parametrize("place", ["same node", "other node"])
@@ -410,7 +411,7 @@ async def test_a_rush_leaves_nothing_behind(world, place):
         messages = count()
         world.links.tap = lambda *_: next(messages)
         await asyncio.sleep(30)
-        roots = [(each.node.entities._service, each.node._kernel.runtime) for each in (host, caller)]
+        roots = [(service_behind(each.node.entities), kernel_of(each.node).runtime) for each in (host, caller)]
         sizes = [
             size for service, _ in roots for name, size in tables({"entities": service}) if "_telemetry" not in name
         ]
@@ -508,7 +509,7 @@ async def test_the_keys_that_a_stopping_host_still_runs_are_read_in_steps(world,
     monkeypatch.setattr(Views, "released", lambda views, node, key: held.append(views.holder(key)))
     await host.stop()
     assert max(reads) == 20 and held.count(host.name) > 150
-    await world.until(lambda: len(other.node.entities._service.hosts["cart"].machine.running()) == 401)
+    await world.until(lambda: len(service_behind(other.node.entities).hosts["cart"].machine.running()) == 401)
 
 
 def test_a_long_view_with_something_that_is_no_key_is_ignored():
@@ -547,7 +548,7 @@ async def test_many_kinds_join_one_after_the_other(world, monkeypatch):
 @story
 async def test_an_unknown_message_of_a_host_stops_no_calls(world, warning, caplog):
     host, caller, _, _ = await shop(world)
-    await host.run(host.node.entities._service.send, "cart", Atom(caller.name), (Atom("busy"), *warning))
+    await host.run(service_behind(host.node.entities).send, "cart", Atom(caller.name), (Atom("busy"), *warning))
     await asyncio.sleep(0.1)
     assert not any(await caller.run(offer, ["first"] * 50))
     assert not [record for record in caplog.records if record.levelname == "ERROR"]

@@ -7,6 +7,7 @@ import pytest
 from barrel_p2p import CallTimeout, Entity, Overloaded, method
 from barrel_p2p.net.inbox import Inbox
 from barrel_p2p.storage.contract import Claim, Store
+from harness.internals import service_behind
 from harness.stories import story
 
 
@@ -122,7 +123,7 @@ async def test_atomic_calls_outlast_refusals_and_run_once(world):
 @story
 async def test_calls_that_get_no_answer_leave_their_throttles(world, event):
     database, _, host, caller = await shop(world, 80)
-    database.request_s, limiter = 0.02, caller.node.entities._service._router._limiter
+    database.request_s, limiter = 0.02, service_behind(caller.node.entities)._router._limiter
     calls = []
 
     def add(_):

@@ -20,6 +20,7 @@ from barrel_p2p import (
     stop,
     whereis,
 )
+from harness.internals import runtime_of
 from harness.logs import warnings_of
 from harness.stories import story
 
@@ -101,7 +102,7 @@ async def test_the_pause_doubles_up_to_its_limit_and_starts_afresh_after_a_long_
 
     host = await world.start("a")
     await host.run(program)
-    assert host.node._runtime.restarts[kind.__name__] == 10
+    assert runtime_of(host.node).restarts[kind.__name__] == 10
     assert sum("'client'" in line.text for line in warnings_of(world)) == 10
 
 

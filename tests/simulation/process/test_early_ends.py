@@ -22,6 +22,7 @@ from barrel_p2p import (
     spawn_link,
     spawn_monitor,
 )
+from harness.internals import runtime_of
 from harness.logs import warnings_of
 from harness.stories import story
 
@@ -112,11 +113,11 @@ async def test_a_parent_that_ends_before_the_reply_signals_its_real_reason_and_l
 
     ann, bob = await world.cluster(2, lambda node: node.export(worker, module="jobs"))
     await asyncio.sleep(3)
-    bonds = bob.node._runtime.count_links_and_monitors(ann.name)
+    bonds = runtime_of(bob.node).count_links_and_monitors(ann.name)
     await ann.run(spawn, parent, bob.name)
     await asyncio.sleep(3)
     assert signals == [reason]
-    assert bob.node._runtime.count_links_and_monitors(ann.name) == bonds
+    assert runtime_of(bob.node).count_links_and_monitors(ann.name) == bonds
 
 
 @story
@@ -126,13 +127,13 @@ async def test_a_timer_ends_with_the_process_that_it_would_send_to(world):
     async def program():
         session = spawn(receive, name="session")
         for_name = send_after(3600, "session", "expired")
-        timers = len(host.node._runtime.timers)
+        timers = len(runtime_of(host.node).timers)
         for_pid = send_after(3600, session, "expired")
         monitor(session)
         exit(session, "kill")
         await receive()
         too_late = send_after(3600, session, "expired")
-        assert len(host.node._runtime.timers) == timers
+        assert len(runtime_of(host.node).timers) == timers
         assert cancel_timer(for_pid) is cancel_timer(too_late) is None
         assert cancel_timer(for_name) is not None
 

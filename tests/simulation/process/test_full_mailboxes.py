@@ -7,6 +7,7 @@ import pytest
 from barrel_p2p import CallTimeout, GenServer, Refused, call, cast, entity, receive, register, send, spawn
 from barrel_p2p.distribution.announcement import Feature
 from barrel_p2p.process import bounded, process
+from harness.internals import kernel_of, runtime_of
 from harness.logs import logged
 from harness.stories import story
 
@@ -54,12 +55,12 @@ async def setting(world, place, server=Log):
     sender = host if place == "local" else other
     await sender.run(call, names[0], "items", 30)
     if place == "old":
-        host.node._kernel.channel(other.name).lacks |= {Feature.MAILBOXES}
+        kernel_of(host.node).channel(other.name).lacks |= {Feature.MAILBOXES}
     return host, sender, names[0], names[1:]
 
 
 def mailbox_of(host):
-    return max((each.mailbox for each in host.node._runtime.processes.values()), key=len)
+    return max((each.mailbox for each in runtime_of(host.node).processes.values()), key=len)
 
 
 @anywhere

@@ -16,6 +16,7 @@ from barrel_p2p import (
     self_pid,
     send,
 )
+from harness.internals import kernel_of
 from harness.stories import story
 
 
@@ -76,7 +77,7 @@ async def test_a_cast_reaches_every_living_member_and_its_failure_is_logged_ther
     assert await client.run(cast_to_all) == names
     await asyncio.sleep(60)
     assert {line.node for line in world.log if "which failed" in line.text} == names
-    assert not client.node._kernel.spawner._requests
+    assert not kernel_of(client.node).spawner._requests
 
 
 @pytest.mark.parametrize("function", [multi_call, abcast])

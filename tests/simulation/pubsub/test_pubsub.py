@@ -12,6 +12,7 @@ from barrel_p2p.pubsub.chunks import Packer, unpack
 from barrel_p2p.pubsub.messages import MAX_TOPICS, Ack, Addressee, Frame, Interest, key_of
 from barrel_p2p.pubsub.topic_set import joined
 from barrel_p2p.term.codec import Codec
+from harness.internals import kernel_of, service_of
 from harness.logs import warnings_of
 from harness.pubsub import SMALL, burst, dropped, held_bytes, labels, listen, publish, stranger_to, tap
 from harness.stories import story
@@ -254,7 +255,7 @@ async def test_idle_connections_close_and_lose_nothing(world):
     bob = stranger_to(alice, others)
     got = listen(bob, "prices")
     for host in (alice, bob):  # a node that chooses a new neighbour may choose the other one
-        host.node._service(Overlay)._timers.cancel("shuffle")
+        service_of(host.node, Overlay)._timers.cancel("shuffle")
     closed = 0
     for number in range(12):
         await alice.run(burst, alice, [number])
@@ -401,7 +402,7 @@ async def test_malformed_messages_harm_no_other_publisher(world):
     alice, bob, carol = await world.cluster(3)
     got = listen(bob, "prices", "news")
     await bob.run(burst, bob, [0])
-    theirs, ours = ((host.node.name, host.node._kernel.creation) for host in (carol, bob))
+    theirs, ours = ((host.node.name, kernel_of(host.node).creation) for host in (carol, bob))
 
     def send_junk():
         for number in range(1500):
@@ -414,7 +415,7 @@ async def test_malformed_messages_harm_no_other_publisher(world):
                 ),
                 wire.of_acks([Ack(ours, theirs, 0, 1, True)]),
             )
-            carol.node._kernel.send(ours[0], wire.NAME, spoiled(valid[number % 3], world.rng))
+            kernel_of(carol.node).send(ours[0], wire.NAME, spoiled(valid[number % 3], world.rng))
 
     await carol.run(send_junk)
     await asyncio.sleep(1)

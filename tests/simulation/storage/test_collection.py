@@ -8,6 +8,7 @@ from barrel_p2p import Entity, StaleEpoch, method
 from barrel_p2p.entities.keys import Key
 from barrel_p2p.storage.embedded import collection
 from barrel_p2p.storage.embedded.wire import List
+from harness.internals import service_behind
 from harness.storage.bits import query
 from harness.storage.histories import is_settled
 from harness.stories import story
@@ -34,7 +35,7 @@ def app(node):
 
 
 def store_of(host):
-    return host.node.entities._service.hosts["cart"].states.embedded
+    return service_behind(host.node.entities).hosts["cart"].states.embedded
 
 
 def put(host, key, items):

@@ -9,6 +9,7 @@ from barrel_p2p.distribution.connect.connections import Connections
 from barrel_p2p.membership.joining.redials import MAX_DIALLERS
 from barrel_p2p.storage.embedded.service import EmbeddedStore
 from barrel_p2p.testing.world import World
+from harness.internals import service_of
 from harness.logs import logged
 from harness.storage.histories import KIND, Lines, app, is_settled, roster_of, store_of
 from harness.stories import story
@@ -106,7 +107,7 @@ async def new_hosts(world, size, **options):
 
 
 async def until_one_founds(hosts):
-    while not any(host.node._service(EmbeddedStore).kinds[KIND].machine._founding for host in hosts):  # noqa: ASYNC110
+    while not any(service_of(host.node, EmbeddedStore).kinds[KIND].machine._founding for host in hosts):  # noqa: ASYNC110
         await asyncio.sleep(0.001)
 
 

@@ -6,6 +6,7 @@ import pytest
 
 from barrel_p2p import Entity, StaleEpoch, method
 from barrel_p2p.entities.keys import Key
+from harness.internals import service_behind
 from harness.stories import story
 
 KEYS = [f"user-{number}" for number in range(12)]
@@ -30,7 +31,7 @@ def app(node):
 
 
 def store_of(host):
-    return host.node.entities._service.hosts["cart"].states.embedded
+    return service_behind(host.node.entities).hosts["cart"].states.embedded
 
 
 async def add(host, items):

@@ -8,6 +8,7 @@ from barrel_p2p.storage.embedded import versions
 from barrel_p2p.storage.embedded.orders import Merge
 from barrel_p2p.storage.embedded.service import EmbeddedStore
 from barrel_p2p.storage.embedded.wire import Row
+from harness.internals import service_of
 from harness.storage.histories import KIND, app, is_settled, roster_of
 from harness.stories import story
 
@@ -15,7 +16,7 @@ ANN, BOB = b"\x07ann", b"\x07bob"
 
 
 def store(host):
-    return host.node._service(EmbeddedStore).kinds[KIND]
+    return service_of(host.node, EmbeddedStore).kinds[KIND]
 
 
 async def start(host, hosts):

@@ -7,6 +7,7 @@ import pytest
 from barrel_p2p import GenServer, StateUnavailable, call, entity
 from barrel_p2p.storage.embedded.service import EmbeddedStore
 from barrel_p2p.storage.embedded.wire import List
+from harness.internals import service_of
 from harness.logs import logged
 from harness.storage.histories import KIND, LEASE, Lines, is_settled, roster_of
 from harness.stories import story
@@ -42,7 +43,7 @@ async def unavailable(host, line=None, keys=KEYS):
 
 
 async def rows_on(host):
-    file = host.node._service(EmbeddedStore).kinds[KIND].driver.file
+    file = service_of(host.node, EmbeddedStore).kinds[KIND].driver.file
     return [row for row in (await host.run(file.perform, List(b"", bytes(range(256))))).rows if row.size]
 
 
@@ -397,7 +398,7 @@ async def test_a_host_that_leaves_with_the_only_whole_copy_hands_it_over(world):
 
 def roster_order(host, source):
     """A host copies from its sources in this order."""
-    own, other = (one.node._service(EmbeddedStore).kinds[KIND].machine.record.voter_id for one in (host, source))
+    own, other = (service_of(one.node, EmbeddedStore).kinds[KIND].machine.record.voter_id for one in (host, source))
     return own ^ other
 
 

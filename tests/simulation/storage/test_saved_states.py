@@ -26,6 +26,7 @@ from barrel_p2p import (
 )
 from barrel_p2p.entities.admin import listings, wire
 from barrel_p2p.term.codec import decode
+from harness.internals import service_behind
 from harness.stories import story
 
 KIND = "cart"
@@ -162,7 +163,7 @@ async def test_a_kind_that_has_never_saved(world):
     await ask(hosts[0], "ann", "keep", "unsaved")
     assert await do(hosts[1], "delete", "ann") is False
     assert await ask(hosts[0], "ann", "keep", "again") == ["again"]
-    assert not any(host.node.entities._service.hosts[KIND].states.has_saved() for host in hosts)
+    assert not any(service_behind(host.node.entities).hosts[KIND].states.has_saved() for host in hosts)
     with tempfile.TemporaryDirectory() as directory:
         await do(source, "backup", Path(directory, "carts"))
         assert (await do(hosts[1], "restore", Path(directory, "carts"))).written == 1

@@ -8,6 +8,7 @@ import pytest
 from barrel_p2p import ConfigError, GenServer, StateUnavailable, call, entity
 from barrel_p2p.disk.formats import Format
 from barrel_p2p.entities.keys import Key
+from harness.internals import kernel_of
 from harness.logs import logged
 from harness.storage.database import Database, IdentifiedDatabase
 from harness.stories import story
@@ -197,7 +198,7 @@ async def test_a_mark_without_an_identity_accepts_only_a_used_database_and_then_
     used, also_used = (IdentifiedDatabase({("cart", b"\0probe"): (1, None)}) for _ in range(2))
     host = await world.start("host", shop())
     await add(host, "outdated")
-    with closing(host.node._kernel.disk.open("entities/cart.store", Format("marks", version=1))) as mark:
+    with closing(kernel_of(host.node).disk.open("entities/cart.store", Format("marks", version=1))) as mark:
         mark.write([(b"kind", b"cart")])
     for store in (IdentifiedDatabase(), used, also_used):
         await host.stop()

@@ -19,6 +19,7 @@ from barrel_p2p.storage.embedded.wire import DAMAGED_COPY, Get, List, Reply, Row
 from barrel_p2p.term.keys import key_hash, term_key
 from barrel_p2p.term.types import Atom
 from harness.cluster import Cluster
+from harness.internals import kernel_of
 
 ALICE, BOB = (key_hash(term_key((Atom(f"{name}@sim"), 1))) for name in ("alice", "bob"))
 ROSTER = 4711
@@ -44,7 +45,7 @@ def test_when_a_host_goes_only_its_own_keys_move_to_the_next_host() -> None:
 
 @asynccontextmanager
 async def opened(node: Node) -> AsyncIterator[StateFile]:
-    file = StateFile(node._kernel, "kind.db", lambda _: None, repr)
+    file = StateFile(kernel_of(node), "kind.db", lambda _: None, repr)
     try:
         yield file
     finally:
