@@ -168,5 +168,9 @@ class NodeService:
         """How much of what peers have sent was refused, as ``"instance: reason"``."""
         return {}
 
+    def audience(self) -> list[Atom]:
+        """The nodes that must get what this part has sent, before a stop closes their connections."""
+        return []
+
     def stop(self) -> Awaitable[None] | None:
         """Release everything. The processes have ended. This step may be ``async``, and may come without ``start``."""

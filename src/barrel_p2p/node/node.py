@@ -239,8 +239,7 @@ class Node:
             await kernel.runtime.stop(timeout=deadline.for_processes())
         if self._running and (locks := services.find(Locks)) is not None:
             await deadline.take(Step("blocks of locks", locks.drain, CLOSING_S))
-        overlay = services.find(Overlay)
-        await kernel.deliver([] if overlay is None else overlay.broadcasts.audience)
+        await kernel.deliver(services.audience())
 
     def _report_failure(self) -> None:
         """The node is about to stop, because its app has failed."""

@@ -84,6 +84,9 @@ class Services:
     def unready_reasons(self) -> list[str]:
         return [reason for service in self._services.values() for reason in service.unready_reasons()]
 
+    def audience(self) -> list[Atom]:
+        return [peer for service in self._services.values() for peer in service.audience()]
+
     def refused(self) -> dict[str, int]:
         return {what: count for service in self._services.values() for what, count in service.refused.items()}
 

@@ -97,7 +97,6 @@ class BroadcastDriver(PeerDriver):
         else:
             self.tell(gossip)
 
-    @property
     def audience(self) -> list[Atom]:
         """The neighbours that answer, and to which a broadcast of the program may be under way."""
         if not self._has_published:

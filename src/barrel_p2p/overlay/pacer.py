@@ -4,8 +4,9 @@ The first broadcast after a pause leaves at once. Those that follow wait for mor
 the last departure, or the event loop has turned a few times without a broadcast. This is Nagle's algorithm (RFC 896),
 with the event loop in the place of acknowledgements. It needs no timer, and an idle node holds nothing back.
 
-Broadcasts leave in their order, and before anything else that this node sends to a neighbour. So a name arrives before
-a message that mentions it. Only the broadcasts that this node relays may pass, because they can't depend on ours.
+Broadcasts leave in their order, and before anything else that this node sends to a neighbour. So a neighbour in the
+tree gets a name before a message that mentions it. Only the broadcasts that this node relays may pass, because they
+can't depend on ours.
 """
 
 from __future__ import annotations

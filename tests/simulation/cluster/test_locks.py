@@ -177,6 +177,21 @@ async def test_a_stop_lets_the_block_of_a_task_unwind_and_then_the_next_holder_f
 
 
 @story
+async def test_a_stop_returns_its_votes_over_a_slow_link(world):
+    holder, successor, voter = await voters(world)
+    await holder.run(spawn, turn, holder, 1000)
+    await asyncio.sleep(3)
+    waiting = successor.run(turn, successor)
+    for host in (successor, voter):
+        world.link(holder, host).bandwidth = 30_000
+    await asyncio.sleep(0.5)
+
+    await holder.stop()
+
+    await world.until(waiting.done, within=1)
+
+
+@story
 async def test_a_block_that_does_not_unwind_keeps_its_lock_but_not_its_node(world):
     first, second, _ = await voters(world)
 

@@ -208,6 +208,9 @@ class ElectionService(NodeService):
             log.info("%s %s for %s", self._name, "is elected" if what != REVOKED else "leads no more", Shown(name))
             candidate.process.put((EVENT, candidate.name, what))
 
+    def audience(self) -> list[Atom]:
+        return self._votes.repaid_voters()
+
     async def stop(self) -> None:
         self._settling.close()
         self._reaper.stop()
@@ -253,7 +256,8 @@ class VotesDriver(PeerDriver):
         self._election = election
         self._idle = overlay.idle
         self._dialled: dict[Atom, None] = {}  # living voters
-        membership.watch(OnLease(lambda change: self._dialled.pop(change.node, None)))
+        self._repaid: dict[Atom, None] = {}  # living voters to which a vote was returned
+        membership.watch(OnLease(lambda change: self._forget(change.node)))
         self.machine = votes.Votes(
             context.name,
             lease_s=context.options.lease_ms / 1000,
@@ -271,6 +275,15 @@ class VotesDriver(PeerDriver):
     def recent_leader(self, name: Any) -> Atom | None:
         return self.machine.recent_leader(name, self._context.now())
 
+    def repaid_voters(self) -> list[Atom]:
+        """The voters that answer, and to which a returned vote may be under way."""
+        peers = (self._membership.table[voter] for voter in self._repaid)
+        return [peer.name for peer in peers if peer.is_connected and peer.is_responsive]
+
+    def _forget(self, voter: Atom) -> None:
+        self._dialled.pop(voter, None)
+        self._repaid.pop(voter, None)
+
     def _voters(self, name: Any) -> list[Atom]:
         nodes = self._membership.table.python_members()
         return rendezvous.owners(nodes, rendezvous.partition(name), len(nodes))
@@ -286,6 +299,8 @@ class VotesDriver(PeerDriver):
             case votes.SendTo(peer, message):
                 if not self._context.is_connected(peer):
                     self._dialled[peer] = None
+                if message[0] == votes.FREE:
+                    self._repaid[peer] = None
                 self._send(peer, message, dial=True, urgency=Urgency.ALWAYS)
             case votes.Waiting():
                 while self._dialled:
