@@ -227,6 +227,20 @@ async def test_nodes_whose_jobs_block_their_event_loops_get_a_lock(world, rivals
     assert len(set(fences)) == rivals and not any(task.done() for task in backlogs)
 
 
+@story
+async def test_rivals_with_the_same_batch_get_their_locks_beside_a_mute_voter(world, monkeypatch):
+    monkeypatch.setattr(votes, "MAX_ATTEMPTS", 10)
+    *rivals, mute = await voters(world)
+    mute.disk.full = True
+
+    async def batch(host):
+        return await asyncio.gather(*(turn(host, name=name, timeout=30) for name in range(30)))
+
+    fences = await asyncio.gather(*(host.run(batch, host) for host in rivals))
+
+    assert all(first != second for first, second in zip(*fences, strict=True))
+
+
 @pytest.mark.long
 @story
 async def test_a_batch_of_free_locks_on_a_slow_link_starves_neither_itself_nor_a_held_lock(world):

@@ -430,6 +430,8 @@ class Votes(TableMachine[Event, Action]):
         bid = self._bids[key]
         if what == "attempt":
             self._queued[key] = bid
+            # A long queue absorbs the random pause. Rivals with the same bids would then split the votes each time.
+            self._queued.move_to_end(key, last=self._rng.random() < 0.5)
         elif what == "renew":
             self._renew(key, bid)
         elif self._waits_for_voters(bid):
