@@ -99,7 +99,11 @@ async def _change(node: Node, copy: ReplicatedMap, member: Atom, key: Any, value
     is_delivered = await syncing.send_writes(copy._replica, member)
     node.maps.close(copy.name)
     theirs = node.maps.open(copy.name, **_NO_LIMITS)
-    if not is_delivered or not await syncing.fetch(theirs._replica, member):
+    has_answered = is_delivered and await syncing.fetch(theirs._replica, member)
+    if has_answered and value is _ABSENT and key in theirs:
+        # A late broadcast may have brought the old value. The member sends a tombstone only for a key that we have.
+        has_answered = await syncing.fetch(theirs._replica, member)
+    if not has_answered:
         raise Refused(f"{member} doesn't answer, so it may or may not have the change. It is safe to retry")
     after = theirs.get(key, _ABSENT)
     if _are_equal(after, value):

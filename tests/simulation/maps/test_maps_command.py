@@ -1,0 +1,29 @@
+"""``barrel maps delete`` judges by the member's copy, although its own copy may get a past broadcast again."""
+
+import asyncio
+
+from barrel_p2p.cli import maps
+from harness.stories import story
+
+
+async def delete(node, member, key, after_s):
+    await node.join(member)
+    copy = node.maps.open("flags")
+    await copy.synced()
+    await asyncio.sleep(after_s)
+    await maps._change(node, copy, member, key, maps._ABSENT)
+
+
+@story
+async def test_the_past_broadcast_of_a_value_is_no_refusal_of_its_removal(world):
+    (member,) = await world.cluster(1)
+    flags = await member.run(member.node.maps.open, "flags")
+    for after_ms in range(200, 260, 2):
+        await member.run(flags.__setitem__, "read_only", True)
+        command = await world.client()
+
+        await command.run(delete, command.node, member.name, "read_only", after_ms / 1000)
+
+        assert "read_only" not in flags
+        await command.stop()
+        await asyncio.sleep(31)  # Only recent broadcasts are announced to a newcomer.
