@@ -358,7 +358,7 @@ REFUSALS = {
     "clock_skew": "its clock and ours differ too much. Set both (NTP)",
     "late_response": "our signature came too late. This node or the network is overloaded",
     "timeout": "the exchange took too long. This node or the network is overloaded",
-    "own_name": "it has the same name as we. Give one of the two nodes another name",
+    "own_name": "it has our name. Either the dialled address is this node's own, or one of the two needs another name",
     "own_key": "it has the same key as we. Two nodes must not share a key directory",
     "bad_name": "it does not accept our node name",
     "unsupported_version": "it speaks another version of the authentication protocol. Upgrade the older one of the two",
