@@ -109,16 +109,6 @@ def event_loop_of_test(request: pytest.FixtureRequest) -> Iterator[None]:
 
 
 @pytest.fixture(autouse=True)
-def rare_collections(request: pytest.FixtureRequest) -> Iterator[None]:
-    """The events of a simulation outlive many young collections, each of which examines them in vain."""
-    usual = gc.get_threshold()
-    if request.node.get_closest_marker("cpu_bound"):
-        gc.set_threshold(50_000)
-    yield
-    gc.set_threshold(*usual)
-
-
-@pytest.fixture(autouse=True)
 def fast_path_of_test(monkeypatch: pytest.MonkeyPatch) -> None:
     if slow_path.EVERYWHERE:
         slow_path.use(monkeypatch)
