@@ -7,6 +7,7 @@ import pytest
 from barrel_p2p import receive, spawn
 from barrel_p2p.membership.peer import State
 from barrel_p2p.membership.service import Membership
+from harness.internals import kernel_of, service_of
 from harness.logs import warnings_of
 from harness.stories import story
 
@@ -77,7 +78,7 @@ async def test_global_sync_ends_if_a_lease_arrives_during_an_idle_close_that_is_
     alice, _ = await world.cluster(2)
     carol = await world.start("carol")
     await alice.run(alice.node.connect, carol.name)
-    kernel = alice.node._kernel
+    kernel = kernel_of(alice.node)
     channel_of = type(kernel).channel
 
     def closing(self, peer):
@@ -86,7 +87,7 @@ async def test_global_sync_ends_if_a_lease_arrives_during_an_idle_close_that_is_
     with monkeypatch.context() as patch:
         patch.setattr(type(kernel), "channel", closing)
         await carol.run(carol.node.join, world.host("n2").name)
-        await world.until(lambda: alice.node._service(Membership).table[carol.name].state is State.ALIVE)
+        await world.until(lambda: service_of(alice.node, Membership).table[carol.name].state is State.ALIVE)
     await asyncio.sleep(3)
     await alice.run(alice.node.global_.sync, timeout=5)
 
