@@ -44,7 +44,7 @@ def dropped(host, what="pubsub"):
 
 
 def held_bytes(host):
-    return host.node._service(PubSubService)._sender.window.history.total
+    return host.node._service(PubSubService)._sender.outbox.history.total
 
 
 def stranger_to(host, hosts):

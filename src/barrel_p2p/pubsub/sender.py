@@ -59,10 +59,10 @@ class Sender(Driver):
     ) -> None:
         max_bytes = context.options.send_hard_limit * 3 // 4  # the rest is for frames in channels, and the allocator
         window = min(context.options.send_high_water, max_bytes // 4 + 1)
-        self.window = send_window.SendWindow(
+        self.outbox = send_window.SendWindow(
             window=window, max_bytes=max_bytes, way_to=self._way_to, is_connected=is_connected
         )
-        super().__init__(self.window, context)
+        super().__init__(self.outbox, context)
         self._context = context
         self._broadcasts = broadcasts
         self._membership = membership
@@ -103,11 +103,11 @@ class Sender(Driver):
 
     async def finish(self) -> None:
         """Wait for the acknowledgements, for as long as any arrive."""
-        polls, progress = 0, self.window.progress
-        while not self.window.is_delivered and polls < PATIENCE_POLLS and not self._stopped:
+        polls, progress = 0, self.outbox.progress
+        while not self.outbox.is_delivered and polls < PATIENCE_POLLS and not self._stopped:
             await self._context.sleep(POLL_S)
-            polls, progress = polls + 1 if progress == self.window.progress else 0, self.window.progress
-        for peer, count in self.window.undelivered().items():
+            polls, progress = polls + 1 if progress == self.outbox.progress else 0, self.outbox.progress
+        for peer, count in self.outbox.undelivered().items():
             self._dropped(peer, count, "stopped", first=True)
 
     def stop(self) -> None:
