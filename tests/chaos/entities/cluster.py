@@ -7,17 +7,16 @@ import itertools
 import json
 import os
 import time
+from asyncio.subprocess import PIPE, Process
 from collections.abc import Callable, Collection, Sequence
 from pathlib import Path
-from subprocess import PIPE
-from typing import IO, Any, Final
+from typing import Any, Final
 
 from chaos.entities.checks import Append, Phase, Save
 from chaos.entities.load import BUSY
 from harness.net.switch import Switch
-from harness.os_process import Command
 from harness.storage.postgres import Postgres
-from harness.waiting import until
+from harness.waiting import Stuck, until
 
 PROGRAM: Final = Path(__file__).with_name("program.py")
 PLACES: Final = 4  # on the switch: three hosts, and the successor of one
@@ -29,16 +28,13 @@ async def wait_for(condition: Callable[[], object], what: str) -> None:
     await until(condition, PATIENCE, step=0.1, what=what)
 
 
-async def reader_of(pipe: IO[bytes]) -> asyncio.StreamReader:
-    reader = asyncio.StreamReader(limit=1 << 24)
-    await asyncio.get_running_loop().connect_read_pipe(lambda: asyncio.StreamReaderProtocol(reader), pipe)
-    return reader
-
-
 class Host:
-    """A node that is started again and again in the same directory. ``life`` is the name of the current run."""
+    """A node that is started again and again in the same directory. ``life`` is the name of the current run.
 
-    command: Command
+    It streams its events and its log, so the event loop must own its pipes. That rules out the harness's ``Command``.
+    """
+
+    process: Process
 
     def __init__(self, cluster: Cluster, name: str, place: int) -> None:
         self._cluster = cluster
@@ -67,48 +63,59 @@ class Host:
             "contact_nodes": [f"{(contact or cluster.hosts[0]).name}@chaos"],
             **cluster.options,
         }
-        machine = [*cluster.switch.hosts[self.place].inside, *cluster.pinned]
-        words = [*machine, cluster.python, PROGRAM, str(number), json.dumps(options)]
-        environ = {**os.environ, "PYTHONPATH": str(PROGRAM.parents[2])}
-        self.command = Command(self.life, words, patience=PATIENCE, cwd=cluster.directory, env=environ, stderr=PIPE)
+        self.process = await asyncio.create_subprocess_exec(
+            *(*cluster.switch.hosts[self.place].inside, *cluster.pinned),
+            *(cluster.python, PROGRAM, str(number), json.dumps(options)),
+            cwd=cluster.directory,
+            env={**os.environ, "PYTHONPATH": str(PROGRAM.parents[2])},
+            stdin=PIPE,
+            stdout=PIPE,
+            stderr=PIPE,
+            limit=1 << 24,
+        )
         self._unanswered = 1
         self._readers = asyncio.gather(self._read_events(), self._copy_log())
         await self._until_done("has started")
         if load:
             await self.tell(f"load {cluster.rate}")
 
-    async def tell(self, line: str) -> None:
-        self._check_alive()
+    async def tell(self, command: str) -> None:
+        assert self.process.stdin is not None
         self._unanswered += 1
-        self.command.tell(line)
-        await self._until_done(f"has finished `{line}`")
+        self.process.stdin.write(f"{command}\n".encode())
+        await self._until_done(f"has finished `{command}`")
 
     async def stop(self) -> None:
-        await asyncio.to_thread(self.command.stop)
+        """End the node in order."""
+        assert self.process.stdin is not None
+        self.process.stdin.close()
+        await wait_for(lambda: self.process.returncode is not None, f"{self.life} has stopped")
         await self.kill()
+        if self.process.returncode:
+            raise Stuck(f"{self.life} ended with status {self.process.returncode}")
 
     async def kill(self) -> None:
         readers, self._readers = self._readers, None
         if readers is not None:
-            with self.command:
-                await asyncio.to_thread(self.command.kill)
-                await readers
+            if self.process.returncode is None:
+                self.process.kill()
+            await asyncio.gather(self.process.wait(), readers)
 
     def has_answers(self, since: float) -> bool:
         self._check_alive()
         return all(self.acknowledged.get(key, 0) > since for key in BUSY)
 
     def _check_alive(self) -> None:
-        if not self.command.is_running:
-            raise self.command.failure(f"has ended by itself, with status {self.command.process.returncode}")
+        if self.process.returncode is not None:
+            raise Stuck(f"{self.life} ended by itself, with status {self.process.returncode}")
 
     async def _until_done(self, what: str) -> None:
         await wait_for(lambda: self._check_alive() or not self._unanswered, f"{self.life} {what}")
 
     async def _read_events(self) -> None:
-        events = await reader_of(self.command.process.stdout)
+        assert self.process.stdout is not None
         appends = self._cluster.appends
-        while (line := await events.readline()).endswith(b"\n"):
+        while (line := await self.process.stdout.readline()).endswith(b"\n"):
             event = json.loads(line)
             match event["what"]:
                 case "began":
@@ -129,9 +136,9 @@ class Host:
 
     async def _copy_log(self) -> None:
         """The host can't write the file itself while its disk is full."""
-        errors = await reader_of(self.command.process.stderr)
+        assert self.process.stderr is not None
         with (self._cluster.directory / f"{self.life}.log").open("wb", buffering=0) as log:
-            while data := await errors.read(1 << 16):
+            while data := await self.process.stderr.read(1 << 16):
                 log.write(data)
 
 

@@ -95,11 +95,11 @@ async def replacement(cluster: Cluster, rng: Random) -> None:
 async def full_disk(cluster: Cluster, rng: Random) -> None:
     """A limit on the size of files makes every write of the host fail."""
     host = rng.choice(cluster.hosts)
-    soft, hard = resource.prlimit(host.command.process.pid, resource.RLIMIT_FSIZE)
-    resource.prlimit(host.command.process.pid, resource.RLIMIT_FSIZE, (0, hard))
+    soft, hard = resource.prlimit(host.process.pid, resource.RLIMIT_FSIZE)
+    resource.prlimit(host.process.pid, resource.RLIMIT_FSIZE, (0, hard))
     cluster.phase(f"the disk of {host.name} is full")
     await asyncio.sleep(LASTS)
-    resource.prlimit(host.command.process.pid, resource.RLIMIT_FSIZE, (soft, hard))
+    resource.prlimit(host.process.pid, resource.RLIMIT_FSIZE, (soft, hard))
     cluster.phase("the disk has room")
 
 
@@ -112,10 +112,10 @@ async def blocked_loop(cluster: Cluster, rng: Random) -> None:
 
 async def frozen_host(cluster: Cluster, rng: Random) -> None:
     host = rng.choice(cluster.hosts)
-    host.command.signal(signal.SIGSTOP)
+    host.process.send_signal(signal.SIGSTOP)
     cluster.phase(f"{host.name} is frozen", without=[host])
     await asyncio.sleep(LASTS)
-    host.command.signal(signal.SIGCONT)
+    host.process.send_signal(signal.SIGCONT)
     cluster.phase(f"{host.name} runs again")
 
 
