@@ -23,11 +23,13 @@ def is_unleased(peer: Peer) -> bool:
     return peer.state is State.DEAD and peer.is_connected
 
 
-async def is_gone(context: ServiceContext, node: Atom, is_needed: Callable[[], bool] = lambda: True) -> bool:
+async def is_gone(
+    context: ServiceContext, node: Atom, timeout_s: float, is_needed: Callable[[], bool] = lambda: True
+) -> bool:
     """Ping the transport of a node until it fails to answer. False: nobody relies on the node any more."""
     while is_needed():
         channel = context.find_channel(node)
-        if channel is None or not await channel.connection.probe(PING_TIMEOUT_S):
+        if channel is None or not await channel.connection.probe(timeout_s):
             return True
         await context.sleep(PING_INTERVAL_S)
     return False
@@ -66,5 +68,5 @@ class UnleasedNodes:
         return task
 
     async def _watch(self, node: Atom) -> None:
-        if await is_gone(self._context, node):
+        if await is_gone(self._context, node, PING_TIMEOUT_S):
             self._on_gone(node)

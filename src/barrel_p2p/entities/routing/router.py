@@ -60,6 +60,7 @@ MAX_WAIT_S: Final = 60.0  # The longest wait of a message for its entity. It cov
 FINISH_S: Final = 2.0  # How long a stopping node waits while no entity of its messages can start.
 POLL_INTERVAL_S: Final = 0.02  # How often a stopping node checks whether these messages have left.
 OWN_FAULT_SHARE: Final = 0.25  # A timeout is this node's fault if it reads answers late by this share of it.
+PROBE_S: Final = 2.0  # for the transport of a silent host. It allows a few lost packets.
 MAX_LOGGED: Final = 10  # The number of lost messages that are logged one by one.
 
 Send = Callable[[str, Atom, Any], None]
@@ -338,7 +339,7 @@ class Router(Driver, Resolver):
     async def _fail_if_gone(self, node: Atom, calls: list[Monitor]) -> None:
         """A host that only computes will answer its calls or pass them on. An error would leave their fate unknown."""
         watching = self._runtime.watching
-        if await is_gone(self._context, node, is_needed=lambda: any(call.ref._etf in watching for call in calls)):
+        if await is_gone(self._context, node, PROBE_S, lambda: any(call.ref._etf in watching for call in calls)):
             for call in calls:
                 assert isinstance(call.reported_as, Pid)
                 self._runtime.down_in(call.reported_as, call.ref, NOCONNECTION, node=node)
