@@ -39,6 +39,7 @@ LOOPBACK: Final = "127.0.0.1"
 ELSEWHERE: Final = "192.0.2.1"  # an address of RFC 5737 that belongs to nobody: packets to it take the default route
 PREFIX: Final = "barrel-p2p-client-"  # of temporary directories
 JOIN_S: Final = 10  # enough for nodes that start at the same time; not measured
+PING_S: Final = 7.0  # the default of ``Node.ping``
 RETRY_MS: Final = 1_000  # until the contacts are tried again
 NEW_S: Final = 60  # a client locks its directory much sooner
 
@@ -143,7 +144,7 @@ class Client(Visitor):
 async def await_services_and_groups(node: Node) -> None:
     """Wait until a node that has just joined has copied them from its neighbours."""
     replication = node._service(Replication)
-    await replication.compared(JOIN_S)
+    await replication.compared(PING_S)
     for name in (REGISTRY, GROUPS):  # a program can't tell a part from the whole. A silent peer is given up
         await replication.filled(name)
 
