@@ -5,7 +5,7 @@ import re
 
 import pytest
 
-from barrel_p2p import CallError, Entity, GenServer, Refused, Supervisor, method, via
+from barrel_p2p import CallError, Entity, GenServer, Overloaded, Refused, Supervisor, method, via
 from barrel_p2p.metrics import prometheus_text
 from barrel_p2p.node.failures import AppFailures
 from barrel_p2p.node.losses import Losses
@@ -19,6 +19,10 @@ class Cart(Entity):
 
     @method(concurrent=True)
     async def wait(self, seconds):
+        await asyncio.sleep(seconds)
+
+    @method
+    async def work(self, seconds):
         await asyncio.sleep(seconds)
 
     @method
@@ -81,6 +85,24 @@ async def test_a_caller_counts_each_failed_call_by_its_reason(world):
     counts = {reason: count for (_, reason), count in series(web, "entity.call.failures").items()}
     assert {reason for reason, count in counts.items() if count == 1} == {"timeout", "cancelled", "crashed"}
     assert sum(counts.values()) == 3
+
+
+@story
+async def test_a_caller_counts_each_rejection_in_a_rush(world):
+    web, host = await world.cluster(2)
+    await host.run(host.node.entities.register, Cart)
+
+    async def program():
+        await Cart.ref("ann", timeout=30).store()
+        calls = []
+        for _ in range(1500):
+            calls.append(asyncio.ensure_future(Cart.ref("ann", timeout=1).work(0.02)))
+            await asyncio.sleep(0.002)
+        return await asyncio.gather(*calls, return_exceptions=True)
+
+    rejected = sum(isinstance(result, Overloaded) for result in await web.run(program))
+    assert rejected > 500
+    assert series(web, "entity.call.failures")["cart", "overloaded"] == rejected
 
 
 @story

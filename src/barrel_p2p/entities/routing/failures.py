@@ -32,7 +32,7 @@ class CallFailures:
 
     async def counted(self, kind: str, call: Awaitable[Any]) -> Any:
         """Await a call, and count its failure. A refusal is an answer."""
-        label = kind if kind in self._kinds else self._begin_series(kind)
+        label = self._label(kind)
         try:
             return await call
         except Refused:
@@ -46,6 +46,13 @@ class CallFailures:
             if caller is None or caller.status == RUNNING:  # The end of the caller says nothing about the entity.
                 self._telemetry.count(CALL_FAILURES, label, _CANCELLED)
             raise
+
+    def count_rejection(self, kind: str) -> None:
+        """Count a call that was rejected before there was anything to await."""
+        self._telemetry.count(CALL_FAILURES, self._label(kind), _REASONS[Overloaded])
+
+    def _label(self, kind: str) -> str:
+        return kind if kind in self._kinds else self._begin_series(kind)
 
     def _begin_series(self, kind: str) -> str:
         """Return the label of a new kind. Prometheus sees no increase in a series that begins with 1."""
