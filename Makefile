@@ -212,7 +212,8 @@ audit: setup  ## Known vulnerabilities of the Rust and Python packages, from the
 	cargo audit --file rust/Cargo.lock
 	cargo audit --file rust/fuzz/Cargo.lock
 	$(PIP) pip-audit
-	$(BIN)/pip-audit --skip-editable
+	@# Without --strict, a package that the database doesn't know would pass.
+	$(BIN)/pip-audit --strict --no-deps --disable-pip -r $(LOCK)
 
 wheel: $(VENV)/.wheel  ## Build wheels for PyPI into dist/, and try them (some ten minutes; MACHINES="x86_64 aarch64", also musl macos windows source, or all)
 	$(BIN)/python .ci/wheel.py
