@@ -82,8 +82,8 @@ class Limiter:
         self._last_rejected: object = None  # a weak reference to a task
         self.unsent: dict[Hashable, _Unsent] = {}
 
-    def call(self, key: Hashable, named: NamedCall) -> Awaitable[Any]:
-        """Make a call as soon as it has its permits. Most rejections are raised at once, and cost no coroutine."""
+    def call(self, key: Hashable, named: NamedCall) -> Awaitable[Any] | None:
+        """Make a call as soon as it has its permits. Return None to reject it at once, which costs no coroutine."""
         now = self._context.now()
         to = named.to
         seconds = inf if named.timeout is None else named.timeout
@@ -96,7 +96,7 @@ class Limiter:
                 self._last_rejected = weakref.ref(asyncio.current_task(self._loop))
                 if previous is self._last_rejected:
                     return self._reject_later(key, to)
-                raise self._targets.rejection(key, to)
+                return None
         call = LimitedCall(key, host, seconds, now, self._loop.create_future(), method=method)
         return self._call(call, named)
 

@@ -132,11 +132,10 @@ class Router(Driver, Resolver):
     def call(self, call: NamedCall) -> Awaitable[Any]:
         key = id_of(call.to.name)
         if call.kind is GEN_CALL and self.is_limiting():
-            try:
-                answer = self._limiter.call(key, call)
-            except Overloaded:
+            answer = self._limiter.call(key, call)
+            if answer is None:
                 self._failures.count_rejection(key[0])
-                raise
+                raise self.rejection(key, call.to)
         else:
             answer = call_entity(self, call, self._routes.pids.get(key), call.timeout)
         return self._failures.counted(key[0], answer)
