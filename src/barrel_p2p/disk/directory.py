@@ -87,7 +87,7 @@ class DataDir:
         except OSError as error:
             return isinstance(error, BlockingIOError)
         finally:
-            os.close(handle)
+            filesystem.close_locked(handle)
         return False
 
     def descriptors(self) -> list[int]:

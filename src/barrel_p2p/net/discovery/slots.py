@@ -257,11 +257,13 @@ class Slot:
         held = {}
         for number in sorted(int(name) for name in os.listdir(self._locks) if name.isdecimal()):
             if self._handle is None or number != self._number:
-                with open(self._locks / str(number), "r+b") as file:
-                    try:
-                        filesystem.lock(file.fileno())
-                    except BlockingIOError:
-                        held[number] = file.read(len(READY))
+                handle = os.open(self._locks / str(number), os.O_RDWR)
+                try:
+                    filesystem.lock(handle)
+                except BlockingIOError:
+                    held[number] = os.read(handle, len(READY))
+                finally:
+                    filesystem.close_locked(handle)
         return held
 
     def _say(self, state: bytes) -> None:
