@@ -26,9 +26,9 @@ from msgspec import Struct
 from barrel_p2p.cluster.election.tokens import is_plausible
 from barrel_p2p.errors import NameTaken
 from barrel_p2p.membership.owned_map import Alive, OwnedMap, Runs
+from barrel_p2p.replication import hlc
 from barrel_p2p.replication.crdt import Applied
 from barrel_p2p.replication.entry import Entry
-from barrel_p2p.replication.hlc import Clock, from_term, successor, to_term
 from barrel_p2p.replication.map_state import MapFull, MapState
 from barrel_p2p.replication.wire import PART_ENTRIES, delta_slices
 from barrel_p2p.support.bounded import put_newest
@@ -131,7 +131,7 @@ class Candidates:
         node: Atom,
         wall_ms: int,
         *,
-        clock: Clock,
+        clock: hlc.Clock,
         alive: Alive | None = None,
         runs: Runs | None = None,
     ) -> None:
@@ -244,7 +244,7 @@ class Candidates:
         name = campaign.name
         self.entries.overwrite(name, 0, applied, wall_ms)
         stamp = self.entries.state.map.stamp_of((name, self._node))
-        campaign.fence = self._last_token = max(stamp, successor(max(self.greatest_fence(name), self._last_token)))
+        campaign.fence = self._last_token = max(stamp, hlc.successor(max(self.greatest_fence(name), self._last_token)))
         self._announce(name, campaign.fence, applied)
         applied.changes.append(Elected(name, campaign.fence))
 
@@ -252,7 +252,7 @@ class Candidates:
 
     def _announce(self, name: Any, fence: int, applied: Applied) -> None:
         self._remember(name, fence)
-        applied.custom.append((name, to_term(fence)))
+        applied.custom.append((name, hlc.to_term(fence)))
 
     def _remember(self, name: Any, stamp: int) -> None:
         key = term_key(name)
@@ -269,7 +269,7 @@ class Candidates:
             return {"bad_fence": 1}
         refused = 0
         for number, (name, term) in enumerate(fences.items()):
-            stamp = from_term(term)
+            stamp = hlc.from_term(term)
             if number >= MAX_FENCES or stamp is None or not is_plausible(stamp, wall_ms) or not is_name(name):
                 refused += 1
                 continue
@@ -283,7 +283,7 @@ class Candidates:
             first = self._first(known.name)
             campaign = self._campaigns.get(key)
             if first is None:
-                if known.stamp >> 32 < wall_ms - KEEP_FENCE_MS:
+                if hlc.wall_ms(known.stamp) < wall_ms - KEEP_FENCE_MS:
                     del self._fences[key]
             elif campaign is not None and campaign.fence is not None:
                 campaign.has_outbid = False
@@ -291,7 +291,7 @@ class Candidates:
             elif first.key[1] != known.leader:
                 known.leader = first.key[1]
                 if first.stamp < known.stamp:
-                    applied.custom.append((known.name, to_term(known.stamp)))
+                    applied.custom.append((known.name, hlc.to_term(known.stamp)))
         return applied
 
     # --- merging ------------------------------------------------------------------------------------------------------
@@ -319,7 +319,7 @@ class Candidates:
     def snapshot(self, wall_ms: int, *, python: bool) -> Iterator[Any]:
         """``{Candidacies, Tokens}``, in parts. An Erlang node needs both even if they are empty."""
         parts = iter(self.entries.snapshot(wall_ms, python=python))
-        yield next(parts, {}), term_map([(fence.name, to_term(fence.stamp)) for fence in self._fences.values()])
+        yield next(parts, {}), term_map([(fence.name, hlc.to_term(fence.stamp)) for fence in self._fences.values()])
         for part in parts:
             yield part, {}
 

@@ -19,8 +19,8 @@ from __future__ import annotations
 from typing import Any, Final
 
 from barrel_p2p.cluster.placement.rendezvous import partition
+from barrel_p2p.replication import hlc
 from barrel_p2p.replication.entry import Entry
-from barrel_p2p.replication.hlc import from_term
 
 OURS: Final = "$barrel_p2p_"
 MARK: Final = f"{OURS}kind"
@@ -33,13 +33,13 @@ PARKED_MS: Final = 200 * YEAR_MS
 
 def token(entry: Entry) -> int:
     """The number by which a receiver recognises a repetition."""
-    stamp = from_term(entry.value[2])
+    stamp = hlc.from_term(entry.value[2])
     assert stamp is not None
     return stamp
 
 
 def is_value(value: Any) -> bool:
-    return type(value) is tuple and len(value) == 3 and type(value[0]) is int and from_term(value[2]) is not None
+    return type(value) is tuple and len(value) == 3 and type(value[0]) is int and hlc.from_term(value[2]) is not None
 
 
 def check(entry: Entry) -> str | None:
@@ -63,7 +63,7 @@ def parked(at_ms: int, wall_ms: int) -> int:
 
 def is_parked(entry: Entry) -> bool:
     """The time is compared with that of the write, so an ordinary reminder can be up to 199 years ahead."""
-    return bool(entry.value[0] >= (entry.stamp >> 32) + PARKED_MS - YEAR_MS)
+    return bool(entry.value[0] >= hlc.wall_ms(entry.stamp) + PARKED_MS - YEAR_MS)
 
 
 def due_ms(entry: Entry) -> int:

@@ -15,8 +15,8 @@ from collections.abc import Hashable, Iterable
 from typing import NamedTuple
 
 from barrel_p2p.cluster.reminders.kinds import PARKED_MS, SCHEDULE, kind_of
+from barrel_p2p.replication import hlc
 from barrel_p2p.replication.entry import Entry
-from barrel_p2p.replication.hlc import MAX_WALL_MS
 from barrel_p2p.replication.ormap import Change
 from barrel_p2p.support.tables import remove_inner
 
@@ -35,7 +35,7 @@ class Span(NamedTuple):
 
     def agrees_with(self, next_ms: int) -> bool:
         """Whether the writer may have planned this next run. For a late run, 0.2.0 stores the time of the write."""
-        return next_ms == self.next_ms or next_ms < self.next_ms <= self.entry.stamp >> 32
+        return next_ms == self.next_ms or next_ms < self.next_ms <= hlc.wall_ms(self.entry.stamp)
 
 
 class Progress:
@@ -55,7 +55,7 @@ class Progress:
             entry = new or old
             if entry is not None and (kind := kind_of(entry.key)) is not None and kind.startswith(SCHEDULE):
                 times = (*entry.key[1:], new.value[1]) if new is not None and new.live else ()
-                if len(times) == 2 and all(type(ms) is int and 0 <= ms < MAX_WALL_MS for ms in times):
+                if len(times) == 2 and all(type(ms) is int and 0 <= ms < hlc.MAX_WALL_MS for ms in times):
                     self._spans.setdefault(kind, {})[entry.index] = Span(times[0], times[1], entry)
                 elif entry.index in self._spans.get(kind, ()):
                     remove_inner(self._spans, kind, entry.index)

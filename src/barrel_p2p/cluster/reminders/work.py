@@ -17,6 +17,7 @@ from barrel_p2p.cluster.reminders.kinds import SCHEDULE, YEAR_MS, due_ms, is_par
 from barrel_p2p.cluster.reminders.progress import Progress, Span
 from barrel_p2p.cluster.reminders.runs import Job
 from barrel_p2p.cluster.reminders.timetable import MAKE_UP_MS, Timetable
+from barrel_p2p.replication import hlc
 from barrel_p2p.support.shown import shown
 from barrel_p2p.term.keys import term_key
 
@@ -81,7 +82,7 @@ class Handler(Work):
             return None
         at_ms = due_ms(entry)
         if not is_parked(entry):  # its writer didn't know that the kind has a function
-            at_ms = min((entry.stamp >> 32) + PARK_MS, at_ms - PARK_MS)
+            at_ms = min(hlc.wall_ms(entry.stamp) + PARK_MS, at_ms - PARK_MS)
         return Job(self.kind, entry.index, partition(entry.key), at_ms, (token(entry), is_parked(entry)))
 
     def begin(self, index: Hashable) -> Call | None:
