@@ -1,7 +1,9 @@
 """A node that runs shopping carts: ``python carts.py``."""
 
+import asyncio
+
 import barrel_p2p
-from barrel_p2p import Entity, method, receive
+from barrel_p2p import Entity, method
 
 
 class Cart(Entity):
@@ -20,7 +22,7 @@ class Cart(Entity):
 async def main(node):
     node.entities.register(Cart)
     print(f"{node.name} runs carts", flush=True)
-    await receive()
+    await asyncio.Event().wait()
 
 
 if __name__ == "__main__":

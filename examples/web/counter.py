@@ -1,9 +1,10 @@
 """A node with a server that counts the visits of pages."""
 
+import asyncio
 from collections import Counter
 
 import barrel_p2p
-from barrel_p2p import GenServer, receive
+from barrel_p2p import GenServer
 
 
 class Visits(GenServer):
@@ -18,7 +19,7 @@ class Visits(GenServer):
 async def main(node):
     await Visits.start_link(name="visits")
     print(f"{node.name} counts", flush=True)
-    await receive()
+    await asyncio.Event().wait()
 
 
 if __name__ == "__main__":
