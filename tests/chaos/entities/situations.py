@@ -122,6 +122,7 @@ async def frozen_host(cluster: Cluster, rng: Random) -> None:
 async def two_hosts(cluster: Cluster, rng: Random) -> None:
     """A stopped host keeps its vote in the embedded store. So that has no majority until this host is back."""
     stopped, killed = rng.sample(cluster.hosts, 2)
+    (survivor,) = (host for host in cluster.hosts if host not in (stopped, killed))
     cluster.phase(f"{stopped.name} stops and leaves two hosts", without=[stopped])
     await stopped.stop()
     await cluster.recover()
@@ -129,7 +130,7 @@ async def two_hosts(cluster: Cluster, rng: Random) -> None:
     cluster.phase(f"{killed.name}, one of two hosts, is killed", without=unserved)
     await killed.kill()
     await asyncio.sleep(LASTS)
-    await stopped.start()
+    await stopped.start(contact=survivor if killed is cluster.hosts[0] else None)  # A node needs a living contact.
     cluster.phase(f"{stopped.name} is back, and {killed.name} isn't")
     await asyncio.sleep(LASTS)
     await cluster.start()
