@@ -257,7 +257,7 @@ class Slot:
         held = {}
         for number in sorted(int(name) for name in os.listdir(self._locks) if name.isdecimal()):
             if self._handle is None or number != self._number:
-                handle = os.open(self._locks / str(number), os.O_RDWR)
+                handle = filesystem.open_private(self._locks / str(number))
                 try:
                     filesystem.lock(handle)
                 except BlockingIOError:
