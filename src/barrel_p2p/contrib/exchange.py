@@ -195,8 +195,8 @@ class Exchange:
                     send(asker, (self._pid, self._serve(request, asker)))
                 case (None, *request):
                     self._dropped += not self._serve(request, None)
-                case (reference, _, group, _) if reference == changes:
-                    self._changed(group)
+                case (reference, event, group, _) if reference == changes:
+                    self._changed(group, has_grown=event == "join")
                 case "sweep":
                     self._will_sweep = False
                     if not self._sweep():
@@ -241,16 +241,17 @@ class Exchange:
                     self._remove(group, channel)
         return True
 
-    def _changed(self, process_group: Any) -> None:
+    def _changed(self, process_group: Any, *, has_grown: bool = True) -> None:
         has_members = bool(self.node.groups.members(process_group, scope=SCOPE))
         match process_group:
             case (self._prefix, "reads", str(channel)) if has_members and channel not in self._reading:
                 if channel in self.inboxes.channels():
                     spawn(self._route, channel)
-            case (self._prefix, "added", str(group), str(channel)) if has_members:
-                self.normal_members.setdefault(group, set()).add(channel)
-            case (self._prefix, "added", str(group), str(channel)):
+            case (self._prefix, "added", str(group), str(channel)) if not has_members:
                 self._forget_normal(group, channel)
+            # After a discard the exchanges leave one by one, and the first must not bring the channel back.
+            case (self._prefix, "added", str(group), str(channel)) if has_grown:
+                self.normal_members.setdefault(group, set()).add(channel)
 
     # --- forgetting ---------------------------------------------------------------------------------------------------
 
