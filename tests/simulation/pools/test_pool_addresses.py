@@ -299,6 +299,31 @@ async def test_casts_wait_for_a_hung_worker_only_once(world):
 
 
 @story
+async def test_casts_wait_for_a_worker_that_computes_beyond_its_lease_and_avoid_one_that_has_long_hung(world):
+    caller, hung, busy = await world.cluster(3)
+    handled = []
+
+    class Recorder(Sink):
+        async def handle_cast(self, request):
+            handled.append(request)
+
+    for host in hung, busy:
+        await host.run(Recorder.start, name=POOL)
+    await asyncio.sleep(2)
+    await caller.run(call, POOL, b"x")
+    hung.block(600)
+    await asyncio.sleep(15)
+    await caller.run(call, POOL, b"x")
+    await asyncio.sleep(60)
+    busy.block(20)
+    await world.until(lambda: busy.name not in caller.node.members())
+    for number in range(20):
+        await caller.run(cast, POOL, number)
+    await asyncio.sleep(20)
+    assert handled == list(range(20))
+
+
+@story
 async def test_the_first_call_of_a_restarted_gateway_waits_until_it_has_joined(world):
     caller, (worker,), _ = await fleet(world, 1)
     await asyncio.sleep(5)
