@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections import OrderedDict
 from collections.abc import Callable
 from typing import Final, Literal
 
@@ -32,20 +31,18 @@ class Incident(Struct):
 class Incidents:
     def __init__(self, clock: Callable[[], float]) -> None:
         self._clock = clock
-        self._incidents: OrderedDict[tuple[What, str, str], Incident] = OrderedDict()
+        self._incidents: dict[tuple[What, str, str], Incident] = {}
 
-    def add(self, what: What, subject: str, detail: str, method: str = "") -> None:
+    def add(self, what: What, subject: str, detail: str, method: str = "", *, count: int = 1) -> None:
         now = self._clock()
         subject = subject[:MAX_SUBJECT]
-        key = (what, subject, method)
-        incident = self._incidents.get(key)
+        incident = self._incidents.get((what, subject, method))
         if incident is None or now - incident.last > KEEP_S:
             incident = Incident(what, subject, detail, since=now, last=now, method=method)
-            put_newest(self._incidents, key, incident, MAX_INCIDENTS)
-        self._incidents.move_to_end(key)
         incident.detail = detail
         incident.last = now
-        incident.count += 1
+        incident.count += count
+        put_newest(self._incidents, (what, subject, method), incident, MAX_INCIDENTS)
 
     def recent(self) -> list[Incident]:
         now = self._clock()

@@ -103,6 +103,8 @@ async def test_a_caller_counts_each_rejection_in_a_rush(world):
     rejected = sum(isinstance(result, Overloaded) for result in await web.run(program))
     assert rejected > 500
     assert series(web, "entity.call.failures")["cart", "overloaded"] == rejected
+    shed = [count for each in (web, host) for key, count in series(each, "entity.calls").items() if key[-1] == "shed"]
+    assert sum(shed) >= rejected  # The host also sheds calls that time out before its answer arrives.
 
 
 @story

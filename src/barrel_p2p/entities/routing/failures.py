@@ -6,12 +6,14 @@ import asyncio
 from collections.abc import Awaitable
 from typing import Any, Final
 
+from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.errors import CallError, CallTimeout, NodeDown, NoProc, Overloaded, Refused, StateUnavailable
 from barrel_p2p.metrics.instruments import CALL_FAILURES, CALLS
 from barrel_p2p.metrics.meter import MAX_NAMES
-from barrel_p2p.metrics.telemetry import OTHER, Telemetry
+from barrel_p2p.metrics.telemetry import OTHER
 from barrel_p2p.process.current import current
 from barrel_p2p.process.process import RUNNING
+from barrel_p2p.support.tables import add_count
 
 #: A class comes before its base class.
 _REASONS: Final = {
@@ -26,9 +28,11 @@ _CANCELLED: Final = "cancelled"
 
 
 class CallFailures:
-    def __init__(self, telemetry: Telemetry) -> None:
-        self._telemetry = telemetry
+    def __init__(self, context: ServiceContext) -> None:
+        self._context = context
+        self._telemetry = context.telemetry
         self._kinds: set[str] = set()
+        self._rejections: dict[tuple[str, bool], int] = {}  # unreported, by kind and by whether the entity runs
 
     async def counted(self, kind: str, call: Awaitable[Any]) -> Any:
         """Await a call, and count its failure. A refusal is an answer."""
@@ -47,9 +51,23 @@ class CallFailures:
                 self._telemetry.count(CALL_FAILURES, label, _CANCELLED)
             raise
 
-    def count_rejection(self, kind: str) -> None:
-        """Count a call that was rejected before there was anything to await."""
-        self._telemetry.count(CALL_FAILURES, self._label(kind), _REASONS[Overloaded])
+    def count_shed(self, kind: str, *, is_running: bool, count: int = 1) -> None:
+        """Count calls that this node hasn't sent, because of an overload."""
+        self._telemetry.count(CALLS, kind, "handle_call" if is_running else "init", "shed", by=count)
+        detail = "this node rejects calls, because the entities are overloaded"
+        self._context.runtime.incidents.add("rejected", kind, detail, count=count)
+
+    def count_rejection(self, kind: str, *, is_running: bool) -> None:
+        """Count a call that was shed before there was anything to await. A rush has thousands in one turn."""
+        if not self._rejections:
+            self._context.defer(self._report_rejections)
+        add_count(self._rejections, (kind, is_running), 1)
+
+    def _report_rejections(self) -> None:
+        for (kind, is_running), count in self._rejections.items():
+            self._telemetry.count(CALL_FAILURES, self._label(kind), _REASONS[Overloaded], by=count)
+            self.count_shed(kind, is_running=is_running, count=count)
+        self._rejections.clear()
 
     def _label(self, kind: str) -> str:
         return kind if kind in self._kinds else self._begin_series(kind)
@@ -61,6 +79,6 @@ class CallFailures:
             self._kinds.add(label)
             for reason in (*_REASONS.values(), _CANCELLED):
                 self._telemetry.count(CALL_FAILURES, label, reason, by=0)
-            for method in ("handle_call", "init"):  # of ``Router.rejection``
+            for method in ("handle_call", "init"):  # of ``count_shed``
                 self._telemetry.count(CALLS, label, method, "shed", by=0)
         return label

@@ -35,7 +35,6 @@ from barrel_p2p.errors import (
     StateUnavailable,
 )
 from barrel_p2p.membership.unleased import is_gone
-from barrel_p2p.metrics.instruments import CALLS
 from barrel_p2p.process.call import GEN_CALL, GEN_CAST, NamedCall, isolated, overloaded
 from barrel_p2p.process.isolation import Isolation
 from barrel_p2p.process.names import Resolver, ServerName, entity
@@ -111,7 +110,7 @@ class Router(Driver, Resolver):
         self._waiting: dict[_Message, None] = {}
         self._questions: dict[tuple[str, Atom], list[routes.Ask]] = {}  # Those of one turn share their messages.
         self._watches = Tasks(context.runtime.loop)  # of hosts that may be gone
-        self._failures = CallFailures(context.telemetry)
+        self._failures = CallFailures(context)
         self._limiter = Limiter(context, self)
         self._probes = Probes(context, send)
         self._lookups: dict[asyncio.Future[Pid], None] = {}  # These calls wait for a pid.
@@ -134,8 +133,8 @@ class Router(Driver, Resolver):
         if call.kind is GEN_CALL and self.is_limiting():
             answer = self._limiter.call(key, call)
             if answer is None:
-                self._failures.count_rejection(key[0])
-                raise self.rejection(key, call.to)
+                self._failures.count_rejection(key[0], is_running=key in self._routes.pids)
+                raise overloaded(call.to)
         else:
             answer = call_entity(self, call, self._routes.pids.get(key), call.timeout)
         return self._failures.counted(key[0], answer)
@@ -253,8 +252,7 @@ class Router(Driver, Resolver):
             key = Key(term)
             if not is_running or self._routes.unavailable_reason(kind, key, self._context.now()):
                 return self._not_found(kind, key, expired_after)
-        self._context.telemetry.count(CALLS, kind, "handle_call" if is_running else "init", "shed")
-        self._runtime.incidents.add("rejected", kind, "this node rejects calls, because the entities are overloaded")
+        self._failures.count_shed(kind, is_running=is_running)
         return overloaded(to)
 
     # --- messages that wait -------------------------------------------------------------------------------------------
