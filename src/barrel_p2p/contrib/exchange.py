@@ -68,6 +68,8 @@ class Exchange:
         self._will_sweep = False
         self._members: dict[str, dict[str, float]] = {}  # the specific channels of each group, with their expiry
         self._added: dict[tuple[str, str], float] = {}  # groups with the normal channels that this exchange has added
+        # The process groups lag behind the requests, and their late news must not undo these recent discards.
+        self._discarded: dict[tuple[str, str], float] = {}
         self._reading: dict[str, float] = {}  # normal channels, with the time of the latest ``receive``
         self._silent: set[Pid] = set()  # Nobody waits for these exchanges, until they answer again.
         self._dropped = 0
@@ -195,8 +197,8 @@ class Exchange:
                     send(asker, (self._pid, self._serve(request, asker)))
                 case (None, *request):
                     self._dropped += not self._serve(request, None)
-                case (reference, event, group, _) if reference == changes:
-                    self._changed(group, has_grown=event == "join")
+                case (reference, _, group, _) if reference == changes:
+                    self._changed(group)
                 case "sweep":
                     self._will_sweep = False
                     if not self._sweep():
@@ -226,12 +228,15 @@ class Exchange:
                 self._members.setdefault(group, {})[channel] = time.monotonic() + self._group_expiry
                 self.node.pubsub.subscribe(self.topic_of(group))
             case ["add", str(group), str(channel)]:
+                self._discarded.pop((group, channel), None)
                 self.normal_members.setdefault(group, set()).add(channel)
                 if asker is not None and asker.node == self.node.name:
                     if (group, channel) not in self._added:
                         self.node.groups.join((self._prefix, "added", group, channel), scope=SCOPE)
                     self._added[group, channel] = time.monotonic() + self._group_expiry
             case ["discard", str(group), str(channel)]:
+                if not token_in(channel):
+                    self._discarded[group, channel] = time.monotonic()
                 self._remove(group, channel)
                 self._forget_normal(group, channel)
             case ["flush"]:
@@ -241,7 +246,7 @@ class Exchange:
                     self._remove(group, channel)
         return True
 
-    def _changed(self, process_group: Any, *, has_grown: bool = True) -> None:
+    def _changed(self, process_group: Any) -> None:
         has_members = bool(self.node.groups.members(process_group, scope=SCOPE))
         match process_group:
             case (self._prefix, "reads", str(channel)) if has_members and channel not in self._reading:
@@ -249,8 +254,7 @@ class Exchange:
                     spawn(self._route, channel)
             case (self._prefix, "added", str(group), str(channel)) if not has_members:
                 self._forget_normal(group, channel)
-            # After a discard the exchanges leave one by one, and the first must not bring the channel back.
-            case (self._prefix, "added", str(group), str(channel)) if has_grown:
+            case (self._prefix, "added", str(group), str(channel)) if (group, channel) not in self._discarded:
                 self.normal_members.setdefault(group, set()).add(channel)
 
     # --- forgetting ---------------------------------------------------------------------------------------------------
@@ -280,9 +284,10 @@ class Exchange:
         for channel, read_at in list(self._reading.items()):
             if now - read_at >= self._sweep_s:
                 self.forget_reader(channel)
+        self._discarded = {key: at for key, at in self._discarded.items() if now - at < self._sweep_s}
         self._trust(self._silent)  # a ping ends with its connection
         if self._dropped:
             text = "%d messages of %s were dropped, because their channels were full: their readers are slow or gone"
             log.warning(text, self._dropped, self._prefix)
             self._dropped = 0
-        return self.inboxes.drop_expired() or bool(self._members or self._added or self._reading)
+        return self.inboxes.drop_expired() or bool(self._members or self._added or self._reading or self._discarded)
