@@ -217,6 +217,8 @@ class Pair:
             side.eval(side.tell_worker(self.other(side).name))
         for side in self.sides:
             assert side.eval(side.watch(self.other(side).name)) == "ok"
+        self.shout(1)  # It follows the links, which a cut would otherwise lose on their way.
+        self.check_order(1)
 
     def shout(self, count: int) -> None:
         for side in self.sides:
