@@ -18,6 +18,7 @@ from collections.abc import Callable, Iterator
 from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Any
+from urllib.request import Request
 
 import pytest
 
@@ -97,7 +98,7 @@ def line_with(process: subprocess.Popen[str], text: str) -> None:
     assert any(text in line for line in process.stdout), f"{process.args} ended and never printed {text!r}"
 
 
-def get(url: str) -> str | None:
+def get(url: str | Request) -> str | None:
     """The answer of a web server, or None if nobody listens yet."""
     try:
         with urllib.request.urlopen(url, timeout=30) as answer:
@@ -198,6 +199,14 @@ def web(stage: Stage) -> None:
     assert json.loads(get(f"http://127.0.0.1:{port}/home")) == {"page": "home", "visits": 2}
 
 
+def django(stage: Stage) -> None:
+    line_with(stage.start("carts.py"), "runs carts")
+    port = reserve_port()
+    stage.start("-m", "gunicorn", "--bind", f"127.0.0.1:{port}", "--no-control-socket", "shop:application")
+    block_until(lambda: get(Request(f"http://127.0.0.1:{port}/ann/tea", method="POST")), 90)
+    assert json.loads(get(Request(f"http://127.0.0.1:{port}/ann/jam", method="POST")))["items"] == ["tea", "jam"]
+
+
 def dashboard(stage: Stage) -> None:
     port = reserve_port()  # the page's port may be taken
     source = stage.program.files["main.py"]
@@ -233,6 +242,7 @@ STORIES: dict[str, Callable[[Stage], None]] = {
     "examples/chat": demo_with_exact_output,
     "examples/demo": demo,
     "examples/deploy": deploy,
+    "examples/django": django,
     "examples/fleet": fleet,
     "examples/orders": orders,
     "examples/phoenix": phoenix,
