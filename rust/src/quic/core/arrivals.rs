@@ -7,13 +7,23 @@ use crate::quic::connection::{Connection, Phase};
 use crate::quic::gate::{FirstPacket, Verdict};
 use crate::quic::reason::CloseReason;
 use crate::quic::Event;
-use quinn_proto::{ConnectionEvent, DatagramEvent, Incoming};
+use bytes::BytesMut;
+use quinn_proto::{ConnectionEvent, ConnectionHandle, DatagramEvent, Incoming, Transmit};
+use quinn_udp::RecvMeta;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, Instant};
 
 /// Batches read in one call, so that a flood on one socket leaves time for the others.
 const RECEIVE_ROUNDS: usize = 4;
+
+/// A datagram that belongs to a connection.
+struct Packet {
+    event: ConnectionEvent,
+    from: SocketAddr,
+    size: usize,
+    is_on_current_socket: bool,
+}
 
 impl Core {
     /// Reads what arrived on one socket. The socket may be one that a connection left.
@@ -67,63 +77,89 @@ impl Core {
         now: Instant,
         touched: &mut Vec<u64>,
     ) {
-        let mut incoming = Vec::new();
-        let Some(endpoint) = self.endpoints.get_mut(&fd) else {
-            return;
-        };
+        let mut dialers = Vec::new();
         for (meta, datagram) in self.arena.take(count) {
             let size = datagram.len();
-            let first = FirstPacket::read(&datagram).filter(|_| endpoint.is_listener);
-            let shut = first.is_some_and(|first| !self.gate.may_look(first, now));
-            if shut && first == Some(FirstPacket::OtherVersion) {
-                self.gate.overlooked();
-                continue;
-            }
-            if first.is_some() && shut != endpoint.is_shut {
-                endpoint.configure(shut, &self.configs);
-            }
-            self.packet.clear();
-            // A listener on all interfaces must answer from the address that was asked.
-            let local_ip = meta
-                .dst_ip
-                .filter(|_| endpoint.address.ip().is_unspecified());
-            let event =
-                endpoint
-                    .quinn
-                    .handle(now, meta.addr, local_ip, None, datagram, &mut self.packet);
-            if first.is_some() && !matches!(event, Some(DatagramEvent::ConnectionEvent(..))) {
-                if shut {
-                    self.gate.overlooked();
-                } else {
-                    self.gate.looked(now);
-                }
-            }
-            match event {
-                None => {}
+            match self.look_at(fd, &meta, datagram, now) {
                 Some(DatagramEvent::ConnectionEvent(handle, event)) => {
-                    let id = endpoint.ids.get(&handle);
-                    let Some(connection) = id.and_then(|id| self.connections.get_mut(id)) else {
-                        continue;
+                    let packet = Packet {
+                        event,
+                        from: meta.addr,
+                        size,
+                        is_on_current_socket: current,
                     };
-                    if take_packet(connection, event, meta.addr, size, current) {
-                        let linger = Duration::from_millis(self.options.linger_ms);
-                        self.left.linger(fd, now + linger);
-                    }
-                    if let Some(ports) = &mut self.ports {
-                        follow_port(connection, ports);
-                    }
-                    touched.push(connection.id());
+                    touched.extend(self.hand_over(fd, handle, packet, now));
                 }
                 Some(DatagramEvent::NewConnection(new)) => {
-                    incoming.push((new, size as u64, meta.dst_ip));
+                    dialers.push((new, size as u64, meta.dst_ip));
                 }
-                Some(DatagramEvent::Response(transmit)) => {
-                    endpoint.socket.send(transmit, &self.packet[..]);
-                }
+                Some(DatagramEvent::Response(transmit)) => self.respond(fd, transmit),
+                None => {}
             }
         }
-        for (new, size, local_ip) in incoming {
+        for (new, size, local_ip) in dialers {
             touched.extend(self.admit(fd, new, size, local_ip, now));
+        }
+    }
+
+    /// Lets quinn read a datagram, as far as the gate allows.
+    fn look_at(
+        &mut self,
+        fd: RawFd,
+        meta: &RecvMeta,
+        datagram: BytesMut,
+        now: Instant,
+    ) -> Option<DatagramEvent> {
+        let endpoint = self.endpoints.get_mut(&fd)?;
+        let first = FirstPacket::read(&datagram).filter(|_| endpoint.is_listener);
+        let shut = first.is_some_and(|first| !self.gate.may_look(first, now));
+        if shut && first == Some(FirstPacket::OtherVersion) {
+            self.gate.overlooked();
+            return None;
+        }
+        if first.is_some() && shut != endpoint.is_shut {
+            endpoint.configure(shut, &self.configs);
+        }
+        self.packet.clear();
+        // A listener on all interfaces must answer from the address that was asked.
+        let is_on_all_interfaces = endpoint.address.ip().is_unspecified();
+        let local_ip = meta.dst_ip.filter(|_| is_on_all_interfaces);
+        let quinn = &mut endpoint.quinn;
+        let event = quinn.handle(now, meta.addr, local_ip, None, datagram, &mut self.packet);
+        if first.is_some() && !matches!(event, Some(DatagramEvent::ConnectionEvent(..))) {
+            if shut {
+                self.gate.overlooked();
+            } else {
+                self.gate.looked(now);
+            }
+        }
+        event
+    }
+
+    /// Gives a packet to its connection, and returns the number of that connection.
+    fn hand_over(
+        &mut self,
+        fd: RawFd,
+        handle: ConnectionHandle,
+        packet: Packet,
+        now: Instant,
+    ) -> Option<u64> {
+        let id = *self.endpoints.get(&fd)?.ids.get(&handle)?;
+        let connection = self.connections.get_mut(&id)?;
+        if take_packet(connection, packet) {
+            let linger = Duration::from_millis(self.options.linger_ms);
+            self.left.linger(fd, now + linger);
+        }
+        if let Some(ports) = &mut self.ports {
+            follow_port(connection, ports);
+        }
+        Some(id)
+    }
+
+    /// Sends what quinn has answered to a datagram without a connection.
+    fn respond(&mut self, fd: RawFd, transmit: Transmit) {
+        if let Some(endpoint) = self.endpoints.get_mut(&fd) {
+            endpoint.socket.send(transmit, &self.packet);
         }
     }
 
@@ -240,20 +276,13 @@ impl Core {
     }
 }
 
-/// Gives a connection its packet. `current`: it came on the connection's present socket. Returns whether the packet
-/// has proven a new path.
-fn take_packet(
-    connection: &mut Connection,
-    event: ConnectionEvent,
-    from: SocketAddr,
-    size: usize,
-    current: bool,
-) -> bool {
+/// Returns whether the packet has proven a new path.
+fn take_packet(connection: &mut Connection, packet: Packet) -> bool {
     let mut proven = false;
     guarded(connection, |c| {
         let before = c.path.unproven.then(|| c.frames_received());
-        c.take(event, from, size);
-        proven = c.note_path(current, before);
+        c.take(packet.event, packet.from, packet.size);
+        proven = c.note_path(packet.is_on_current_socket, before);
     });
     connection.unflushed = true;
     proven
