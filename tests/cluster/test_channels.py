@@ -172,13 +172,14 @@ async def test_each_message_of_a_normal_channel_waits_for_one_of_its_readers(lay
         reader.cancel()
 
 
-async def test_a_discarded_channel_stays_out_while_a_worker_that_has_added_it_lags(layers):
+@pytest.mark.parametrize("remove", [lambda layer: layer.group_discard("all", "jobs"), lambda layer: layer.flush()])
+async def test_a_removed_channel_stays_out_while_a_worker_that_has_added_it_lags(layers, remove):
     sender, quick, slow = await layers(3)
     for layer in quick, slow:
         await layer.group_add("all", "jobs")
     goes_on = threading.Event()
     state(slow).loop.call_soon_threadsafe(goes_on.wait, LIMIT)
-    await sender.group_discard("all", "jobs")
+    await remove(sender)
     await sender.group_send("all", {"number": -1})
     goes_on.set()
     await sender.send("jobs", END)

@@ -235,15 +235,9 @@ class Exchange:
                         self.node.groups.join((self._prefix, "added", group, channel), scope=SCOPE)
                     self._added[group, channel] = time.monotonic() + self._group_expiry
             case ["discard", str(group), str(channel)]:
-                if not token_in(channel):
-                    self._discarded[group, channel] = time.monotonic()
-                self._remove(group, channel)
-                self._forget_normal(group, channel)
+                self._discard(group, channel)
             case ["flush"]:
-                self.inboxes.clear()
-                self.normal_members.clear()
-                for group, channel, _ in self._memberships():
-                    self._remove(group, channel)
+                self._flush()
         return True
 
     def _changed(self, process_group: Any) -> None:
@@ -262,6 +256,19 @@ class Exchange:
     def _memberships(self) -> list[tuple[str, str, float]]:
         specific = [(group, *member) for group, members in self._members.items() for member in members.items()]
         return specific + [(*key, end) for key, end in self._added.items()]
+
+    def _flush(self) -> None:
+        self.inboxes.clear()
+        normal = [(group, channel) for group, channels in self.normal_members.items() for channel in channels]
+        own = [(group, channel) for group, channel, _ in self._memberships()]
+        for group, channel in normal + own:
+            self._discard(group, channel)
+
+    def _discard(self, group: str, channel: str) -> None:
+        if not token_in(channel):
+            self._discarded[group, channel] = time.monotonic()
+        self._remove(group, channel)
+        self._forget_normal(group, channel)
 
     def _remove(self, group: str, channel: str) -> None:
         if self._added.pop((group, channel), None) is not None:
