@@ -24,7 +24,7 @@ from barrel_p2p.errors import ConfigError
 from barrel_p2p.groups.service import GROUPS
 from barrel_p2p.net.host_watch import source_address
 from barrel_p2p.node.config import without_those_of_the_node
-from barrel_p2p.node.node import Node
+from barrel_p2p.node.node import PING_S, Node
 from barrel_p2p.node.node_options import NodeOptions
 from barrel_p2p.node.settings import read_arguments
 from barrel_p2p.overlay.service import Overlay
@@ -39,7 +39,6 @@ LOOPBACK: Final = "127.0.0.1"
 ELSEWHERE: Final = "192.0.2.1"  # an address of RFC 5737 that belongs to nobody: packets to it take the default route
 PREFIX: Final = "barrel-p2p-client-"  # of temporary directories
 JOIN_S: Final = 10  # enough for nodes that start at the same time; not measured
-PING_S: Final = 7.0  # the default of ``Node.ping``
 RETRY_MS: Final = 1_000  # until the contacts are tried again
 NEW_S: Final = 60  # a client locks its directory much sooner
 

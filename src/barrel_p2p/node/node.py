@@ -68,6 +68,8 @@ from barrel_p2p.term.types import Atom, Pid
 if TYPE_CHECKING:
     from barrel_p2p.node.statistics import PeerInfo, Statistics
 
+PING_S: Final = 7.0  # Erlang's ``net_setuptime``
+
 _ANY_THREAD: Final = """
     active_view export lifespan members nodes passive_view path_stats peer_info process statistics
 """
@@ -501,7 +503,7 @@ class Node:
         self._kernel.kept_peers.forget(Atom(name))
         return self._kernel.connections.disconnect(Atom(name))
 
-    async def ping(self, name: str, timeout: float = 7.0) -> bool:
+    async def ping(self, name: str, timeout: float = PING_S) -> bool:
         """Whether a node answers within ``timeout`` seconds. Connects to the node if necessary (``net_adm:ping``)."""
         peer = validate_node_name(name)
         return peer == self.name or await self._kernel.ping(peer, timeout)
