@@ -90,9 +90,16 @@ async def receive(match: Callable[[Any], Any] | None = None, timeout: float | No
     # Twin in Rust: `begin_wait` in rust/src/py/fast/processes.rs. Change both.
     process = _current() or current_process()
     mailbox = process.mailbox
-    if mailbox and process.runtime.now() >= process.slice_end:
-        process.end_slice()
     reductions = process.reductions
+    if mailbox:
+        now = process.runtime.now  # CPython wouldn't specialize ``runtime.now()``, because it is no method.
+        if now() >= process.slice_end:
+            process.end_slice()
+            reductions = process.reductions
+        elif reductions > 0 and match is None:
+            process.reductions = reductions - 1
+            process.taken += 1
+            return mailbox.popleft()
     if reductions > 0:
         process.reductions = reductions - 1
         if match is None:
