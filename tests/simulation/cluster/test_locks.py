@@ -10,6 +10,7 @@ import pytest
 from barrel_p2p import CallTimeout, LockLost, NameTaken, exit, spawn
 from barrel_p2p.cluster.election import votes
 from barrel_p2p.cluster.election.locks import Locks
+from barrel_p2p.cluster.election.service import ElectionService
 from barrel_p2p.testing.world import Killed, World
 from harness.internals import service_of
 from harness.samples import seeds
@@ -189,6 +190,17 @@ async def test_a_stop_returns_its_votes_over_a_slow_link(world):
     await holder.stop()
 
     await world.until(waiting.done, within=1)
+
+
+@story
+async def test_a_holder_forgets_a_voter_that_has_died_during_its_turn(world):
+    holder, voter, dead = await voters(world)
+    held = await holding(world, holder, 60)
+
+    dead.kill()
+    await held
+
+    assert list(service_of(holder.node, ElectionService)._votes._repaid) == [voter.name]
 
 
 @story

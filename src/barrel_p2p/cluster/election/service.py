@@ -299,7 +299,7 @@ class VotesDriver(PeerDriver):
             case votes.SendTo(peer, message):
                 if not self._context.is_connected(peer):
                     self._dialled[peer] = None
-                if message[0] == votes.FREE:
+                if message[0] == votes.FREE and self._membership.table[peer].is_alive:
                     self._repaid[peer] = None
                 self._send(peer, message, dial=True, urgency=Urgency.ALWAYS)
             case votes.Waiting():
