@@ -17,6 +17,7 @@ from barrel_p2p.cluster.reminders.runs import STALE
 from barrel_p2p.groups.service import GROUPS
 from barrel_p2p.maps.map import PREFIX
 from barrel_p2p.membership.owned_map import MAX_GONE
+from barrel_p2p.membership.packing import MAX_SLOTS
 from barrel_p2p.membership.service import ERLANG_LEASES, NODE_LEASES
 from barrel_p2p.node.node import Node
 from barrel_p2p.overlay.hyparview.links import MAX_INSISTENT
@@ -50,6 +51,7 @@ MAX_BYTES: Final = 16 << 20  # of all services on one node
 SHARES: Final = 16  # each node may take a sixteenth of that
 SHARE: Final = "bytes of one node's services on another one"
 KEYS: Final = tuple(range(16))  # of the shared map, which users write
+_OF_ENTRIES: Final = (".map._live", ".map._dead", ".map._dead_in", ".map._dead_in[]")  # at most one row for each entry
 
 
 def tighten(state: Callable[[Atom], Any], scenario: Scenario) -> None:
@@ -93,6 +95,8 @@ def of_tables(scenario: Scenario, members: int) -> dict[str, int]:
         "leases._renewed": nodes + 1,
         "leases._unconfirmed": nodes,
         "erlang_leases._emitted": nodes,
+        "_table._peers": 2 * nodes + 1,
+        **dict.fromkeys(("_outgoing._rows", "_outgoing._slots", "_incoming[]._rows", "_incoming[]._slots"), MAX_SLOTS),
         "_search._searches": search.MAX_SEARCHES + len(KEYS),
         "._gone": MAX_GONE,
         "table._alive": 2 * nodes + 1,
@@ -101,14 +105,15 @@ def of_tables(scenario: Scenario, members: int) -> dict[str, int]:
         "_votes.machine._waiting": MAX_BALLOTS,
         "._alarms": 2 * MAX_ENTRIES + STALE,
         "._jobs": MAX_ENTRIES,
+        ".due[]": MAX_ENTRIES,
         "._queues._peers": send_queues.MAX_QUEUES,
         "._queues._peers[].queue": send_queues.MAX_QUEUED,
         ".seen._spans": version_vector.MAX_WRITERS,
         ".seen._heard": version_vector.MAX_WRITERS,
         ".map._buckets": BUCKETS,
         SHARE: MAX_BYTES // SHARES,
-        **dict.fromkeys((".map._live", ".map._dead", ".map._bytes_of", ".map._live_of"), MAX_ENTRIES),
+        **dict.fromkeys((*_OF_ENTRIES, ".map._bytes_of", ".map._live_of", "._index.checksums"), MAX_ENTRIES),
         **dict.fromkeys(("._index.shown", "._index.of_node", "._awaited", "._hidden", "._reviews"), MAX_ENTRIES),
-        **dict.fromkeys((f"{SHARED}].map._live", f"{SHARED}].map._dead"), SHARED_ENTRIES),
-        **dict.fromkeys((f"{TIGHT}].map._live", f"{TIGHT}].map._dead"), TIGHT_ENTRIES),
+        **{f"{SHARED}]{table}": SHARED_ENTRIES for table in _OF_ENTRIES},
+        **{f"{TIGHT}]{table}": TIGHT_ENTRIES for table in _OF_ENTRIES},
     }
