@@ -107,7 +107,7 @@ mutate: setup $(VENV)/.mutate  ## Small changes to a module that no test notices
 sim: setup  ## Simulated clusters of the protocol machines, faults included: the standard scenarios, as a table
 	$(BIN)/barrel sim --all
 
-sim-long: setup  ## The long forms, for a release: 200 whole nodes, a day beside a malicious member, 200 races for global names
+sim-long: setup  ## The long forms, for a release: 200 whole nodes, a day beside a malicious member, 200 races for global names (some 90 minutes of CPU time)
 	$(BIN)/barrel sim services --nodes 200
 	$(BIN)/barrel sim tests/simulation/overlay/malicious_day.toml
 	TEST_NODES=100 TEST_SEEDS=200 $(PYTEST) -n auto tests/simulation/membership/test_distant_nodes.py tests/simulation/global_names/test_global_names.py
