@@ -128,5 +128,6 @@ def test_all_tables_with_a_bound_exist() -> None:
         cluster.clock.run(30_000)
         cluster.measure()
     found = cluster.growth.samples[-1]
-    missing = [end for end in cluster.bounds() if not any(path.endswith(end) for path in found)]
+    ends = [end.removesuffix("[]") for end in cluster.bounds()]  # An empty table has no inner ones.
+    missing = [end for end in ends if not any(path.endswith(end) for path in found)]
     assert [end for end in missing if not end.endswith("[].queue")] == []
