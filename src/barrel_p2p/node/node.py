@@ -504,7 +504,10 @@ class Node:
         return self._kernel.connections.disconnect(Atom(name))
 
     async def ping(self, name: str, timeout: float = PING_S) -> bool:
-        """Whether a node answers within ``timeout`` seconds. Connects to the node if necessary (``net_adm:ping``)."""
+        """Whether a node answers within ``timeout`` seconds. Connects to the node if necessary (``net_adm:ping``).
+
+        By default it waits for seven seconds.
+        """
         peer = validate_node_name(name)
         return peer == self.name or await self._kernel.ping(peer, timeout)
 
