@@ -205,7 +205,7 @@ release-check:  ## All checks of a release (root only, some hours)
 lock: setup  ## Lock the versions of the development tools, after a change of pyproject.toml (UPGRADE=1 takes the newest)
 	@$(PIP) uv
 	$(BIN)/uv pip compile --quiet --universal --python-version 3.11 --no-annotate --custom-compile-command "make lock" \
-	    $(addprefix --extra ,dev docs mutate wheel) $(if $(UPGRADE),--upgrade) --output-file $(LOCK) pyproject.toml
+	    $(addprefix --extra ,dev docs mutate wheel) --group companions $(if $(UPGRADE),--upgrade) --output-file $(LOCK) pyproject.toml
 
 audit: setup  ## Known vulnerabilities of the Rust and Python packages, from the databases of RustSec and PyPI
 	@command -v cargo-audit >/dev/null || cargo install --locked cargo-audit
@@ -271,7 +271,7 @@ $(VENV)/.packages: pyproject.toml $(LOCK)
 	@$(BIN)/python -c "import tomllib" 2> /dev/null || rm -rf $(VENV)  # one of an older Python would keep that Python
 	@echo "making $(VENV) and installing the Python packages into it"
 	@$(PYTHON) -m venv $(VENV)
-	@$(BIN)/python .ci/requirements.py dependencies dev > $(VENV)/requirements.txt
+	@$(BIN)/python .ci/requirements.py dependencies dev companions > $(VENV)/requirements.txt
 	@$(PIP) -c $(LOCK) -r $(VENV)/requirements.txt
 	@touch $@
 

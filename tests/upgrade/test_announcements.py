@@ -62,7 +62,7 @@ def features_asked_for(release: Release) -> set[str]:
     sources = "".join(file.read_text() for file in (release.tree / "src").rglob("*.py"))
     definition = (release.tree / "src/barrel_p2p/distribution/announcement.py").read_text()
     values = dict(re.findall(r'([A-Z_]+) = "(\w+)"', definition))
-    return {values[name] for name in re.findall(r"\bFeature\.([A-Z_]+)", sources)}
+    return {values[name] for name in re.findall(r"(?<!``)\bFeature\.([A-Z_]+)", sources)}  # not in docstrings
 
 
 @pytest.mark.parametrize("it_dials", [True, False])

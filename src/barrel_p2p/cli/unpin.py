@@ -16,7 +16,6 @@ from barrel_p2p.support.shown import printable
 from barrel_p2p.term.node_name import validate_node_name
 
 ANSWER_S: Final = 30.0  # The node waits for its disk.
-DISCONNECTS_SINCE: Final = 7  # the protocol version
 
 
 async def unpin_on(peers: list[str], arguments: argparse.Namespace) -> int:
@@ -51,7 +50,4 @@ async def _ask(arguments: argparse.Namespace, name: Atom) -> bool:
             raise Refused(f"it has not answered within {ANSWER_S:g} s. It is safe to repeat the command") from None
     if not isinstance(answer, bool):
         raise Refused(str(answer))
-    if channel is not None and channel.announcement is not None and channel.announcement.newest < DISCONNECTS_SINCE:
-        text = f"it has removed the pin, but runs {channel.announcement}, which keeps an open connection to {name}"
-        print(f"barrel: {visitor.target}: {text}. Restart it to close that connection", file=sys.stderr)
     return answer

@@ -31,7 +31,6 @@ class Feature(StrEnum):
     APP_FAILURES = "barrel_p2p_app_failures"
     COPIES = "barrel_p2p_copies"
     DETOURS = "barrel_p2p_detours"
-    CREDITS = "barrel_p2p_credits"
     ENTITIES = "barrel_p2p_entities"
     GLOBAL_NAMES = "barrel_p2p_global"
     GLOBAL_TABLE = "barrel_p2p_global_replica"
@@ -93,7 +92,7 @@ class Announcement(Struct, frozen=True, omit_defaults=True):
 
 
 #: Each release raises both versions, so that it shares a cluster with the release before it, and with no earlier one.
-OURS: Final = Announcement(__version__, oldest=6, newest=7, features=frozenset(feature.value for feature in Feature))
+OURS: Final = Announcement(__version__, oldest=7, newest=8, features=frozenset(feature.value for feature in Feature))
 
 #: A Python node that announces nothing.
 SILENT: Final = Announcement("0.1.0", oldest=1, newest=1, features=frozenset())

@@ -47,7 +47,7 @@ class Negotiated(Struct, frozen=True, kw_only=True):
         python_peer: The peer is a node of this library. It gets ``""`` back as ``str``, and reads long frames well.
         native_records: The peer offered the NATIVE_RECORDS flag. Otherwise ``send`` refuses such a record.
         lanes: Both sides have ``Feature.LANES``.
-        credits: Both sides have ``Feature.GRANTS``, which comes with ``Feature.CREDITS``.
+        credits: Both sides have ``Feature.GRANTS``.
     """
 
     fragments: bool
