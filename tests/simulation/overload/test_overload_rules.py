@@ -297,3 +297,17 @@ async def test_answers_that_a_busy_caller_reads_late_do_not_spread_its_line_over
 
     assert await caller.run(burst) == [0] * 3000
     assert not waited_at_key
+
+
+@story
+async def test_batches_that_fit_their_timeout_pass_soon_after_one_that_does_not(world):
+    (host,) = await world.cluster(1, lambda node: node.entities.register("worker", lambda: Worker(world, [])))
+
+    async def failures_of(size):
+        calls = [Worker.ref(1).work(number, 0.09) for number in range(size)]
+        results = await asyncio.gather(*calls, asyncio.sleep(4), return_exceptions=True)
+        return sum(isinstance(result, CallError) for result in results)
+
+    await world.until(lambda: host.node.ready)
+    failures = [await host.run(failures_of, size) for size in (80, 30, 30, 30, 30)]
+    assert failures[0] and not any(failures[2:])

@@ -14,7 +14,6 @@ from itertools import islice
 from typing import Any, Final
 
 from barrel_p2p.entities.overload.estimator import ANY_METHOD, EVIDENCE_FRACTION, Estimator, InFlight
-from barrel_p2p.entities.overload.throttle import SLOW_FRACTION
 from barrel_p2p.entities.request import Call, call_in
 from barrel_p2p.errors import Refused
 from barrel_p2p.process.call import OVERLOADED
@@ -22,9 +21,9 @@ from barrel_p2p.process.process import Process
 from barrel_p2p.servers.results import NOREPLY
 
 SCAN_INTERVAL_S: Final = 0.05  # A mailbox that drains more quickly than this is never scanned.
-#: An overloaded mailbox begins no call whose answer would count as slow. With less in reserve, each long job makes the
-#: calls behind it time out, and their retries keep the overload alive.
-RESERVE: Final = 1 - SLOW_FRACTION
+#: An overloaded mailbox keeps this share of a call's timeout in reserve. Without it, each long job makes the calls
+#: behind it time out, and their retries keep the overload alive. A larger share rejects batches that fit their timeout.
+RESERVE: Final = 0.4
 
 SHED: Final = Refused(OVERLOADED)
 
