@@ -32,8 +32,8 @@ TEXTS = {
     "keys list": "List the pinned keys of other nodes: name, fingerprint and public key in hexadecimal.",
     "keys pin": "Trust a public key for a node. KEY is the line `public` that `barrel keys show` prints for that node.",
     "keys unpin": "Remove the pinned key of a node. In trust mode tofu, the next key that the node presents is pinned. "
-    "With --on, each of these nodes also closes its connection to NODE. Without --on or --data-dir, the pin is that of "
-    "this command.",
+    "With --on, each node in strict mode also closes its connection to NODE. Without --on or --data-dir, the pin is "
+    "that of this command.",
     "keys export": "Print the pins as `barrel keys pin` commands, to run on another machine. With NODE, also print the "
     "key of the node that owns DIR. With --own, print only that key, as for admitting an operator.",
     "keys rotate": "Replace the key of the stopped node that owns DIR. The old key endorses the new one and is kept "

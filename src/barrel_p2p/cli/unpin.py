@@ -1,4 +1,4 @@
-"""``barrel keys unpin NODE --on PEER``: removes a pin from running nodes, which also disconnect that node."""
+"""``barrel keys unpin NODE --on PEER``: removes a pin from running nodes. In strict mode they disconnect NODE."""
 
 from __future__ import annotations
 

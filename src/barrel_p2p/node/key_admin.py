@@ -1,5 +1,6 @@
 """Lets the nodes in ``admin_nodes`` remove a pin of this node while it runs: ``barrel keys unpin --on``.
-The connection to that name closes too.
+In strict mode, the connection to that name closes too. With trust on first use it stays open, because that node would
+reconnect, and its old key would be pinned again.
 
 The request is ``{Pid, Name}``. That process gets ``{SERVICE, WasPinned}``, or ``{SERVICE, Text}`` with a refusal.
 """
@@ -47,7 +48,8 @@ class KeyAdmin(NodeService):
             was_pinned = keys.unpin(name)
         except ConfigError as error:
             return f"{node} has kept the pin: {error}"
-        if name != channel.name:  # A pin decides only about the next connection. The asker needs its answer.
+        is_revoked = self._kernel.options.trust_mode == "strict"
+        if is_revoked and name != channel.name:  # The asker needs its answer.
             self._kernel.connections.disconnect(name)
         if was_pinned:
             log.warning("%s has removed the pin of %s", channel.name, name, extra={"peer": channel.name})

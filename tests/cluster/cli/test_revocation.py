@@ -41,6 +41,18 @@ async def test_unpin_closes_the_connections_and_names_the_nodes_that_it_missed(c
             await laptop.connect(server.name)
 
 
+async def test_unpin_with_trust_on_first_use_keeps_the_connection_and_admits_the_next_key(cluster, tmp_path):
+    server = await cluster.node("server", cookie="secret", admin_nodes=[OPS])
+    old = await cluster.node("worker", cookie="secret")
+    await old.join(server.name)
+    options = ["--on", server.name, "--as", OPS, "--discovery-dir", str(server.options.discovery_dir)]
+    await asyncio.to_thread(Shell(tmp_path).run, "keys", "unpin", old.name, *options)
+    assert await old.ping(server.name)
+    await old.stop()
+    new = await cluster.node("worker", cookie="secret", data_dir=tmp_path / "new disk")
+    assert await new.ping(server.name)
+
+
 async def test_a_handshake_does_not_outlive_the_pin_that_admitted_it(cluster, monkeypatch, caplog):
     server, laptop = await strict_nodes(cluster, "server", "laptop")
     authenticated = QuicAccepting._authenticated
