@@ -85,6 +85,10 @@ class Overlay(PeerDriver, PeerListener, NodeService):
         """Tell ``watcher`` the result of each lookup of the contacts. This node can be among them."""
         self._contact_watchers.append(watcher)
 
+    @property
+    def unanswered_contacts(self) -> tuple[str, ...]:
+        return self._contacts.unanswered
+
     def watch_departures(self, watcher: Callable[[Atom], None]) -> None:
         """Tell ``watcher`` of each other member that calls ``leave``."""
         self._departure_watchers.append(watcher)

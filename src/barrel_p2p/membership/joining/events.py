@@ -35,10 +35,14 @@ class Started(Struct, frozen=True):
 
 
 class ContactsFound(Struct, frozen=True):
-    """A lookup of ``contact_nodes`` returned ``peers``. Those in ``members`` are in our cluster already."""
+    """A lookup of ``contact_nodes`` returned ``peers``. Those in ``members`` are in our cluster already.
+
+    DNS has failed for the entries in ``unanswered``.
+    """
 
     peers: tuple[str, ...]
     members: tuple[str, ...] = ()
+    unanswered: tuple[str, ...] = ()
 
 
 class Answered(Struct, frozen=True):

@@ -17,6 +17,9 @@ has a closed port   waits for ``GRACE``             waits for ``GRACE`` if it is
 is silent, refuses  waits for ``GRACE``             waits for ever: the fault may be its own
 ==================  ==============================  ========================================
 
+A node that is alone also waits while DNS fails for a contact, because a cluster may be behind that name. The answer
+that a name has no records holds nobody up.
+
 A *seed* has no contact but itself. It remembers its latest neighbours, and looks for them after a restart. It waits
 for one dial of each, whatever the outcome: nobody else could begin the cluster.
 
@@ -70,6 +73,7 @@ class Joining(TableMachine[events.Event, events.Action]):
 
     Attributes:
         ready: It stays True when all members are lost, because a survivor must go on with its work.
+        unanswered: The ``dns:`` and ``srv:`` contacts whose lookup it waits for.
     """
 
     def __init__(self, name: str, contacts: Sequence[str], *, rng: Random) -> None:
@@ -93,6 +97,7 @@ class Joining(TableMachine[events.Event, events.Action]):
         self._unsaved = False
         self._pinned: frozenset[str] = frozenset()  # while the seed waits for one of them
         self.ready = False
+        self.unanswered: tuple[str, ...] = ()
 
     def handle(self, event: events.Event, *, now: float) -> list[events.Action]:
         actions = super().handle(event, now=now)
@@ -110,7 +115,8 @@ class Joining(TableMachine[events.Event, events.Action]):
     @property
     def absent_contacts(self) -> list[str]:
         """The contacts that have never been members: those of the latest lookup, or else those of the option."""
-        return [str(contact) for contact in self._contacts if contact not in self._met]
+        contacts = dict.fromkeys([*self._contacts, *self.unanswered])
+        return [str(contact) for contact in contacts if contact not in self._met]
 
     def _on_started(self, event: events.Started) -> None:
         self._started = self._now
@@ -161,6 +167,8 @@ class Joining(TableMachine[events.Event, events.Action]):
             return False
         if not self._alone:
             return self._looked_up
+        if self.unanswered:
+            return False
         # DNS may not list the others yet, so a node that finds only itself waits as well.
         founds = self._is_contact and self._now >= end and not self._left
         return founds and all(sought.state == "closed" for sought in missing)
@@ -170,7 +178,8 @@ class Joining(TableMachine[events.Event, events.Action]):
     def _look(self) -> None:
         age = self._now - self._started
         missing = [sought for sought in self._sought.values() if sought.state != "member"]
-        if self._left or (self.ready and (age >= REMEMBER or not (missing or self._from_dns))):
+        has_looked_enough = age >= REMEMBER or not (missing or self._from_dns)
+        if self._left or (self.ready and has_looked_enough and not self.unanswered):
             return  # the overlay goes on looking for contacts, at its own pace
         self._looking = True
         for sought in missing:
@@ -182,6 +191,10 @@ class Joining(TableMachine[events.Event, events.Action]):
 
     def _on_contacts_found(self, event: events.ContactsFound) -> None:
         self._looked_up = True
+        if self.ready:  # A later outage of DNS doesn't undo what the node has learnt.
+            self.unanswered = tuple(contact for contact in self.unanswered if contact in event.unanswered)
+        else:
+            self.unanswered = event.unanswered
         if self._is_seed or self._left or not event.peers:  # a lookup that failed says nothing
             return
         self._is_contact = self._name in event.peers

@@ -11,6 +11,7 @@ from barrel_p2p.distribution.channel import Channel
 from barrel_p2p.distribution.connect.connections import PeerListener
 from barrel_p2p.distribution.context import NodeService
 from barrel_p2p.distribution.kernel import Kernel
+from barrel_p2p.errors import NotConnected
 from barrel_p2p.membership.joining import events
 from barrel_p2p.membership.joining.file import FILE, MembersFile
 from barrel_p2p.membership.joining.machine import GRACE, Joining, is_seed
@@ -108,6 +109,11 @@ class JoiningService(Driver, PeerListener, NodeService):
     def unready_reasons(self) -> list[str]:
         if self.ready:
             return []
+        if unanswered := self._machine.unanswered:
+            return [
+                f"it waits for DNS to answer for {', '.join(unanswered)}, which may name its cluster. Check the name "
+                "servers and contact_nodes"
+            ]
         return [
             f"it has not joined the cluster of {', '.join(self.absent_contacts) or 'its former peers'}. Start these "
             "nodes, and check contact_nodes, the network and the log for refused connections"
@@ -117,7 +123,7 @@ class JoiningService(Driver, PeerListener, NodeService):
     def absent_contacts(self) -> list[str]:
         """The contacts that have not been members of this node's cluster in this run. A seed has none.
 
-        A ``dns:`` or ``srv:`` contact stands for itself until a lookup has returned names.
+        A ``dns:`` or ``srv:`` contact stands for itself until a lookup has returned names, and while it is unanswered.
         """
         return self._machine.absent_contacts
 
@@ -127,12 +133,19 @@ class JoiningService(Driver, PeerListener, NodeService):
         await self._overlay.join(seed)
         if alone:
             self.tell(events.Moved(left=False))
+        if not await self._confirm_join(seed) and self._kernel.find_channel(seed) is None:
+            raise NotConnected(f"{seed} has closed the connection instead of admitting this node: see its log")
+
+    async def _confirm_join(self, seed: Atom) -> bool:
+        """Ping the seed, because a JOIN has no reply, and the program may use the seed next."""
         channel = self._kernel.channel(seed)
-        if channel is not None and seed in self._overlay.responsive:
-            before = channel.user_messages
-            await self._kernel.ping(seed, PROBE_S)  # A JOIN has no reply, and the program may use the seed next.
-            # The ping and its answer are no use by the program. Else a seed would keep a channel for each join.
-            channel.system_messages += min(2, channel.user_messages - before)
+        if channel is None or seed not in self._overlay.responsive:
+            return False
+        before = channel.user_messages
+        has_answered = await self._kernel.ping(seed, PROBE_S)
+        # The ping and its answer are no use by the program. Else a seed would keep a channel for each join.
+        channel.system_messages += min(2, channel.user_messages - before)
+        return has_answered
 
     # --- events -------------------------------------------------------------------------------------------------------
 
@@ -153,7 +166,7 @@ class JoiningService(Driver, PeerListener, NodeService):
         ready = set(self._kernel.slot.others(READY) if self._kernel.slot else ())
         if ready.intersection(members):
             contacts = [peer for peer in contacts if peer in members or peer not in ready]
-        self.tell(events.ContactsFound(tuple(contacts), tuple(members)))
+        self.tell(events.ContactsFound(tuple(contacts), tuple(members), self._overlay.unanswered_contacts))
 
     def _peer_changed(self, change: PeerChanged) -> None:
         if change.after.is_member and not change.before.is_member:

@@ -20,7 +20,7 @@ from typing import Literal
 from msgspec import Struct
 
 from barrel_p2p.errors import ConfigError
-from barrel_p2p.net.discovery.dns import RESOLVE_TIMEOUT, ServiceRecords, resolve_host
+from barrel_p2p.net.discovery.dns import RESOLVE_TIMEOUT, ServiceRecords, Unanswered, is_unanswered, resolve_host
 from barrel_p2p.net.discovery.slots import SLOTS, Slot
 from barrel_p2p.term.node_name import is_node_name, validate_node_name
 from barrel_p2p.term.types import Atom
@@ -45,6 +45,9 @@ class Contacts:
         entries: The contacts, in the forms above.
         slot: Knows the workers of this machine.
 
+    Attributes:
+        unanswered: The entries for which DNS has failed in the last lookup. Nodes may be behind them.
+
     Raises:
         ConfigError: An entry has another form, or an ``srv:`` entry needs the ``dns`` extra.
     """
@@ -52,6 +55,7 @@ class Contacts:
     def __init__(self, entries: Sequence[str], *, slot: Slot | None = None) -> None:
         self._entries = [_parsed(entry) for entry in entries if slot is None or not entry.startswith(SLOTS)]
         self._slot = slot
+        self.unanswered: tuple[str, ...] = ()
         self._services = ServiceRecords() if any(kind == "srv" for kind, _, _ in self._entries) else None
 
     def __bool__(self) -> bool:
@@ -60,9 +64,16 @@ class Contacts:
     async def find(self) -> list[Contact]:
         """Look up all contacts. This node can be among them. An entry that can't be resolved is logged and left out."""
         found: dict[Atom, Contact] = {}
+        unanswered = []
         for kind, alive, host in self._entries:
-            for contact in await self._behind(kind, alive, host):
-                found.setdefault(contact.name, contact)
+            try:
+                for contact in await self._behind(kind, alive, host):
+                    found.setdefault(contact.name, contact)
+            except (OSError, UnicodeError) as error:  # TimeoutError is an OSError
+                _report_missing(kind, host, _failure_text(error))
+                if is_unanswered(error):
+                    unanswered.append(f"{kind}:{alive}@{host}")
+        self.unanswered = tuple(unanswered)
         if self._slot is not None and (found or not self._entries):  # else a failed lookup would look complete
             found |= {name: Contact(name) for name in self._slot.workers() if name not in found}
         return list(found.values())
@@ -71,21 +82,18 @@ class Contacts:
         if kind == "node":
             return [Contact(Atom(f"{alive}@{host}"))]
         named: list[tuple[str, tuple[str, int] | None]]
-        try:
-            if kind == "dns":
-                hosts = await asyncio.wait_for(resolve_host(host), RESOLVE_TIMEOUT)
-                named = [(address, None) for address in hosts if ipaddress.ip_address(address).version == 4]
-                missing = "has no IPv4 address"
-            else:
-                assert self._services is not None
-                records = await asyncio.wait_for(self._services.lookup(host), RESOLVE_TIMEOUT)
-                named = [] if isinstance(records, str) else [(target, (target, port)) for target, port in records]
-                missing = records if isinstance(records, str) else ""
-        except (OSError, UnicodeError) as error:  # TimeoutError is an OSError
-            named, missing = [], f"does not resolve ({str(error) or 'no answer in time'})"
-        if not named:
-            subject = "its service record (SRV)" if kind == "srv" else "it"
-            _log.warning("found no contact for %s: %s %s", host, subject, missing)
+        if kind == "dns":
+            hosts = await asyncio.wait_for(resolve_host(host), RESOLVE_TIMEOUT)
+            named = [(address, None) for address in hosts if ipaddress.ip_address(address).version == 4]
+            if not named:
+                _report_missing(kind, host, "has no IPv4 address")
+        else:
+            assert self._services is not None
+            records = await asyncio.wait_for(self._services.lookup(host), RESOLVE_TIMEOUT)
+            if isinstance(records, str):
+                _report_missing(kind, host, records)
+                return []
+            named = [(target, (target, port)) for target, port in records]
         return [
             Contact(Atom(name), address, rank if kind == "srv" else 0)
             for rank, (target, address) in enumerate(named[:MAX_CONTACTS])
@@ -96,6 +104,17 @@ class Contacts:
 def can_change(entries: Sequence[str]) -> bool:
     """Whether a later lookup may find other nodes."""
     return any(entry.startswith(("dns:", "srv:", SLOTS)) for entry in entries)
+
+
+def _failure_text(error: OSError | UnicodeError) -> str:
+    if isinstance(error, Unanswered):
+        return str(error)
+    return f"does not resolve ({str(error) or 'no answer in time'})"
+
+
+def _report_missing(kind: str, host: str, why: str) -> None:
+    subject = "its service record (SRV)" if kind == "srv" else "it"
+    _log.warning("found no contact for %s: %s %s", host, subject, why)
 
 
 def _parsed(entry: str) -> tuple[Literal["node", "dns", "srv"], str, str]:

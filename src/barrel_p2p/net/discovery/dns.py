@@ -27,6 +27,17 @@ MAX_RECORDS = 64  # of one answer; not measured; chosen to bound the dials that 
 MAX_LOOKUPS = 64  # host names at the same time, each with a thread; not measured
 
 
+class Unanswered(OSError):
+    """The name servers have failed, so a service record may exist or not."""
+
+
+def is_unanswered(error: OSError | UnicodeError) -> bool:
+    """Whether a failed lookup leaves open if the name has records."""
+    if isinstance(error, socket.gaierror):
+        return error.errno in (socket.EAI_AGAIN, socket.EAI_FAIL)
+    return isinstance(error, OSError)
+
+
 class HostResolver:
     """Resolves host names as the system does (hosts file, then DNS). IPv4 first, as in the Erlang library.
 
@@ -101,11 +112,14 @@ class ServiceRecords:
         """Return the hosts and ports of a service, the best first, or a text that says why there are none.
 
         ``name`` is completed by the resolver's search list. Each host ends with a dot, because it is complete already.
+
+        Raises:
+            Unanswered: The name servers have failed.
         """
         import dns.exception
         import dns.resolver
 
-        missing = "does not exist"
+        failure: Exception | None = None
         try:
             resolver = self._resolver or self._make()
             for candidate in _candidates(name, resolver):
@@ -115,11 +129,13 @@ class ServiceRecords:
                 except (dns.resolver.NXDOMAIN, dns.resolver.NoAnswer):
                     pass
                 except dns.resolver.NoNameservers as error:  # the servers fail for this domain, maybe not for the next
-                    missing = f"can't be looked up ({error})"
+                    failure = error
             else:
-                return missing
+                if failure is not None:
+                    raise failure
+                return "does not exist"
         except (dns.exception.DNSException, OSError) as error:
-            return f"can't be looked up ({error})"
+            raise Unanswered(f"can't be looked up ({error})") from None
         records = [
             (record.priority, record.weight, record.target.to_text(), record.port)
             for record in answer

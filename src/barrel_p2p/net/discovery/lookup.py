@@ -29,7 +29,7 @@ from msgspec import Struct
 
 from barrel_p2p.disk.files import AccessDenied
 from barrel_p2p.errors import ConfigError, NotConnected
-from barrel_p2p.net.discovery.dns import RESOLVE_TIMEOUT, SERVICE, ServiceRecords, resolve_host
+from barrel_p2p.net.discovery.dns import RESOLVE_TIMEOUT, SERVICE, ServiceRecords, Unanswered, resolve_host
 from barrel_p2p.net.discovery.endpoint_files import EndpointFiles
 from barrel_p2p.options import DISCOVERY_DIR, Address, Backend, Options
 from barrel_p2p.term.node_name import host_of, validate_node_name
@@ -211,6 +211,8 @@ async def _of_services(services: ServiceRecords, node: Atom) -> Sequence[Address
         found = await asyncio.wait_for(services.lookup(f"{SERVICE}.{host_of(node)}"), RESOLVE_TIMEOUT)
     except TimeoutError:
         return f"gave no answer within {RESOLVE_TIMEOUT:g} s"
+    except Unanswered as error:
+        return str(error)
     return found if isinstance(found, str) else list(found) or "does not exist"
 
 

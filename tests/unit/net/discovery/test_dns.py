@@ -184,6 +184,20 @@ async def test_a_missing_service_record_is_not_called_a_missing_host(
     assert "all.shop.test: its service record (SRV) does not exist" in caplog.text
 
 
+async def test_a_service_record_is_unanswered_until_its_name_server_replies(monkeypatch: pytest.MonkeyPatch) -> None:
+    table: dict[str, list[str] | None] = {"all.shop.test": None}
+    async with services(table) as srv:
+        monkeypatch.setattr("barrel_p2p.net.discovery.contacts.ServiceRecords", lambda: srv)
+        contacts = Contacts(["srv:shop@all.shop.test"])
+        with monkeypatch.context() as impatient:
+            impatient.setattr("barrel_p2p.net.discovery.dns.LOOKUP_SECONDS", 0.01)
+            await contacts.find()
+        assert contacts.unanswered == ("srv:shop@all.shop.test",)
+        table.clear()
+        await contacts.find()
+        assert not contacts.unanswered
+
+
 @pytest.mark.parametrize("entry", ["nonsense", "dns:shop", "srv:@x", "dns:a b@c", "", 7])
 def test_a_bad_contact_is_refused(entry: str) -> None:
     with pytest.raises(ConfigError, match="contact_nodes"):
