@@ -372,7 +372,7 @@ def register(name: str, pid: Pid | None = None) -> None:
 
 
 def unregister(name: str) -> None:
-    """Free a name of this node. A process loses its name by itself, as soon as it begins to exit.
+    """Free a name of this node. The name of an exiting process is free for another one even without this.
 
     >>> unregister("counter")
 
@@ -380,9 +380,8 @@ def unregister(name: str) -> None:
         NoProc: no process has the name.
     """
     process = current_process()
-    if process.status != RUNNING and process.name == name:
-        process.name = None  # Its exit has freed the name, and a successor may have it by now.
-    else:
+    has_lost_name = process.name == name and process.runtime.names.get(name) is not process
+    if not has_lost_name:  # Else it is exiting, and a successor may have the name by now.
         process.runtime.unregister(name)
 
 

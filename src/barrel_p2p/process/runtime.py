@@ -27,6 +27,7 @@ from barrel_p2p.process.names import Resolver, ServerName
 from barrel_p2p.process.process import DEAD, EXITING, RUNNING, Process, alias_in
 from barrel_p2p.process.reasons import KILL, NOPROC, NORMAL, SHUTDOWN, reason_of
 from barrel_p2p.process.signals import Signals, is_answer, name_on_node
+from barrel_p2p.process.start_limits import StartLimits
 from barrel_p2p.process.task import new_task
 from barrel_p2p.process.traced import Tracing
 from barrel_p2p.support.clock import Clock, LoopClock, precise_clock
@@ -85,6 +86,7 @@ class Runtime(Signals):
         self.exit_grace = 5.0
         #: The local supervisor of each supervised process.
         self.supervisors: dict[Pid, Process] = {}
+        self.start_limits: Final = StartLimits()
         #: The restarts of children, by the name or class of their supervisor.
         self.restarts: dict[str, int] = {}
         #: The active aliases. An alias leads to the mailbox of a process, or to the future of a call for one reply.
@@ -158,7 +160,7 @@ class Runtime(Signals):
             raise NoProc(NOPROC, f"can't register {name!r}: {pid!r} is no live process of this node")
         if process.name is not None:
             raise NameTaken(f"can't register {name!r}: {pid!r} is already registered as {str(process.name)!r}")
-        if name in self.names or name == "undefined":
+        if self.find_name(name) is not None or name == "undefined":
             raise NameTaken(f"can't register {name!r}: the name is in use")
         process.name = Atom(name)
         self.names[process.name] = process
@@ -172,7 +174,8 @@ class Runtime(Signals):
         process = self.names.pop(name, None)
         if process is None:
             raise NoProc(NOPROC, f"can't unregister {name!r}: nobody has that name")
-        process.name = None
+        if process.status == RUNNING:  # Else its cleanup may unregister too, and must not hit a successor.
+            process.name = None
 
     # --- messages from other nodes ----------------------------------------------------------------------------------
 
@@ -433,6 +436,7 @@ class Runtime(Signals):
         if mine is not None and mine.runtime is self:
             for pid in list(mine.links or ()):
                 self.unlink(mine, pid)
+        self.start_limits.impose(timeout)
         try:
             for last in (False, True):
                 await self._end_all(reason, timeout, last)

@@ -199,8 +199,14 @@ class Signals:
         return process is not None and process.status == RUNNING
 
     def find_name(self, name: str) -> Process | None:
-        """The process that is registered as ``name`` on this node."""
-        return self.names.get(name)
+        """The process that is registered as ``name`` on this node.
+
+        An exiting process keeps its name until another takes it, so that ``unregister`` works. Lookups hide it.
+        """
+        process = self.names.get(name)
+        if process is None or process.status != RUNNING:
+            return None
+        return process
 
     def count_links_and_monitors(self, node: Atom) -> int:
         """How many links and monitors the processes of ``node`` have with ours."""
@@ -279,9 +285,7 @@ class Signals:
         return steps
 
     def begin_exit(self, process: Process, reason: Any) -> None:
-        """Fix the exit reason, and free the name. The caller must also interrupt the process."""
-        if process.name is not None:
-            del self.names[process.name]  # The process keeps the attribute, for logs and for ``unregister``.
+        """Fix the exit reason. The caller must also interrupt the process."""
         process.status = EXITING
         process.exit_reason = reason
         process.attention = True

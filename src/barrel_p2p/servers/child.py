@@ -134,14 +134,18 @@ class ChildSpec:
         """
         function, args = self.start
         options = {} if self.name is None else {"name": self.name}
+        limits = current_process().runtime.start_limits
         try:
             if inspect.isclass(function):
-                pid = await function.start_link(*args, **options)  # type: ignore[attr-defined]
+                async with limits.limited():
+                    pid = await function.start_link(*args, **options)  # type: ignore[attr-defined]
             elif inspect.ismethod(function):
-                pid = await _call_start_method(function, args, options)
+                async with limits.limited():
+                    pid = await _call_start_method(function, args, options)
             elif isinstance(self.name, ServerName):
                 pid = spawn_link(function, *args)
-                await _register(pid, self.name)
+                async with limits.limited():
+                    await _register(pid, self.name)
             else:
                 pid = spawn_link(function, *args, **options)
         except StartError:

@@ -104,7 +104,7 @@ class DynamicSupervisor:
 
     @staticmethod
     async def terminate_child(supervisor: Any, pid: Pid) -> None:
-        """End a child and forget it. During a pause of its ``max_backoff``, the pid of its first start also works.
+        """End a child and forget it. With ``max_backoff``, the pid of its first start always names the child.
 
         Raises:
             CallError: the process is no child of this supervisor. The reason is ``not_found``.
@@ -176,7 +176,7 @@ class _DynamicServer(GenServer):
 
     async def _terminate_child(self, pid: Any) -> Any:
         if not self._is_child(pid):
-            pid = self._last_pid_of_pausing(pid)
+            pid = self._last_pid_of(pid)
         if pid is None:
             return (ERROR, Atom("not_found"))
         child = self._children.pop(pid)
@@ -184,10 +184,12 @@ class _DynamicServer(GenServer):
         await self._supervision.end([child])
         return OK
 
-    def _last_pid_of_pausing(self, first_pid: Any) -> Pid | None:
-        """No request tells the last pid of a child that pauses, so its starter knows only the first one."""
-        pausing = ((pid, child) for pid, child in self._children.items() if child.pause is not None)
-        return next((pid for pid, child in pausing if child.first_pid == first_pid), None)
+    def _last_pid_of(self, first_pid: Any) -> Pid | None:
+        """A child with ``max_backoff`` may restart for ever, and its starter knows only its first pid."""
+        for pid, child in self._children.items():
+            if child.spec.max_backoff is not None and child.first_pid == first_pid:
+                return pid
+        return None
 
     def _is_child(self, pid: Any) -> bool:
         return isinstance(pid, Pid) and pid in self._children  # Another node may send any term.

@@ -13,6 +13,7 @@ from typing import Any, ClassVar, Final
 
 from barrel_p2p.errors import ConfigError, Exit, StartError
 from barrel_p2p.process.call import call, stop
+from barrel_p2p.process.current import current_process
 from barrel_p2p.process.reasons import EXIT, SHUTDOWN, is_signal, is_word
 from barrel_p2p.servers.child import Child, ChildSpec
 from barrel_p2p.servers.gen_server import GenServer
@@ -115,7 +116,8 @@ class Supervisor:
             cls.period if period is None else period,
             cls.auto_shutdown if auto_shutdown is None else auto_shutdown,
         )
-        pid, _ = await start_server(server, args, options, name=name, link=True)
+        with current_process().runtime.start_limits.lifted():
+            pid, _ = await start_server(server, args, options, name=name, link=True)
         return pid
 
     # --- requests to a supervisor, by pid or name -------------------------------------------------------------------
@@ -349,17 +351,32 @@ class _SupervisorServer(GenServer):
             raise Exit(SHUTDOWN)
 
     async def _restart(self, child: Child) -> None:
-        self._supervision.count_restart(child)
         group = self._group_of(child)
-        for other in reversed(group):
-            await self._end(other)
-            if other is not child and other.spec.restart == "temporary":
-                self._children.pop(other.spec.id, None)
-                group.remove(other)
+        if self._waits_for_sibling(child):
+            waiting = await self._end_group([other for other in group if other.pause is None], child)
+            self._set_restarting(waiting, True)
+            return
+        self._supervision.count_restart(child)
+        group = await self._end_group(group, child)
         if self._supervision.begin_pause(child, child.spec.id):
             self._set_restarting(group, True)
         else:
             await self._start_in_order(group)
+
+    def _waits_for_sibling(self, child: Child) -> bool:
+        """Whether the child restarts with a sibling that pauses. It may need that sibling, and would fail again."""
+        if self._strategy == "one_for_one":
+            return False
+        pausing = (other for other in self._children.values() if other.pause is not None)
+        return any(child in self._group_of(other) for other in pausing)
+
+    async def _end_group(self, group: list[Child], failed: Child) -> list[Child]:
+        """End children in reverse order, and return those that start again."""
+        for child in reversed(group):
+            await self._end(child)
+            if child is not failed and child.spec.restart == "temporary":
+                self._children.pop(child.spec.id, None)
+        return [child for child in group if child.spec.id in self._children]
 
     def _group_of(self, child: Child) -> list[Child]:
         """A child, and those that the strategy restarts with it."""

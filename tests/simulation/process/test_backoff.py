@@ -13,6 +13,7 @@ from barrel_p2p import (
     GenServer,
     StartError,
     Supervisor,
+    call,
     exit,
     is_alive,
     process_flag,
@@ -138,16 +139,17 @@ async def test_a_stop_does_not_wait_for_the_pause(world, kind):
     assert database.attempts == []
 
 
+@pytest.mark.parametrize("wait", [0.05, 2], ids=["it pauses", "it runs"])
 @pytest.mark.parametrize("crashes", [1, 3])
 @story
-async def test_a_dynamic_child_is_terminated_by_its_first_pid_during_any_pause(world, crashes):
+async def test_a_dynamic_child_is_terminated_by_its_first_pid_at_any_time(world, crashes, wait):
     async def program():
         supervisor = await DynamicSupervisor.start_link()
         child = await DynamicSupervisor.start_child(supervisor, ChildSpec("client", receive, "client", max_backoff=1))
         for _ in range(crashes):
             await world.until(lambda: whereis("client"))
             exit(whereis("client"), "kill")
-        await asyncio.sleep(0.05)
+        await asyncio.sleep(wait)
         await DynamicSupervisor.terminate_child(supervisor, child)
         await asyncio.sleep(5)
         assert await states(supervisor) == []
@@ -184,6 +186,49 @@ async def test_the_children_that_restart_with_it_wait_until_its_pause_ends(world
             await Supervisor.terminate_child(supervisor, "client")
         await asyncio.sleep(5)
         assert await states(supervisor) == ["running", "undefined" if is_terminated else "running", "running"]
+
+    await (await world.start("a")).run(program)
+
+
+@pytest.mark.parametrize("strategy", ["rest_for_one", "one_for_all"])
+@story
+async def test_a_sibling_whose_start_crashes_the_child_waits_for_each_pause(world, strategy):
+    database = Database()
+
+    class LazyClient(GenServer):
+        async def handle_call(self, request, from_):
+            database.connect()
+            return "rows"
+
+    class Cache(GenServer):
+        async def init(self):
+            await call("client", "select")
+
+    async def program():
+        client = ChildSpec("client", LazyClient, name="client", max_backoff=2)
+        supervisor = await Supervisor.start_link([client, ChildSpec("cache", Cache)], strategy=strategy)
+        await begin_outage(database)
+        await asyncio.sleep(6)
+        database.is_up = True
+        await asyncio.sleep(2)
+        assert await states(supervisor) == ["running", "running"]
+
+    await (await world.start("a")).run(program)
+    assert database.pauses() == [0.1, 0.2, 0.4, 0.8, 1.6, 2, 2]
+
+
+@pytest.mark.parametrize("strategy", ["rest_for_one", "one_for_all"])
+@story
+async def test_a_child_that_is_added_and_crashes_during_a_pause_waits_too(world, strategy):
+    async def program():
+        supervisor = await tree(strategy, Database())
+        exit(whereis("client"), "kill")
+        await asyncio.sleep(0.01)
+        exit(await Supervisor.start_child(supervisor, ChildSpec("new", receive)), "kill")
+        await asyncio.sleep(0.01)
+        assert (await states(supervisor))[1:] == ["restarting"] * 3
+        await asyncio.sleep(0.1)
+        assert await states(supervisor) == ["running"] * 4
 
     await (await world.start("a")).run(program)
 

@@ -9,6 +9,7 @@ from barrel_p2p import (
     ChildSpec,
     DynamicSupervisor,
     GenServer,
+    StartError,
     Supervisor,
     cancel_timer,
     exit,
@@ -37,6 +38,58 @@ class Part(GenServer):
     async def terminate(self, reason):
         await asyncio.sleep(0.1)
         self.ends.append((self.label, reason))
+
+
+class WaitsInInit(GenServer):
+    async def init(self):
+        process_flag("trap_exit", True)
+        await asyncio.Future()
+
+
+class WaitsInStart(GenServer):
+    @classmethod
+    async def start_link(cls):
+        await asyncio.Future()
+
+
+@pytest.mark.parametrize("start", [WaitsInInit, WaitsInStart, WaitsInStart.start_link])
+@story
+async def test_a_stop_gives_a_start_five_seconds_and_then_ends_the_tree_in_order(world, start):
+    ends = []
+    database, writer, cache = (ChildSpec(label, (Part, (ends, label))) for label in ("database", "writer", "cache"))
+    inner = ChildSpec("inner", (Supervisor, ([writer, cache, ChildSpec("orders", start)],)))
+    host = await world.start("a")
+    await host.run(spawn, Supervisor.start_link, [database, inner])
+    await asyncio.sleep(60)
+    began = world.now
+
+    await host.stop()
+
+    assert 5 <= world.now - began < 6
+    assert ends == [("cache", "shutdown"), ("writer", "shutdown"), ("database", "shutdown")]
+
+
+@story
+async def test_a_start_that_begins_late_in_a_stop_has_five_seconds_of_its_own(world):
+    ends = []
+
+    class Flusher(Part):
+        async def terminate(self, reason):
+            await asyncio.sleep(10)
+            with pytest.raises(StartError):
+                await DynamicSupervisor.start_child("jobs", WaitsInStart)
+            await DynamicSupervisor.start_child("jobs", Part, ends, "upload", 4)
+
+    async def program():
+        jobs = ChildSpec("jobs", DynamicSupervisor, name="jobs")
+        await Supervisor.start_link([jobs, ChildSpec("flusher", (Flusher, (ends, "flusher")), shutdown=30)])
+        await receive()
+
+    host = await world.start("a")
+    await host.run(spawn, program)
+    await asyncio.sleep(1)
+    await host.stop()
+    assert ends == [("upload", "shutdown")]
 
 
 @story

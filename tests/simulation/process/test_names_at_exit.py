@@ -33,8 +33,9 @@ async def tidy(last_step):
         last_step()
 
 
+@pytest.mark.parametrize("unregisters", [False, True])
 @story
-async def test_a_local_name_is_free_at_once_and_the_cleanup_leaves_the_successor_alone(world):
+async def test_a_local_name_is_free_at_once_and_the_cleanup_leaves_the_successor_alone(world, unregisters):
     done = []
 
     async def program():
@@ -42,6 +43,8 @@ async def test_a_local_name_is_free_at_once_and_the_cleanup_leaves_the_successor
         await asyncio.sleep(0.1)
         exit(old, "shutdown")
         assert not is_alive(old) and whereis("job") is None
+        if unregisters:
+            unregister("job")
         new = spawn(receive, name="job")
         await asyncio.sleep(2)
         assert done and whereis("job") == new

@@ -113,6 +113,8 @@ pub fn call_in<'py>(
     let (node, key) = (caller.node().get(), reference._etf().get());
     require(channel.name().equals(&node)? && !channel.settled().is_true())?;
     let server = arrivals.server(to)?;
+    let running = constant!(py, "barrel_p2p.process.process:RUNNING");
+    require(server.status().equals(running)?)?; // `find_name` hides an exiting process.
     let monitor = Monitor::of_call(
         reference,
         Any::clone(caller),
