@@ -96,6 +96,7 @@ class Channel:
             messages of the peer wait for the last step. A step must not raise.
         system_messages: How many of the messages, sent or received, were the library's own.
         sent_system_messages: The same for the sent ones alone.
+        needs_flush: A service sets this when it sends on behalf of the program. A stop then waits for the peer.
         number: The id of the channel in the table of connections.
         is_admin: The peer is in ``admin_nodes``.
         close_kind: How the connection ended. None while it lives.
@@ -152,6 +153,7 @@ class Channel:
         self.received_messages = 0
         self.system_messages = 0
         self.sent_system_messages = 0
+        self.needs_flush = False
         self.calls = 0  # and answers, that were sent
         self.number = 0
         self.is_admin = matches_any(options.admin_nodes, self.name)
@@ -284,6 +286,15 @@ class Channel:
     def user_messages(self) -> int:
         """Messages of the users' processes, sent and received."""
         return self.sent_messages + self.received_messages - self.system_messages
+
+    @property
+    def has_sent_signals(self) -> bool:
+        """Whether a process of this node has used the channel."""
+        return self.sent_messages > self.sent_system_messages
+
+    def note_user_traffic(self) -> None:
+        """The last message to a service has carried messages of users, so the channel isn't idle."""
+        self.system_messages -= 1
 
     @property
     def public_key(self) -> bytes | None:

@@ -149,7 +149,7 @@ class NodeService:
     """A part of a node. A subclass overrides the steps that it needs.
 
     A node starts its services in their order, and stops them in the reverse order. Before that, it takes the
-    ``drain_steps`` of ``node/services.py``.
+    steps of ``node/stop_steps.py``.
     """
 
     def start(self) -> None:
@@ -167,10 +167,6 @@ class NodeService:
     def refused(self) -> Mapping[str, int]:
         """How much of what peers have sent was refused, as ``"instance: reason"``."""
         return {}
-
-    def audience(self) -> list[Atom]:
-        """The nodes that must get what this part has sent, before a stop closes their connections."""
-        return []
 
     def stop(self) -> Awaitable[None] | None:
         """Release everything. The processes have ended. This step may be ``async``, and may come without ``start``."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Collection, Hashable, Mapping, Sequence
+from collections.abc import Callable, Collection, Hashable, Mapping
 from contextlib import AbstractAsyncContextManager
 from functools import partial
 from typing import Any, Final
@@ -50,8 +50,6 @@ from barrel_p2p.support.clock import Timer
 from barrel_p2p.term.types import Atom
 
 log = logging.getLogger("barrel_p2p.node")
-
-DELIVER_S: Final = 5.0  # for messages that are still queued when the node stops; the default timeout of a call
 
 
 class Kernel:
@@ -150,14 +148,6 @@ class Kernel:
         finally:
             current.reset(token)
         return bool(answer == "yes")
-
-    async def deliver(self, audience: Sequence[Atom]) -> None:
-        """Wait until other nodes have all messages of this node, because closing a connection drops the rest.
-
-        ``audience`` has the nodes to which a service sends something on behalf of the program.
-        """
-        peers = dict.fromkeys([*self.connections.unsure(), *audience])
-        await asyncio.gather(*(self.ping(peer, DELIVER_S) for peer in peers))
 
     def _make_channel(self, connection: Connection, connected: Connected, proven: Authenticated | None) -> Channel:
         parts = (connection, connected, proven, self.connections, self.signals_in, self.options, self.runtime.pid)

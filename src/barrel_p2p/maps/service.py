@@ -46,7 +46,7 @@ MAX_VALUE_BYTES: Final = 1 << 20  # each value travels through every node in one
 CATCH_UP_S: Final = 60.0  # A map keeps a node that has joined from being ready for at most this time.
 SETTLE_S: Final = 1.0  # before partners are chosen. Nodes that open a map together have heard of each other by then.
 DRAIN_S: Final = 20.0  # for copies and writes when the node stops; gunicorn kills a worker after 30 s
-LAST_WRITES_S: Final = 4.0  # for what processes write as they end; a part of ``CLOSING_S`` in ``node/stop_deadline.py``
+LAST_WRITES_S: Final = 4.0  # for what processes write as they end; a part of ``CLOSING_S`` in ``node/stop_steps.py``
 
 Validator = Callable[[Any], bool]
 

@@ -5,14 +5,12 @@ from __future__ import annotations
 import os
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, contextmanager
-from functools import partial
 from pathlib import Path
 from types import ModuleType, TracebackType
 from typing import TYPE_CHECKING, Any, Final, Unpack
 
 from barrel_p2p.auth.keys import NodeKeys
 from barrel_p2p.cluster.election.api import Election
-from barrel_p2p.cluster.election.locks import Locks
 from barrel_p2p.cluster.placement.api import Placement
 from barrel_p2p.cluster.reminders.api import Reminders
 from barrel_p2p.disk.directory import DataDir
@@ -44,7 +42,7 @@ from barrel_p2p.node.old_overlay import OldOverlay
 from barrel_p2p.node.ready_file import ReadyFile
 from barrel_p2p.node.services import Service, Services, assemble
 from barrel_p2p.node.settings import options_of
-from barrel_p2p.node.stop_deadline import CLOSING_S, Step
+from barrel_p2p.node.stop_steps import Phase, StopSteps
 from barrel_p2p.node.task_processes import TaskProcesses
 from barrel_p2p.options import Address, Options
 from barrel_p2p.overlay.api import Gossip
@@ -120,6 +118,7 @@ class Node:
         self._environment: Environment = LocalEnvironment()
         self._started: Kernel | None = None
         self._services = Services()
+        self._stop_steps: StopSteps | None = None  # None until a start has succeeded
         self._runs_in: Runtime | None = None  # a node that has stopped may start again in another thread
 
     # --- life -------------------------------------------------------------------------------------------------------
@@ -156,6 +155,7 @@ class Node:
             raise ConfigError(f"{self.name} runs already: start it only once, or await node.stop() first")
         self._process = os.getpid()
         self._lifetime = Lifetime()
+        self._stop_steps = None
         try:
             async with self._lifetime.starting() as stack:
                 await self._start(stack)
@@ -192,15 +192,13 @@ class Node:
         stack.push_async_callback(services.stop)
         kernel.runtime.node = self
         await assemble(services, kernel, self._addresses, lambda: self.ready)
-        services.drain_steps.append(Step("its byte streams", self.streams._drain, 13))
         services.start()
         telemetry.start()
         self._task_processes = TaskProcesses(kernel.runtime)
+        self._stop_steps = StopSteps(kernel, services, self.streams, self._task_processes)
         self._serves = True
         if (slot := self._slot) is not None:
             slot.await_readiness(lambda: self.ready)
-            wait = partial(slot.await_successors, services.are_ready)
-            services.drain_steps.insert(0, Step("the wait for new workers", wait, 20, slot.starting))
 
     def _set_running(self, runtime: Runtime | None) -> None:
         self._runs_in = self.streams._runtime = runtime
@@ -221,7 +219,7 @@ class Node:
             return
         async with lifetime.stopping():
             if lifetime is self._lifetime and self._started is not None:  # The node may have restarted meanwhile.
-                await self._stop(self._started, self._services)
+                await self._stop(self._started)
 
     def _is_caller_awaited(self) -> bool:
         """A stop waits for the processes that it ends. They can't wait for that stop, as in a ``finally`` block."""
@@ -230,18 +228,20 @@ class Node:
             return False
         return self._block is None or caller is not self._block.process
 
-    async def _stop(self, kernel: Kernel, services: Services) -> None:
-        deadline = services.deadline(kernel)
+    async def _stop(self, kernel: Kernel) -> None:
+        steps = self._stop_steps
+        if steps is None:
+            await kernel.runtime.stop()
+            return
         try:
             await self._drain()
-            blocks, self._task_processes = self._task_processes, None
-            if blocks is not None:
-                await deadline.take(Step("blocks of node.process()", blocks.stop, 12))
+            if self._task_processes is not None:
+                self._task_processes = None
+                await steps.take(Phase.BLOCKS)
         finally:
-            await kernel.runtime.stop(timeout=deadline.for_processes())
-        if self._running and (locks := services.find(Locks)) is not None:
-            await deadline.take(Step("blocks of locks", locks.drain, CLOSING_S))
-        await kernel.deliver(services.audience())
+            await steps.take(Phase.PROCESSES)
+        if self._running:
+            await steps.take(Phase.CLOSE)
 
     def _report_failure(self) -> None:
         """The node is about to stop, because its app has failed."""
@@ -252,9 +252,9 @@ class Node:
         if self._process != os.getpid():
             return
         async with self._lifetime.draining:
-            if self._serves:
+            if self._serves and self._stop_steps is not None:
                 self._serves = False
-                await self._services.drain(self._kernel)
+                await self._stop_steps.take(Phase.DRAIN)
 
     def lifespan(self, *kinds: type[Entity]) -> Callable[[object], AbstractAsyncContextManager[None]]:
         """Return a lifespan for FastAPI or Starlette, which runs this node as long as the web server.

@@ -37,7 +37,6 @@ from barrel_p2p.node.readiness_log import ReadinessLog
 from barrel_p2p.node.readings import Readings
 from barrel_p2p.node.ready_file import ReadyFile
 from barrel_p2p.node.recent import RecentEvents
-from barrel_p2p.node.stop_deadline import Step, StopDeadline, extra_for_calls
 from barrel_p2p.node.withdrawal import Withdrawal
 from barrel_p2p.options import Address
 from barrel_p2p.overlay.service import Overlay
@@ -61,8 +60,6 @@ class Services:
     def __init__(self) -> None:
         self._services: dict[type, NodeService] = {}
         self._parts: dict[type, object] = {}  # these, and public objects
-        self.drain_steps: list[Step] = []
-        self._deadline: StopDeadline | None = None
 
     def add(self, service: Service) -> Service:
         """Add a service, or the public object of a service."""
@@ -70,6 +67,9 @@ class Services:
         if isinstance(service, NodeService):
             self._services[type(service)] = service
         return service
+
+    def __getitem__(self, kind: type[Service]) -> Service:
+        return cast("Service", self._parts[kind])
 
     def find(self, kind: type[Service]) -> Service | None:
         return cast("Service | None", self._parts.get(kind))
@@ -84,22 +84,8 @@ class Services:
     def unready_reasons(self) -> list[str]:
         return [reason for service in self._services.values() for reason in service.unready_reasons()]
 
-    def audience(self) -> list[Atom]:
-        return [peer for service in self._services.values() for peer in service.audience()]
-
     def refused(self) -> dict[str, int]:
         return {what: count for service in self._services.values() for what, count in service.refused.items()}
-
-    def deadline(self, kernel: Kernel) -> StopDeadline:
-        """The deadline of the stop, which begins with the first call."""
-        if self._deadline is None:
-            hosts = entities.hosts.values() if (entities := self.find(EntitiesService)) is not None else ()
-            self._deadline = StopDeadline(kernel, max((host.drain_timeout for host in hosts), default=0.0))
-        return self._deadline
-
-    async def drain(self, kernel: Kernel) -> None:
-        for step in self.drain_steps:
-            await self.deadline(kernel).take(step)
 
     async def stop(self) -> None:
         async with AsyncExitStack() as stack:  # takes each step, even if one before it fails or is cancelled
@@ -138,7 +124,7 @@ async def assemble(
     add(Registry(kernel, registry, add(global_.api)))
     pools = add(PoolsService(kernel, membership, registry, joining, maps))
     groups = add(GroupsService(kernel, replication, membership))
-    withdrawal = add(Withdrawal(kernel, [registry, groups], pools.serving))
+    add(Withdrawal(kernel, [registry, groups], pools.serving))
     pubsub = add(PubSubService(kernel, overlay, membership))
     add(PubSub(kernel, pubsub, add(Groups(kernel, groups))))
     placement = add(PlacementService(kernel.runtime, membership))
@@ -161,20 +147,7 @@ async def assemble(
     readiness_log = add(ReadinessLog(kernel, services.unready_reasons))
     entities.on_unready.append(readiness_log.check)
     pools.offers.on_unready.append(readiness_log.check)
-    calls_s = extra_for_calls(kernel.options)
-    # Peers and processes are still there during these steps.
-    services.drain_steps = [
-        Step("its readiness", readiness_log.drain, 20),
-        # The functions of reminders may call entities, and a last host has no successor.
-        Step("running reminders", reminders.runner.finish, 20 + calls_s),
-        Step("the hand-over of its entities", entities.drain, 20 + calls_s, entities.awaited),
-        Step("the delivery of reminders", reminders.drain, 19 + calls_s),
-        Step("published messages", pubsub.drain, 18 + calls_s),
-        Step("running calls", withdrawal.drain, 13),
-        Step("the delivery of its maps", maps.drain, 12),
-    ]
     if kernel.options.ready_file is not None:
         ready_file = add(ReadyFile(Path(kernel.options.ready_file), is_ready))
         entities.on_unready.append(ready_file.check)
         pools.offers.on_unready.append(ready_file.check)
-        services.drain_steps.insert(0, Step("its ready_file", ready_file.drain, 20))

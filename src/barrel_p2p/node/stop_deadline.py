@@ -19,19 +19,24 @@ from barrel_p2p.options import DRAIN_TIMEOUT_MS, Options
 log = logging.getLogger("barrel_p2p.node")
 
 BEYOND_DRAIN_S: Final = 55.0  # With the default ``drain_timeout`` this is five seconds less than the manual allows.
-CLOSING_S: Final = 7.0  # The last messages and the files get this time.
-PROCESSES_S: Final = 5.0  # The longest wait for processes to end. It applies again after they are killed.
 SILENT_S: Final = 4.0  # A step that takes longer says what it waits for.
 SHORTEST_S: Final = 1.0  # A step gets this time even after the deadline, which a blocked event loop may have passed.
 
 
 class Step(Struct, frozen=True):
-    """A step of a stop. It must leave ``reserve_s`` seconds to the later steps. ``whom`` names who holds it up."""
+    """A step of a stop.
+
+    Attributes:
+        at_least_s: The earlier steps must leave it this time.
+        whom: Names who holds it up.
+        limits_itself: The deadline doesn't cut it short.
+    """
 
     what: str
     run: Callable[[], Awaitable[None]]
-    reserve_s: float
+    at_least_s: float
     whom: Callable[[], str] | None = None
+    limits_itself: bool = False
 
 
 def extra_for_calls(options: Options) -> float:
@@ -49,10 +54,14 @@ class StopDeadline:
         )
         self._end = context.now() + self._seconds
 
-    async def take(self, step: Step) -> None:
+    async def take(self, step: Step, reserve_s: float) -> None:
+        """Run a step that must leave ``reserve_s`` to the later ones."""
+        if step.limits_itself:
+            await step.run()
+            return
         report = self._context.call_at(self._context.now() + SILENT_S, self._report, step)
         try:
-            async with self._context.timeout(self._left(step.reserve_s)) as limit:
+            async with self._context.timeout(self.left(reserve_s)) as limit:
                 await step.run()
         except TimeoutError:
             if not limit.expired():
@@ -66,9 +75,5 @@ class StopDeadline:
         whom = f": {step.whom()}" if step.whom else ""
         log.warning("the stop of %s is held up by %s%s", self._context.name, step.what, whom)
 
-    def for_processes(self) -> float:
-        """The seconds after which processes are killed."""
-        return min(PROCESSES_S, self._left(CLOSING_S) / 2)
-
-    def _left(self, reserve_s: float) -> float:
+    def left(self, reserve_s: float) -> float:
         return max(self._end - reserve_s - self._context.now(), SHORTEST_S)

@@ -67,7 +67,6 @@ class BroadcastDriver(PeerDriver):
         self._unrepaired_tags: set[str] = set()
         self._answered_tags: set[str] = set()
         self.subscribers: dict[str, Subscribers] = {}
-        self._has_published = False  # a broadcast of the program
         self.pacer = Pacer(context, self._neighbours)
 
     def stop(self) -> None:
@@ -82,7 +81,8 @@ class BroadcastDriver(PeerDriver):
 
     def publish_soon(self, tag: Atom, packed: bytes) -> None:
         """Broadcast an encoded term. It may wait for further broadcasts, but this node's subscribers get it at once."""
-        self._has_published = True
+        for channel in self._neighbours():
+            channel.needs_flush = True
         decode = self._context.codec.decode
         self.pacer.submit(partial(self.spread, tag, decode(packed), packed), AROUND_BYTES + len(packed))
         if tag in self.subscribers or tag in self._handlers:
@@ -96,12 +96,6 @@ class BroadcastDriver(PeerDriver):
             self._take(gossip)
         else:
             self.tell(gossip)
-
-    def audience(self) -> list[Atom]:
-        """The neighbours that answer, and to which a broadcast of the program may be under way."""
-        if not self._has_published:
-            return []
-        return [channel.name for channel in self._neighbours() if not self._is_silent(channel.name)]
 
     def _neighbours(self) -> list[Channel]:
         channels = (self._context.channel(Atom(peer)) for peer in self.machine.eager + self.machine.lazy)

@@ -99,9 +99,6 @@ class Overlay(PeerDriver, PeerListener, NodeService):
         if not answers:
             self.broadcasts.release_senders(peer)
 
-    def audience(self) -> list[Atom]:
-        return self.broadcasts.audience()
-
     def is_silent(self, peer: Atom) -> bool:
         return self._machine.is_silent(peer)
 

@@ -191,10 +191,9 @@ class Connections(Driver):
         if channel is not None and not self._use(name, channel):
             channel.close(_INCOMPLETE)
 
-    def unsure(self) -> list[Atom]:
-        """The nodes that may not have got all messages of processes here yet."""
-        waiting = [name for name, pending in self._pending.items() if len(pending)]
-        return waiting + [name for name, way in self._channels.items() if way.sent_messages > way.sent_system_messages]
+    def with_queued_messages(self) -> list[Atom]:
+        """The nodes whose messages wait for a channel."""
+        return [name for name, pending in self._pending.items() if len(pending)]
 
     async def finish_arrivals(self) -> None:
         """Wait until the connections that peers are opening now are up or have failed."""

@@ -1,0 +1,97 @@
+"""The steps of an orderly stop, in their order. The services stop after the last one."""
+
+from __future__ import annotations
+
+from enum import Enum, auto
+from functools import cached_property, partial
+from itertools import chain
+from typing import Final
+
+from barrel_p2p.cluster.election.locks import Locks
+from barrel_p2p.cluster.reminders.service import RemindersService
+from barrel_p2p.distribution.kernel import Kernel
+from barrel_p2p.entities.service import EntitiesService
+from barrel_p2p.maps.service import MapsService
+from barrel_p2p.membership.service import Membership
+from barrel_p2p.node import last_messages
+from barrel_p2p.node.readiness_log import ReadinessLog
+from barrel_p2p.node.ready_file import ReadyFile
+from barrel_p2p.node.services import Services
+from barrel_p2p.node.stop_deadline import Step, StopDeadline, extra_for_calls
+from barrel_p2p.node.task_processes import TaskProcesses
+from barrel_p2p.node.withdrawal import Withdrawal
+from barrel_p2p.pubsub.service import PubSubService
+from barrel_p2p.streams.service import Streams
+
+PROCESSES_S: Final = 5.0  # The longest wait for processes to end. It applies again after they are killed.
+CLOSING_S: Final = 7.0  # The last messages and the files share this time.
+
+
+class Phase(Enum):
+    """The steps that a node takes together. A cancelled stop skips all phases but ``PROCESSES``."""
+
+    DRAIN = auto()  # Peers and processes are still there.
+    BLOCKS = auto()
+    PROCESSES = auto()
+    CLOSE = auto()
+
+
+class StopSteps:
+    """The stop of one run of a node. Its deadline begins with the first step."""
+
+    def __init__(self, kernel: Kernel, services: Services, streams: Streams, blocks: TaskProcesses) -> None:
+        self._kernel = kernel
+        self._services = services
+        entities = services[EntitiesService]
+        reminders = services[RemindersService]
+        flush = partial(last_messages.flush, kernel, services[Membership])
+        self._steps = {
+            Phase.DRAIN: [
+                Step("the wait for new workers", self._await_new_workers, at_least_s=0, whom=self._new_workers),
+                Step("its ready_file", self._remove_ready_file, at_least_s=0),
+                Step("its readiness", services[ReadinessLog].drain, at_least_s=0),
+                # The functions of reminders may call entities, and a last host has no successor.
+                Step("running reminders", reminders.runner.finish, at_least_s=1),
+                Step("the hand-over of its entities", entities.drain, at_least_s=1, whom=entities.awaited),
+                Step("the delivery of reminders", reminders.drain, at_least_s=1),
+                Step("published messages", services[PubSubService].drain, at_least_s=1),
+                Step("running calls", services[Withdrawal].drain, at_least_s=5 + extra_for_calls(kernel.options)),
+                Step("the delivery of its maps", services[MapsService].drain, at_least_s=1),
+                Step("its byte streams", streams._drain, at_least_s=1),
+            ],
+            Phase.BLOCKS: [Step("blocks of node.process()", blocks.stop, at_least_s=1)],
+            Phase.PROCESSES: [Step("its processes", self._end_processes, at_least_s=4, limits_itself=True)],
+            Phase.CLOSE: [
+                Step("blocks of locks", services[Locks].drain, at_least_s=1),
+                Step("its last messages", flush, at_least_s=CLOSING_S, limits_itself=True),
+            ],
+        }
+
+    async def take(self, phase: Phase) -> None:
+        for step in self._steps[phase]:
+            await self._deadline.take(step, self._reserve_after(step))
+
+    def _reserve_after(self, step: Step) -> float:
+        steps = list(chain.from_iterable(self._steps.values()))
+        return sum(later.at_least_s for later in steps[steps.index(step) + 1 :])
+
+    @cached_property
+    def _deadline(self) -> StopDeadline:
+        hosts = self._services[EntitiesService].hosts.values()
+        return StopDeadline(self._kernel, max((host.drain_timeout for host in hosts), default=0.0))
+
+    async def _await_new_workers(self) -> None:
+        if self._kernel.slot is not None:
+            await self._kernel.slot.await_successors(self._services.are_ready)
+
+    def _new_workers(self) -> str:
+        return "" if self._kernel.slot is None else self._kernel.slot.starting()
+
+    async def _remove_ready_file(self) -> None:
+        if (ready_file := self._services.find(ReadyFile)) is not None:
+            await ready_file.drain()
+
+    async def _end_processes(self) -> None:
+        [step] = self._steps[Phase.PROCESSES]
+        left_s = self._deadline.left(self._reserve_after(step))
+        await self._kernel.runtime.stop(timeout=min(PROCESSES_S, left_s / 2))
