@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from barrel_p2p.cluster.election.candidates import MAX_FENCES
 from barrel_p2p.cluster.election.service import CANDIDATES
-from barrel_p2p.cluster.election.votes import MAX_BALLOTS
+from barrel_p2p.cluster.election.voter import MAX_BALLOTS
 from barrel_p2p.cluster.reminders.copy import REMINDERS
 from barrel_p2p.cluster.reminders.runs import STALE
 from barrel_p2p.groups.service import GROUPS
@@ -102,7 +102,7 @@ def of_tables(scenario: Scenario, members: int) -> dict[str, int]:
         "table._alive": 2 * nodes + 1,
         "._fences": MAX_FENCES,
         "._ballots": MAX_BALLOTS,
-        "_votes.machine._waiting": MAX_BALLOTS,
+        "_voter._waiting": MAX_BALLOTS,
         "._alarms": 2 * MAX_ENTRIES + STALE,
         "._jobs": MAX_ENTRIES,
         ".due[]": MAX_ENTRIES,

@@ -10,7 +10,6 @@ import pytest
 from barrel_p2p import CallTimeout, LockLost, NameTaken, exit, spawn
 from barrel_p2p.cluster.election import votes
 from barrel_p2p.cluster.election.locks import Locks
-from barrel_p2p.cluster.election.service import ElectionService
 from barrel_p2p.testing.world import Killed, World
 from harness.internals import service_of
 from harness.samples import seeds
@@ -127,7 +126,7 @@ async def test_a_timeout_names_its_obstacle(world):
 
 @story
 async def test_finished_names_leave_room_for_new_ones(world, monkeypatch):
-    monkeypatch.setattr(votes, "MAX_BALLOTS", 3)
+    monkeypatch.setattr("barrel_p2p.cluster.election.voter.MAX_BALLOTS", 3)
     hosts = await voters(world)
     hosts[0].jump_clock(2)
     fences = [await hosts[0].run(turn, hosts[0], name=name, timeout=2) for name in range(10)]
@@ -193,14 +192,13 @@ async def test_a_stop_returns_its_votes_over_a_slow_link(world):
 
 
 @story
-async def test_a_holder_forgets_a_voter_that_has_died_during_its_turn(world):
-    holder, voter, dead = await voters(world)
-    held = await holding(world, holder, 60)
-
-    dead.kill()
+async def test_a_stop_does_not_wait_for_a_voter_that_has_died_during_a_turn(world):
+    holder, _, dead = await voters(world)
+    held = await holding(world, holder, 20)
+    dead.power_off()
     await held
 
-    assert list(service_of(holder.node, ElectionService)._votes._repaid) == [voter.name]
+    await asyncio.wait_for(holder.stop(), 1)
 
 
 @story

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from barrel_p2p.cluster.election import votes as votes_module
+from barrel_p2p.cluster.election import voter as voter_module
 from barrel_p2p.cluster.election.tokens import MAX_AHEAD_MS
 from barrel_p2p.cluster.election.votes import (
     MAX_RAISES,
@@ -131,7 +131,7 @@ def test_bad_messages_are_counted_and_harmless(name: Any) -> None:
 
 
 def test_a_voter_remembers_a_bounded_number_of_names(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(votes_module, "MAX_BALLOTS", 2)
+    monkeypatch.setattr(voter_module, "MAX_BALLOTS", 2)
     voter = node(C, [])
 
     def answer(name: str, asker: Atom, now: float) -> Any:

@@ -194,12 +194,12 @@ def test_a_leader_ignores_the_rumour_of_its_own_end(network: Network) -> None:
     assert network.nodes[A].fence(REPORT, network.now) == network.news[0][2].fence
 
 
-def test_a_candidate_asks_again_only_when_the_votes_of_the_leader_may_have_ended(network: Network) -> None:
+def test_a_candidate_does_not_wait_for_the_lease_of_a_rival_that_has_returned_its_votes(network: Network) -> None:
     network.stand(A)
     network.stand(B)
-    network.run(LEASE + PAUSE_S)
-    first, second = network.asked(B)
-    assert LEASE < second - first < LEASE + PAUSE_S
+    network.tell(A, Resigned(REPORT))
+    network.run(PAUSE_S)
+    assert network.story()[-1] == (B, Won, REPORT)
 
 
 def test_a_candidate_without_answers_tries_again_soon(network: Network) -> None:
@@ -232,12 +232,12 @@ def test_a_new_node_does_not_wait_for_its_own_vote_while_it_learns_of_other_vote
     assert network.story() == [(A, Won, REPORT)]
 
 
-def test_a_candidate_pauses_until_a_quorum_may_be_free(network: Network) -> None:
+def test_a_candidate_wins_as_soon_as_a_quorum_is_free(network: Network) -> None:
     for voter, age in zip(NODES[1:], (5.0, 5.0, 0.0, 0.0), strict=True):
         network.nodes[voter] = network.new_votes(voter, network.now - age)
     network.stand(A)
     network.run(LEASE - 5.0 + PAUSE_S)
-    assert network.story() == [(A, Won, REPORT)] and len(network.asked(A)) == 2
+    assert network.story() == [(A, Won, REPORT)]
 
 
 @pytest.mark.parametrize(("voters", "blocked_s"), [(NODES, LEASE), ([A, B], SHORT_LEASE_S)])

@@ -208,9 +208,6 @@ class ElectionService(NodeService):
             log.info("%s %s for %s", self._name, "is elected" if what != REVOKED else "leads no more", Shown(name))
             candidate.process.put((EVENT, candidate.name, what))
 
-    def audience(self) -> list[Atom]:
-        return self._votes.repaid_voters()
-
     async def stop(self) -> None:
         self._settling.close()
         self._reaper.stop()
@@ -256,8 +253,7 @@ class VotesDriver(PeerDriver):
         self._election = election
         self._idle = overlay.idle
         self._dialled: dict[Atom, None] = {}  # living voters
-        self._repaid: dict[Atom, None] = {}  # living voters to which a vote was returned
-        membership.watch(OnLease(lambda change: self._forget(change.node)))
+        membership.watch(OnLease(lambda change: self._dialled.pop(change.node, None)))
         self.machine = votes.Votes(
             context.name,
             lease_s=context.options.lease_ms / 1000,
@@ -275,15 +271,6 @@ class VotesDriver(PeerDriver):
     def recent_leader(self, name: Any) -> Atom | None:
         return self.machine.recent_leader(name, self._context.now())
 
-    def repaid_voters(self) -> list[Atom]:
-        """The voters that answer, and to which a returned vote may be under way."""
-        peers = (self._membership.table[voter] for voter in self._repaid)
-        return [peer.name for peer in peers if peer.is_connected and peer.is_responsive]
-
-    def _forget(self, voter: Atom) -> None:
-        self._dialled.pop(voter, None)
-        self._repaid.pop(voter, None)
-
     def _voters(self, name: Any) -> list[Atom]:
         nodes = self._membership.table.python_members()
         return rendezvous.owners(nodes, rendezvous.partition(name), len(nodes))
@@ -296,11 +283,11 @@ class VotesDriver(PeerDriver):
 
     def _perform(self, action: Any) -> None:
         match action:
-            case votes.SendTo(peer, message):
+            case votes.SendTo(peer, message, returns_vote):
                 if not self._context.is_connected(peer):
                     self._dialled[peer] = None
-                if message[0] == votes.FREE and self._membership.table[peer].is_alive:
-                    self._repaid[peer] = None
+                if returns_vote and (channel := self._context.find_channel(peer)) is not None:
+                    channel.needs_flush = True
                 self._send(peer, message, dial=True, urgency=Urgency.ALWAYS)
             case votes.Waiting():
                 while self._dialled:

@@ -5,21 +5,12 @@ time, as a lease. A candidate leads while it holds as many votes as its quorum. 
 the quorum is more than half of the nodes.
 
 The method is that of PaxosLease (Trencseni, Gazso, Reinhardt, arXiv:1209.4187, 2012), with random pauses in place of
-its ballot numbers::
-
-    {ask, Name, Pid, Number, LeaseMs, Fence}     vote for me, and remember my fence token
-    {vote, Name, Pid, Number, LeaseMs, Former}   you have my vote, and this is the greatest token of former candidates
-    {busy, Name, Pid, Number, LeftMs}            my vote belongs to another candidate for another LeftMs
-    {free, Name, Pid, Number}                    I don't lead, so take your vote back
-
-These rules make it safe:
+its ballot numbers. ``vote_wire.py`` has the messages. Safety rests on the rules of ``voter.py``, and on these:
 
 - A vote ends sooner for the candidate than for the voter: see ``MajorityLease``.
-- A voter forgets its votes when it restarts. So it doesn't vote until the longest lease that it granted has ended.
 - A candidate leads only if its token exceeds the former tokens of all its voters. Two quorums share a voter, so tokens
-  grow from leader to leader. A voter answers only when its disk has the token, so this holds across restarts.
+  grow from leader to leader.
 - A leader whose lease has ended starts anew, even if votes arrive later. Another one may have led in between.
-- ``free`` takes back only votes that were asked for before it. So a late message does no harm.
 
 A candidate first asks for a short lease, and for a full one as soon as it leads. A failed attempt therefore doesn't
 block the next one for long. A candidate that knows a leader asks nobody until ``LeaderLost``.
@@ -37,14 +28,16 @@ from __future__ import annotations
 
 from collections import Counter, OrderedDict
 from collections.abc import Callable, Hashable, Sequence
-from math import ceil
+from math import ceil, inf
 from random import Random
 from typing import Any, Final
 
 from msgspec import Struct, field
 
-from barrel_p2p.cluster.election.candidates import is_name
+from barrel_p2p.cluster.election import vote_wire
 from barrel_p2p.cluster.election.tokens import is_plausible
+from barrel_p2p.cluster.election.vote_wire import Ask, Busy, Free, Vote
+from barrel_p2p.cluster.election.voter import Voter
 from barrel_p2p.cluster.majority_lease import RENEWALS, MajorityLease
 from barrel_p2p.replication.hlc import Clock, pack, successor
 from barrel_p2p.support.machine import StartTimer, StopTimer, TableMachine, TimerFired
@@ -61,9 +54,6 @@ MAX_ATTEMPTS: Final = 100  # of a node at a time; with many more, votes would en
 MAX_RAISES: Final = 8  # of the token in one attempt; two are enough among honest nodes
 NEXT_ATTEMPTS_MS: Final = 4000  # whose tokens a voter reserves too; else a slow disk would be late for each of them
 MAX_LEASE_MS: Final = 3_600_000  # an hour, as for the leases of nodes
-MAX_BALLOTS: Final = 10_000  # names that a node votes for; then the votes that have ended are forgotten
-
-ASK, VOTE, BUSY, FREE = Atom("ask"), Atom("vote"), Atom("busy"), Atom("free")
 
 # --- events -----------------------------------------------------------------------------------------------------------
 
@@ -113,7 +103,8 @@ class SendTo(Struct, frozen=True):
     """Send to the votes of another node. Connect to it if necessary."""
 
     peer: Atom
-    message: Any
+    message: tuple[object, ...]
+    returns_vote: bool = False
 
 
 class Won(Struct, frozen=True):
@@ -151,14 +142,24 @@ Action = SendTo | Won | Confirmed | Lost | Waiting | Reserve | StartTimer | Stop
 # --- the machine ------------------------------------------------------------------------------------------------------
 
 
-class _Ballot(Struct):
-    """Our vote for one name."""
+class _Poll(Struct):
+    """Whom a candidate has asked since its attempt began, and what they have said."""
 
-    holder: Pid
-    number: int  # of the last question of the holder
-    until: float = 0.0
-    fence: int = 0  # the token of the holder
-    former: int = 0  # the greatest token of earlier holders
+    asked: set[Atom] = field(default_factory=set)
+    busy: set[Atom] = field(default_factory=set)
+    lenders: dict[Atom, None] = field(default_factory=dict)  # the voters that haven't refused the last question
+    number: int = 0  # of that question
+    raises: int = 0  # of the token
+
+
+class _Vacancy(Struct, frozen=True):
+    """When a candidate last heard of the end of a leader, and where that leader ran."""
+
+    since: float = -inf
+    node: Atom | None = None
+
+    def is_recent(self, now: float) -> bool:
+        return now < self.since + HURRY_S
 
 
 class _Bid(Struct):
@@ -174,26 +175,19 @@ class _Bid(Struct):
     short_until: float | None = None  # the end of the lease with which it has won, until ``Confirmed``
     is_patient: bool = False  # in this attempt, or in the next one
     began: float = 0.0  # this attempt
-    hurries_until: float = 0.0
-    scouts_until: float = 0.0
-    last_leader: Atom | None = None
+    vacancy: _Vacancy = _Vacancy()
     scouted: list[Atom] = field(default_factory=list)  # while it scouts: the voter that it asks, and the next ones
-    raises: int = 0  # of the token, in this attempt
-    voters: dict[Atom, None] = field(default_factory=dict)  # who was asked in this attempt
-    refusals: dict[Atom, float] = field(default_factory=dict)  # for how long each voter is busy
-    lenders: dict[Atom, None] = field(default_factory=dict)  # the voters that haven't refused the last question
-    number: int = 0  # of that question
+    poll: _Poll = field(default_factory=_Poll)
 
-    def quorum_busy_s(self) -> float:
-        """The seconds until a quorum of the voters may be free. Short votes of rivals are usually returned sooner."""
-        if len(self.voters) < self.quorum:  # More voters may appear at any moment.
-            return 0.0
-        busy = sorted(self.refusals.get(voter, 0.0) for voter in self.voters)[self.quorum - 1]
-        return busy if busy > SHORT_LEASE_S else 0.0
+    def can_win(self) -> bool:
+        return len(self.poll.asked) - len(self.poll.busy) >= self.quorum
+
+    def has_lost_lease(self, now: float) -> bool:
+        return self.leads and self.lease.until <= now
 
     def lacks_only_answers(self) -> bool:
         """Whether enough voters were asked, and none has refused."""
-        return len(self.voters) >= self.quorum and not self.refusals and not self.scouted
+        return self.can_win() and not self.poll.busy and not self.scouted
 
 
 class Votes(TableMachine[Event, Action]):
@@ -230,14 +224,10 @@ class Votes(TableMachine[Event, Action]):
         self._voters = voters
         self._has_leader = has_leader
         self._rng = rng
-        self._silent_until = now + lease_s
+        self._voter = Voter(lease_s, now)
         self._wall_ms = 0
         self._number = 0
         self._last_token = 0  # of our candidates
-        self._floor = 0  # the greatest token of the ballots that we have forgotten
-        self._limit = -1  # the greatest token that we may vote for
-        self._waiting: dict[tuple[Hashable, Atom], Any] = {}  # questions that wait for the disk, by name and asker
-        self._ballots: dict[Hashable, _Ballot] = {}
         self._bids: dict[Hashable, _Bid] = {}
         self._attempts: set[Hashable] = set()  # the bids that ask for votes, and don't lead yet
         self._queued: OrderedDict[Hashable, _Bid] = OrderedDict()  # the bids that wait until an attempt ends
@@ -259,7 +249,7 @@ class Votes(TableMachine[Event, Action]):
     def recent_leader(self, name: Any, now: float) -> Atom | None:
         """The node of the leader for which our candidate has waited until a moment ago."""
         bid = self._bids.get(term_key(name))
-        return bid.last_leader if bid is not None and now < bid.hurries_until else None
+        return bid.vacancy.node if bid is not None and bid.vacancy.is_recent(now) else None
 
     # --- candidates ---------------------------------------------------------------------------------------------------
 
@@ -282,9 +272,7 @@ class Votes(TableMachine[Event, Action]):
         key = term_key(event.name)
         bid = self._bids.get(key)
         if bid is not None and not bid.leads:
-            bid.hurries_until = self._now + HURRY_S
-            bid.last_leader = event.node
-            bid.scouts_until = self._now + ATTEMPT_S
+            bid.vacancy = _Vacancy(self._now, event.node)
             if key not in self._attempts and key not in self._queued:
                 self._out.append(StartTimer(("attempt", key), self._now))
 
@@ -295,7 +283,6 @@ class Votes(TableMachine[Event, Action]):
             return
         self._attempts.add(key)
         bid.began = self._now
-        bid.raises = 0
         bid.scouted = self._voters_to_scout(bid)
         bid.fence = self._token_above(bid.fence)
         self._out.append(StartTimer(("end", key), self._now + ATTEMPT_S))
@@ -307,16 +294,16 @@ class Votes(TableMachine[Event, Action]):
 
     def _voters_to_scout(self, bid: _Bid) -> list[Atom]:
         """The node of the last leader is left out, because it may be stopping."""
-        if self._now >= bid.scouts_until:
+        if self._now >= bid.vacancy.since + ATTEMPT_S:
             return []
-        return [voter for voter in self._electorate(bid) if voter != bid.last_leader]
+        return [voter for voter in self._electorate(bid) if voter != bid.vacancy.node]
 
-    def _scout_answered(self, key: Hashable, bid: _Bid, busy_s: float | None) -> None:
+    def _scout_answered(self, key: Hashable, bid: _Bid, answer: Vote | Busy) -> None:
         """A vote that is busy for a short time belongs to a rival. Any other voter has restarted, or is behind."""
-        if busy_s is None:
+        if isinstance(answer, Vote):
             bid.scouted.clear()
             self._out.append(StartTimer(("end", key), self._now + ATTEMPT_S))
-        elif busy_s > SHORT_LEASE_S and len(bid.scouted) > 1 and not self._has_leader(bid.name):
+        elif answer.left_ms > SHORT_LEASE_S * 1000 and len(bid.scouted) > 1 and not self._has_leader(bid.name):
             del bid.scouted[0]
         else:
             self._give_up(key, bid)
@@ -329,47 +316,50 @@ class Votes(TableMachine[Event, Action]):
 
     def _ask(self, key: Hashable, bid: _Bid) -> None:
         self._number += 1
-        number = bid.number = self._number
+        number = bid.poll.number = self._number
         bid.lease.ask(number, self._now, remember=max(2 * RENEWALS, ceil(self._lease / ATTEMPT_S)))
         lease = self._lease if bid.leads or bid.is_patient else min(SHORT_LEASE_S, self._lease)
-        question = (ASK, bid.name, bid.pid, number, round(lease * 1000), bid.fence)
+        ask = Ask(bid.name, bid.pid, number, round(lease * 1000), bid.fence)
         voters = bid.scouted[:1] or self._electorate(bid)
         for voter in voters:
-            bid.voters[voter] = None
-            bid.lenders[voter] = None
+            bid.poll.asked.add(voter)
+            bid.poll.lenders[voter] = None
             if voter != self._node:
-                self._out.append(SendTo(voter, question))
-        if self._node in voters:
-            self._asked(self._node, question)
+                self._send(voter, ask)
+        if self._node in voters:  # Our own answer comes last, because it may end the attempt.
+            self._asked(ask)
 
-    def _answered(self, voter: Atom, answer: Any) -> None:
-        kind, name, pid, number, told_ms, *former = answer
-        seconds = min(told_ms, MAX_LEASE_MS) / 1000
-        key = term_key(name)
+    def _answered(self, voter: Atom, answer: Vote | Busy) -> None:
+        key = term_key(answer.name)
         bid = self._bids.get(key)
-        if bid is None or bid.pid != pid or not bid.lease.has_asked(number) or voter not in bid.voters:
+        if bid is None or bid.pid != answer.candidate:
+            return
+        if not bid.lease.has_asked(answer.number) or voter not in bid.poll.asked:
             return  # it belongs to an attempt that is over, or nobody asked for it
-        if bid.leads and bid.lease.until <= self._now:  # the timer is late, as after a freeze
+        if bid.has_lost_lease(self._now):  # the timer is late, as after a freeze
             self._give_up(key, bid)
-            return
-        if bid.scouted:
+        elif bid.scouted:
             if voter == bid.scouted[0]:
-                self._scout_answered(key, bid, seconds if kind == BUSY else None)
-            return
-        if kind == BUSY:
-            bid.lease.withdraw(voter)
-            bid.refusals[voter] = seconds
-            if number == bid.number:  # Else it may have granted a later question meanwhile.
-                bid.lenders.pop(voter, None)
-            can_win = len(bid.voters) - len(bid.refusals) >= bid.quorum
-            if not (self._now < bid.lease.until if bid.leads else can_win):
-                self._give_up(key, bid)
-            return
-        if not bid.leads and former[0] >= bid.fence:
-            self._raise_token(key, bid, former[0])
-            return
-        bid.refusals.pop(voter, None)
-        bid.lease.grant(voter, number, seconds)
+                self._scout_answered(key, bid, answer)
+        elif isinstance(answer, Busy):
+            self._count_refusal(key, bid, voter, answer)
+        elif not bid.leads and answer.former >= bid.fence:
+            self._raise_token(key, bid, answer.former)
+        else:
+            self._count_vote(key, bid, voter, answer)
+
+    def _count_refusal(self, key: Hashable, bid: _Bid, voter: Atom, busy: Busy) -> None:
+        bid.lease.withdraw(voter)
+        bid.poll.busy.add(voter)
+        if busy.number == bid.poll.number:  # Else it may have granted a later question meanwhile.
+            bid.poll.lenders.pop(voter, None)
+        has_lost_race = not bid.leads and not bid.can_win()
+        if has_lost_race or bid.has_lost_lease(self._now):
+            self._give_up(key, bid)
+
+    def _count_vote(self, key: Hashable, bid: _Bid, voter: Atom, vote: Vote) -> None:
+        bid.poll.busy.discard(voter)
+        bid.lease.grant(voter, vote.number, min(vote.lease_ms, MAX_LEASE_MS) / 1000)
         deadline = bid.lease.until
         if deadline <= self._now:
             return
@@ -386,8 +376,8 @@ class Votes(TableMachine[Event, Action]):
 
     def _raise_token(self, key: Hashable, bid: _Bid, former: int) -> None:
         """A voter knows a greater token than ours. Only votes for the new token count."""
-        bid.raises += 1
-        if bid.raises > MAX_RAISES:
+        bid.poll.raises += 1
+        if bid.poll.raises > MAX_RAISES:
             self._give_up(key, bid)
             return
         bid.fence = self._token_above(former)
@@ -399,16 +389,11 @@ class Votes(TableMachine[Event, Action]):
         self._ask(key, bid)
 
     def _give_up(self, key: Hashable, bid: _Bid) -> None:
-        """Try again after a pause, or when a quorum of the voters may be free."""
-        busy = bid.quorum_busy_s()
+        """Try again after a random pause, even if the voters are busy for longer: a rival may return their votes."""
         bid.is_patient = not bid.leads and bid.lacks_only_answers()
         self._return_votes(key, bid)
-        self._try_again(key, bid, busy)
-
-    def _try_again(self, key: Hashable, bid: _Bid, busy: float = 0.0) -> None:
-        hurries = self._now < bid.hurries_until
-        pause = self._rng.uniform(0, VACANT_S) if hurries else busy + self._rng.uniform(0, PAUSE_S)
-        self._out.append(StartTimer(("attempt", key), self._now + pause))
+        longest = VACANT_S if bid.vacancy.is_recent(self._now) else PAUSE_S
+        self._out.append(StartTimer(("attempt", key), self._now + self._rng.uniform(0, longest)))
 
     def _return_votes(self, key: Hashable, bid: _Bid) -> None:
         self._attempts.discard(key)
@@ -416,14 +401,14 @@ class Votes(TableMachine[Event, Action]):
             bid.leads = False
             self._out.append(Lost(bid.name))
         self._out += [StopTimer(("end", key)), StopTimer(("renew", key))]
-        notice = (FREE, bid.name, bid.pid, self._number)
-        for voter in bid.lenders:
+        free = Free(bid.name, bid.pid, self._number)
+        for voter in bid.poll.lenders:
             if voter == self._node:
-                self._free(notice)
+                self._voter.take_back(free, self._now)
             else:
-                self._out.append(SendTo(voter, notice))
-        for table in (bid.lease, bid.voters, bid.refusals, bid.lenders):
-            table.clear()
+                self._send(voter, free)
+        bid.lease.clear()
+        bid.poll = _Poll()
 
     def _on_timer_fired(self, event: TimerFired) -> None:
         what, key = event.timer
@@ -446,93 +431,46 @@ class Votes(TableMachine[Event, Action]):
         has_time = self._now < bid.began + self._lease
         return bid.is_patient and not bid.leads and has_time and bid.lacks_only_answers()
 
-    # --- voters -------------------------------------------------------------------------------------------------------
+    # --- messages -----------------------------------------------------------------------------------------------------
 
     def _on_heard(self, event: Heard) -> None:
-        peer, message = event.peer, event.message
-        if not _is_well_formed(message):
+        message = vote_wire.decode(event.message)
+        if message is None:
             self.refused["malformed"] += 1
-            return
-        kind = message[0]
-        if kind in (VOTE, BUSY):
-            if message[2].node != self._node or (kind == VOTE and not is_plausible(message[5], self._wall_ms)):
-                self.refused["malformed"] += 1
-            else:
-                self._answered(peer, message)
-        elif message[2].node != peer:
+        elif isinstance(message, (Vote, Busy)):
+            self._heard_voter(event.peer, message)
+        else:
+            self._heard_candidate(event.peer, message)
+
+    def _heard_voter(self, peer: Atom, answer: Vote | Busy) -> None:
+        has_bad_token = isinstance(answer, Vote) and not is_plausible(answer.former, self._wall_ms)
+        if has_bad_token or answer.candidate.node != self._node:
+            self.refused["malformed"] += 1
+        else:
+            self._answered(peer, answer)
+
+    def _heard_candidate(self, peer: Atom, message: Ask | Free) -> None:
+        if message.candidate.node != peer:
             self.refused["foreign_candidate"] += 1
-        elif kind == FREE:
-            self._free(message)
-        elif is_plausible(message[5], self._wall_ms):
-            self._asked(peer, message)
+        elif isinstance(message, Free):
+            self._voter.take_back(message, self._now)
+        elif is_plausible(message.fence, self._wall_ms):
+            self._asked(message)
         else:
             self.refused["future"] += 1
 
-    def _asked(self, asker: Atom, question: Any) -> None:
-        key = term_key(question[1])
-        self._waiting.pop((key, asker), None)
-        answer = self._answer(key, question)
-        if answer is None:
-            if len(self._waiting) < MAX_BALLOTS:
-                self._waiting[key, asker] = question
-            self._out.append(Reserve(max(question[5], pack(self._wall_ms + NEXT_ATTEMPTS_MS))))
-        elif asker == self._node:
-            self._answered(asker, answer)
-        else:
-            self._out.append(SendTo(asker, answer))
-
     def _on_reserved(self, event: Reserved) -> None:
-        self._floor, self._limit = max(self._floor, event.floor), event.limit
-        waiting, self._waiting = self._waiting, {}
-        for (_, asker), question in waiting.items():
-            self._asked(asker, question)
+        for ask in self._voter.reserved(event.floor, event.limit):
+            self._asked(ask)
 
-    def _answer(self, key: Hashable, question: Any) -> Any:
-        """Vote, or say for how long our vote belongs to another candidate. None: the disk needs the token first."""
-        _, name, pid, number, lease_ms, fence = question
-        ballot = self._ballots.get(key)
-        left = self._silent_until - self._now
-        if ballot is not None and ballot.holder != pid:
-            left = max(left, ballot.until - self._now)
-        if left > 0 or (ballot is None and not self._has_room()):
-            return (BUSY, name, pid, number, max(round(left * 1000), 1))
-        if fence > self._limit:
-            return None
-        if ballot is None:
-            ballot = self._ballots[key] = _Ballot(pid, number)
-        elif ballot.holder != pid:
-            former = max(ballot.former, ballot.fence)
-            ballot = self._ballots[key] = _Ballot(pid, number, former=former)
-        granted = min(lease_ms, round(self._lease * 1000))
-        ballot.number = max(ballot.number, number)
-        ballot.until = max(ballot.until, self._now + granted / 1000)
-        ballot.fence = max(ballot.fence, fence)
-        return (VOTE, name, pid, number, granted, max(ballot.former, self._floor))
+    def _asked(self, ask: Ask) -> None:
+        answer = self._voter.answer(ask, self._now)
+        if answer is None:
+            self._out.append(Reserve(max(ask.fence, pack(self._wall_ms + NEXT_ATTEMPTS_MS))))
+        elif ask.candidate.node == self._node:
+            self._answered(self._node, answer)
+        else:
+            self._send(ask.candidate.node, answer)
 
-    def _has_room(self) -> bool:
-        """The floor stands in for the tokens of forgotten ballots, so tokens still grow."""
-        if len(self._ballots) >= MAX_BALLOTS:
-            for key in [key for key, ballot in self._ballots.items() if ballot.until <= self._now]:
-                forgotten = self._ballots.pop(key)
-                self._floor = max(self._floor, forgotten.fence, forgotten.former)
-        return len(self._ballots) < MAX_BALLOTS
-
-    def _free(self, notice: Any) -> None:
-        _, name, pid, number = notice
-        key = term_key(name)
-        question = self._waiting.get((key, pid.node))
-        if question is not None and question[2] == pid and question[3] <= number:
-            del self._waiting[key, pid.node]
-        ballot = self._ballots.get(key)
-        if ballot is not None and ballot.holder == pid and ballot.number <= number:
-            ballot.until = self._now
-
-
-_NUMBERS: Final = {ASK: 3, VOTE: 3, BUSY: 2, FREE: 1}  # How many numbers follow the pid in each message.
-
-
-def _is_well_formed(message: Any) -> bool:
-    match message:
-        case tuple((Atom() as kind, name, Pid(), *numbers)) if len(numbers) == _NUMBERS.get(kind):
-            return all(isinstance(number, int) and number >= 0 for number in numbers) and is_name(name)
-    return False
+    def _send(self, peer: Atom, message: vote_wire.Message) -> None:
+        self._out.append(SendTo(peer, vote_wire.encode(message), returns_vote=isinstance(message, Free)))
