@@ -311,3 +311,17 @@ async def test_batches_that_fit_their_timeout_pass_soon_after_one_that_does_not(
     await world.until(lambda: host.node.ready)
     failures = [await host.run(failures_of, size) for size in (80, 30, 30, 30, 30)]
     assert failures[0] and not any(failures[2:])
+
+
+@story
+async def test_an_atomic_call_names_the_overload_although_its_last_retry_times_out(world):
+    (host,) = await world.cluster(1, lambda node: node.entities.register("worker", lambda: Worker(world, [])))
+
+    async def book(number):
+        await asyncio.sleep(number / 40)
+        await Worker.ref(1, timeout=2).work_atomically(number, 0.1)
+
+    await world.until(lambda: host.node.ready)
+    results = await host.run(lambda: asyncio.gather(*map(book, range(240)), return_exceptions=True))
+    retried = [str(result) for result in results if "Its last attempt: no answer" in str(result)]
+    assert retried and all("overloaded" in text for text in retried)

@@ -64,6 +64,7 @@ class _Call(Struct):
         run: The run that would repeat this call.
         hold: It exists while the reply is to be held for that run.
         pinned_s: How long the reply is needed if it isn't held.
+        was_rejected: An attempt has raised ``Overloaded``.
     """
 
     to: ServerName
@@ -75,6 +76,7 @@ class _Call(Struct):
     run: Run | None = None
     hold: Hold | None = None
     pinned_s: float = 0.0
+    was_rejected: bool = False
 
     @property
     def retry_s(self) -> float:
@@ -188,6 +190,7 @@ class AtomicCalls:
                 if is_last and attempt == 1 and isinstance(error, CallTimeout):
                     raise
                 last = error.with_traceback(None)
+            call.was_rejected |= isinstance(last, Overloaded)
             if not (isinstance(last, Refused) or last._unsent_because):
                 may_have_run = True
                 call.header.is_first = False
@@ -280,6 +283,8 @@ def _gave_up(call: _Call, last: CallError, may_have_run: bool) -> CallError:
     if not may_have_run and (isinstance(last, Overloaded) or is_full):
         return Overloaded._unsent(TIMEOUT, what, why)
     text = f"{what}, and the call may have taken effect. Its last attempt: {why}"
+    if call.was_rejected and not isinstance(last, Overloaded):  # A late retry may be admitted, and then time out.
+        text += ". An earlier attempt was rejected, because the entity or its host is overloaded"
     if isinstance(last, (Refused, StateUnavailable)):
         return StateUnavailable(TIMEOUT, text)
     return CallTimeout(TIMEOUT, text)
