@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 import logging
 from _thread import get_ident
-from collections import deque
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from contextvars import Token
@@ -25,7 +24,8 @@ from barrel_p2p.process.incidents import Incidents
 from barrel_p2p.process.isolation import CopyingWaiter
 from barrel_p2p.process.names import Resolver, ServerName
 from barrel_p2p.process.process import DEAD, EXITING, RUNNING, Process, alias_in
-from barrel_p2p.process.reasons import KILL, NOPROC, NORMAL, SHUTDOWN, reason_of
+from barrel_p2p.process.reasons import NOPROC, NORMAL, SHUTDOWN, reason_of
+from barrel_p2p.process.shutdown import Shutdown
 from barrel_p2p.process.signals import Signals, is_answer, name_on_node
 from barrel_p2p.process.start_limits import StartLimits
 from barrel_p2p.process.task import new_task
@@ -45,7 +45,6 @@ logger = logging.getLogger("barrel_p2p.process")
 
 MAX_ID: Final = (1 << 28) - 1  # older nodes keep 28 bits of a pid's id and 13 of its serial
 MAX_SERIAL: Final = (1 << 13) - 1
-ENDED_AT_ONCE: Final = 25  # processes that end in one turn when the node stops; takes about a millisecond
 
 
 References = Callable[[Reference], Callable[[], Reference]]
@@ -438,8 +437,8 @@ class Runtime(Signals):
                 self.unlink(mine, pid)
         self.start_limits.impose(timeout)
         try:
-            for last in (False, True):
-                await self._end_all(reason, timeout, last)
+            await Shutdown(self, reason, timeout, includes_protected=False).run()
+            await Shutdown(self, reason, timeout, includes_protected=True).run()
         except asyncio.CancelledError:
             self._signal_all(reason)
             raise
@@ -466,46 +465,6 @@ class Runtime(Signals):
         for process in list(self.processes.values()):
             if process is not mine and process.coro is not None and process.pid not in self.supervisors:
                 self.exit_signal(process, self.pid, reason, linked=False)
-
-    async def _end_all(self, reason: Any, timeout: float, last: bool) -> None:
-        told: dict[int, Any] = {}  # the last signal to each process, by id
-        deadline = self.loop.time() + timeout
-        mine = current.get()
-        while True:
-            spared = {pid.id for pid, supervisor in self.supervisors.items() if supervisor.status == RUNNING}
-            if not last:
-                spared.update(pid.id for pid in self.protected)
-            now, has_told = self.loop.time(), False
-            supervisors = set(self.supervisors.values())
-            ids = deque(self.processes)
-            while step := [ids.popleft() for _ in range(min(ENDED_AT_ONCE, len(ids)))]:
-                for id in step:
-                    process = self.processes.get(id)
-                    if process is None or id in spared or process is mine or process.coro is None:
-                        continue
-                    signal = KILL if now >= deadline and process not in supervisors else reason
-                    if told.get(id) is not signal:
-                        told[id], has_told = signal, True
-                        self.exit_signal(process, self.pid, signal, linked=False)
-                if ids:
-                    await asyncio.sleep(0)  # these end before the next ones are told
-                for id in step:  # else the ids would hold the memory of all processes, and free it in one long turn
-                    if id not in self.processes:
-                        told.pop(id, None)
-            rest = [process for id, process in self.processes.items() if id in told]
-            tasks = [process.task for process in rest if process.task is not None]
-            if not tasks:
-                if not has_told:  # else their ends may have started others
-                    return
-            elif now < deadline:
-                await asyncio.wait(tasks, timeout=deadline - now)
-            elif not supervisors.isdisjoint(rest):
-                await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
-                deadline = self.loop.time()
-            elif now < deadline + timeout:
-                await asyncio.wait(tasks, timeout=deadline + timeout - now)
-            else:
-                return
 
 
 class Block:
