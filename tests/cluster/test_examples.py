@@ -102,9 +102,8 @@ def test_the_web_server_survives_the_death_of_the_node_that_it_calls(tmp_path: P
 def test_no_job_is_lost_with_a_node(tmp_path: Path, start: Start) -> None:
     primes = ROOT / "examples" / "pool" / "primes.py"
     shutil.copy(primes, tmp_path)
-    nodes = [
-        start(*BARREL[1:], "start", f"{name}@127.0.0.1", "--app", "primes:work") for name in ("one", "two", "three")
-    ]
+    options = ["--app", "primes:work", "--contact-nodes", "one@127.0.0.1,two@127.0.0.1"]
+    nodes = [start(*BARREL[1:], "start", f"{name}@127.0.0.1", *options) for name in ("one", "two", "three")]
     for node in nodes:
         line_with(node, "data ")
     program = start("primes.py")
