@@ -20,7 +20,7 @@ workers               = -n $(or $(WORKERS),$(1)) --dist worksteal
 .PHONY: $(shell grep -oE '^[a-z][a-z-]*:' Makefile | tr -d :)
 
 help:
-	@awk -F ':.*## ' '/^##@ / { printf "%s%s\n", gap, substr($$0, 5); gap = "\n" } /^[a-z-]+:.*## / { printf "  %-16s%s\n", $$1, $$2 }' Makefile
+	@$(MAKE) --no-print-directory help-all | sed '/^$$/,$$d'
 
 ##@ For everybody
 
@@ -45,8 +45,11 @@ docs: $(VENV)/.docs  ## Build the documentation into site/, warnings are errors 
 	@rm -f .cache/[0-9]* .cache/autorefs.json .cache/mkdocstrings.json .cache/objects.inv
 	$(BIN)/zensical build --strict
 
-clean:  ## Remove what the other targets made
-	rm -rf $(VENV) dist rust/target rust/fuzz/target rust/fuzz/corpus rust/fuzz/artifacts
+clean:  ## Remove .venv, the builds, the website and the cached releases and tools
+	rm -rf $(VENV) .cache site dist src/barrel_p2p/_native*.so rust/target rust/fuzz/target rust/fuzz/corpus rust/fuzz/artifacts
+
+help-all:  ## List all targets: more tests, simulations, benchmarks and releases
+	@awk -F ':.*## ' '/^##@ / { printf "%s%s\n", gap, substr($$0, 5); gap = "\n" } /^[a-z-]+:.*## / { printf "  %-16s%s\n", $$1, $$2 }' Makefile
 
 ##@ More tests
 

@@ -8,8 +8,9 @@
 Start with ``Node``: it hands out the services of a cluster. ``spawn``, ``send``, ``receive``, ``link`` and ``monitor``
 work with processes. ``GenServer`` and ``Supervisor`` are the parts to build programs from.
 
-The modules ``sync``, ``testing``, ``metrics``, ``tracing``, ``web``, ``contrib`` and ``node.config`` are public too.
-All others are internal. The map of the folders is in ``CONTRIBUTING.md``.
+The modules ``sync``, ``testing``, ``metrics``, ``tracing``, ``web``, ``contrib``, ``storage``, ``node.config``,
+``process.system`` and ``term.codec`` are public too. All others are internal.
+The map of the folders is in ``CONTRIBUTING.md``.
 """
 
 from __future__ import annotations

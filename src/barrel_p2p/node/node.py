@@ -88,8 +88,15 @@ class Node:
     Args:
         name: ``name@address``. The address is the IP address or DNS name at which others find this node. With
             the option ``slots`` it contains ``{slot}``, which the start replaces with a number.
-        options: Keyword arguments such as ``listen_port``, ``data_dir`` and ``cookie``: the fields of
-            ``barrel_p2p.options.Options``.
+        options: The usual ones follow. The manual's page "Configuration" lists all options.
+
+    Keyword Args:
+        cookie (str): The cluster's password. The default is public, so set your own.
+        contact_nodes (Sequence[str]): The nodes to join through, such as ``["seed@10.0.0.1"]``. Default: none.
+        listen_port (int): The UDP port. The default takes a free one. On several machines, give all nodes the same.
+        data_dir (str): The directory for the node's key and saved data. Default: ``data/<name>``.
+        cluster_secret (str): A secret from which all nodes derive their keys, so that a key needs no lasting disk.
+        proto_dist (str): ``"barrel_p2p"`` for QUIC (default), or ``"inet_tcp"`` or ``"inet_tls"`` for stock Erlang.
 
     Raises:
         ConfigError: The name or an option is invalid. The message says which one, and what to do.

@@ -39,7 +39,7 @@ class Registry:
         await call(service.pid, picture)
 
     Use ``node.global_`` instead for a name that only one process of the whole cluster may have.
-    ``docs/reference/registry.md`` says which node sees a change when, and what Erlang nodes see.
+    The registry is eventually consistent: other nodes see a change a moment later.
 
     Attributes:
         refused: Searches of other nodes that were refused, by reason.
@@ -124,7 +124,7 @@ class Registry:
 
         Returns:
             None if nobody knows the name. ``meta`` is empty if another node was asked, and the node of the service
-            doesn't answer within 2 s or runs version 0.1.
+            doesn't answer within 2 s.
         """
         service = await self._locate(name, retries)
         if service is None or self._copy_of(service) is not None:
