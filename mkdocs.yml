@@ -101,11 +101,13 @@ nav:
           - Observe a cluster: how-to/observe.md
           - Troubleshoot: how-to/troubleshoot.md
           - Upgrade: how-to/upgrade.md
-          - Upgrade from older releases: how-to/older-releases.md
           - Change keys and certificates: how-to/rotate-keys.md
   - Concepts:
       - Processes: concepts/processes.md
+      - Connections: concepts/connections.md
       - Membership: concepts/membership.md
+      - Gossip: concepts/gossip.md
+      - Replication: concepts/replication.md
       - Security: concepts/security.md
       - Entities: concepts/entities.md
   - Reference:
@@ -154,6 +156,7 @@ nav:
       - Design: internals/design.md
       - Thresholds and rare cases: internals/thresholds.md
       - Files and formats: internals/files.md
+      - Upgrade from older releases: internals/older-releases.md
       - The handshake: internals/handshake.md
       - The data plane: internals/data-plane.md
       - Congestion control: internals/congestion.md

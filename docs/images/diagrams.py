@@ -76,6 +76,33 @@ def views() -> Diagram:
     return picture
 
 
+def connection() -> Diagram:
+    picture = Diagram("connection", "From a name to a connection", 300)
+    for x, text in (
+        (110, "1. Queue\nthe message"),
+        (320, "2. Look up\nBob's address"),
+        (530, "3. Dial and\nauthenticate"),
+    ):
+        picture.box((x, 48), (170, 52), text, BLUE, filled=False)
+    for x in (197, 407):
+        picture.arrow((x, 48), (x + 34, 48))
+    picture.line((530, 75), (530, 92), (320, 92), colour=BLUE)
+    picture.arrow((320, 92), (320, 116))
+    picture.box((320, 200), (390, 160), "", GREY, filled=False)
+    picture.text((320, 138), "one QUIC connection", GREY)
+    for x, name in ((70, "Alice"), (570, "Bob")):
+        picture.box((x, 200), (90, 160), name, INK)
+    for y, text, colour in (
+        (184, "4. Messages and calls", BLUE),
+        (224, "Heartbeats", GREEN),
+        (264, "Byte streams", GREEN),
+    ):
+        picture.text((320, y - 14), text)
+        for x in (134, 506):
+            picture.arrow((320, y), (x, y), colour)
+    return picture
+
+
 def handshake() -> Diagram:
     picture = Diagram("handshake", "The handshake", 360)
     for x, name in ((70, "alice"), (570, "bob")):
@@ -115,6 +142,24 @@ def broadcast() -> Diagram:
     picture.text((235, 282), "the whole message")
     picture.line((370, 282), (415, 282), dashed=True)
     picture.text((462, 282), "only its id")
+    return picture
+
+
+def replication() -> Diagram:
+    picture = Diagram("replication", "How a name reaches all nodes", 290)
+    for x, name in ((85, "Alice"), (320, "Bob"), (555, "Carol")):
+        picture.box((x, 110), (120, 52), f"{name}\nmail: on Alice", BLUE)
+    picture.text((85, 154), "1. write")
+    for x in (147, 382):
+        picture.text((x + 55, 94), "2. broadcast")
+        picture.arrow((x, 110), (x + 109, 110))
+    picture.text((320, 28), "3. call over a direct connection")
+    picture.line((555, 82), (555, 44), (85, 44), colour=GREEN)
+    picture.arrow((85, 44), (85, 80), GREEN)
+    picture.box((320, 244), (140, 52), "Dave\nmail: unknown", GREY, filled=False)
+    for y in (140, 214):
+        picture.arrow((320, 177), (320, y), GREY, dashed=True)
+    picture.text((440, 177), "4. anti-entropy: compare\ncopies when Dave returns")
     return picture
 
 
@@ -160,5 +205,5 @@ def failover() -> Diagram:
 
 
 if __name__ == "__main__":
-    for draw in (views, handshake, broadcast, entity_call, failover):
+    for draw in (views, connection, handshake, broadcast, replication, entity_call, failover):
         draw().save()
