@@ -105,6 +105,7 @@ def of_tables(scenario: Scenario, members: int) -> dict[str, int]:
         "_voter._waiting": MAX_BALLOTS,
         "._alarms": 2 * MAX_ENTRIES + STALE,
         "._jobs": MAX_ENTRIES,
+        "._index.of_node[]": MAX_ENTRIES,
         ".due[]": MAX_ENTRIES,
         "._queues._peers": send_queues.MAX_QUEUES,
         "._queues._peers[].queue": send_queues.MAX_QUEUED,

@@ -7,9 +7,10 @@ from typing import Any
 
 import pytest
 
+from barrel_p2p import Node, receive, spawn
 from barrel_p2p.testing import Scenario, SimulationFailed, load, run
 from barrel_p2p.testing.cluster import Cluster
-from barrel_p2p.testing.growth import Growth, tables
+from barrel_p2p.testing.growth import MARGIN, Growth, tables
 from barrel_p2p.testing.malice import Siege
 from barrel_p2p.testing.nodes import Nodes
 from barrel_p2p.testing.scenario import Broadcasts
@@ -131,3 +132,29 @@ def test_all_tables_with_a_bound_exist() -> None:
     ends = [end.removesuffix("[]") for end in cluster.bounds()]  # An empty table has no inner ones.
     missing = [end for end in ends if not any(path.endswith(end) for path in found)]
     assert [end for end in missing if not end.endswith("[].queue")] == []
+
+
+def test_all_tables_that_grow_with_shared_data_have_a_bound() -> None:
+    """Else only a long scenario would report such a table, as a leak."""
+
+    def fill(node: Node) -> None:
+        shared = node.maps.open("shared")
+        for number in range(2 * MARGIN):
+            worker = spawn(receive)
+            node.registry.register(number, worker)
+            shared["kept", number] = number
+            shared["removed", number] = number
+            del shared["removed", number]
+
+    cluster = Nodes(minutes(1), 1)
+    with cluster.running():
+        writer = cluster.start("n0@sim")
+        reader = cluster.start("n1@sim", writer.name)
+        cluster.clock.run(30_000)
+        growth = Growth()
+        growth.sample([reader.tables])
+        writer.run(fill, writer.node)
+        cluster.clock.run(35_000)
+        growth.sample([reader.tables])
+    assert growth.grown({}, first=1)
+    assert growth.grown(cluster.bounds(), first=1) == []
