@@ -34,7 +34,10 @@ FILES: dict[str, dict[str, str]] = {
     "simulation/atomic/test_atomic_calls.py": {},
     "simulation/atomic/test_atomic_rules.py": {},
     "simulation/atomic/test_outbox.py": {},
-    "simulation/cluster/test_locks.py": {},
+    "simulation/cluster/test_locks.py": {
+        "test_finished_names_leave_room_for_new_ones": "patches an internal constant, which has moved",
+        "test_a_holder_forgets_a_voter_that_has_died_during_its_turn": "reads an internal table, which is gone",
+    },
     "simulation/entities/test_call_meaning.py": {},
     "simulation/entities/test_drain.py": {},
     "simulation/entities/test_entity_examples.py": {},
