@@ -1,8 +1,8 @@
 """Lets the broadcasts of a busy node leave together, so that they share packets, and writes can share a delta.
 
-The first broadcast after a pause leaves at once. Those that follow wait for more, until ``HOLD_S`` have passed since
-the last departure, or the event loop has turned a few times without a broadcast. This is Nagle's algorithm (RFC 896),
-with the event loop in the place of acknowledgements. It needs no timer, and an idle node holds nothing back.
+A few broadcasts in a row leave at once, because the program may block its event loop next. A token bucket counts them.
+Only a writer that keeps writing runs out of tokens. Its broadcasts wait for more, until ``HOLD_S`` have passed, or the
+event loop has turned a few times without a broadcast. This needs no timer, and an idle node holds nothing back.
 
 Broadcasts leave in their order, and before anything else that this node sends to a neighbour. So a neighbour in the
 tree gets a name before a message that mentions it. Only the broadcasts that this node relays may pass, because they
@@ -25,7 +25,9 @@ from barrel_p2p.term.types import Atom
 
 log = logging.getLogger("barrel_p2p.membership")
 
-HOLD_S: Final = 0.002  # In this time a busy writer fills a delta.
+HOLD_S: Final = 0.008  # In this time a busy writer fills a delta.
+REFILL_S: Final = 0.002  # for one token. A slower writer would save little by batches.
+BURST: Final = 8  # tokens: enough for a worker that changes some names and groups before its job
 QUIET_TURNS: Final = 4  # A request takes a few turns from its socket to its handler.
 MAX_BYTES: Final = 1 << 16  # of what waits, roughly. A writer that never awaits must still meet back-pressure.
 
@@ -47,6 +49,8 @@ class Pacer:
         self.last: Sender | None = None
         self._bytes = 0
         self._guarded: list[Channel] = []  # They flush before they send.
+        self._tokens = 0.0
+        self._written_at = -inf
         self._hold_until = -inf
         self._quiet_turns = 0
         self._counts_turns = False
@@ -54,9 +58,8 @@ class Pacer:
     def submit(self, send: Sender, size: int) -> None:
         """Call ``send`` now or soon. It broadcasts about ``size`` bytes."""
         if not self._waiting:
-            if self._now() >= self._hold_until:
+            if self._take_token():
                 send()
-                self._hold_after_departure()
                 return
             self._begin_to_wait()
         self._waiting.append(send)
@@ -67,7 +70,7 @@ class Pacer:
         """Note that about ``size`` more bytes wait."""
         self._quiet_turns = 0
         self._bytes += size
-        if self._bytes >= MAX_BYTES:
+        if self._take_token() or self._bytes >= MAX_BYTES or self._written_at >= self._hold_until:
             self.flush()
 
     def seal(self) -> None:
@@ -88,20 +91,21 @@ class Pacer:
             channel.before_send = None
         self._guarded = []
         self._bytes = 0
-        self._hold_after_departure()
+        self._written_at = self._now()  # Sending is no pause.
 
-    def _hold_after_departure(self) -> None:
-        """The time counts from the next turn, when the packets have left.
-
-        They wake the receivers, which may take this CPU. That must not look like a pause, or no write would ever wait.
-        """
-        self._hold_until = inf
-        self._context.call_soon(self._departed)
-
-    def _departed(self) -> None:
-        self._hold_until = self._now() + HOLD_S
+    def _take_token(self) -> bool:
+        """A write without a token empties the bucket, so a busy writer earns none until it pauses."""
+        now = self._now()
+        tokens = self._tokens + (now - self._written_at) / REFILL_S
+        self._written_at = now
+        if tokens < 1:
+            self._tokens = 0.0
+            return False
+        self._tokens = min(tokens, BURST) - 1
+        return True
 
     def _begin_to_wait(self) -> None:
+        self._hold_until = self._written_at + HOLD_S
         self._guarded = self._neighbours()
         for channel in self._guarded:
             channel.before_send = self._before_send

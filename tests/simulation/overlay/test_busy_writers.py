@@ -6,6 +6,7 @@ from random import Random
 import pytest
 
 from barrel_p2p import Atom, exit, receive, send, spawn
+from barrel_p2p.overlay.pacer import BURST
 from harness.internals import kernel_of
 from harness.pubsub import tap
 from harness.stories import story
@@ -153,6 +154,21 @@ async def test_a_write_after_a_pause_leaves_at_once(world, write):
     for number in range(5):
         await asyncio.sleep(0.003)
         assert await alice.run(messages_after_one_turn, number) == 1
+
+
+@pytest.mark.parametrize("write", [register, join])
+@story
+async def test_a_few_writes_in_a_row_leave_before_the_program_blocks(world, write):
+    alice, bob = await with_maps(world)
+    channel = kernel_of(alice.node).channel(bob.name)
+
+    async def messages_without_a_turn():
+        before = channel.sent_messages
+        for number in range(2 * BURST):
+            await write(alice.node, number)
+        return channel.sent_messages - before
+
+    assert await alice.run(messages_without_a_turn) == BURST
 
 
 @story
