@@ -70,7 +70,7 @@ class Evidence:
         peer = self._table[node]
         state = self._state_by_lease(peer, now)
         if self._node_leases.knows(node):
-            peer = self._with_heartbeat(peer)
+            peer = self._with_heartbeat(peer, now)
         elif self._erlang_leases.alive(node):
             peer = replace(peer, library="erlang")
         if peer.is_alive != (state is State.ALIVE):
@@ -79,10 +79,10 @@ class Evidence:
             peer = replace(peer, path=PathState.ANSWERS)  # the absence of the node explains the failed dials
         self._put(replace(peer, state=state))
 
-    def _with_heartbeat(self, peer: Peer) -> Peer:
+    def _with_heartbeat(self, peer: Peer, now: float) -> Peer:
         creation = self._node_leases.creation(peer.name)
         if not peer.is_connected:
-            peer = _of_run(peer, creation)
+            peer = _of_run(peer, creation, now)
         if peer.creation == creation:
             peer = replace(peer, is_client=has_ephemeral_name(peer.name) or self._node_leases.is_command(peer.name))
         return replace(peer, library="python", lease_creation=creation)
@@ -119,14 +119,12 @@ class Evidence:
 
     # --- paths --------------------------------------------------------------------------------------------------------
 
-    def connected(self, node: Atom, creation: int, *, is_client: bool) -> None:
-        peer = self._table[node]
+    def connected(self, node: Atom, creation: int, now: float, *, is_client: bool) -> None:
+        peer = _of_run(self._table[node], creation, now)
         self._closed_dials.pop(node, None)
         if creation != peer.lease_creation and not peer.is_alive:
             peer = replace(peer, state=State.UNKNOWN, is_client=is_client)
-        peer = replace(
-            peer, creation=creation, path=PathState.ANSWERS, is_connected=True, dial_failure=None, lost_at=0.0
-        )
+        peer = replace(peer, path=PathState.ANSWERS, is_connected=True, dial_failure=None, lost_at=0.0)
         self._put(peer)
 
     def disconnected(self, node: Atom, now: float, *, is_lost: bool, at_closed_port: bool) -> None:
@@ -136,7 +134,7 @@ class Evidence:
         if at_closed_port:
             peer = replace(peer, path=PathState.CLOSED)
         if peer.is_alive and self._node_leases.knows(node):
-            peer = self._with_heartbeat(peer)
+            peer = self._with_heartbeat(peer, now)
         self._put(peer)
 
     def dial_failed(self, node: Atom, failure: DialFailure, now: float, *, trusts_ports: bool) -> None:
@@ -200,8 +198,8 @@ class Evidence:
         self._changed(PeerChanged(before, self._table[node]))
 
 
-def _of_run(peer: Peer, creation: int | None) -> Peer:
+def _of_run(peer: Peer, creation: int | None, now: float) -> Peer:
     """The evidence about a path says nothing about the next run of its node."""
     if creation == peer.creation:
         return peer
-    return replace(peer, creation=creation, path=PathState.ANSWERS, dial_failure=None)
+    return replace(peer, creation=creation, path=PathState.ANSWERS, dial_failure=None, known_since=now)

@@ -57,6 +57,7 @@ class Peer(Struct, frozen=True, gc=False):
         dial_failure: Why the last dial failed, unless the node has connected since.
         lost_at: When a connection or a dial last failed, in monotonic seconds. 0 if the node has connected since, or
             its lease has begun or ended.
+        known_since: When this node first heard of the run ``creation``, in monotonic seconds. The run is no younger.
     """
 
     name: Atom
@@ -69,6 +70,7 @@ class Peer(Struct, frozen=True, gc=False):
     is_connected: bool = False
     dial_failure: DialFailure | None = None
     lost_at: float = 0.0
+    known_since: float = 0.0
 
     @property
     def is_alive(self) -> bool:

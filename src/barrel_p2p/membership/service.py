@@ -109,6 +109,7 @@ class Membership(PeerListener, NodeService):
         self._heartbeats = HeartbeatExchange(context, self._node_leases, self.table, self._received)
         context.listen(self)
         overlay.listen(self._view_changed)
+        overlay.broadcasts.known_since = self._known_since
         self._next_urgent = self._next_sweep = context.now()
         self._period = round(context.now() / self._tick_s) // 2  # of the last tick. Each period has one heartbeat.
         self._timers = Timers(context)
@@ -191,7 +192,7 @@ class Membership(PeerListener, NodeService):
 
     def peer_up(self, channel: Channel) -> None:
         self.paths.forget(channel.name)
-        self._evidence.connected(channel.name, channel.creation, is_client=channel.is_client)
+        self._evidence.connected(channel.name, channel.creation, self._context.now(), is_client=channel.is_client)
 
     def peer_down(self, channel: Channel, reason: DownReason, *, lost: bool) -> None:
         self.paths.forget(channel.name)
@@ -206,6 +207,13 @@ class Membership(PeerListener, NodeService):
             return
         failure = _DIAL_FAILURES.get(self._context.connections.failure(peer), "refuses")
         self._evidence.dial_failed(peer, failure, self._context.now(), trusts_ports=not self._context.options.over_tcp)
+
+    def _known_since(self, neighbour: Atom) -> float:
+        """The overlay hears of a channel first, so the record may still be about the former run."""
+        peer, channel = self.table[neighbour], self._context.channel(neighbour)
+        if channel is None or channel.creation != peer.creation:
+            return self._context.now()
+        return peer.known_since
 
     def _probed(self, peer: Atom, answers: bool) -> None:
         if answers and peer in self._heard_at:

@@ -21,7 +21,7 @@ from barrel_p2p.metrics.instruments import (
     IHAVE_SENT,
     PRUNE_SENT,
 )
-from barrel_p2p.overlay.hyparview.events import TrafficSeen
+from barrel_p2p.overlay.hyparview.events import Notification, PeerUp, TrafficSeen
 from barrel_p2p.overlay.pacer import Pacer
 from barrel_p2p.overlay.plumtree import events
 from barrel_p2p.overlay.plumtree.machine import Plumtree, PlumtreeConfig, new_id
@@ -51,6 +51,7 @@ class BroadcastDriver(PeerDriver):
         pacer: Holds broadcasts back while this node makes many.
         urgent_tags: Their broadcasts never wait behind other messages.
         trimmers: By tag. ``trim(payload, client)`` returns the part of a broadcast that a client gets.
+        known_since: Returns when this node first heard of a neighbour's present run. Membership sets it.
     """
 
     def __init__(self, context: ServiceContext, membership: PeerDriver, is_silent: Callable[[str], bool]) -> None:
@@ -64,6 +65,7 @@ class BroadcastDriver(PeerDriver):
         self._logged_at: dict[str, float] = {}  # by the reason of a loss
         self.urgent_tags: set[str] = set()
         self.trimmers: dict[str, Callable[[Any, Atom], Any]] = {}
+        self.known_since: Callable[[Atom], float] = lambda peer: context.now()
         self._unrepaired_tags: set[str] = set()
         self._answered_tags: set[str] = set()
         self.subscribers: dict[str, Subscribers] = {}
@@ -137,6 +139,11 @@ class BroadcastDriver(PeerDriver):
         return self._gates[channel.name]
 
     # --- messages of peers and actions of the machine ---------------------------------------------------------------
+
+    def view_changed(self, what: Notification) -> None:
+        if isinstance(what, PeerUp):
+            what = replace(what, known_since=self.known_since(Atom(what.peer)))
+        self.tell(what)
 
     def received(self, channel: Channel, term: Any) -> None:
         message = self.wire.decode(term, channel.name)

@@ -75,7 +75,7 @@ class Overlay(PeerDriver, PeerListener, NodeService):
         self.gossip = Gossip(self.broadcasts, kernel)
         self.idle = IdleChannels(kernel, self._machine.needs)
         self.subscribers = Subscribers()
-        self._listeners: list[Callable[[events.Notification], None]] = [self.broadcasts.tell]
+        self._listeners: list[Callable[[events.Notification], None]] = [self.broadcasts.view_changed]
 
     def listen(self, listener: Callable[[events.Notification], None]) -> None:
         """Tell ``listener`` of neighbours that come and go."""

@@ -87,6 +87,7 @@ def of_tables(scenario: Scenario, members: int) -> dict[str, int]:
         "hyparview._insisted": MAX_INSISTENT,
         "plumtree._eager": view.active_size + tree.max_strangers,
         "plumtree._lazy": view.active_size + tree.max_strangers,
+        "plumtree._answered_at": view.active_size + tree.max_strangers,
         "plumtree._missing": tree.max_missing,
         "plumtree._seen": tree.max_ids,
         "plumtree._cached": tree.max_cached,

@@ -41,7 +41,7 @@ class Observer:
 
 def test_only_a_lease_makes_a_member():
     ann = Observer()
-    ann.evidence.connected(BOB, 7, is_client=False)
+    ann.evidence.connected(BOB, 7, 0.0, is_client=False)
     assert ann.table.members() == [ANN]
     ann.hear(BOB, 7)
     ann.evidence.disconnected(BOB, ann.now, is_lost=True, at_closed_port=True)
@@ -54,7 +54,7 @@ def test_only_a_lease_makes_a_member():
 def test_a_goodbye_or_a_later_run_ends_a_run():
     ann = Observer()
     ann.hear(BOB, 7)
-    ann.evidence.connected(BOB, 8, is_client=False)
+    ann.evidence.connected(BOB, 8, 0.0, is_client=False)
     assert ann.table[BOB].run(7).state is State.ENDED and ann.table[BOB].is_member
     ann.hear(BOB, 8, lease_ms=0)
     assert ann.table[BOB].run(8).state is State.ENDED
@@ -71,7 +71,7 @@ def test_a_closed_port_says_nothing_about_the_next_run():
 
 def test_a_client_that_hangs_stays_dead_while_its_connection_is_open():
     ann = Observer()
-    ann.evidence.connected(CLIENT, 7, is_client=True)
+    ann.evidence.connected(CLIENT, 7, 0.0, is_client=True)
     ann.hear(CLIENT, 7)
     ann.wait(600)
     assert ann.table[CLIENT].state is State.DEAD
@@ -82,7 +82,7 @@ def test_a_client_that_hangs_stays_dead_while_its_connection_is_open():
 
 def test_a_named_command_is_a_client_by_its_handshake_or_its_lease():
     near, far = Observer(), Observer()
-    near.evidence.connected(BOB, 7, is_client=True)
+    near.evidence.connected(BOB, 7, 0.0, is_client=True)
     far.hear(BOB, 7 | COMMAND)
     assert near.table[BOB].is_client and far.table[BOB].is_client
     assert far.table.members() == [ANN] and far.table.nodes() == [ANN, BOB]

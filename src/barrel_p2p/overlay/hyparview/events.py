@@ -6,6 +6,7 @@ channel.
 
 from __future__ import annotations
 
+from math import inf
 from typing import Literal
 
 from msgspec import Struct
@@ -162,11 +163,15 @@ Event = (
 
 
 class PeerUp(Struct, frozen=True):
-    """``peer`` is a neighbour now: in the active view, or as a leaf."""
+    """``peer`` is a neighbour now: in the active view, or as a leaf.
+
+    ``known_since`` is for ``Plumtree``, whose driver takes it from the record of the peer.
+    """
 
     peer: str
     kind: Kind = "python"
     is_client: bool = False
+    known_since: float = -inf
 
 
 class PeerDown(Struct, frozen=True):

@@ -20,9 +20,11 @@ Differences from the paper, none of which an Erlang node notices:
 - IHAVE is sent at once and holds one id, without a hop count: the Erlang library's message has no room for more. So the
   tree can't be optimised by hops. ``optimize_ms`` does it by time, but never comes to rest if senders vary.
 - Now and then a broadcast is flooded, which rebuilds the tree from the fastest paths (``_is_flooded``).
-- If a GRAFT brings nothing, the other announcers are asked in turn, up to ``max_grafts`` times in all.
+- If a GRAFT brings nothing, the other announcers are asked in turn. A connection loses nothing, so an announcer is
+  asked again only if it has announced again or reconnected. Nobody else is asked while its answers keep arriving.
 - A new Python neighbour gets the ids of recent broadcasts. While a link is replaced, neither end can announce anything
-  to the other. So a node that is cut off for some seconds misses nothing.
+  to the other. So a node that is cut off for some seconds misses nothing. The ids go back only to the time when
+  we first heard of the neighbour's run, because its former run may have had the earlier broadcasts.
 - A client is a leaf. It sends its own broadcasts to one member, and announces all else. So it closes no ring, and no
   link between members is pruned in its favour.
 - Every table is bounded (see ``PlumtreeConfig``).
@@ -89,7 +91,7 @@ class PlumtreeConfig:
     graft_retry_ms: int = 500
     """From a request to the next one, some round trips. Doubled after each round of all announcers."""
     max_grafts: int = 8
-    """Requests for one broadcast."""
+    """Turns of the announcers of one broadcast, after which it is given up."""
     max_announcers: int = 8
     """Announcers remembered for one broadcast: more than there are neighbours."""
     max_missing: int = 10_000
@@ -127,6 +129,7 @@ class _Missing(Struct):
     announcers: list[str] = field(default_factory=list)
     grafts: int = 0
     asked: str | None = None  # the last one to be asked
+    unanswered: dict[str, float] = field(default_factory=dict)  # the requests under way: to whom, and since when
 
 
 def new_id(rng: Random) -> bytes:
@@ -142,6 +145,8 @@ class Plumtree(TableMachine[Event, Action]):
         self.name = name
         self.config = config
         self._is_leaf = is_leaf
+        self._has_joined = False
+        self._answered_at: dict[str, float] = {}  # when each neighbour last sent a payload that we may have requested
         self._clients: set[str] = set()  # among the neighbours
         self._eager: dict[str, Kind] = {}
         self._lazy: dict[str, Kind] = {}
@@ -188,16 +193,35 @@ class Plumtree(TableMachine[Event, Action]):
         if event.is_client:
             self._clients.add(event.peer)
         if event.kind == "python":
-            since = self._now - self.config.announce_ms / 1000
-            recent = takewhile(lambda id: self._seen[id] > since, reversed(self._cached))
-            self._out += [Send(event.peer, IHave(id)) for id in islice(recent, self.config.max_announced)]
+            self._announce_recent(event)
         else:
             self._out.append(Send(event.peer, Graft(NO_ID)))
+        self._has_joined = True
 
-    def _on_peer_down(self, event: PeerDown | PeerLost) -> None:
-        self._clients.discard(event.peer)
-        self._eager.pop(event.peer, None)
-        self._lazy.pop(event.peer, None)
+    def _announce_recent(self, event: PeerUp) -> None:
+        """The first neighbour also gets what this node has broadcast while it was joining. Nobody has had that yet."""
+        since = self._now - self.config.announce_ms / 1000
+        if self._has_joined:
+            since = max(since, event.known_since)
+        recent = takewhile(lambda id: self._seen[id] >= since, reversed(self._cached))
+        self._out += [Send(event.peer, IHave(id)) for id in islice(recent, self.config.max_announced)]
+
+    def _on_peer_lost(self, event: PeerLost) -> None:
+        self._forget_peer(event.peer)
+        for entry in self._missing.values():
+            entry.unanswered.pop(event.peer, None)
+
+    def _on_peer_down(self, event: PeerDown) -> None:
+        self._forget_peer(event.peer)
+
+    def _forget_peer(self, peer: str) -> None:
+        self._clients.discard(peer)
+        self._eager.pop(peer, None)
+        self._lazy.pop(peer, None)
+        self._answered_at.pop(peer, None)
+
+    def _is_neighbour(self, peer: str) -> bool:
+        return peer in self._eager or peer in self._lazy
 
     def _on_peer_lingers(self, event: PeerLingers) -> None:
         if event.peer not in self._eager and len(self._lazy) < self.config.max_strangers:
@@ -207,6 +231,7 @@ class Plumtree(TableMachine[Event, Action]):
         self._clients.clear()
         self._eager.clear()
         self._lazy.clear()
+        self._answered_at.clear()
 
     def _on_join_failed(self, event: JoinFailed) -> None:
         pass
@@ -218,6 +243,8 @@ class Plumtree(TableMachine[Event, Action]):
             self._take(event, None)
 
     def _gossip(self, peer: str, message: Gossip) -> None:
+        if self._missing:
+            self._note_answer(peer, message.id)
         if message.id in self._seen:
             if self._may_prune(message.id):
                 self._cut(peer)
@@ -355,6 +382,7 @@ class Plumtree(TableMachine[Event, Action]):
             self._owned[peer] = owned + 1
             entry = self._missing[id] = _Missing(self._now, peer)
             self._graft_after(id, self._lateness.wait)
+        entry.unanswered.pop(peer, None)  # A congested peer answers a request with another announcement.
         if peer in entry.announcers:
             return
         if peer not in self._clients and self._clients.issuperset(entry.announcers):
@@ -384,6 +412,9 @@ class Plumtree(TableMachine[Event, Action]):
             self._wake_at("graft", self._grafts_due[0][0])
 
     def _request(self, id: bytes, entry: _Missing) -> None:
+        if self._is_being_served(entry):
+            self._graft_after(id, self.config.graft_retry_ms / 1000)
+            return
         if entry.grafts >= self.config.max_grafts:
             self._drop_missing(id)
             self._out.append(Missed(entry.owner, "unanswered"))
@@ -391,14 +422,29 @@ class Plumtree(TableMachine[Event, Action]):
         rounds = entry.grafts // len(entry.announcers)
         peer = self._announcer(entry)
         entry.grafts += 1
-        entry.asked = peer
-        self._out.append(Send(peer, Graft(id)))
-        self._make_eager(peer)
+        if peer not in entry.unanswered:
+            entry.asked = peer
+            self._out.append(Send(peer, Graft(id)))
+            self._make_eager(peer)
+            if self._is_neighbour(peer):  # Otherwise there may be no connection.
+                entry.unanswered[peer] = self._now
         self._graft_after(id, Backoff(self.config.graft_retry_ms / 1000, inf).nth(rounds))
+
+    def _note_answer(self, peer: str, id: bytes) -> None:
+        if self._is_neighbour(peer) and (id in self._missing or id in self._seen):
+            self._answered_at[peer] = self._now
+
+    def _is_being_served(self, entry: _Missing) -> bool:
+        """Whether a request waits behind other answers. That has a limit, since a peer may have lost the payload."""
+        for peer, asked_at in entry.unanswered.items():
+            is_answering = self._now - self._answered_at.get(peer, -inf) <= self.config.graft_retry_ms / 1000
+            if is_answering and self._now - asked_at < self.config.announce_ms / 1000:
+                return True
+        return False
 
     def _announcer(self, entry: _Missing) -> str:
         """Return the announcer that was asked longest ago, preferably one that is still a neighbour."""
-        linked = (p for p in entry.announcers if p in self._eager or p in self._lazy)
+        linked = filter(self._is_neighbour, entry.announcers)
         peer = next(linked, entry.announcers[0])
         entry.announcers.remove(peer)
         entry.announcers.append(peer)

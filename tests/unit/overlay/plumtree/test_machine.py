@@ -236,7 +236,7 @@ def test_a_payload_that_comes_in_time_is_not_requested() -> None:
     assert node.sent == []
 
 
-def test_announcers_are_asked_in_turn_and_the_wait_doubles_after_each_round() -> None:
+def test_announcers_are_asked_in_turn_and_each_only_once() -> None:
     node = Node("a", lazy=("c", "d"), max_grafts=4)
     node.receive("c", IHave(ONE))
     node.receive("d", IHave(ONE))
@@ -244,7 +244,32 @@ def test_announcers_are_asked_in_turn_and_the_wait_doubles_after_each_round() ->
     while "graft" in node.timers:
         node.fire("graft")
         asked += [(round(node.now - 100, 3), peer) for peer, _ in node.sent]
-    assert asked == [(0.25, "c"), (0.75, "d"), (1.25, "c"), (2.25, "d")]
+    assert asked == [(0.25, "c"), (0.75, "d")]
+    assert node.machine.missing == 0
+
+
+@pytest.mark.parametrize("events", [[MessageReceived("c", IHave(ONE))], [PeerLost("c"), PeerUp("c")]])
+def test_an_announcer_is_asked_again_when_its_answer_can_no_longer_come(events: list[Event]) -> None:
+    node = Node("a", lazy=("c",))
+    node.receive("c", IHave(ONE))
+    node.fire("graft")
+    for event in events:
+        node.tell(event)
+    node.fire("graft")
+    assert node.sent == [("c", Graft(ONE))]
+
+
+def test_a_request_waits_behind_other_answers_but_not_for_ever() -> None:
+    node = Node("a", lazy=("c", "d"))
+    node.receive("a", gossip(TWO))
+    node.receive("c", IHave(ONE))
+    node.receive("d", IHave(ONE))
+    asked = []
+    while "graft" in node.timers:
+        node.fire("graft")
+        asked += [(node.now - 100, peer) for peer, _ in node.sent]
+        node.receive("c", gossip(TWO))
+    assert asked == [(0.25, "c"), (30.25, "d")]
     assert node.machine.missing == 0
 
 
@@ -426,7 +451,7 @@ def test_one_peer_can_announce_a_quarter_of_the_missing_broadcasts() -> None:
     while "graft" in node.timers:
         node.fire("graft")
         grafts += len(node.sent)
-    assert grafts == 26 * 8
+    assert grafts == 26
     assert node.machine.missing == 0
     node.receive("a", IHave(TWO))
     assert node.machine.missing == 1
