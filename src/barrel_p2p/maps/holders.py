@@ -7,6 +7,8 @@ It is an ``OwnedMap`` on all nodes, with two kinds of entries::
 
 The count tells a member without the map from a member of which we don't know: its entries are still under way, or it
 runs Erlang. A member publishes its count when it first sees an entry, so a cluster without maps pays nothing.
+
+A CRDT of the program counts as a map here. It is listed under a number, because any atom may be the name of a map.
 """
 
 from __future__ import annotations
@@ -26,6 +28,8 @@ from barrel_p2p.term.types import Atom
 
 HOLDERS: Final = Atom(Feature.HOLDERS.value)  # the replicated instance
 COUNT: Final = 0
+
+Name = Atom | int
 
 
 class Holders:
@@ -47,13 +51,13 @@ class Holders:
         self._count = 0
         self._is_in_use = False
 
-    def add(self, name: Atom) -> None:
+    def add(self, name: Name) -> None:
         self._count += 1
         with suppress(MapFull):  # the count then doesn't fit, so other nodes ask this one
             self._replica.write(Put(name, self._context.creation))
         self._publish_count()
 
-    def remove(self, name: Atom) -> None:
+    def remove(self, name: Name) -> None:
         self._count -= 1
         self._replica.write(Remove(name))
         self._publish_count()
@@ -69,11 +73,11 @@ class Holders:
             self._context.call_soon(self._publish_count)
         self._notify(changes)
 
-    def of(self, name: Atom) -> list[Atom]:
+    def of(self, name: Name) -> list[Atom]:
         """The other living nodes that are known to have a map open."""
         return [entry.key[1] for entry in self._entries.shown(name) if entry.node != self._context.name]
 
-    def lost(self, name: Atom) -> list[Atom]:
+    def lost(self, name: Name) -> list[Atom]:
         """The members that had a map open when they died or were cut off."""
         dead = [node for node in self._entries.hidden_nodes() if name in self._entries.of_node(node)]
         return [node for node in dead if not self._table[node].is_client and self._table[node].state is not State.ENDED]
@@ -82,6 +86,11 @@ class Holders:
         """Whether a node may have other maps than the table says."""
         entry = self._entries.state.map.entry((COUNT, node))
         return entry is None or entry.value != (self._table[node].creation, len(self._entries.of_node(node)) - 1)
+
+
+def number_of_type(name: Atom) -> int:
+    """The name of a program's own CRDT in the table."""
+    return COUNT + 1 + key_hash(name)
 
 
 def partners(node: Atom, others: Sequence[Atom]) -> list[Atom]:

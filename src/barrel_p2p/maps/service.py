@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Generator, Iterable, Sequence
+from collections.abc import Callable, Generator, Iterable
 from contextlib import suppress
 from contextvars import Context
+from functools import partial
 from hashlib import sha256
 from typing import Any, Final
 from urllib.parse import quote
@@ -18,23 +19,20 @@ from barrel_p2p.distribution.kernel import Kernel
 from barrel_p2p.errors import ConfigError, NotConnected
 from barrel_p2p.maps.disk import MAP_FORMAT, MapFile
 from barrel_p2p.maps.erlang_copies import ErlangCopies
-from barrel_p2p.maps.holders import Holders, partners
+from barrel_p2p.maps.holders import Name, number_of_type
 from barrel_p2p.maps.map import ReplicatedMap
+from barrel_p2p.maps.pruning import Pruning
+from barrel_p2p.maps.sharing import Shared, Sharing
 from barrel_p2p.maps.syncing import Syncing
 from barrel_p2p.membership.joining.service import JoiningService
-from barrel_p2p.membership.lease_table import NodeAlive, NodeDead
-from barrel_p2p.membership.owned_map import EntryChanged
-from barrel_p2p.membership.peer import OnLease
 from barrel_p2p.membership.service import Membership
 from barrel_p2p.overlay.hyparview.events import Left, Notification
 from barrel_p2p.overlay.service import Overlay
 from barrel_p2p.replication.driver import ReplicaDriver
-from barrel_p2p.replication.map_state import MAX_ENTRIES, TOMBSTONE_TTL_MS, MapState, Prune
+from barrel_p2p.replication.map_state import MAX_ENTRIES, TOMBSTONE_TTL_MS, MapState
 from barrel_p2p.replication.ormap import MAX_BYTES
-from barrel_p2p.replication.replica_events import HolderChanged, PartnersChanged
 from barrel_p2p.replication.service import Replication, check_anti_entropy
 from barrel_p2p.replication.wire import Rules
-from barrel_p2p.support.clock import Timers
 from barrel_p2p.support.tasks import cancel_and_wait, start_task
 from barrel_p2p.support.waiting import wait_until
 from barrel_p2p.term.types import Atom
@@ -44,7 +42,6 @@ log = logging.getLogger("barrel_p2p.maps")
 ANTI_ENTROPY_MS: Final = 30_000  # as in the Erlang library
 MAX_VALUE_BYTES: Final = 1 << 20  # each value travels through every node in one piece
 CATCH_UP_S: Final = 60.0  # A map keeps a node that has joined from being ready for at most this time.
-SETTLE_S: Final = 1.0  # before partners are chosen. Nodes that open a map together have heard of each other by then.
 DRAIN_S: Final = 20.0  # for copies and writes when the node stops; gunicorn kills a worker after 30 s
 LAST_WRITES_S: Final = 4.0  # for what processes write as they end; a part of ``CLOSING_S`` in ``node/stop_steps.py``
 
@@ -86,7 +83,7 @@ class MapsService(NodeService):
         joining: JoiningService,
         is_node_ready: Callable[[], bool],
     ) -> None:
-        self._table = membership.table
+        self._membership = membership
         self._is_node_ready = is_node_ready
         self._context = context
         self._replication = replication
@@ -94,12 +91,12 @@ class MapsService(NodeService):
         self._opening: dict[Atom, tuple[Generator[None, None, None], MapOptions]] = {}  # with their remaining steps
         self._catching_up: dict[Atom, asyncio.Task[None]] = {}
         self._awaited: dict[Atom, None] = {}  # the maps that keep the node from being ready
-        self._timers = Timers(context)  # by map
-        self._holders = Holders(context, membership, self._holders_changed)
-        self.syncing = Syncing(context, overlay, replication, membership, joining, self._holders)
-        self._erlang_copies = ErlangCopies(context, membership, self._holders, self._replicas)
+        self._prunings: dict[Atom, Pruning] = {}
+        self._overflowed: set[Atom] = set()  # the maps that have warned of it
+        self._sharing = Sharing(context, membership)
+        self.syncing = Syncing(context, overlay, replication, membership, joining, self._sharing.holders)
+        self._erlang_copies = ErlangCopies(context, membership, self._sharing.holders, self._replicas)
         membership.watch(lambda _: self.syncing.news.set())
-        membership.watch(OnLease(self._lease_changed))
         overlay.listen(self._view_changed)
         joining.on_ready.append(self.syncing.news.set)
 
@@ -120,18 +117,8 @@ class MapsService(NodeService):
         try:
             if not self._is_node_ready():
                 self._awaited[name] = None
-            state = MapState(
-                self._context.name,
-                self._context.wall_ms(),
-                clock=self._replication.clock,
-                validator=options.validator,
-                rules=Rules(max_value_bytes=options.max_value_bytes),
-                tombstone_ttl_ms=options.tombstone_ttl_ms,
-                max_entries=options.max_entries,
-                max_bytes=options.max_bytes,
-                check_size=self._context.check_size,
-                adjustable=True,
-            )
+            pruning = Pruning(self._context, self._membership) if options.prune_on_peer_down else None
+            state = self._new_state(name, options, pruning)
             file = None
             if options.persist:
                 file = MapFile(self._context, _file_name(name), MAP_FORMAT, state)
@@ -140,12 +127,40 @@ class MapsService(NodeService):
                 self._context, name, state, self._replication, file, options.anti_entropy_ms, self.syncing
             )
             self.opened[name] = opened, options
-            self._holders.add(name)
+            if pruning is not None:
+                self._prunings[name] = pruning
+                pruning.start(opened._replica, state.map.writers)
+            self._sharing.add(name, Shared(opened._replica, f"map {name}", is_volatile=file is None))
             self._catching_up[name] = start_task(self._catch_up(opened), self._context.runtime.loop, context=Context())
         finally:
             del self._opening[name]
             if name not in self.opened or (self.syncing.has_joined and not self.syncing.sources(name)):
                 self._awaited.pop(name, None)
+
+    def _new_state(self, name: Atom, options: MapOptions, pruning: Pruning | None) -> MapState:
+        return MapState(
+            self._context.name,
+            self._context.wall_ms(),
+            clock=self._replication.clock,
+            validator=options.validator,
+            rules=Rules(check=None if pruning is None else pruning.check, max_value_bytes=options.max_value_bytes),
+            tombstone_ttl_ms=options.tombstone_ttl_ms,
+            max_entries=options.max_entries,
+            max_bytes=options.max_bytes,
+            check_size=self._context.check_size,
+            adjustable=True,
+            on_overflow=partial(self._warn_of_overflow, name),
+            catches_up=True,
+        )
+
+    def _warn_of_overflow(self, name: Atom) -> None:
+        if name not in self._overflowed:
+            self._overflowed.add(name)
+            log.warning(
+                "the map %s forgets removals early, because they take a quarter of its room. A node that is away may "
+                "bring removed keys back. Open the map with a higher max_entries or max_bytes on all nodes",
+                name,
+            )
 
     def close(self, name: Atom) -> None:
         if name in self._opening:
@@ -157,9 +172,11 @@ class MapsService(NodeService):
                 log.warning(text + ". Await synced() first, or leave the map open", name, self._context.name)
             self._catching_up.pop(name).cancel()
             self._awaited.pop(name, None)
-            self._timers.cancel(name)
+            self._overflowed.discard(name)
+            if name in self._prunings:
+                self._prunings.pop(name).stop()
             known[0]._close()
-            self._holders.remove(name)
+            self._sharing.remove(name)
             self.syncing.news.set()
 
     def delete(self, name: Atom) -> bool:
@@ -204,44 +221,31 @@ class MapsService(NodeService):
             for task in self._catching_up.values():
                 task.cancel()
 
-    def _lease_changed(self, what: NodeAlive | NodeDead) -> None:
-        for name, (opened, options) in list(self.opened.items()):
-            self._holder_changed(name, what.node)
-            if options.prune_on_peer_down and isinstance(what, NodeDead):
-                opened._replica.write(Prune(what.node))
+    def share_type(self, name: Atom, replica: ReplicaDriver) -> None:
+        """Treat the copies of a program's own CRDT like those of a map. The program may save its state itself."""
+        self._sharing.add(number_of_type(name), Shared(replica, f"replica {name}", is_volatile=False))
 
-    def _holders_changed(self, changes: Sequence[EntryChanged]) -> None:
-        for change in changes:
-            if change.name in self.opened:
-                self._holder_changed(change.name, change.node)
-
-    def _holder_changed(self, name: Atom, node: Atom) -> None:
-        self.opened[name][0]._replica.tell(HolderChanged(node))
-        self._timers.ensure(name, SETTLE_S, self._choose_partners, name)
-
-    def _choose_partners(self, name: Atom) -> None:
-        """If all members have the map, the overlay links the copies."""
-        node, holders = self._context.name, self._holders.of(name)
-        is_everywhere = {node, *holders}.issuperset(self._table.members())
-        self.opened[name][0]._replica.tell(PartnersChanged([] if is_everywhere else partners(node, holders)))
+    def unshare_type(self, name: Atom) -> None:
+        self._sharing.remove(number_of_type(name))
 
     # --- stopping -----------------------------------------------------------------------------------------------------
 
     async def drain(self, seconds: float = DRAIN_S) -> None:
         """Deliver the writes of this node, and finish the copies that it is sending."""
-        await asyncio.gather(*(self._drain(opened, seconds) for opened, _ in self.opened.values()))
+        await asyncio.gather(*(self._drain(name, shared, seconds) for name, shared in self._sharing.shared.items()))
 
-    async def _drain(self, opened: ReplicatedMap, seconds: float) -> None:
-        name, replica = opened.name, opened._replica
+    async def _drain(self, name: Name, shared: Shared, seconds: float) -> None:
         why: str | None = "its time is up"
         try:
             with suppress(TimeoutError):
                 async with self._context.timeout(seconds):
-                    why = await self.syncing.hand_over(name, replica, is_on_disk=opened._file is not None)
+                    why = await self.syncing.hand_over(name, shared.replica, is_volatile=shared.is_volatile)
+        except Exception as error:  # The snapshot of a program's own type must not cost the maps their delivery.
+            why = f"it has raised {error!r:.200}"
         finally:
             if why is not None:
-                text = "%s stops, and other nodes may lack entries of its map %s, because %s"
-                log.warning(text, self._context.name, name, why)
+                text = "%s stops, and other nodes may lack entries of its %s, because %s"
+                log.warning(text, self._context.name, shared.label, why)
 
     async def stop(self) -> None:
         try:
@@ -252,6 +256,7 @@ class MapsService(NodeService):
             self.syncing.is_stopped = True
             for name in [*self.opened, *self._opening]:
                 self.close(name)
+            self._sharing.stop()
 
 
 def _file_name(name: Atom) -> str:

@@ -15,7 +15,7 @@ from typing import Final
 from barrel_p2p.distribution.announcement import Feature
 from barrel_p2p.distribution.kernel import Kernel
 from barrel_p2p.errors import NotConnected
-from barrel_p2p.maps.holders import HOLDERS, Holders
+from barrel_p2p.maps.holders import HOLDERS, Holders, Name
 from barrel_p2p.membership.joining.service import JoiningService
 from barrel_p2p.membership.pulling import pull
 from barrel_p2p.membership.service import Membership
@@ -90,7 +90,7 @@ class Syncing:
         peer = self._table[node]
         return peer.is_connected and peer.is_responsive
 
-    async def _await_leases(self, name: Atom) -> None:
+    async def _await_leases(self, name: Name) -> None:
         """A newcomer may get the holders of a map before their leases, and must not take them for dead."""
         if self._holders.lost(name):
             await self._replication.compared(STOP_PATIENCE_S)
@@ -202,18 +202,18 @@ class Syncing:
 
     # --- stopping -----------------------------------------------------------------------------------------------------
 
-    async def hand_over(self, name: Atom, replica: ReplicaDriver, *, is_on_disk: bool) -> str | None:
+    async def hand_over(self, name: Name, replica: ReplicaDriver, *, is_volatile: bool) -> str | None:
         """Deliver the unconfirmed writes, and finish the copies that are under way. Return what has failed, or None."""
         since = replica.begin_hand_over()
         failure = None
         if since is not None:
-            failure = await self._deliver(name, replica, since, is_on_disk)
+            failure = await self._deliver(name, replica, since, is_volatile)
         silent = await replica.finish_copies(self._is_near)
         if silent is not None:
             return f"{silent} doesn't answer"
         return failure
 
-    async def _deliver(self, name: Atom, replica: ReplicaDriver, since: int, is_on_disk: bool) -> str | None:
+    async def _deliver(self, name: Name, replica: ReplicaDriver, since: int, is_volatile: bool) -> str | None:
         """One holder is enough, because it passes the writes on. Without any, each neighbour may have the map."""
         is_new = not self.has_joined
         with suppress(TimeoutError, NotConnected):
@@ -243,4 +243,4 @@ class Syncing:
             return None
         if silent := [*self._holders.of(name), *self._holders.lost(name)]:
             return f"it can't reach {silent[0]}"
-        return "no other node has it open" if neighbours and not is_on_disk else None
+        return "no other node has it open" if neighbours and is_volatile else None

@@ -28,6 +28,7 @@ from barrel_p2p.errors import ConfigError
 from barrel_p2p.global_names.api import Global
 from barrel_p2p.groups.api import Groups
 from barrel_p2p.maps.api import Maps
+from barrel_p2p.maps.service import MapsService
 from barrel_p2p.membership.joining.service import JoiningService
 from barrel_p2p.membership.service import Membership
 from barrel_p2p.metrics.instruments import MIGRATE
@@ -55,9 +56,8 @@ from barrel_p2p.process.runtime import Block, Runtime
 from barrel_p2p.process.threads import loop_only
 from barrel_p2p.pubsub.api import PubSub
 from barrel_p2p.registry.api import Registry
-from barrel_p2p.replication.crdt import Replicated
 from barrel_p2p.replication.service import Replication
-from barrel_p2p.replication.user_replica import Replica
+from barrel_p2p.replication.user_replica import Replica, StateT
 from barrel_p2p.streams.service import Streams
 from barrel_p2p.support.platform.forks import reenter_task
 from barrel_p2p.term.node_name import validate_node_name
@@ -701,16 +701,16 @@ class Node:
     def replicate(
         self,
         name: str,
-        state: Replicated,
+        state: StateT,
         *,
         notify: Callable[[Sequence[Any]], object] | None = None,
         anti_entropy_ms: int = 30_000,
-    ) -> Replica:
+    ) -> Replica[StateT]:
         """Replicate a data type of your own. All nodes that use the same ``name`` share the state.
 
         ::
 
-            visits = node.replicate("visits", Counter(node.name))
+            visits = node.replicate("visits", Counter())
             visits.write(1)
 
         ``docs/how-to/own-crdt.md`` builds this counter.
@@ -724,7 +724,8 @@ class Node:
         Raises:
             ConfigError: The name is invalid, or in use on this node.
         """
-        return Replica(self._kernel, self._service(Replication), name, state, notify, anti_entropy_ms)
+        replication, maps = self._service(Replication), self._service(MapsService)
+        return Replica(self._kernel, replication, maps, name, state, notify, anti_entropy_ms)
 
     # --- remote calls -----------------------------------------------------------------------------------------------
 

@@ -9,9 +9,19 @@ means that no value that it would have to remove can still be under way (see ``v
 latest after ``HARD_HORIZONS`` times ``tombstone_ttl_ms``, or when the tombstones take more than a quarter of
 the map. Stamps are wall times, so all this is measured by our wall clock.
 
-A node without a disk forgets its writes when it restarts, and its clock may be earlier than before. Other nodes may
-then have seen its writes up to a time in the future. They would take its new writes for old ones that were removed. So
-as soon as a node hears of such a time, it stamps above it, and writes again what it has written since its start.
+A value counts as removed if the map lacks it, and the version vector says that it has been here. So no acknowledged
+write counts as removed as long as each span is true. Spans travel only between equal copies, which keeps them true.
+They begin as a node's claim about its own writes, and that claim could be false in three ways:
+
+- Two runs of the node overlap, because clocks differ or are corrected by up to a minute. The margins of the vector
+  cover that, without any message.
+- The node starts from an old file, and has written elsewhere since. So its span ends where the file ends until the copy
+  has caught up. And the removal of an own value always leaves a tombstone here. A missing value above all collected
+  tombstones was therefore forgotten. The node takes it, and withdraws its claim about earlier runs.
+- The node has no file, and its clock was set back by more than the margin. As soon as it hears how far others have
+  seen its writes, it stamps above that time, and writes again what it has written since its start.
+
+``docs/internals/crdt.md`` lists the limits that remain.
 """
 
 from __future__ import annotations
@@ -20,6 +30,7 @@ from bisect import bisect_left, bisect_right
 from collections import Counter
 from collections.abc import Callable, Collection, Hashable, Iterable, Iterator, Mapping
 from functools import cache
+from itertools import chain
 from math import ceil
 from typing import Any, Final
 
@@ -28,7 +39,7 @@ from msgspec.structs import replace
 
 from barrel_p2p.replication.crdt import Applied
 from barrel_p2p.replication.entry import BUCKETS, Entry, bucket_shift, entry_digest, put_over, size_of, tombstone
-from barrel_p2p.replication.hlc import Clock, from_term, pack, successor, to_term
+from barrel_p2p.replication.hlc import MAX_AHEAD_MS, Clock, from_term, pack, successor, to_term
 from barrel_p2p.replication.ormap import MAX_BYTES, ORMap
 from barrel_p2p.replication.version_vector import MAX_WRITERS, NOTHING, Span, VersionVector
 from barrel_p2p.replication.wire import (
@@ -50,6 +61,7 @@ HARD_HORIZONS: Final = 24  # a day by default; nodes are rarely away for longer
 MAX_TOMBSTONES: Final = 0.25  # of a map's entries and bytes
 MAX_ENTRIES: Final = 1_000_000  # some 300 MB with small keys and values
 MARGIN_MS: Final = 3_600_000  # by which our stamps stay below the limit of other nodes, whose clocks may be behind ours
+OVERLAP_MS: Final = 2 * MAX_AHEAD_MS  # of two runs: stamps follow a fast clock, and a clock is set back as far
 MAX_REWRITES: Final = 16  # one for each node that knows a later time
 RECENT_MS: Final = 3_600_000  # after our start; by then we have met a node that knows
 MAX_RECENT: Final = 10_000  # keys; not measured
@@ -115,6 +127,8 @@ class MapState:
             not for a client. A living writer overrules an old value by itself, and those of a dead one are hidden.
         check_size: Gets the encoded size of each large put, and raises if it is too large for other nodes.
         adjustable: Whether the user chose the limits. Errors then name the option.
+        on_overflow: Called when tombstones were collected early, for lack of room.
+        catches_up: Whether the owner calls ``caught_up``. Otherwise a file is taken to have all writes of this node.
     """
 
     def __init__(
@@ -133,17 +147,26 @@ class MapState:
         writer: Callable[[Any], Atom] | None = None,
         check_size: Callable[[int], None] = lambda size: None,
         adjustable: bool = False,
+        on_overflow: Callable[[], None] = lambda: None,
+        catches_up: bool = False,
     ) -> None:
         self.node = node
         self.clock = clock or Clock()
         self.map = ORMap(max_entries=max_entries, max_bytes=max_bytes, share=share, writer=writer)
-        self.seen = VersionVector()
+        # The only writer of a key overrules a wrong removal, so it needs no margin.
+        overlap_ms = min(OVERLAP_MS, tombstone_ttl_ms) if writer is None else 0
+        self.seen = VersionVector(margin=pack(overlap_ms))
         self._validator = validator
         self._inner_check = None if rules is None else rules.check
         self._rules = replace(rules or Rules(), check=self._inner_check if validator is None else self._check)
         self._writer = writer
         self._check_size = check_size
         self._adjustable = adjustable
+        self._on_overflow = on_overflow
+        self._catches_up = catches_up
+        self._doubts_file = False  # our span ends where that of the file ends
+        self._collected = 0  # no tombstone with a greater stamp was collected here
+        self._overflowed = 0  # tombstones below this stamp were collected for lack of room
         self._ttl = tombstone_ttl_ms
         self._begun_ms = wall_ms
         self._since = self.clock.now(wall_ms)  # we have seen all our writes from here on
@@ -259,7 +282,11 @@ class MapState:
             self._latest = own
             self.seen.forget(self.node)
             applied = self._stamp_above(own, wall_ms)
-        merged = self.map.merge(read.entries, seen=self.seen, oldest=pack(max(wall_ms - self._ttl, 0)))
+        elif own >= self._since:
+            self._admit_forgotten(read.entries)
+        # A copy takes each tombstone that another one may keep, unless the keys have owners who know better.
+        oldest = self._hard_horizon(wall_ms) if self._writer is None else self._horizon(wall_ms)
+        merged = self.map.merge(read.entries, seen=self.seen, oldest=oldest, hard=max(oldest, self._overflowed))
         if merged.refused:
             for reason, count in merged.refused.items():
                 read.refuse(reason, count)
@@ -274,6 +301,14 @@ class MapState:
             applied.merged.append(delta_term([change.new for change in merged.changes if change.new is not None]))
         applied.changes, applied.refused = merged.changes, read.refused
         return applied
+
+    def _admit_forgotten(self, entries: Iterable[Entry]) -> None:
+        """Shorten our span if it has values that are missing here, although no collected tombstone explains that."""
+        for entry in entries:
+            is_claimed = entry.node == self.node and entry.stamp >= self._since
+            if is_claimed and entry.stamp > max(self._collected, self.map.stamp_of(entry.key)):
+                self._since = max(successor(entry.stamp), pack(self._begun_ms))
+                self.seen.forget(self.node)
 
     def _learn(self, entries: Iterable[Entry], wall_ms: int) -> int:
         """Follow the stamps of entries, and meet their writers. Returns the greatest stamp of a write of ours."""
@@ -335,18 +370,24 @@ class MapState:
             self.clock.restore(own)
             self._latest = max(self._latest, own)
             refused.update(read.refused)
-        for node, span, heard in _read_vector(vector, wall_ms):
+        for node, span, heard in _read_vector(vector, wall_ms + self._rules.max_ahead_ms):
             if node == self.node and span != NOTHING:
                 self._since = min(self._since, span[0])
                 self._floor = max(self._floor, span[1])
                 self._claimed = max(self._claimed, span[1])
+                self._collected = span[1]  # Each collection writes the vector.
+                self._doubts_file = self._catches_up
+                self.seen.forget(node)
             self.seen.advance(node, *span)
             self.seen.meet(node, heard)
             if has_ephemeral_name(node):
                 self._client_values_at[node] = pack(wall_ms)  # the file doesn't tell when the last one was removed
-        if max(self.clock.last, self._floor) >= self._since:
-            self.seen.advance(self.node, self._since, max(self.clock.last, self._floor))
+        self._claim(max(self.clock.last, self._floor))
         return refused
+
+    def caught_up(self) -> None:
+        """This copy has merged those of all living nodes, and so the writes of ours that its file lacked."""
+        self._doubts_file = False
 
     def tidy(self, wall_ms: int) -> Applied:
         """Collect tombstones, and forget past writers."""
@@ -358,13 +399,11 @@ class MapState:
             self._forget_owners(hard)
         if not self.map.tombstones:
             return Applied()
+        return Applied(forgotten=[entry.key for entry in self._collect(self._horizon(wall_ms), hard)])
+
+    def _collect(self, before: int, hard: int) -> list[Entry]:
         everyone = self.seen.stable(hard)
-        load = max(self.map.tombstone_load, MAX_TOMBSTONES * self.map.tombstones / self._max_tombstones)
-        if load > MAX_TOMBSTONES:
-            excess = self.map.tombstones * (1 - 0.9 * MAX_TOMBSTONES / load)
-            hard = max(hard, self.map.tombstone_stamp(ceil(excess)))
         writer = self._writer
-        before = pack(max(wall_ms - self._ttl, 0))
 
         @cache
         def stable_for(node: Atom) -> int:
@@ -375,8 +414,25 @@ class MapState:
 
         if writer is None:
             before = min(before, everyone)  # saves a call for each tombstone that has to wait
-        collected = self.map.collect(before, stable, hard)
-        return Applied(forgotten=[entry.key for entry in collected])
+        overflow = self._overflow_horizon()
+        collected = self.map.collect(before, stable, max(hard, overflow))
+        latest = max((entry.stamp for entry in collected), default=0)
+        self._collected = max(self._collected, latest)
+        if latest > max(before, hard):
+            self._overflowed = max(self._overflowed, overflow)
+            self._on_overflow()
+        return collected
+
+    def _overflow_horizon(self) -> int:
+        """The stamp below which tombstones must go to make room."""
+        load = max(self.map.tombstone_load, MAX_TOMBSTONES * self.map.tombstones / self._max_tombstones)
+        if load <= MAX_TOMBSTONES:
+            return 0
+        excess = self.map.tombstones * (1 - 0.9 * MAX_TOMBSTONES / load)
+        return self.map.tombstone_stamp(ceil(excess))
+
+    def _horizon(self, wall_ms: int) -> int:
+        return pack(max(wall_ms - self._ttl, 0))
 
     def _hard_horizon(self, wall_ms: int) -> int:
         return pack(max(wall_ms - HARD_HORIZONS * self._ttl, 0))
@@ -422,8 +478,8 @@ class MapState:
         """The entries that ``peer`` may lack, if it has these ``ORMap.used_sums``."""
         ours, with_tombstones = self.map.used_sums(), self.shares_tombstones(peer)
         differ = [bucket for bucket in sorted(ours.keys() | theirs.keys()) if ours.get(bucket) != theirs.get(bucket)]
-        if not theirs:  # in their order, which users see
-            return copy_parts(self.map.entries() if with_tombstones else self.map.view.values())
+        if not theirs:  # The values keep their order, which users see. They come first, because users wait for them.
+            return copy_parts(chain(self.map.view.values(), self.map.removals if with_tombstones else ()))
         return delta_parts(
             entry
             for bucket in differ
@@ -510,7 +566,10 @@ class MapState:
         """Extend our own span up to now, since our next write is stamped above it."""
         until = max(self.clock.now(wall_ms), self._floor)
         self._claimed = max(self._claimed, until)
-        if until >= self._since:
+        self._claim(until)
+
+    def _claim(self, until: int) -> None:
+        if until >= self._since and not self._doubts_file:
             self.seen.advance(self.node, self._since, until)
         else:
             self.seen.meet(self.node, until)

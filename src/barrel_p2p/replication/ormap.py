@@ -120,6 +120,11 @@ class ORMap:
         """Whether ``node`` is the last writer of a live entry."""
         return node in self._live_of
 
+    @property
+    def writers(self) -> list[Atom]:
+        """The last writers of the live entries."""
+        return list(self._live_of)
+
     def stamp_of(self, key: Any) -> int:
         """The stamp that a write of the key must exceed."""
         entry = self.entry(key)
@@ -172,7 +177,13 @@ class ORMap:
         return self._store(self.find(entry.index), entry)
 
     def merge(
-        self, entries: Iterable[Entry], *, seen: VersionVector | None = None, oldest: int = 0, bounded: bool = True
+        self,
+        entries: Iterable[Entry],
+        *,
+        seen: VersionVector | None = None,
+        oldest: int = 0,
+        hard: int = 0,
+        bounded: bool = True,
     ) -> Merged:
         """Merge entries of another replica.
 
@@ -180,6 +191,7 @@ class ORMap:
             entries: Nobody may change them afterwards.
             seen: The version vector of this replica. None accepts everything.
             oldest: Tombstones with smaller stamps are ignored if they remove nothing here.
+            hard: The hard horizon, for ``VersionVector.covers``.
             bounded: Whether the map can be full. It can't for what was on disk.
         """
         merged = Merged([], [])
@@ -190,7 +202,7 @@ class ORMap:
                     if mine is not None and entry.stamp < mine.stamp:
                         merged.outdated.append(mine)
                         continue
-                    if seen is not None and seen.covers(entry.node, entry.stamp):
+                    if seen is not None and seen.covers(entry.node, entry.stamp, hard):
                         merged.removed_before.append(tombstone(entry.key, successor(entry.stamp)))
                         continue
                 elif entry.stamp < oldest:

@@ -10,6 +10,9 @@ A round of anti-entropy costs less between large copies. But each neighbour woul
 and nobody would know when the last part has come. So a replica that is nearly empty pulls from its first neighbour, and
 takes part in no round meanwhile. Every node answers a pull, even without the map, so no two replicas wait for each
 other.
+
+Digests leave tombstones out. So a new replica sends no ``Sums``, and gets all values and all tombstones. It goes on
+like that until a peer that has caught up has answered, or until a further whole copy would be large.
 """
 
 from __future__ import annotations
@@ -37,6 +40,7 @@ class _Pull(Struct):
     number: int = 0
     heard_at: float = 0.0
     has_entries: bool = False
+    is_whole: bool = False
 
 
 class Pulls:
@@ -56,18 +60,31 @@ class Pulls:
         self.is_complete = False
         self.incomplete_from: Atom | None = None
         self.is_filling = False
+        self._lacks_tombstones = self._is_nearly_empty
+
+    def wants_copy_of(self, node: Atom) -> bool:
+        """Whether a new neighbour should be pulled from."""
+        return self._wants_values or self._wants_tombstones_of(node)
 
     @property
-    def wants_copy(self) -> bool:
-        """Whether a new neighbour should be pulled from."""
-        is_nearly_empty = self._state is not None and len(self._state.map) < NEARLY_EMPTY
-        return self.is_filling or (not self.is_complete and is_nearly_empty)
+    def _is_nearly_empty(self) -> bool:
+        return self._state is not None and len(self._state.map) < NEARLY_EMPTY
+
+    @property
+    def _wants_values(self) -> bool:
+        return self.is_filling or (not self.is_complete and self._is_nearly_empty)
+
+    def _wants_tombstones_of(self, node: Atom) -> bool:
+        """A node without contacts is complete at once, also if it has restarted and its cluster is about to return."""
+        if self._state is None or not self._state.shares_tombstones(node):
+            return False
+        return self._lacks_tombstones and (self._is_nearly_empty or not self.is_complete)
 
     def add(self, peer: Atom, ticket: Any, now: float, node: Atom | None = None) -> None:
         """Pull from ``peer`` after the others. With a ticket, ``Pulled`` reports the end."""
         if ticket is None and any(pull.peer == peer for pull in self._queue):
             return
-        self.is_filling = self.wants_copy
+        self.is_filling = self._wants_values
         self._queue.append(_Pull(peer, ticket, node or peer))
         if len(self._queue) == 1:
             self._begin(now)
@@ -100,7 +117,15 @@ class Pulls:
         assert self._state is not None
         pull = self._queue[0]
         pull.number, pull.heard_at = self._rng.getrandbits(30), now
-        self._emit(Pull(pull.peer, pull.number, write_sparse(self._state.map.used_sums())))
+        pull.is_whole = self._wants_tombstones_of(pull.node)
+        sums = {} if pull.is_whole else self._state.map.used_sums()
+        self._emit(Pull(pull.peer, pull.number, write_sparse(sums)))
+
+    def _is_last_whole_copy(self, pull: _Pull, outcome: Outcome) -> bool:
+        assert self._state is not None
+        has_caught_up = outcome == "complete" or (isinstance(outcome, list) and pull.node in outcome)
+        is_large = pull.has_entries and self._state.size() >= NEARLY_EMPTY
+        return has_caught_up or is_large or self.is_complete
 
     def _end(self, outcome: Outcome, now: float) -> None:
         ended = self._queue.popleft()
@@ -108,6 +133,8 @@ class Pulls:
             self.incomplete_from = ended.node
         elif outcome not in ("failed", "absent"):
             self.incomplete_from = None
+            if ended.is_whole and self._is_last_whole_copy(ended, outcome):
+                self._lacks_tombstones = False
         if ended.ticket is not None:
             self._emit(Pulled(ended.ticket, outcome))
         if outcome == "complete":

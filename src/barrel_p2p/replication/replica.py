@@ -99,6 +99,7 @@ from barrel_p2p.replication.replica_events import (
     Started,
     WriteAsked,
     WriteLater,
+    WriterReturned,
 )
 from barrel_p2p.replication.send_queues import MAX_QUEUED, Message, SendQueues
 from barrel_p2p.replication.values_only import ValuesOnly
@@ -250,8 +251,8 @@ class Replica(TableMachine[Event, Action]):
         if type(event.operation) is Commit:
             self.note_write(event.operation.entry.stamp)
 
-    def note_write(self, stamp: int) -> None:
-        """The user has written an entry. This leads to no action, so it needs no event."""
+    def note_write(self, stamp: int = 0) -> None:
+        """The user has written. Only maps have stamps. This leads to no action, so it needs no event."""
         if self.unconfirmed is None or stamp < self.unconfirmed:
             self.unconfirmed = stamp
 
@@ -262,8 +263,12 @@ class Replica(TableMachine[Event, Action]):
         self.unconfirmed = None
 
     def _on_delivery_asked(self, event: DeliveryAsked) -> None:
-        assert self._map is not None
-        self._send(event.peer, self._syncs(self._map.written_since(event.since)))
+        if self._map is None:
+            runs_erlang = event.peer in self._peers and not self._peers[event.peer].python
+            deltas = self._state.snapshot(self._wall_ms, python=not runs_erlang)
+        else:
+            deltas = self._map.written_since(event.since)
+        self._send(event.peer, self._syncs(deltas))
 
     def _on_broadcast_received(self, event: BroadcastReceived) -> None:
         payload = event.payload
@@ -353,14 +358,20 @@ class Replica(TableMachine[Event, Action]):
 
     def _compare_with_partners(self) -> None:
         for peer, root in self.partners.items():
-            assert self._map is not None
-            # Two empty copies need no connection. If only ours is empty, the partner dials.
-            if root == self._map.root() or (root is None and not self._map.size()):
+            if root is None and self.size == 0:
+                continue  # Two empty copies need no connection. If only ours is empty, the partner dials.
+            if root is not None and root == self.root:
                 continue
-            if peer in self._peers:
-                self._compare(peer)
-            else:
+            if peer not in self._peers:
                 self._out.append(Dial(peer))
+            elif not self._compare(peer):
+                self._request_sync(peer)
+
+    def _on_writer_returned(self, event: WriterReturned) -> None:
+        self.partners = dict.fromkeys(self.partners)
+        self._spread_soon()
+        if event.node in self._peers and not self._peers[event.node].python:
+            self._request_sync(event.node)
 
     def _on_peer_up(self, event: PeerUp) -> None:
         peer = event.peer
@@ -369,7 +380,7 @@ class Replica(TableMachine[Event, Action]):
         self._rounds.pop(peer, None)
         self._peers[peer] = _Peer(event.python, self._peers[peer].since if peer in self._peers else self._now)
         self._meet(peer)
-        if event.answers_pulls and self._pulls.wants_copy:
+        if event.answers_pulls and self._pulls.wants_copy_of(peer):
             self._pulls.add(peer, None, self._now)
         if not self._compare(peer):
             self._send_whole(peer)
@@ -403,13 +414,15 @@ class Replica(TableMachine[Event, Action]):
         self._compare(event.peer)
 
     def _on_copies_merged(self, event: CopiesMerged) -> None:
-        self._merged.update(dict.fromkeys(event.nodes))
+        self._merged.update({node: None for node in event.nodes if node != self._name})
 
     def _on_holder_changed(self, event: HolderChanged) -> None:
         self._merged.pop(event.node, None)
 
     def _on_caught_up(self, event: CaughtUp) -> None:
         self._pulls.is_complete = True
+        if self._map is not None:
+            self._map.caught_up()
 
     @property
     def _is_settled(self) -> bool:
@@ -433,6 +446,8 @@ class Replica(TableMachine[Event, Action]):
         if self._map is not None:
             if self._has_holders:
                 outcome = list(self._merged)
+                if self._pulls.is_complete:
+                    outcome.append(self._name)
             else:
                 outcome = Atom("complete" if self._pulls.is_complete or self._is_settled else "partial")
             yield from self._syncs(self._map.differences(theirs, peer))
@@ -480,6 +495,8 @@ class Replica(TableMachine[Event, Action]):
         self._pulls.heard(peer, self._now)
         if self._map is not None and applied.merged:
             self._spread_soon()
+        elif self._map is None and self._has_holders:
+            self.note_write()  # The peer may be handing over, and such a type needn't tell what is new to it.
         self._out += [SendTo(peer, message) for message in self._syncs(iter(applied.corrections))]
         self._follow_up(applied)
 
@@ -663,7 +680,7 @@ class Replica(TableMachine[Event, Action]):
 
     def _copy_when_sent(self, peer: Atom) -> Iterator[Message]:
         """The whole state. A snapshot lists all entries, so a request that is refused must not make one."""
-        python = peer in self._peers and self._peers[peer].python
+        python = peer in self.partners or (peer in self._peers and self._peers[peer].python)
         ours = self._seen_by(peer)
         if python and isinstance(ours, ValuesOnly):
             yield from self._syncs(ours.snapshot())

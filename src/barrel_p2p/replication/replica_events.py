@@ -11,7 +11,7 @@ from barrel_p2p.support.machine import StartTimer, TimerFired
 from barrel_p2p.term.types import Atom
 
 #: How a pull has ended. The peer has a complete copy, may lack entries itself, has no such replica, or didn't answer.
-#: A replica of a map answers instead with the nodes whose copies it has merged.
+#: A replica of a map answers instead with the nodes whose copies it has merged, and with its own if it has caught up.
 Outcome = Literal["complete", "partial", "absent", "failed"] | list[Atom]
 
 # --- events -----------------------------------------------------------------------------------------------------------
@@ -110,6 +110,12 @@ class HolderChanged(Struct, frozen=True):
     node: Atom
 
 
+class WriterReturned(Struct, frozen=True):
+    """The entries of ``node`` were dropped or refused while it counted as dead, and are wanted again."""
+
+    node: Atom
+
+
 class HandOverBegan(Struct, frozen=True):
     """The writes so far are being delivered."""
 
@@ -134,7 +140,7 @@ class DeliveryAsked(Struct, frozen=True):
 Event = (
     Started | WriteAsked | BroadcastReceived | DirectReceived | PeerUp | PeerDown | Drained | PullAsked | CopyAsked
     | CaughtUp | PartnersChanged | DeliveryAsked | PushAsked | TimerFired
-    | PeerSilent | CompareAsked | DeltaLearned | CopiesMerged | HolderChanged | HandOverBegan
+    | PeerSilent | CompareAsked | DeltaLearned | CopiesMerged | HolderChanged | HandOverBegan | WriterReturned
 )  # fmt: skip
 
 # --- actions ----------------------------------------------------------------------------------------------------------

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Sequence
-from typing import Any, Final
+from typing import Any, Final, Generic, Protocol, TypeVar
 
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.errors import ConfigError, EncodeError
 from barrel_p2p.process.threads import loop_only
 from barrel_p2p.replication.crdt import Applied, Replicated
+from barrel_p2p.replication.driver import ReplicaDriver
 from barrel_p2p.replication.service import Replication, check_anti_entropy, check_name
 from barrel_p2p.replication.wire import AROUND_DELTA
 from barrel_p2p.support.shown import Shown
@@ -20,15 +21,24 @@ log = logging.getLogger("barrel_p2p.replica")
 PREFIX: Final = "barrel_p2p_replica$"
 
 Notify = Callable[[Sequence[Any]], object]
+StateT = TypeVar("StateT", bound=Replicated)
+
+
+class Copies(Protocol):
+    """Finds the other copies of a replica, and hands its writes over at a stop. The service of maps does that."""
+
+    def share_type(self, name: Atom, replica: ReplicaDriver) -> None: ...
+
+    def unshare_type(self, name: Atom) -> None: ...
 
 
 @loop_only("_context.runtime")
-class Replica:
+class Replica(Generic[StateT]):
     """A data type of your own that is replicated on this node. ``node.replicate`` returns one.
 
     ::
 
-        visits = node.replicate("visits", Counter(node.name))
+        visits = node.replicate("visits", Counter())
         visits.write(1)
         print(visits.state.value)
     """
@@ -37,8 +47,9 @@ class Replica:
         self,
         context: ServiceContext,
         replication: Replication,
+        copies: Copies,
         name: str,
-        state: Replicated,
+        state: StateT,
         notify: Notify | None,
         anti_entropy_ms: int,
     ) -> None:
@@ -52,8 +63,14 @@ class Replica:
         if self._tag in replication.names:
             raise ConfigError(f"{name} is replicated on this node already: close it first")
         self._replica = replication.open(
-            self._tag, _Guarded(state, name, context), notify=self._changed, anti_entropy_s=anti_entropy_ms / 1000
+            self._tag,
+            _Guarded(state, name, context),
+            notify=self._changed,
+            anti_entropy_s=anti_entropy_ms / 1000,
+            has_holders=True,
         )
+        self._copies = copies
+        copies.share_type(self.name, self._replica)
         self._closed = False
 
     def write(self, operation: Any) -> None:
@@ -69,6 +86,7 @@ class Replica:
             raise ConfigError(f"the replica {self.name} is closed")
         self._context.runtime.warn_if_stopped("writes to its replicas reach nobody")
         self._replica.write(operation)
+        self._replica.machine.note_write()
 
     @property
     def refused(self) -> dict[str, int]:
@@ -80,6 +98,7 @@ class Replica:
         if not self._closed:
             self._closed = True
             self._replication.close(self._tag)
+            self._copies.unshare_type(self.name)
 
     def _changed(self, changes: Sequence[Any]) -> None:
         if self._notify is not None:

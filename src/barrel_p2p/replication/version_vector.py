@@ -16,10 +16,15 @@ arrival of s doesn't prove that nothing before s is missing. There are two proof
   If there is a gap between the two spans, the later one is kept: a node may not know what it wrote before it lost its
   memory.
 
-A tombstone is *stable* when the span of every known writer has passed it. Every value that it could remove has then
+The stamps of two runs of a node can overlap: the first run has followed a clock that is ahead, or its own clock was set
+back. The second run then writes into the end of the first one's span, and lacks the writes at the start of its own.
+So only the *core* of a span is a proof, which is the span without a margin at each end.
+
+A tombstone is *stable* when the core of every known writer has passed it. Every value that it could remove has then
 been seen, so it may be collected. Some writers hold this up: one that fell silent, one that started a short while ago,
 and an Erlang node, which doesn't tell what it has seen. So there is a second, hard horizon. Tombstones behind it are
-collected in any case, and nobody waits for a writer that was last heard of behind it.
+collected in any case, and nobody waits for a writer that was last heard of behind it. There the
+margins count too, because nothing else is left to keep a removed value away.
 
 Clients come and go all day, and most never write. ``MapState`` therefore lets a client into the vector only with its
 first value. It takes the client out again when its last value is gone and the hard horizon has passed.
@@ -41,14 +46,19 @@ NOTHING: Final[Span] = (0, -1)
 
 
 class VersionVector:
-    def __init__(self) -> None:
+    """``margin`` is the difference of stamps by which two runs of a node may overlap."""
+
+    def __init__(self, margin: int = 0) -> None:
+        self._margin = margin
         self._spans: dict[Atom, Span] = {}
         self._heard: dict[Atom, int] = {}  # of the same writers: the latest stamp at which each was alive
 
-    def covers(self, node: Atom, stamp: int) -> bool:
-        """Whether the write has reached the map."""
-        span = self._spans.get(node)
-        return span is not None and span[0] <= stamp <= span[1]
+    def covers(self, node: Atom, stamp: int, hard: int = 0) -> bool:
+        """Whether the write has reached the map. ``hard`` is the hard horizon."""
+        since, until = self._spans.get(node, NOTHING)
+        if not since <= stamp <= until:
+            return False
+        return stamp < hard or since + self._margin <= stamp <= until - self._margin
 
     def meet(self, node: Atom, stamp: int) -> None:
         """Note that a writer was alive at ``stamp``. That says nothing about its writes."""
@@ -64,7 +74,7 @@ class VersionVector:
             if len(self._spans) >= MAX_WRITERS:
                 for oldest in sorted(self._heard, key=lambda name: (self._heard[name], name))[:FORGOTTEN]:
                     del self._spans[oldest], self._heard[oldest]
-        elif since <= mine[1] and mine[0] <= until:
+        elif since + self._margin <= mine[1] and mine[0] + self._margin <= until:
             since, until = min(since, mine[0]), max(until, mine[1])
         elif until <= mine[1]:
             return
@@ -88,7 +98,7 @@ class VersionVector:
     def until(self, node: Atom, hard: int) -> int:
         """As ``stable``, for one writer, even a silent one."""
         since, until = self._spans.get(node, NOTHING)
-        return until if since <= hard else -1
+        return until - self._margin if since + self._margin <= hard else -1
 
     def heard(self, node: Atom) -> int:
         """The latest stamp at which a known writer was alive."""

@@ -91,6 +91,9 @@ class Timers:
     def __contains__(self, name: Hashable) -> bool:
         return name in self._running
 
+    def __len__(self) -> int:
+        return len(self._running)
+
     def _fire(self, name: Hashable, callback: Callable[..., Any], args: tuple[Any, ...]) -> None:
         del self._running[name]
         callback(*args)

@@ -387,5 +387,5 @@ async def test_a_large_map_is_opened_in_steps_which_all_callers_share(cluster: C
     with pytest.raises(MapClosed, match="while it was being opened"):
         await opening
     assert maps.open("m", persist=True) == content
-    assert maps.open("m")._state.seen.covers(Atom("bob@127.0.0.1"), 3), "the version vector was kept"
+    assert maps.open("m")._state.seen.covers(Atom("bob@127.0.0.1"), 3, hard=4), "the version vector was kept"
     (await half_open()).cancel()  # the node stops with a map that is half open

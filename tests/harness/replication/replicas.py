@@ -227,6 +227,31 @@ class Longest:
         return None
 
 
+class Tally(dict[int, int]):
+    """A grow-only counter. Each writer passes a number of its own to ``write``."""
+
+    def write(self, writer: int, wall_ms: int) -> Applied:
+        self[writer] = self.get(writer, 0) + 1
+        return Applied(broadcast=[{writer: self[writer]}])
+
+    def merge(self, delta: Any, wall_ms: int) -> Applied:
+        for writer, count in delta.items():
+            self[writer] = max(count, self.get(writer, 0))
+        return Applied()
+
+    def merge_custom(self, term: Any, wall_ms: int) -> Applied:
+        return Applied()
+
+    def snapshot(self, wall_ms: int, *, python: bool) -> Iterator[Any]:
+        yield dict(self)
+
+    def tidy(self, wall_ms: int) -> Applied:
+        return Applied()
+
+    def comparable(self) -> None:
+        return None
+
+
 def encoded(event: Any) -> Event:
     """The event after its term went over the wire."""
     if isinstance(event, BroadcastReceived):

@@ -67,11 +67,15 @@ async def test_distant_copies_converge_within_seconds_and_then_hold_no_connectio
     expected = {0: "old", 1: "later", 3: "old", 4: "old", "away": True}
     await world.until(lambda: all(copy == expected for copy in maps), within=5)
 
+    def extra_connections():
+        pairs = [(host, other.name) for host in holders for other in holders if other.name in host.node.nodes()]
+        return {(host.name, peer) for host, peer in pairs if peer not in host.node.active_view()}
+
     await asyncio.sleep(70)
-    for _ in range(8):
-        for host in holders:
-            assert not {other.name for other in holders} & (set(host.node.nodes()) - set(host.node.active_view()))
+    for _ in range(8):  # A connection for a map would last ten seconds. The overlay's own visits are shorter.
+        before = extra_connections()
         await asyncio.sleep(5)
+        assert not before & extra_connections()
 
 
 @pytest.mark.long

@@ -24,7 +24,7 @@ async def test_tombstones_wait_for_the_hard_horizon_only_while_a_node_is_young(w
     assert await tombstones_after(1) == {0}
     await hosts[1].run(maps[1].pop, "early")
     assert await tombstones_after(HARD_HORIZONS - 2) == {1}, "writes of former creations may still turn up"
-    assert await tombstones_after(2) == {0}
+    assert await tombstones_after(2.25) == {0}, "the first collection behind the hard horizon"
     await hosts[1].run(maps[1].pop, "late")
     assert await tombstones_after(8) == {0}, "the next version vectors are enough"
     assert not any(maps)

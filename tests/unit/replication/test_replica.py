@@ -48,6 +48,7 @@ from harness.replication.replicas import Longest
 VECTORS = json.loads((paths.VECTORS / "crdt.json").read_text())
 A, B, C = Atom("a@h"), Atom("b@h"), Atom("c@h")
 NOW = 1_795_337_344_000
+LATER = pack(NOW + 86_400_000)  # a hard horizon behind which whole spans count
 REQUEST = (Atom("request_sync"), A)
 
 
@@ -254,7 +255,7 @@ def test_a_map_is_back_after_a_restart_with_its_clock_and_its_memory() -> None:
     assert again.restore([decode(encode(delta)) for delta in disk], vector, NOW - 50_000) == {}
     assert again.root() == state.root() and value_of(again.map, "k") == [2.0] and again.map.tombstones == 1
     assert again.clock.now(NOW - 50_000) > entry.stamp
-    assert again.seen.covers(A, entry.stamp) and again.seen.covers(A, pack(NOW, 1))
+    assert again.seen.covers(A, entry.stamp, LATER) and again.seen.covers(A, pack(NOW, 1), LATER)
 
 
 def test_a_broken_disk_gives_what_can_be_read() -> None:
@@ -403,10 +404,10 @@ def test_equal_copies_learn_what_the_other_has_seen() -> None:
     pair = Pair(mine, theirs)
     pair.tell(A, WriteAsked(Put("k", 1)))
     entry = mine.map.entry("k")
-    assert entry is not None and not theirs.seen.covers(A, entry.stamp)
+    assert entry is not None and not theirs.seen.covers(A, entry.stamp, LATER)
     pair.connect()
     pair.drive()
-    assert theirs.seen.covers(A, entry.stamp)
+    assert theirs.seen.covers(A, entry.stamp, LATER)
     pair.anti_entropy(A)
     assert pair.bytes < 60  # it was told a minute ago
     pair.at += 400

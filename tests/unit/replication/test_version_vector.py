@@ -78,3 +78,18 @@ def test_a_flood_of_names_costs_no_look_at_all_others_for_each() -> None:
     for number in range(3 * MAX_WRITERS):
         seen.meet(Atom(f"n{number}@h"), number)
     assert Counted.reads < 100 * 3 * MAX_WRITERS
+
+
+def test_the_margins_of_a_span_count_only_behind_the_hard_horizon() -> None:
+    seen = VersionVector(margin=10)
+    seen.advance(A, 100, 200)
+    assert [stamp for stamp in range(300) if seen.covers(A, stamp)] == list(range(110, 191))
+    assert [stamp for stamp in range(300) if seen.covers(A, stamp, hard=300)] == list(range(100, 201))
+    assert (seen.stable(hard=109), seen.stable(hard=110)) == (-1, 190)
+
+
+def test_the_spans_of_two_runs_that_overlap_are_not_joined() -> None:
+    seen = VersionVector(margin=10)
+    seen.advance(A, 100, 200)
+    seen.advance(A, 195, 300)
+    assert not seen.covers(A, 203), "the first run may have written that"
