@@ -1,7 +1,7 @@
 """The types of the Rust extension. ``mypy.stubtest`` compares this file with the built module."""
 
 from asyncio import AbstractEventLoop
-from collections.abc import Callable, Generator, Iterable, Mapping
+from collections.abc import Callable, Generator, Hashable, Iterable, Mapping
 from contextvars import Context
 from pathlib import Path
 from typing import Any, Final, Literal, Never, Self, TypeVar, final, type_check_only
@@ -13,6 +13,8 @@ __all__ = [
     "CLOSED",
     "CONNECTED",
     "DETACHED",
+    "MAX_LOGICAL",
+    "MAX_WALL_MS",
     "MESSAGES",
     "MOVED",
     "NO_MESSAGE",
@@ -31,6 +33,7 @@ __all__ = [
     "Backlog",
     "Codec",
     "DistStream",
+    "EntryCodec",
     "NoMessage",
     "QuicConnection",
     "QuicEndpoint",
@@ -53,6 +56,7 @@ __all__ = [
     "give_way",
     "handle",
     "jenkins_mix",
+    "read_stamp",
     "send",
     "spawn",
     "then_resume",
@@ -230,6 +234,26 @@ class QuicStream:
     def refuse(self) -> None: ...
 
 # --- TCP: only net/tcp*.py may import these ------------------------------------------------------------
+
+MAX_LOGICAL: Final[int]
+MAX_WALL_MS: Final[int]
+
+def read_stamp(term: object, /) -> int | None: ...
+
+@final
+class EntryCodec:
+    def __new__(
+        cls,
+        entry: type,
+        term_key: Callable[[Any], Hashable],
+        codec: Codec,
+        overhead_bytes: int,
+        in_memory: int,
+        bucket_shift: int,
+    ) -> Self: ...
+    def read(self, pairs: Iterable[tuple[Any, Any]], small_bytes: int, /) -> tuple[list[Any], list[str]]: ...
+    def measure(self, key: object, value: object, small_bytes: int, /) -> tuple[int, int]: ...
+    def digest(self, index: Hashable, node: str | None, stamp: int, /) -> int: ...
 
 @final
 class TcpGate:

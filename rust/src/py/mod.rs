@@ -1,6 +1,7 @@
 //! The border to Python: the module `barrel_p2p._native`.
 
 mod collector;
+mod entries;
 mod errors;
 mod fast;
 mod jenkins;
@@ -39,6 +40,7 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add("NO_MESSAGE", message::no_message(py)?)?;
     module.add("PGO", cfg!(pgo))?;
     module.add("VERSION", env!("CARGO_PKG_VERSION"))?;
+    entries::add_to(module)?;
     fast::add_to(module)?;
     module.add_class::<sql::Sqlite>()?;
     module.add_class::<sql::SqlThread>()?;
