@@ -19,4 +19,4 @@ async def visit(page: str):
 
 @app.exception_handler(CallError)
 async def away(request, error):
-    return JSONResponse({"error": str(error)}, status_code=503)
+    return JSONResponse({"error": "try again later"}, status_code=503)

@@ -19,6 +19,7 @@ from barrel_p2p.node.node import Node
 from barrel_p2p.node.node_options import NodeOptions
 from barrel_p2p.process.call import call, cast
 from barrel_p2p.process.current import current
+from barrel_p2p.support.private_frames import private_frames
 from barrel_p2p.support.threads import make_way
 from barrel_p2p.support.waiting import wait_until
 
@@ -30,6 +31,7 @@ POLL_INTERVAL_S: Final = 0.02
 Result = TypeVar("Result")
 
 
+@private_frames
 def client(**options: Unpack[NodeOptions]) -> Client:
     """Return a client whose methods block. It starts at its first use, so a module can make it when it is imported.
 
@@ -60,6 +62,7 @@ class Client:
             waits for the cluster as a client does, but goes on with a warning after ten seconds.
     """
 
+    @private_frames
     def __init__(self, name: str | None = None, /, **options: Unpack[NodeOptions]) -> None:
         self._name, self._options = name, options
         self._new_node()  # reports a wrong option now, and not in the first request

@@ -100,3 +100,23 @@ def test_hostile_reasons_stay_short() -> None:
     ):
         text = reason_text(reason)
         assert len(text) <= 500 and text.isprintable()
+
+
+@pytest.mark.parametrize(
+    ("request_", "text"),
+    [
+        ((Atom("login"), "ann", "secret"), "login(...)"),
+        ((Atom("$gen_cast"), ("login", "secret")), "login(...)"),
+        ((Atom("$within"), 5.0, (Atom("$keywords"), Atom("login"), {"password": "secret"})), "'login'"),
+        ((Atom("$stream"), None, (Atom("login"), "secret")), "login(...)"),
+        ({"password": "secret"}, "<dict>"),
+        ((7, "secret"), "<tuple>"),
+    ],
+)
+def test_a_failed_call_is_named_without_its_values_however_deep_it_is(request_, text):
+    call = (Atom("gen_server"), Atom("call"), ["till", request_, 5000])
+    reason = (Atom("timeout"), call)
+    assert reason_text(reason) == f"timeout (in gen_server:call('till', {text}, 5000))"
+    for _ in range(12):
+        reason = (reason, call)
+        assert "secret" not in reason_text(reason, 10_000)

@@ -43,6 +43,7 @@ from barrel_p2p.options import MIN_MESSAGE, Address, Options
 from barrel_p2p.process.bounded import BoundedProcess
 from barrel_p2p.process.call import call
 from barrel_p2p.process.current import current
+from barrel_p2p.process.isolation import Isolation
 from barrel_p2p.process.runtime import Runtime
 from barrel_p2p.servers.gen_server import GenServer
 from barrel_p2p.support import log_limit
@@ -99,9 +100,12 @@ class Kernel:
         self.call_at: Final[Callable[..., Timer]] = self.runtime.loop.call_at
         self.call_soon: Final[Callable[..., Any]] = self.runtime.loop.call_soon
         self.runtime.worker_count = options.offload_workers
+        self.runtime.snapshot = Isolation(self.codec, None).copy
         self.runtime.tracing = propagation
         self.runtime.calendar = self.calendar
-        self.connections: Final = Connections(name, options, self.codec, carrier, self.rng)
+        self.connections: Final = Connections(
+            name, options, self.codec, carrier, self.rng, self.runtime.fresh_variables
+        )
         self.kept_peers: Final = KeptPeers(self.connections)
         self.spawner: Final = Spawner(self.runtime, options.codec(), exports, self.connections, propagation)
         self.signals_in: Final = SignalsIn(self.spawner, propagation)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Sequence
-from contextvars import copy_context
 from functools import partial
 from typing import Any, Final
 
@@ -31,7 +30,6 @@ from barrel_p2p.membership.service import Membership
 from barrel_p2p.metrics.instruments import CALLS, ENTITIES_WANTED, STUCK
 from barrel_p2p.metrics.instruments import ENTITIES as ENTITIES_RUNNING
 from barrel_p2p.overlay.service import Overlay
-from barrel_p2p.process.current import current
 from barrel_p2p.registry.service import RegistryService
 from barrel_p2p.registry.state import ServiceChange
 from barrel_p2p.servers.gen_server import GenServer
@@ -85,8 +83,6 @@ class EntitiesService(PeerListener, NodeService):
         self._unsent: dict[Atom, list[tuple[str, Any]]] = {}  # These messages wait for a channel.
         self._once = OnceLog(log)
         self._joins = Timers(context)  # They delay what this node tells the registry.
-        self._variables = copy_context()
-        self._variables.run(current.set, None)
         self._router = Router(context, self.owner, self.send, self._why_not)
         registry.watch_internal(self._services_changed)
         self.table = HostTable(
@@ -116,7 +112,7 @@ class EntitiesService(PeerListener, NodeService):
         )
         send = partial(self.send, kind)
         probe = StoreProbe(self._registry, states, send)
-        host = HostDriver(server, options, states, self._reminders, self._router, probe, send, self._variables)
+        host = HostDriver(server, options, states, self._reminders, self._router, probe, send)
         self.hosts[kind] = host
         if may_remind(server):
             host.table_reminders.start()

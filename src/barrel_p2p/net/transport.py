@@ -62,6 +62,8 @@ class Transport:
             self._log.error("internal error while handling %r; the connection is closed", connection, exc_info=error)
         else:
             reason = f"{type(error).__name__} interrupted the delivery of messages"
+        if isinstance(error, SystemExit):  # of a validator, for example. Python itself would print no traceback.
+            self._log.error("the program ends, because %s", reason, exc_info=error)
         if not connection.closed:
             connection.close(0, reason)
             if connection.handler is not None:

@@ -32,6 +32,7 @@ from barrel_p2p.process.threads import loop_only
 from barrel_p2p.registry.service import REGISTRY
 from barrel_p2p.replication.service import Replication
 from barrel_p2p.support.platform import permissions
+from barrel_p2p.support.private_frames import private_frames
 from barrel_p2p.term.node_name import FINGERPRINT_DIGITS, host_of
 from barrel_p2p.term.types import Atom
 
@@ -43,6 +44,7 @@ RETRY_MS: Final = 1_000  # until the contacts are tried again
 NEW_S: Final = 60  # a client locks its directory much sooner
 
 
+@private_frames
 def client(**options: Unpack[NodeOptions]) -> Node:
     """Return a node for a short time, or for one of many equal workers. It has a name of its own.
 

@@ -27,6 +27,7 @@ from barrel_p2p.node.node_options import NodeOptions
 from barrel_p2p.node.settings import Setting, settings_of
 from barrel_p2p.options import HIDDEN, Options, shown_value
 from barrel_p2p.options import SECRETS as SECRETS
+from barrel_p2p.support.private_frames import private_frames
 
 log = logging.getLogger("barrel_p2p.node")
 
@@ -63,6 +64,7 @@ _ALTERNATIVES: Final = (frozenset({"cookie", "cookie_file"}), frozenset({"cluste
 _ONLY_FOR_ONE: Final = ("data_dir", "listen_port", "ready_file")
 
 
+@private_frames
 def load(file: str | Path | None = None, environ: Mapping[str, str] | None = None) -> dict[str, Any]:
     """Read the options for ``Node`` from a TOML file and the environment, as ``barrel start`` does.
 

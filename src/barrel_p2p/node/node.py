@@ -60,6 +60,8 @@ from barrel_p2p.replication.service import Replication
 from barrel_p2p.replication.user_replica import Replica, StateT
 from barrel_p2p.streams.service import Streams
 from barrel_p2p.support.platform.forks import reenter_task
+from barrel_p2p.support.private_frames import private_frames
+from barrel_p2p.support.tasks import cleanup_scope
 from barrel_p2p.term.node_name import validate_node_name
 from barrel_p2p.term.types import Atom, Pid
 
@@ -104,6 +106,7 @@ class Node:
 
     _is_command = False  # A ``barrel`` command is a client, whatever its name is.
 
+    @private_frames
     def __init__(self, name: str, **options: Unpack[NodeOptions]) -> None:
         self.options: Options = options_of(options)
         self.name: Atom = name_before_start(name, self.options)
@@ -142,7 +145,8 @@ class Node:
         try:
             if self._block is not None and is_failure(self._block.process, error):
                 self._report_failure()
-            await self._drain()  # now, because servers that are linked with the block end with it
+            with cleanup_scope():
+                await self._drain()  # now, because servers that are linked with the block end with it
         finally:
             try:
                 if self._block is not None:
@@ -224,9 +228,10 @@ class Node:
         lifetime = self._lifetime
         if lifetime.is_busy and self._is_caller_awaited():
             return
-        async with lifetime.stopping():
-            if lifetime is self._lifetime and self._started is not None:  # The node may have restarted meanwhile.
-                await self._stop(self._started)
+        with cleanup_scope():
+            async with lifetime.stopping():
+                if lifetime is self._lifetime and self._started is not None:  # The node may have restarted meanwhile.
+                    await self._stop(self._started)
 
     def _is_caller_awaited(self) -> bool:
         """A stop waits for the processes that it ends. They can't wait for that stop, as in a ``finally`` block."""

@@ -71,9 +71,13 @@ def run(main: Main[Result], name: str, **options: Unpack[NodeOptions]) -> Result
         Exit: An exit signal ended ``main``, such as that of a linked process which crashed.
         ConfigError: As for ``Node``.
     """
-    if not inspect.iscoroutinefunction(main):
-        raise TypeError(f"run needs an `async def main(node)`, not {main!r:.80}")
-    return run_node(Node(name, **options), main)
+    try:
+        if not inspect.iscoroutinefunction(main):
+            raise TypeError(f"run needs an `async def main(node)`, not {main!r:.80}")
+        node = Node(name, **options)
+    finally:
+        del options  # They have secrets, and error trackers record the variables of each frame.
+    return run_node(node, main)
 
 
 def run_node(node: Node, main: Main[Result] | None, *, up: Callable[[], object] = lambda: None) -> Result | None:

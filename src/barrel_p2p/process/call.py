@@ -405,7 +405,7 @@ def cast(to: Any, request: Any, *, node: Any = None) -> None:
     if type(to) is Pid:
         request = isolated(runtime.find(to), request)
     message: tuple[Any, ...] = (GEN_CAST, request)
-    if runtime.tracing.capture is not None and _is_local(to, runtime):
+    if runtime.tracing.capture is not None and runtime.is_local(to):
         message = runtime.tracing.local(message)
     try:
         runtime.send(caller_in(runtime), to, message)
@@ -413,15 +413,6 @@ def cast(to: Any, request: Any, *, node: Any = None) -> None:
         pass
     except EncodeError as error:
         raise error.in_content() from None
-
-
-def _is_local(to: Any, runtime: Runtime) -> bool:
-    """Whether an address is known to be on this node. A registry that delivers messages decides that by itself."""
-    if isinstance(to, ServerName):
-        to = None if to.resolver(runtime).delivers_messages else to.whereis_now(runtime)
-    if isinstance(to, tuple):
-        return to[1:] == (runtime.name,)
-    return to.node == runtime.name if isinstance(to, Pid) else isinstance(to, str)
 
 
 def reply(from_: Any, value: Any, *, node: Any = None) -> None:

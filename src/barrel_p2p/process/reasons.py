@@ -9,7 +9,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any, Final
 
-from barrel_p2p.errors import ExitReason, RemoteError
+from barrel_p2p.errors import ExitReason, Refused, RemoteError
 from barrel_p2p.term.types import Atom
 
 NORMAL: Final = Atom("normal")
@@ -76,6 +76,16 @@ def as_reason(reason: Any) -> Any:
     return reason
 
 
+def ungrouped(error: BaseException) -> BaseException:
+    """The first refusal of an exception group that holds only refusals. Any other exception stands for itself."""
+    if not isinstance(error, BaseExceptionGroup):
+        return error
+    members = [ungrouped(member) for member in error.exceptions]
+    if all(isinstance(member, Refused) for member in members):
+        return members[0]
+    return error
+
+
 def reason_of(error: BaseException) -> Any:
     """The exit reason of a process that ``error`` has ended.
 
@@ -83,6 +93,7 @@ def reason_of(error: BaseException) -> Any:
     - A ``RemoteError`` gives the reason that a process of the remote node would have had.
     - Any other exception gives an error with its stack, as in Erlang.
     """
+    error = ungrouped(error)
     if isinstance(error, ExitReason):
         return as_reason(error.exit_term)
     if isinstance(error, RemoteError):

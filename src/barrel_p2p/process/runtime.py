@@ -11,7 +11,7 @@ import logging
 from _thread import get_ident
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
-from contextvars import Token
+from contextvars import Context, Token, copy_context
 from types import CoroutineType
 from typing import TYPE_CHECKING, Any, Final
 
@@ -35,6 +35,7 @@ from barrel_p2p.support.clock import Timer as Handle
 from barrel_p2p.support.once_log import OnceLog
 from barrel_p2p.support.reason_text import reason_text
 from barrel_p2p.support.shown import Shown
+from barrel_p2p.support.traces import leave_trace
 from barrel_p2p.term.types import Atom, Pid, Reference
 
 if TYPE_CHECKING:
@@ -99,6 +100,11 @@ class Runtime(Signals):
         self.node: Any = None
         #: Whether local requests carry a trace context. The node sets it.
         self.tracing = Tracing()
+        #: Copies a message that a thread sends, as another node would get it. The node sets it.
+        self.snapshot: Callable[[Any], Any] = lambda message: message
+        self._variables: Final = copy_context()
+        self._variables.run(current.set, None)
+        self._variables.run(leave_trace)
         #: The I/O server of this node, the default group leader.
         self.user: Pid | None = None
         self.timers: dict[Handle, None] = {}
@@ -123,6 +129,10 @@ class Runtime(Signals):
         self.reference = references(Reference(self.name, creation, (0, 0, 0)))
         self._newborn = Process(self, self.pid)  # the fast path starts each process as a copy
         self._task_options: dict[str, Any] = {"loop": self.loop, "name": "process"}
+
+    def fresh_variables(self) -> Context:
+        """A copy of the context variables of the node's start, for work that belongs to no request of this node."""
+        return self._variables.copy()
 
     # --- identities -------------------------------------------------------------------------------------------------
 
@@ -236,7 +246,7 @@ class Runtime(Signals):
         """
         # Twin in Rust: `send` in rust/src/py/fast/messages.rs. Change both.
         if get_ident() != self.thread:
-            self.call_from_thread(self._send_for_thread, to, message)
+            self.call_from_thread(self._send_for_thread, to, message, self._fixed(to, message))
         else:
             self.send_here(sender, to, message)
 
@@ -271,8 +281,28 @@ class Runtime(Signals):
         with suppress(RuntimeError):  # the loop is closed, and every process with it
             self.loop.call_soon_threadsafe(function, *arguments)
 
-    def _send_for_thread(self, to: Any, message: Any) -> None:
+    def is_local(self, to: Any) -> bool:
+        """Whether an address is known to be on this node. A registry that delivers messages decides that by itself."""
+        if isinstance(to, ServerName):
+            to = None if to.resolver(self).delivers_messages else to.whereis_now(self)
+        if isinstance(to, tuple):
+            return to[1:] == (self.name,)
+        if isinstance(to, (Pid, Reference)):
+            return to.node == self.name
+        return isinstance(to, str)
+
+    def _fixed(self, to: Any, message: Any) -> Any:
+        """A copy of a thread's message, if it may leave the node. The thread may change the original at once."""
+        if not isinstance(to, ServerName) and self.is_local(to):  # Only the event loop looks up a name.
+            return message
+        if type(to) is Reference and is_answer(message):
+            tag, reply = message
+            return tag, self.snapshot(reply)  # A refusal keeps its class only as a whole value.
+        return self.snapshot(message)
+
+    def _send_for_thread(self, to: Any, original: Any, fixed: Any) -> None:
         try:
+            message = original if self.is_local(to) else fixed
             self.send_here(None, to, message)
         except Exception as error:
             logger.error("a message that a thread sent to %s is lost: %s", Shown(to), error)

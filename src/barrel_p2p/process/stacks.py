@@ -24,3 +24,11 @@ def waits_at(awaited: Any) -> list[str]:
             places.append(printable(f"{file}:{frame.f_lineno} in {frame.f_code.co_qualname}"))
         awaited = getattr(awaited, "cr_await", None) or getattr(awaited, "ag_await", None)
     return places[-MAX_FRAMES:]
+
+
+def stack_text(awaited: Any) -> str:
+    """The end of a log line that says where a coroutine waits. It is empty if only the library waits."""
+    places = waits_at(awaited)
+    if not places:
+        return ""
+    return "\n".join([". It waits at", *places])

@@ -12,6 +12,8 @@ does all else. The attribute, ``attention``, marks two exceptions:
 Catching the ``CancelledError`` doesn't keep the process alive. ``Steps`` has a weak reference to the error: code that
 unwinds keeps the error alive, and code that has swallowed it doesn't. A coroutine gets the error again at every await
 point if it swallowed the error, used up its time, or was killed. After ``TRIES`` errors it is abandoned.
+A killed coroutine still passes an await that only yields to the event loop. Libraries on anyio have one at each free
+lock, and need that lock to return a connection to their pool.
 
 A wrapping coroutine would need more memory, and a frame in each step. It would also miss an exit before its first
 step, because a coroutine that has not started skips its own ``try``.
@@ -22,11 +24,12 @@ from __future__ import annotations
 import asyncio
 import logging
 import weakref
-from typing import TYPE_CHECKING, Any, ClassVar, Final
+from typing import TYPE_CHECKING, Any, ClassVar, Final, Literal
 
-from barrel_p2p.errors import Exit
+from barrel_p2p.errors import Exit, Refused
 from barrel_p2p.process.process import DEAD, EXITING, RUNNING
-from barrel_p2p.process.reasons import KILLED, NORMAL, UNWINDING, reason_of, user_traceback
+from barrel_p2p.process.reasons import KILLED, NORMAL, UNWINDING, reason_of, ungrouped, user_traceback
+from barrel_p2p.process.stacks import stack_text
 from barrel_p2p.process.subject import BLOCKING_ADVICE, Subject, fields_of
 from barrel_p2p.support.reason_text import ReasonText
 from barrel_p2p.support.shown import shown
@@ -38,6 +41,8 @@ logger = logging.getLogger("barrel_p2p.process")
 
 #: How often a coroutine may swallow its exit before it is abandoned. Not measured.
 TRIES: Final = 10
+#: The awaits without a wait that a killed coroutine may pass. It ends a loop around ``sleep(0)``.
+MAX_YIELDS: Final = 100
 #: Seconds for a killed process to reach its next await point. Then it counts as dead. Not measured.
 HARD_GRACE: Final = 1.0
 
@@ -117,9 +122,10 @@ class Steps:
         if not self._hard:
             text = (
                 "the cleanup of process %s is cut off, because it takes too long after the exit signal %s. For more "
-                "time, raise the shutdown of its ChildSpec. Without a supervisor on its own node, it has to trap exits"
+                "time, raise the shutdown of its ChildSpec. Without a supervisor on its own node, it must trap exits%s"
             )
-            logger.warning(text, process, ReasonText(process.exit_reason), extra=fields_of(process.label))
+            reason = ReasonText(process.exit_reason)
+            logger.warning(text, process, reason, stack_text(process.coro), extra=fields_of(process.label))
             self.unwind(hard=True)
             return
         # It waits for something that ignores cancellation. Its links and monitors must fire nevertheless.
@@ -153,7 +159,10 @@ class Steps:
             raise StopIteration
         for _ in range(TRIES):
             try:
-                if self._hard or self._swallowed():
+                if self._hard:
+                    awaited = self._kill()
+                elif self._swallowed():
+                    self._warn_if_caught()
                     awaited = self._interrupt()
                 elif error is not None:
                     awaited = process.coro.throw(error)
@@ -171,6 +180,24 @@ class Steps:
         self._finish(process.exit_reason)
         self._close()
         raise StopIteration
+
+    def _kill(self) -> Any:
+        """Let the coroutine unwind until it would have to wait."""
+        awaited = self._interrupt()
+        for _ in range(MAX_YIELDS):
+            if awaited is not None or self._swallowed():
+                break
+            awaited = self.process.coro.send(None)
+        return awaited
+
+    def _warn_if_caught(self) -> None:
+        if self._thrown is None:
+            return
+        process = self.process
+        stack = stack_text(process.coro)
+        if stack:  # Otherwise only the library waits, as after a handler that has caught the error and returned.
+            text = "process %s has caught its exit signal, so its cleanup is cut off. Raise CancelledError again%s"
+            process.runtime.once.warning(text, process, stack, cause=stack, extra=fields_of(process.label))
 
     def _swallowed(self) -> bool:
         """Whether the coroutine has stopped unwinding, or has had no exit error yet."""
@@ -212,6 +239,8 @@ class Steps:
         if isinstance(error, asyncio.CancelledError):
             # Our frames refer to the error. In its traceback they would form a cycle that holds the process.
             raise asyncio.CancelledError(*error.with_traceback(None).args) from None
+        if isinstance(error, SystemExit):
+            log_system_exit(process, error)
         if isinstance(error, (KeyboardInterrupt, SystemExit)):
             raise error
 
@@ -226,6 +255,43 @@ class Steps:
             self.process.coro.close()
         except BaseException:  # it ignored GeneratorExit, or its cleanup failed, and the process has ended already
             Steps.stubborn.append(self.process.coro)
+
+
+def is_killed(process: Process) -> bool:
+    """Whether a process may wait for nothing more, because of a kill or because its time to unwind is over."""
+    if process.status == DEAD:
+        return True
+    return isinstance(process.steps, Steps) and process.steps._hard
+
+
+def log_system_exit(process: Process, error: SystemExit) -> None:
+    """Say which function ends the program. A library such as argparse may have called ``sys.exit`` for it."""
+    info = user_traceback(error)
+    _, _, trace = info
+    function = "it" if trace is None else trace.tb_frame.f_code.co_qualname
+    text = "process %s ends the program, because %s has called sys.exit(%r)"
+    if error.code in (None, 0):
+        logger.warning(text, process, function, error.code, extra=fields_of(process.label))
+    else:
+        logger.error(text, process, function, error.code, exc_info=info, extra=fields_of(process.label))
+
+
+def classify(
+    error: BaseException, process: Process, cancels: int = 0, *, contains_exit: bool = False
+) -> Literal["refused", "interrupted", "crashed"]:
+    """What an exception means for the request whose handler has raised it. ``ungrouped`` gives the refusal.
+
+    Args:
+        cancels: As for ``is_unwinding``.
+        contains_exit: ``sys.exit`` fails only the request, as in a pool.
+    """
+    if isinstance(ungrouped(error), Refused):
+        return "refused"
+    if contains_exit and isinstance(error, SystemExit):
+        return "crashed"
+    if is_unwinding(error, process, cancels):
+        return "interrupted"
+    return "crashed"
 
 
 def is_unwinding(error: BaseException, process: Process, cancels: int = 0) -> bool:

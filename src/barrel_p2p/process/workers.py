@@ -20,7 +20,7 @@ import traceback
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from multiprocessing.connection import Connection, wait
-from multiprocessing.util import Finalize
+from multiprocessing.util import Finalize, register_after_fork
 from typing import Any
 
 from barrel_p2p.errors import WorkerDied
@@ -97,7 +97,10 @@ class Job:
         returned, value = pickle.loads(answer)
         if returned:
             return value
-        raise value
+        try:
+            raise value
+        finally:
+            del value  # Its traceback holds this frame.
 
     def cancel(self) -> None:
         with self._lock:
@@ -168,17 +171,25 @@ def _death(name: str, worker: _Worker) -> str:
 
 def _work(pipe: Connection) -> None:
     stop_signals.ignore()
-    threading.Thread(target=_end_with_node, daemon=True).start()
+    multiprocessing.current_process().daemon = False  # A daemon may start no processes.
+    register_after_fork(pipe, _begin_child)
+    threading.Thread(target=_end_with_parent, daemon=True).start()
     with contextlib.suppress(EOFError, OSError):  # the node is gone
         pipe.send_bytes(b"ready")
         while True:
             pipe.send_bytes(_answer(pipe.recv_bytes()))
 
 
-def _end_with_node() -> None:
-    node = multiprocessing.parent_process()
-    assert node is not None
-    wait([node.sentinel])
+def _begin_child(pipe: Connection) -> None:
+    """A job has forked this process. Its copy of the pipe would hide the worker's death from the node."""
+    pipe.close()
+    threading.Thread(target=_end_with_parent, daemon=True).start()
+
+
+def _end_with_parent() -> None:
+    parent = multiprocessing.parent_process()
+    assert parent is not None
+    wait([parent.sentinel])
     os._exit(1)
 
 

@@ -62,7 +62,7 @@ class PubSub(Topics):
         """
         key = topic_key(topic)
         if get_ident() != self._runtime.thread:
-            self._from_thread(self._service.send, key, message)
+            self._from_thread(self._service.send, key, self._runtime.snapshot(message))
             return
         self._service.send(key, message)
         if (gates := self._service.gates(key)) and (process := caller_in(self._runtime)) is not None:

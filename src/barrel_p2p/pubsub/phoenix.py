@@ -82,7 +82,7 @@ class PhoenixPubSub(Topics):
     def _broadcast(self, topic: str | bytes, message: Any, dispatcher: Atom) -> None:
         key = topic_key(topic)
         if get_ident() != self._runtime.thread:
-            self._from_thread(self._broadcast, key, message, dispatcher)
+            self._from_thread(self._broadcast, key, self._runtime.snapshot(message), dispatcher)
             return
         sender = caller_in(self._runtime)
         for pid in self._groups.members(self._group, scope=SCOPE):

@@ -18,7 +18,7 @@ from barrel_p2p.servers.pooled import PooledLoop
 from barrel_p2p.servers.results import NOREPLY
 from barrel_p2p.servers.server_loop import ServerLoop
 from barrel_p2p.servers.start import start_server
-from barrel_p2p.support.shown import Shown, shown
+from barrel_p2p.support.reason_text import message_text, request_text
 from barrel_p2p.term.types import Atom, Pid, Reference
 
 logger = logging.getLogger("barrel_p2p.process")
@@ -104,11 +104,11 @@ class GenServer:
             raise no_such_method(self, request)
         if isinstance(getattr(self, "_loop", None), PooledLoop) and lacks_method(self, request):
             raise no_such_method(self, name_in(request) or request)  # Another instance may have it.
-        raise RuntimeError(f"{self._title} has no handle_call, but was called with {shown(request)}")
+        raise RuntimeError(f"{self._title} has no handle_call, but was called with {request_text(request)}")
 
     async def handle_cast(self, request: Any) -> Any:
         """Handle a ``cast``. Return ``None`` (or ``NOREPLY``), or ``Stop(reason)``."""
-        raise RuntimeError(f"{self._title} has no handle_cast, but got the cast {shown(request)}")
+        raise RuntimeError(f"{self._title} has no handle_cast, but got the cast {request_text(request)}")
 
     async def handle_info(self, message: Any) -> Any:
         """Handle any other message, such as ``DOWN``, a trapped ``EXIT`` or ``Atom("timeout")``.
@@ -116,11 +116,11 @@ class GenServer:
         The results are those of ``handle_cast``. Without this callback, the message is logged as an error.
         """
         process, text = self._loop.process, "%s %s got an unexpected message: %s"
-        logger.error(text, self._title, process, Shown(message), extra=fields_of(process.label))
+        logger.error(text, self._title, process, message_text(message), extra=fields_of(process.label))
 
     async def handle_continue(self, argument: Any) -> Any:
         """Continue after ``continue_(argument)``, before the next message. The results are those of ``handle_cast``."""
-        raise RuntimeError(f"{self._title} has no handle_continue, but was continued with {shown(argument)}")
+        raise RuntimeError(f"{self._title} has no handle_continue, but was continued with {request_text(argument)}")
 
     async def terminate(self, reason: Any) -> Any:
         """Clean up before the server ends. The result is ignored.

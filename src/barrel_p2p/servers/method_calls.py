@@ -6,21 +6,25 @@ import asyncio
 import logging
 from collections import Counter
 from collections.abc import Callable
+from contextvars import Context, copy_context
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, cast
 
 from barrel_p2p.errors import Refused
 from barrel_p2p.metrics.meter import Meter
 from barrel_p2p.process.call import SYSTEM, is_awaited, names_in, reply_address
+from barrel_p2p.process.crash_context import note_crash
 from barrel_p2p.process.process import RUNNING, Process, alias_in
-from barrel_p2p.process.reasons import is_signal, user_traceback
+from barrel_p2p.process.reasons import is_signal, ungrouped, user_traceback
 from barrel_p2p.process.signals import Genuine
+from barrel_p2p.process.stacks import stack_text
+from barrel_p2p.process.steps import classify, log_system_exit
 from barrel_p2p.process.subject import fields_of
 from barrel_p2p.servers.callers import forget_caller, has_left, on_leaving
 from barrel_p2p.servers.methods import KEYWORDS, MAX_RUNNING, Method, Work, methods_of
 from barrel_p2p.servers.results import CALLER_LEFT, NOREPLY, Stop, outcome_of
 from barrel_p2p.servers.streamed import CANCELLED, STREAM, write_stream
-from barrel_p2p.support.shown import shown
+from barrel_p2p.support.reason_text import request_text
 from barrel_p2p.support.tasks import start_task
 from barrel_p2p.term.types import Atom, ImproperList, Pid, Reference
 
@@ -31,6 +35,10 @@ if TYPE_CHECKING:
 logger = logging.getLogger("barrel_p2p.process")
 
 ABANDONED_IN_A_ROW: Final = 20  # calls of a concurrent method that cause a warning. Fewer may be a hiccup.
+
+
+class _ContainedExit(Exception):
+    """Carries a ``SystemExit`` out of a task, which would otherwise end the event loop with it."""
 
 
 class MethodCalls:
@@ -103,8 +111,8 @@ class MethodCalls:
 
     # --- tasks --------------------------------------------------------------------------------------------------------
 
-    def _start(self, loop: ServerLoop, work: Work, from_: Any) -> asyncio.Task[Any]:
-        task = start_task(_run(work), loop.process.runtime.loop)
+    def _start(self, loop: ServerLoop, work: Work, from_: Any, variables: Context) -> asyncio.Task[Any]:
+        task = start_task(_run(loop, work), loop.process.runtime.loop, context=variables)
         self.running[task] = from_
         task.add_done_callback(self.running.pop)
         return task
@@ -118,21 +126,31 @@ class MethodCalls:
 
     async def _run_alone(self, loop: ServerLoop, work: Work, from_: Any) -> Any:
         """Run a call while other messages wait. It needs a task, because its caller can cancel it."""
-        task = self._start(loop, work, from_)
+        variables = copy_context()
+        task = self._start(loop, work, from_, variables)
         try:
             await asyncio.wait([task])
         except BaseException:
-            task.add_done_callback(partial(_log_late_error, loop))
+            task.add_done_callback(partial(_log_late_error, loop), context=variables)
             raise
-        return _outcome(task)
+        try:
+            return _outcome(task)
+        except Stop:
+            raise
+        except BaseException:
+            note_crash(variables)
+            raise
+        finally:
+            del task  # It holds the error, whose traceback holds this frame.
 
     async def _run_beside(self, loop: ServerLoop, method: Method, work: Work, request: Any, from_: Any) -> Any:
-        task = self._start(loop, work, from_)
+        variables = copy_context()
+        task = self._start(loop, work, from_, variables)
         loop._runs_beside(task)
         meter = loop.process.meter
         if meter is not None:
             meter.running[task] = meter.clock()
-        task.add_done_callback(partial(self._finish, loop, method, request, from_))
+        task.add_done_callback(partial(self._finish, loop, method, request, from_), context=variables)
         if method.max_concurrency is not None and loop.waiting is not None:
             loop.waiting.runs_beside(task)
         await asyncio.sleep(0)  # the method begins before the next message is handled
@@ -156,20 +174,23 @@ class MethodCalls:
         try:
             try:
                 result = _outcome(task)
-            except (Stop, Refused) as raised:
+            except Stop as raised:
                 result = raised
             except asyncio.CancelledError:
                 text = "a call of %s fails, because a task that it awaited was cancelled"
                 logger.warning(text, method.title, extra=fields_of(loop.process.label))
                 result = Refused(CANCELLED)
-            except (KeyboardInterrupt, SystemExit):
-                return  # the event loop has got it from the task
             except BaseException as error:
-                loop.fail("handle_call", method.function, (request, from_), error)
+                if not isinstance(task.exception(), (KeyboardInterrupt, SystemExit)):  # The event loop has got those.
+                    loop.fail("handle_call", method.function, (request, from_), error)
                 return
             loop._answer(request, address, from_[1], result)
         except Stop as stop:
+            stop.__traceback__ = None  # Its frames hold the ``Stop`` itself.
             _stop_soon(loop, stop.reason)
+        finally:
+            result = None
+            del task  # Both hold the error, whose traceback holds this frame.
 
     def _count_abandoned(self, loop: ServerLoop, method: Method, *, is_abandoned: bool) -> None:
         """Warn once of an unlimited method that keeps working for nobody."""
@@ -197,11 +218,23 @@ class MethodCalls:
     async def close(self, loop: ServerLoop) -> None:
         """Cancel all tasks, and give them as much time to unwind as a process has."""
         self.cancel()
-        if self.running:
-            await asyncio.wait(list(self.running), timeout=loop.process.runtime.exit_grace)
-        for task in list(self.running):
-            logger.error("a concurrent call or stream of %s ignores its cancellation: %r", loop.process, task)
-            task.cancel()
+        if not self.running:
+            return
+        process = loop.process
+        is_limited = process.status != RUNNING  # An exit signal has its own limit, which a supervisor may raise.
+        try:
+            await asyncio.wait(list(self.running), timeout=None if is_limited else process.runtime.exit_grace)
+        except asyncio.CancelledError:
+            if is_limited:
+                self._cut_off(process)
+            raise
+        self._cut_off(process)
+
+    def _cut_off(self, process: Process) -> None:
+        text = "a concurrent call or stream of %s ignores its cancellation, or cleans up too slowly, and is cut off%s"
+        for task in self.running:
+            if task.cancel():
+                logger.error(text, process, stack_text(task.get_coro()), extra=fields_of(process.label))
 
 
 def name_in(request: Any) -> str:
@@ -225,7 +258,7 @@ def lacks_method(server: GenServer, request: Any) -> bool:
 def no_such_method(server: GenServer, request: Any) -> Refused:
     """The refusal of a request that no method takes."""
     name = request[0] if type(request) is tuple and request else request
-    return Refused(f"{server._title} has no @method {shown(str(name) if isinstance(name, str) else name, 100)}")
+    return Refused(f"{server._title} has no @method {request_text(name)}")
 
 
 def _unwrap(request: Any) -> tuple[Pid | None, Any, dict[str, Any]]:
@@ -238,8 +271,18 @@ def _unwrap(request: Any) -> tuple[Pid | None, Any, dict[str, Any]]:
     return relay, request, keywords
 
 
-async def _run(work: Work) -> Any:
-    return await work()
+async def _run(loop: ServerLoop, work: Work) -> Any:
+    try:
+        return await work()
+    except (Exception, SystemExit) as error:
+        match classify(error, loop.process, contains_exit=loop.survives("handle_call")):
+            case "refused":
+                return ungrouped(error)
+            case "crashed" if isinstance(error, SystemExit):
+                raise _ContainedExit(error) from error
+            case "interrupted" if isinstance(error, SystemExit):
+                log_system_exit(loop.process, error)
+        raise
 
 
 async def _while_awaited(process: Process, from_: Any, work: Work) -> Any:
@@ -252,6 +295,7 @@ async def _while_awaited(process: Process, from_: Any, work: Work) -> Any:
     task = asyncio.current_task()
     assert task is not None
     on_leaving(process, alias, task.cancel)
+    del task  # It would hold an error, whose traceback holds this frame.
     try:
         return await work()
     except asyncio.CancelledError:
@@ -268,7 +312,14 @@ async def _stream(loop: ServerLoop, relay: Pid, generator: Callable[[], Any]) ->
 
 def _outcome(task: asyncio.Task[Any]) -> Any:
     """The result of a task. If nobody has cancelled the task, its ``CancelledError`` is raised like any other error."""
-    return Refused(CANCELLED) if task.cancelled() and task.cancelling() else task.result()
+    try:
+        if task.cancelled():
+            return Refused(CANCELLED) if task.cancelling() else task.result()
+        if isinstance(task.exception(), _ContainedExit):
+            raise cast("_ContainedExit", task.exception()).args[0]
+        return task.result()
+    finally:
+        del task  # It holds the error, whose traceback holds this frame.
 
 
 def _record(meter: Meter, task: asyncio.Task[Any]) -> None:
@@ -277,7 +328,7 @@ def _record(meter: Meter, task: asyncio.Task[Any]) -> None:
         meter.record("interrupted", began)
     elif task.exception() is None:
         meter.record(outcome_of(task.result()), began)
-    elif isinstance(task.exception(), (Stop, Refused)):
+    elif isinstance(task.exception(), Stop):
         meter.record(outcome_of(task.exception()), began)
     else:
         meter.record("crashed", began)
@@ -285,7 +336,7 @@ def _record(meter: Meter, task: asyncio.Task[Any]) -> None:
 
 def _log_late_error(loop: ServerLoop, task: asyncio.Task[Any]) -> None:
     error = None if task.cancelled() else task.exception()
-    if error is not None and not isinstance(error, (Stop, Refused)):
+    if error is not None and not isinstance(error, Stop):
         text = "a method of %s failed while the server ended: %r"
         logger.error(text, loop.process, error, exc_info=user_traceback(error), extra=fields_of(loop.process.label))
 

@@ -25,7 +25,7 @@ from barrel_p2p.servers.method_calls import lacks_method
 from barrel_p2p.servers.results import NOREPLY, Stop
 from barrel_p2p.servers.server_loop import ALREADY_STARTED, REQUESTS, ServerLoop, StartFailure
 from barrel_p2p.servers.stuck import Orphans
-from barrel_p2p.support.reason_text import reason_text
+from barrel_p2p.support.reason_text import reason_text, request_text
 from barrel_p2p.support.repeat_log import RepeatLog
 from barrel_p2p.support.shown import name_text, shown
 from barrel_p2p.term.types import Atom, Pid, Reference
@@ -142,6 +142,9 @@ class PooledLoop(ServerLoop):
                 process.meter.abandoned += 1
         super()._answer(request, address, tag, result)
 
+    def survives(self, callback: str) -> bool:
+        return callback in REQUESTS
+
     def _request_failed(self, address: Any, tag: Any, reason: Any) -> None:
         if address is None:
             return
@@ -155,23 +158,27 @@ class PooledLoop(ServerLoop):
             self.process.runtime.report(monitor, reason)
 
     def _log(self, callback: str, about: Any, error: BaseException) -> None:
-        if isinstance(error, Exit) or callback not in REQUESTS:  # The server ends.
+        if isinstance(error, Exit) or not self.survives(callback):  # The server ends.
             super()._log(callback, about, error)
             return
         detail = shown(error)
-        text = f"{self.server._title} {self.process} failed in {callback}({shown(about)}), and continues: {detail}"
+        request = request_text(about)
+        text = f"{self.server._title} {self.process} failed in {callback}({request}), and continues: {detail}"
         self._errors.log(_cause_of(error), text, exc_info=user_traceback(error))
         self.process.runtime.incidents.add("crashing", self._subject(), detail, self._method_name(about))
 
     def _report_crash(self, detail: str) -> None:
         self.process.runtime.incidents.add("crashing", self._subject(), detail)
 
-    async def _terminate(self, reason: Any) -> None:
-        """The cleanup may take long. After a crash the name stays, so that its end tells subscribers the reason."""
+    def _begin_cleanup(self, reason: Any) -> None:
+        """After a crash the name stays, so that its end tells subscribers the reason."""
         if is_orderly(reason) and self._offering.holder(self._service) == self.process.pid:
             self._offering.withdraw(self._service)
         self._hand_back_calls()
-        await super()._terminate(reason)
+
+    async def _before_terminate(self) -> None:
+        await super()._before_terminate()
+        self._hand_back_calls()  # More may have arrived meanwhile.
 
     def _leave(self) -> None:
         self._hand_back_calls()

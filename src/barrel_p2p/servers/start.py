@@ -50,7 +50,7 @@ async def start_server(
     else:
         loop = ServerLoop(server, registered, parent)
     server._loop = loop
-    loop.started = runtime.loop.create_future()
+    started = loop.started = runtime.loop.create_future()
     try:
         process = runtime.spawn(
             loop.run,
@@ -69,7 +69,7 @@ async def start_server(
     starter = caller if caller is not None and caller.status == RUNNING else None
     try:
         async with asyncio.timeout(timeout):
-            outcome = await loop.started
+            outcome = await started
     except BaseException as error:
         is_cancelled = isinstance(error, asyncio.CancelledError)
         is_abandoned = is_cancelled and starter is not None and starter.status == EXITING

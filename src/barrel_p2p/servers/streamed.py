@@ -133,7 +133,10 @@ class _Reader:
         self._lacks_item = False
         if type(message) is _End:
             self.close()
-            raise message.error or self._end_of(message.reply)
+            try:
+                raise message.error or self._end_of(message.reply)
+            finally:
+                message.error = None  # Its traceback holds this frame.
         _, item, receipt = message
         if type(receipt) is Reference and self._relay is not None and self._relay.status == RUNNING:
             self._relay.runtime.send_here(None, receipt, TAKEN)
@@ -217,10 +220,11 @@ async def _relay(to: Any, request: Any, reader: Process | None, arrived: asyncio
 
     async def call() -> None:
         try:
-            end = _End(await gen_call(GEN_CALL, to, (STREAM, process.pid, request), None, process.runtime))
+            reply = await gen_call(GEN_CALL, to, (STREAM, process.pid, request), None, process.runtime)
         except Exception as error:
-            end = _End(error=error)
-        process.put_signal(end)
+            process.put_signal(_End(error=error))
+        else:
+            process.put_signal(_End(reply))
 
     if reader is not None and reader.status == RUNNING:
         monitor(reader.pid)
@@ -248,7 +252,8 @@ async def write_stream(process: Process, relay: Pid, items: AsyncGenerator[Any, 
     def cancel(reason: Any) -> None:
         nonlocal is_left
         is_left = True
-        task.cancel()
+        if task is not None:
+            task.cancel()
 
     watch = runtime.watch(relay, cancel)
     receipts: dict[bytes, asyncio.Future[Any]] = {}  # two are under way, so the generator needn't wait for a round trip
@@ -282,6 +287,7 @@ async def write_stream(process: Process, relay: Pid, items: AsyncGenerator[Any, 
                 step = anext(items)
     finally:
         del step  # it may hold an error, whose traceback holds this frame
+        task = None  # so may the task
         runtime.end_monitor(watch)
         for alias in receipts:
             del runtime.aliases[alias]

@@ -223,7 +223,7 @@ class Streams:
             stream.own(process)
             process.put((Atom("mstream"), stream, Atom("opened"), peer))
         else:
-            process = runtime.spawn(_serve, (acceptor, stream))
+            process = runtime.fresh_variables().run(runtime.spawn, _serve, (acceptor, stream))
             process.label = ("stream", tag, peer)
             stream.own(process)
             self._handlers.add(pid := process.pid)

@@ -7,6 +7,8 @@ its place:
     badmatch: ('error', 'enoent') (shop.erl:30 in shop:open/1)
     noproc: no such process (in gen_server:call('till', 'total', 5000))
 
+A text names a request, but not its arguments, which may be secrets.
+
 Any node can send any reason, so a text is short and safe, as those of ``shown`` are.
 """
 
@@ -25,6 +27,9 @@ MAX_LINE: Final = 1 << 32
 MAX_FIELDS: Final = 8  # of an exception of Elixir that are shown; not measured
 ELIXIR: Final = "Elixir."
 HIDDEN: Final = ("__struct__", "__exception__", "message")  # fields of an exception that are not its own
+
+#: The wrappers of requests, each with the position of its content.
+WRAPPERS: Final = {"$gen_call": 2, "$gen_cast": 1, "$within": 2, "$atomic": 2, "$stream": 2, "$keywords": 1}
 
 #: What Erlang's words mean, for reasons that are nothing but a word.
 MEANINGS: Final = {
@@ -52,6 +57,32 @@ def reason_text(reason: Any, limit: int = 500) -> str:
     return _cut(text, limit)
 
 
+def request_text(request: object) -> str:
+    """A request without its values: the word that it begins with, or else its type.
+
+    >>> request_text(("login", "ann", "a password"))
+    'login(...)'
+    """
+    for wrapper, position in WRAPPERS.items():
+        match request:
+            case tuple((str(word), *_)) if word == wrapper and len(request) > position:
+                request = request[position]
+    match request:
+        case str():
+            return _shown(request, MAX_NAME)
+        case tuple((str(word), *_)):
+            return f"{_plain(word, MAX_NAME)}(...)"
+    return f"<{type(request).__name__}>"
+
+
+def message_text(message: object) -> str:
+    """The same for any message. The message of a link or a monitor also says who has ended, and why."""
+    match message:
+        case tuple((str("EXIT" | "DOWN") as signal, *_, process, reason)):
+            return f"{signal} of {_shown(process, MAX_NAME)}: {reason_text(reason)}"
+    return request_text(message)
+
+
 class ReasonText:
     """``reason_text`` for a logger. The text is made only if the line is logged."""
 
@@ -65,26 +96,27 @@ class ReasonText:
 
 
 def _text(reason: Any, limit: int, depth: int) -> str:
-    if depth < MAX_NESTED:
-        match reason:
-            case (error, [(_, _, _, [*_]), *_] as stack):
-                place = _place(stack, error)
-                return _cut(_text(error, limit, depth + 1), limit - len(place)) + place
-            case (error, []):
-                return _text(error, limit, depth + 1)
-            case (why, (str(module), str(function), list() as arguments)):
-                called = f"{_function(module, function)}({_listed(arguments, limit)})"
-                return f"{_text(why, limit, depth + 1)} (in {called})"
-            case ("exception", str(name) | bytes(name), str(said) | bytes(said)):
-                return _named(_plain(name, MAX_NAME), _plain(said, limit))
-            case {"__exception__": True, "__struct__": str(name)}:
-                return _named(_module(name), _message(reason, limit))
-            case ("failed_to_start_child", child, why):
-                return f"child {_shown(child, limit)} did not start: {_text(why, limit, depth + 1)}"
-            case ("shutdown" | "EXIT" | "nocatch" as word, why):
-                return f"{word}: {_text(why, limit, depth + 1)}"
-            case (str(word), *details) if _is_atom(word) and details:
-                return _named(word, _shown(details[0] if len(details) == 1 else tuple(details), limit))
+    if depth > MAX_NESTED:
+        return "..."
+    match reason:
+        case (error, [(_, _, _, [*_]), *_] as stack):
+            place = _place(stack, error)
+            return _cut(_text(error, limit, depth + 1), limit - len(place)) + place
+        case (error, []):
+            return _text(error, limit, depth + 1)
+        case (why, (str(module), str(function), list() as arguments)):
+            called = _function(module, function) + _arguments(function, arguments, limit)
+            return f"{_text(why, limit, depth + 1)} (in {called})"
+        case ("exception", str(name) | bytes(name), str(said) | bytes(said)):
+            return _named(_plain(name, MAX_NAME), _plain(said, limit))
+        case {"__exception__": True, "__struct__": str(name)}:
+            return _named(_module(name), _message(reason, limit))
+        case ("failed_to_start_child", child, why):
+            return f"child {_shown(child, limit)} did not start: {_text(why, limit, depth + 1)}"
+        case ("shutdown" | "EXIT" | "nocatch" as word, why):
+            return f"{word}: {_text(why, limit, depth + 1)}"
+        case (str(word), *details) if _is_atom(word) and details:
+            return _named(word, _shown(details[0] if len(details) == 1 else tuple(details), limit))
     if _is_atom(reason):
         return _named(reason, MEANINGS.get(reason, ""))
     return _shown(reason, limit)
@@ -159,8 +191,14 @@ def _arity(arity: Any) -> str:
     return f"/{count}" if isinstance(count, int) and 0 <= count < 256 else ""
 
 
-def _listed(arguments: list[Any], limit: int) -> str:
-    return _shown(arguments, limit)[1:-1]
+def _arguments(function: str, arguments: list[Any], limit: int) -> str:
+    """Only the functions that address a server have arguments whose meaning is known."""
+    if function not in ("call", "stop") or len(arguments) not in (2, 3):
+        return _arity(arguments)
+    server, request, *timeout = arguments
+    parts = [_shown(server, limit), request_text(request)]
+    parts += [_shown(each, limit) for each in timeout]
+    return f"({', '.join(parts)})"
 
 
 def _plain(text: str | bytes, limit: int) -> str:

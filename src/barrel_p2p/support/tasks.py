@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import sys
 from collections.abc import Coroutine
+from contextlib import AbstractContextManager, nullcontext
 from contextvars import Context
+from math import inf
 from typing import Any, TypeVar
 
 T = TypeVar("T")
@@ -50,3 +53,18 @@ async def cancel_and_wait(*tasks: asyncio.Future[Any] | None) -> None:
     """
     if cancelled := [task for task in tasks if task is not None and task.cancel()]:
         await asyncio.wait(cancelled)
+
+
+def cleanup_scope() -> AbstractContextManager[object]:
+    """Let a block await, although a scope of anyio around it was cancelled. Such a scope cancels each later await.
+
+    A scope that is cancelled only during the block still interrupts it, and so does ``Task.cancel``.
+    """
+    anyio = sys.modules.get("anyio")
+    try:
+        if anyio is None or anyio.current_effective_deadline() > -inf:
+            return nullcontext()
+    except RuntimeError:  # No event loop runs, as in a forked child.
+        return nullcontext()
+    shield: AbstractContextManager[object] = anyio.CancelScope(shield=True)
+    return shield

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import math
+import multiprocessing
 import os
 import signal
 import subprocess
 import sys
+import time
 import traceback
 from pathlib import Path
 
@@ -203,3 +205,16 @@ def test_sigterm_ends_no_worker_but_the_programs_that_it_starts(tmp_path: Path) 
     words = [sys.executable, "program.py"]
     done = subprocess.run(words, cwd=tmp_path, capture_output=True, text=True, timeout=60, start_new_session=True)
     assert (done.stdout, done.returncode) == ("-15\n", 0), done.stderr
+
+
+def with_own_workers(start_method):
+    with multiprocessing.get_context(start_method).Pool(1) as pool:
+        root = pool.apply(math.sqrt, (4,))
+        pool.apply_async(time.sleep, (600,))  # The end of the block must terminate it.
+    return root
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("start_method", multiprocessing.get_all_start_methods())
+async def test_a_function_may_start_and_end_processes(as_process, start_method):
+    assert await offload(with_own_workers, start_method) == 2

@@ -89,7 +89,7 @@ async def test_a_refused_cast_is_logged(as_process: None, caplog: pytest.LogCapt
     cast(stock, 4)
     assert await call(stock, 0) == 6
     (line,) = [record for record in apart_from_pauses(caplog) if record.levelno >= logging.WARNING]
-    assert line.levelno == logging.WARNING and "handle_cast(11): only 10 left" in line.getMessage()
+    assert line.levelno == logging.WARNING and "handle_cast(<int>): only 10 left" in line.getMessage()
 
 
 async def test_elsewhere_a_refusal_is_an_exception_like_any_other(as_process: None) -> None:

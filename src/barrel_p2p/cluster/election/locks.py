@@ -8,8 +8,9 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import AsyncIterator, Hashable
+from collections.abc import AsyncIterator, Callable, Hashable
 from contextlib import AsyncExitStack, asynccontextmanager
+from functools import partial
 from math import inf
 from typing import Any
 
@@ -21,6 +22,7 @@ from barrel_p2p.errors import CallTimeout, LockLost, NameTaken
 from barrel_p2p.membership.service import Membership
 from barrel_p2p.process.current import caller_in
 from barrel_p2p.process.reasons import TIMEOUT
+from barrel_p2p.process.stacks import stack_text
 from barrel_p2p.support.clock import Timers
 from barrel_p2p.support.once_log import OnceLog
 from barrel_p2p.support.shown import Shown
@@ -30,10 +32,11 @@ from barrel_p2p.term.keys import term_key
 log = logging.getLogger("barrel_p2p.election")
 
 
-class _Turn(Struct):
+class _Turn(Struct, eq=False):
     """The candidacy of one task. ``block`` exists while the task's block runs, and cancels it by expiring."""
 
     task: asyncio.Task[Any] | None
+    on_cancelled: Callable[[_Turn], None]
     changed: asyncio.Event = field(default_factory=asyncio.Event)
     leads: bool = False
     block: asyncio.Timeout | None = None
@@ -43,6 +46,7 @@ class _Turn(Struct):
         self.changed.set()
         if not leads and self.block is not None and self.block.when() is None:
             self.block.reschedule(-inf)
+            self.on_cancelled(self)
 
 
 class _Queue(Struct):
@@ -88,7 +92,7 @@ class Locks(NodeService):
     @asynccontextmanager
     async def hold(self, name: Any, quorum: int, timeout: float | None) -> AsyncIterator[int]:
         """See ``Election.lock``."""
-        turn = _Turn(asyncio.current_task())
+        turn = _Turn(asyncio.current_task(), partial(self._expect_end, name))
         async with AsyncExitStack() as stack:
             try:
                 async with self._context.timeout(timeout):
@@ -107,6 +111,7 @@ class Locks(NodeService):
                 raise
             finally:
                 turn.block = None
+                self._timers.cancel(turn)
             # The block may have caught its cancellation, or kept the event loop from noticing the loss.
             if self._fence(name, turn) != fence:
                 raise self._lost(name)
@@ -155,6 +160,15 @@ class Locks(NodeService):
         return self._election.fence(name) if turn.leads else None
 
     # --- what users are told ------------------------------------------------------------------------------------------
+
+    def _expect_end(self, name: Any, turn: _Turn) -> None:
+        self._timers.start(turn, self._context.runtime.exit_grace, self._report_overrun, name, turn)
+
+    def _report_overrun(self, name: Any, turn: _Turn) -> None:
+        """A second cancellation would cut off a slow cleanup, and the block could swallow it too."""
+        stack = "" if turn.task is None else stack_text(turn.task.get_coro())
+        text = "the lock %s is lost, but its block still runs, maybe beside the next holder. Let CancelledError pass%s"
+        log.error(text, Shown(name), stack)
 
     def _check_quorum(self, name: Any, quorum: int) -> None:
         voters = len(self._members.python_members())

@@ -9,7 +9,6 @@ import asyncio
 import logging
 from collections import deque
 from collections.abc import Hashable, Iterable, Sequence
-from contextvars import copy_context
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from functools import partial
@@ -30,7 +29,6 @@ from barrel_p2p.cluster.reminders.subscribers import Delivery
 from barrel_p2p.cluster.reminders.work import Call, Schedule, Work
 from barrel_p2p.errors import ConfigError
 from barrel_p2p.membership.joining.service import JoiningService
-from barrel_p2p.process.current import current
 from barrel_p2p.process.reasons import user_traceback
 from barrel_p2p.registry.service import RegistryService
 from barrel_p2p.registry.state import ServiceChange
@@ -107,8 +105,6 @@ class Runner(Driver):
         self._attempts: dict[Hashable, _Attempt] = {}
         self._attempt_ended = asyncio.Event()
         self._draining = False
-        self._variables = copy_context()
-        self._variables.run(current.set, None)
         registry.watch_internal(self._services_changed)
         placement.watch(self.follow_placement)
         self.follow_placement()
@@ -304,7 +300,7 @@ class Runner(Driver):
             self._update(work, job.index)
             return
         attempt = _Attempt(run, call)
-        process = self._variables.copy().run(runtime.spawn, _call, (attempt,))
+        process = runtime.fresh_variables().run(runtime.spawn, _call, (attempt,))
         process.label = call.title
         self._attempts[job.index] = attempt
         runtime.monitor(runtime.pid, partial(self._ended, attempt), process.pid, runtime.reference())
@@ -318,14 +314,13 @@ class Runner(Driver):
         self._timers.start(("slow", attempt.run.job.index), seconds, self._warn_of_slow_run, attempt, 2 * seconds)
 
     def _ended(self, attempt: _Attempt, reason: Any) -> None:
-        job, error = attempt.run.job, attempt.error
+        job = attempt.run.job
+        error = attempt.error
+        attempt.error = None  # Its traceback holds the attempt.
         del self._attempts[job.index]
         self._attempt_ended.set()
         self._timers.cancel(("slow", job.index))
-        if error is not None:
-            text = "%s has failed, and is tried again in %g s: %r"
-            log.error(text, attempt.call.title, attempt.run.backoff_s, error, exc_info=user_traceback(error))
-        elif not attempt.has_returned and not self._draining:
+        if error is None and not attempt.has_returned and not self._draining:
             text = "the process of %s has ended, and is started again in %g s: %s"
             log.error(text, attempt.call.title, attempt.run.backoff_s, ReasonText(reason))
         self.failures.ended(attempt.run, attempt.call.title, None if attempt.has_returned else error or reason)
@@ -341,6 +336,8 @@ async def _call(attempt: _Attempt) -> None:
         attempt.has_returned = True
     except (Exception, SystemExit) as error:
         attempt.error = error
+        text = "%s has failed, and is tried again in %g s: %r"
+        log.error(text, attempt.call.title, attempt.run.backoff_s, error, exc_info=user_traceback(error))
 
 
 def _offer(kind: str) -> Atom:

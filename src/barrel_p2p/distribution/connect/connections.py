@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Hashable, Mapping
+from contextvars import Context
 from random import Random
 from typing import Any, Final
 
@@ -81,7 +82,16 @@ class PeerListener:
 
 
 class Connections(Driver):
-    def __init__(self, name: Atom, options: Options, codec: Codec, carrier: Carrier, rng: Random) -> None:
+    def __init__(
+        self,
+        name: Atom,
+        options: Options,
+        codec: Codec,
+        carrier: Carrier,
+        rng: Random,
+        fresh_variables: Callable[[], Context],
+    ) -> None:
+        self._fresh_variables = fresh_variables
         self._loop = asyncio.get_running_loop()
         self._arbiter = Arbiter(
             name,
@@ -328,7 +338,9 @@ class Connections(Driver):
                 self._give_up(name, error)
 
     def _attempt(self, name: Atom, number: int) -> None:
-        attempt = self._connections[number] = Attempt(number, name, self, self._rng)
+        # The reader of the connection would otherwise keep the context variables of the request that has dialled.
+        attempt = self._fresh_variables().run(Attempt, number, name, self, self._rng)
+        self._connections[number] = attempt
         self._track(attempt.task)
 
     def _want(self, name: Atom) -> None:

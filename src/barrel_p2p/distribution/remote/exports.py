@@ -10,15 +10,20 @@ Python code throws. Any other exception is an ``error`` with its stack.
 from __future__ import annotations
 
 import inspect
+import logging
 from collections.abc import Callable
 from types import ModuleType
 from typing import Any
 
-from barrel_p2p.errors import ConfigError, ExitReason, Refused, RemoteError
+from barrel_p2p.errors import ConfigError, Exit, ExitReason, RemoteError
 from barrel_p2p.process.current import current_process
-from barrel_p2p.process.reasons import error_term
-from barrel_p2p.process.steps import is_unwinding
+from barrel_p2p.process.reasons import error_term, reason_of, ungrouped, user_traceback
+from barrel_p2p.process.steps import classify
+from barrel_p2p.support.reason_text import ReasonText
+from barrel_p2p.support.shown import Shown
 from barrel_p2p.term.types import Atom
+
+log = logging.getLogger("barrel_p2p.spawn")
 
 RETURN = Atom("return")
 ERROR = Atom("error")
@@ -72,17 +77,19 @@ class Exports:
         result = function(*args)
         return await result if inspect.isawaitable(result) else result
 
-    async def execute(self, module: Any, name: Any, args: Any) -> Outcome:
-        """Run an exported function and return how it ended. Raises nothing but a cancellation."""
+    async def execute(self, module: Any, name: Any, args: Any, caller: Atom | None, *, is_cast: bool) -> Outcome:
+        """Run an exported function, log its failure, and return how it ended. Raises only what ends its process."""
         if not (isinstance(module, str) and isinstance(name, str) and isinstance(args, list)):
             return (EXIT, Atom("badarg"))
         try:
             return (RETURN, await self.apply(module, name, args))
-        except Refused as refusal:
-            return (RETURN, refusal)
         except BaseException as error:
-            if is_unwinding(error, current_process()):
-                raise
+            match classify(error, current_process()):
+                case "refused":
+                    return (RETURN, ungrouped(error))
+                case "interrupted":
+                    raise
+            _log_failure(caller, (module, name), error, is_cast=is_cast)
             return outcome_of(error)
 
 
@@ -105,6 +112,22 @@ def outcome_of(error: BaseException) -> Outcome:
     if isinstance(error, ExitReason):
         return (EXIT, error.exit_term)
     return (ERROR, *error_term(error))
+
+
+def _log_failure(caller: Atom | None, called: tuple[str, str], error: BaseException, *, is_cast: bool) -> None:
+    """The caller of a call gets the error. Nobody else learns that a cast has failed."""
+    trace = None
+    if not is_cast:
+        level = logging.INFO
+    elif isinstance(error, (Exit, Undefined)):
+        level = logging.WARNING
+    else:
+        level = logging.ERROR
+        trace = user_traceback(error)
+    if log.isEnabledFor(level):
+        text = "%s called %s, which failed: %s"
+        reason = ReasonText(reason_of(error))
+        log.log(level, text, caller or "a node", Shown(called), reason, exc_info=trace, extra={"peer": caller})
 
 
 def _takes(function: Callable[..., Any], args: list[Any]) -> bool:

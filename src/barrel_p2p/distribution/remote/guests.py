@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import logging
+from contextlib import nullcontext
 from typing import Any
 
 from barrel_p2p.errors import BarrelError
 from barrel_p2p.process.process import Process
 from barrel_p2p.process.runtime import Runtime
 from barrel_p2p.process.spawning import Function
+from barrel_p2p.process.traced import Within
 from barrel_p2p.support.tables import remove_inner
 from barrel_p2p.term.types import Pid
 
@@ -38,9 +40,11 @@ class Guests:
         name: str | None = None,
         max_mailbox: int | None = None,
         when_full: str = "wait",
+        within: Within = nullcontext,
     ) -> Process:
         """Start a process that counts for ``host_of``. ``leader`` becomes its group leader.
 
+        It begins with the context variables of the node's start, and the trace that ``within`` enters.
         The other arguments are those of ``Runtime.spawn``.
 
         Raises:
@@ -53,7 +57,12 @@ class Guests:
                 text = "%s has %d processes running here; no more are spawned for it (said once, until all have ended)"
                 log.warning(text, host_of, len(mine), extra={"peer": host_of})
             raise TooManyGuests(f"{host_of} has {len(mine)} processes running here")
-        process = self._runtime.spawn(func, args, name=name, max_mailbox=max_mailbox, when_full=when_full)
+
+        def start() -> Process:
+            with within():
+                return self._runtime.spawn(func, args, name=name, max_mailbox=max_mailbox, when_full=when_full)
+
+        process = self._runtime.fresh_variables().run(start)
         process.group_leader = leader
         self._of.setdefault(host_of, mine)[process] = None
         process.task.add_done_callback(lambda _: self._ended(host_of, process))  # type: ignore[union-attr]

@@ -10,7 +10,7 @@ import logging
 from typing import Any, Final
 
 from barrel_p2p.process.call import reply_address
-from barrel_p2p.support.shown import Shown
+from barrel_p2p.support.reason_text import request_text
 from barrel_p2p.term.arrays import has_array
 from barrel_p2p.term.types import Atom, Pid
 
@@ -36,5 +36,7 @@ def admit(source: Atom, message: Any) -> Any:
             return message
     if own:
         return message
-    log.debug("%s wants an answer for another node, and gets none: %s", source, Shown(message), extra={"peer": source})
+    log.debug(
+        "%s wants an answer for another node, and gets none: %s", source, request_text(message), extra={"peer": source}
+    )
     return None

@@ -123,7 +123,7 @@ class Rex(GenServer):
         return True
 
     async def _run(self, module: Any, function: Any, args: Any, to: Any) -> None:
-        outcome = await self._spawner.exports.execute(module, function, args)
+        outcome = await self._spawner.exports.execute(module, function, args, _node_of(to), is_cast=to is None)
         try:
             self._reply(current.get(), to, _as_rpc(outcome))
         except EncodeError as error:
@@ -134,6 +134,14 @@ class Rex(GenServer):
         if to is not None:
             address, tag = (to[1], REX) if to[0] == REX else (reply_address(*to), to[1])
             self._runtime.send(sender, address, (tag, value))
+
+
+def _node_of(to: Any) -> Atom | None:
+    """The node that gets the answer. A cast names none."""
+    match to:
+        case (Pid() as caller, _) | (_, Pid() as caller):
+            return caller.node
+    return None
 
 
 def _is_call(request: Any) -> bool:

@@ -8,10 +8,11 @@ from typing import Any, Final
 from barrel_p2p.distribution.remote.exports import EXIT, RETURN, Outcome, outcome_of
 from barrel_p2p.distribution.remote.spawner import Spawner
 from barrel_p2p.errors import BarrelError, CallTimeout, EncodeError, MessageTooLarge, NodeDown, Refused, RemoteError
-from barrel_p2p.process.current import caller_in
+from barrel_p2p.process.current import caller_in, current_process
 from barrel_p2p.process.names import Resolver
-from barrel_p2p.process.reasons import is_word
+from barrel_p2p.process.reasons import is_word, ungrouped
 from barrel_p2p.process.signals import SpawnOptions
+from barrel_p2p.process.steps import classify
 from barrel_p2p.support.futures import set_result
 from barrel_p2p.support.reason_text import reason_text
 from barrel_p2p.support.tasks import start_task
@@ -33,11 +34,14 @@ async def rpc(spawner: Spawner, node: Atom, module: str, function: str, args: li
     except TimeoutError:
         text = f"{module}:{function} on {node} gave no result within {timeout} s"
         raise CallTimeout(Atom("timeout"), text) from None
-    if outcome[0] == RETURN:
-        if isinstance(outcome[1], Refused):
-            raise outcome[1]
+    if outcome[0] != RETURN:
+        raise _failed(node, module, function, len(args), outcome) from cause
+    if not isinstance(outcome[1], Refused):
         return outcome[1]
-    raise _failed(node, module, function, len(args), outcome) from cause
+    try:
+        raise outcome[1]
+    finally:
+        del outcome  # It holds the refusal, whose traceback holds this frame.
 
 
 async def multicall(
@@ -88,21 +92,29 @@ async def _run_here(spawner: Spawner, module: str, function: str, args: list[Any
     """Run the function in a process of its own, which outlives the timeout. Also return the exception, if any."""
     runtime = spawner.runtime
     ended: asyncio.Future[tuple[Outcome, Exception | None]] = runtime.loop.create_future()
-
-    async def run() -> None:
-        try:
-            result = await spawner.exports.apply(module, function, args)
-        except Refused as refusal:
-            set_result(ended, ((RETURN, refusal), None))
-        except Exception as error:
-            set_result(ended, (outcome_of(error), error))
-        else:
-            set_result(ended, ((RETURN, result), None))
-
-    process = runtime.spawn(run)
+    process = runtime.spawn(_report_outcome, (spawner, module, function, args, ended))
     process.label = f"{module}:{function}"
     runtime.watch(process.pid, lambda reason: set_result(ended, ((EXIT, reason), None)))
     return await ended
+
+
+async def _report_outcome(
+    spawner: Spawner,
+    module: str,
+    function: str,
+    args: list[Any],
+    ended: asyncio.Future[tuple[Outcome, Exception | None]],
+) -> None:
+    try:
+        result = await spawner.exports.apply(module, function, args)
+    except Exception as error:
+        if classify(error, current_process()) == "refused":
+            set_result(ended, ((RETURN, ungrouped(error)), None))
+        else:
+            set_result(ended, (outcome_of(error), error))
+        del ended  # It holds the error, whose traceback holds this frame.
+    else:
+        set_result(ended, ((RETURN, result), None))
 
 
 async def _ask(spawner: Spawner, node: Atom, module: str, function: str, args: list[Any]) -> Outcome:

@@ -26,7 +26,8 @@ from barrel_p2p.process.call import GEN_CALL, SYSTEM, RemoteCall, alias_tag
 from barrel_p2p.process.process import Process
 from barrel_p2p.process.signals import Genuine
 from barrel_p2p.support import fast
-from barrel_p2p.support.shown import Shown, shown
+from barrel_p2p.support.reason_text import request_text
+from barrel_p2p.support.shown import shown
 from barrel_p2p.term.types import Atom, ImproperList, Pid
 
 log = logging.getLogger("barrel_p2p.dispatch")
@@ -148,7 +149,7 @@ class SignalsIn(PeerListener):
             receiver(channel, message)
         except Exception:  # a bug of ours costs one message, not the channel
             text = "internal error: %s's message to %s: %s"
-            log.exception(text, channel.name, name, Shown(message), extra={"peer": channel.name})
+            log.exception(text, channel.name, name, request_text(message), extra={"peer": channel.name})
 
     def _alias_send(self, channel: Channel, control: Control, message: Any) -> None:
         _delivered(channel, self._runtime.deliver_alias(control[2], message, channel.name))

@@ -40,11 +40,10 @@ from barrel_p2p.process.bounded import check_bound
 from barrel_p2p.process.call import note_call
 from barrel_p2p.process.current import caller_in, current
 from barrel_p2p.process.process import RUNNING, Process
-from barrel_p2p.process.reasons import NOPROC
+from barrel_p2p.process.reasons import KILL, NOPROC
 from barrel_p2p.process.runtime import Runtime
 from barrel_p2p.process.signals import Monitor, SpawnOptions
 from barrel_p2p.support.futures import set_result
-from barrel_p2p.support.reason_text import ReasonText
 from barrel_p2p.support.shown import Shown, printable
 from barrel_p2p.support.tasks import Tasks
 from barrel_p2p.term.codec import Codec
@@ -66,6 +65,10 @@ class _Request(Struct):
     future: asyncio.Future[Pid]
     monitor: Monitor | None = None
     early_exits: dict[Pid, Any] = field(default_factory=dict)
+
+    def is_given_up(self) -> bool:
+        """Whether the caller has cancelled its wait, and lives on."""
+        return self.future.cancelled() and self.caller is not None and self.caller.status == RUNNING
 
 
 class Spawner:
@@ -186,7 +189,10 @@ class Spawner:
     def _complete_link(self, request: _Request, child: Pid) -> None:
         """Deliver the exit signal of whichever process has ended before the reply."""
         runtime = self.runtime
-        if runtime.add_link(request.owner, child):
+        if request.is_given_up() and runtime.remote is not None:  # Nobody has the pid, so nobody else could do this.
+            runtime.remote.unlink(request.owner, child)
+            runtime.send_exit(request.owner, child, KILL)
+        elif runtime.add_link(request.owner, child):
             if child in request.early_exits:
                 runtime.exit_in(child, request.owner, request.early_exits[child], linked=True)
         elif request.caller is not None and runtime.remote is not None:
@@ -253,16 +259,16 @@ class Spawner:
                     when_full = str(policy)
         arguments = (channel.name, str(module), str(function), message)
         try:
-            with self._propagation.entered(token[0] if token else None):
-                process = self.guests.spawn(
-                    channel.name,
-                    self._run,
-                    arguments,
-                    leader=self.leader(leader),
-                    name=name,
-                    max_mailbox=max_mailbox,
-                    when_full=when_full,
-                )
+            process = self.guests.spawn(
+                channel.name,
+                self._run,
+                arguments,
+                leader=self.leader(leader),
+                name=name,
+                max_mailbox=max_mailbox,
+                when_full=when_full,
+                within=self._propagation.trace_in(token[0] if token else None),
+            )
         except (TooManyGuests, NameTaken, ValueError) as error:
             reply(0, Atom("system_limit" if isinstance(error, TooManyGuests) else "badarg"))
             return
@@ -295,19 +301,15 @@ class Spawner:
         """``erpc:execute_call(Ref, M, F, A)``, whose outcome is the exit reason, or ``execute_cast(M, F, A)``."""
         ref = args[0] if len(args) == 4 else None
         module, function, arguments = args[-3:]
-        outcome = await self.exports.execute(module, function, arguments)
-        if outcome[0] != RETURN:
-            called = Shown((module, function))
-            reason = ReasonText(outcome[1:] if len(outcome) == 3 else outcome[1])  # only an error has a stack
-            level = logging.WARNING if ref is None else logging.INFO  # Nobody else learns that a cast has failed.
-            log.log(level, "%s called %s, which failed: %s", node, called, reason, extra={"peer": node})
+        outcome = await self.exports.execute(module, function, arguments, node, is_cast=ref is None)
         if ref is None:
             return
-        try:
-            self._codec.encode(outcome)
-        except EncodeError as error:  # the result has no form as a term
-            outcome = outcome_of(error)
-        raise Exit((ref, *outcome))
+        if outcome[0] != RETURN:  # ``SignalsOut`` replaces a result that can't be sent, without a trial.
+            try:
+                self._codec.encode(outcome)
+            except EncodeError as error:
+                outcome = outcome_of(error)
+        raise Exit((ref, *outcome), "the outcome of a remote call")  # The default text would print the result.
 
 
 def _terms_of(options: SpawnOptions) -> list[Any]:

@@ -9,7 +9,7 @@ because they would take it for their own.
 from __future__ import annotations
 
 from collections.abc import Callable
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, nullcontext
 from functools import partial
 from typing import Any, Final
 
@@ -17,8 +17,7 @@ from barrel_p2p.distribution.channel import Channel, Control
 from barrel_p2p.distribution.control import with_token
 from barrel_p2p.distribution.pending import Pending
 from barrel_p2p.process.call import GEN_CALL, GEN_CAST
-from barrel_p2p.process.traced import Traced, Tracing
-from barrel_p2p.support.traces import outside_of_traces
+from barrel_p2p.process.traced import Traced, Tracing, Within
 from barrel_p2p.term.types import Atom
 
 TRACE: Final = Atom("barrel_p2p_trace")
@@ -57,10 +56,12 @@ class Propagation(Tracing):
             return message
         return Traced.of(message, partial(self.within, headers))
 
-    def entered(self, token: Any) -> AbstractContextManager[object]:
-        """Enter the context in ``token``, or else none: the reader of a connection has that of whoever dialed."""
+    def trace_in(self, token: Any) -> Within:
+        """What enters the context in ``token``, if it has one."""
         headers = self._read(token)
-        return outside_of_traces() if headers is None or self.within is None else self.within(headers)
+        if headers is None or self.within is None:
+            return nullcontext
+        return partial(self.within, headers)
 
     def _read(self, token: Any) -> Headers | None:
         if self.within is None or type(token) is not tuple or len(token) != 2 or token[0] != TRACE:

@@ -28,6 +28,7 @@ from barrel_p2p.entities.routing.probes import PROBE
 from barrel_p2p.process.api import receive
 from barrel_p2p.process.process import RUNNING
 from barrel_p2p.process.reasons import SHUTDOWN, TIMEOUT, user_traceback
+from barrel_p2p.process.stacks import stack_text
 from barrel_p2p.process.steps import cancels_of, is_unwinding
 from barrel_p2p.servers.methods import methods_of
 from barrel_p2p.servers.results import NOREPLY, Stop
@@ -149,9 +150,13 @@ class Drain:
             self._has_cancelled = entity.process.task.cancel()
 
     def _kill(self) -> None:
-        text = "%s has not ended %g s after its drain_timeout, and is killed. What it has not saved is lost"
-        log.error(text, self._entity.activity, HAND_OVER_S, extra=self._entity.activity.fields())
-        self._host.kill(self._entity)
+        entity = self._entity
+        text = (
+            "%s has not ended %g s after its drain_timeout, and is killed. What it has not saved is lost. "
+            "Give its waits a timeout%s"
+        )
+        log.error(text, entity.activity, HAND_OVER_S, stack_text(entity.process.coro), extra=entity.activity.fields())
+        self._host.kill(entity)
 
     def has_caused(self, end: BaseException) -> bool:
         """Whether the loop has ended because of the drain. Call this once: it takes back the cut's cancellation."""

@@ -6,7 +6,6 @@ import asyncio
 import logging
 from collections.abc import Callable, Hashable, Mapping
 from contextlib import suppress
-from contextvars import Context
 from functools import partial
 from typing import Any, Final
 
@@ -84,7 +83,6 @@ class HostDriver(Driver):
         router: Router,
         store_probe: StoreProbe,
         send: Callable[[Atom, Any], None],
-        variables: Context,
     ) -> None:
         context = states.context
         kind = states.kind
@@ -101,7 +99,6 @@ class HostDriver(Driver):
         self._send = send
         self._runtime = context.runtime
         self._isolation = Isolation(context.codec, kind)
-        self._variables = variables
         self.drain_timeout = options.drain_timeout
         self._entities: dict[Hashable, EntityLoop] = {}
         self._entity_ended = asyncio.Event()
@@ -163,7 +160,8 @@ class HostDriver(Driver):
             case events.Pass(key, asker, deadline):
                 self._router.pass_question(self.kind, key, asker, deadline)
             case events.Fetch(key):
-                self._fetches[key.id] = start_task(self._fetch(key), self._runtime.loop, context=self._variables.copy())
+                variables = self._runtime.fresh_variables()
+                self._fetches[key.id] = start_task(self._fetch(key), self._runtime.loop, context=variables)
             case events.Abandon(key):
                 self._starting.pop(key.id, None)
                 fetch = self._fetches.pop(key.id, None)
@@ -223,7 +221,7 @@ class HostDriver(Driver):
             entity = EntityLoop(server, self, key, fetched.lease)
             server._loop = entity
             spawn = partial(self._runtime.spawn, max_mailbox=server.max_mailbox, when_full=server.when_full)
-            process = self._variables.copy().run(spawn, entity.run, (arguments, options))
+            process = self._runtime.fresh_variables().run(spawn, entity.run, (arguments, options))
         except Exception as error:
             self.health.not_fetched(key, "can't start", error)
             self.tell(events.NotRunning(key, repr(error)))

@@ -33,7 +33,7 @@ from barrel_p2p.servers.results import CALLER_LEFT, Stop
 from barrel_p2p.servers.server_loop import ServerLoop
 from barrel_p2p.servers.stuck import StuckWatch, stack_of
 from barrel_p2p.support.clock import precise_clock
-from barrel_p2p.support.reason_text import reason_text
+from barrel_p2p.support.reason_text import message_text, reason_text, request_text
 from barrel_p2p.support.shown import printable, shown
 
 STUCK_S: Final = 10.0  # How long a method may block its key before it counts as stuck: twice the default timeout.
@@ -238,7 +238,7 @@ class Health:
         """A full mailbox has turned away a message that is no call."""
         self._telemetry.count(instruments.CALLS, self.kind, CAST, "shed")
         text = "doesn't keep up, and a message is lost, because its mailbox is full. Its sender can't be suspended, so "
-        line = Line(logging.ERROR, text + "use call: %s", (printable(shown(message)),))
+        line = Line(logging.ERROR, text + "use call: %s", (request_text(message),))
         self.report("overloaded", key, CAST, "its full mailbox loses messages", line)
 
     def saving(self, activity: Activity) -> _Saving:
@@ -294,7 +294,8 @@ class Health:
             cause = _cause(why)
             trace = user_traceback(why)
         where = f"{type(entity.server).__name__}.{method}"
-        line = Line(logging.ERROR, f"{verb} in %s: %s. It handled %s", (where, detail, text_of(about)), cause, trace)
+        arguments = (where, detail, message_text(about))
+        line = Line(logging.ERROR, f"{verb} in %s: %s. It handled %s", arguments, cause, trace)
         self.report("crashing", activity.key, method, detail, line)
 
     def ended(self, activity: Activity, reason: Any, *, is_expected: bool) -> None:

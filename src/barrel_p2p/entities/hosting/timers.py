@@ -30,6 +30,7 @@ from barrel_p2p.process.timers import Timer
 from barrel_p2p.support.backoff import Backoff
 from barrel_p2p.support.clock import Timers
 from barrel_p2p.support.machine import EARLY
+from barrel_p2p.support.reason_text import request_text
 from barrel_p2p.support.shown import Shown
 from barrel_p2p.term.size import weigh
 
@@ -305,7 +306,7 @@ class LeftTimers:
 
     def _lose(self, key: Key, why: str, message: Any) -> None:
         text = "a timer of %s %r is lost, because %s: %s"
-        log.error(text, self._kind, key, why, Shown(message), extra=log_fields(self._kind, key))
+        log.error(text, self._kind, key, why, request_text(message), extra=log_fields(self._kind, key))
 
 
 def _equal(one: Any, other: Any) -> bool:

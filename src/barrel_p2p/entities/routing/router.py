@@ -45,8 +45,7 @@ from barrel_p2p.process.traced import Within
 from barrel_p2p.storage.contract import PARTS
 from barrel_p2p.support.futures import set_exception, set_result
 from barrel_p2p.support.machine import Driver
-from barrel_p2p.support.reason_text import reason_text
-from barrel_p2p.support.shown import Shown
+from barrel_p2p.support.reason_text import reason_text, request_text
 from barrel_p2p.support.tasks import Tasks
 from barrel_p2p.support.traces import outside_of_traces
 from barrel_p2p.support.waiting import raise_next_turn
@@ -76,7 +75,7 @@ class _Message(Struct, eq=False):
 
     def log_loss(self, why: str) -> None:
         text = "a message to %s %r is lost, because %s: %s"
-        log.error(text, self.kind, self.key, why, Shown(self.message), extra=log_fields(self.kind, self.key))
+        log.error(text, self.kind, self.key, why, request_text(self.message), extra=log_fields(self.kind, self.key))
 
 
 class _Question(Struct, frozen=True):

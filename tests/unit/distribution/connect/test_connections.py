@@ -6,6 +6,7 @@ import asyncio
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
+from contextvars import Context
 from random import Random
 from types import SimpleNamespace
 from typing import Any
@@ -113,7 +114,7 @@ class Bench(PeerListener):
         self.on_down: Callable[[], None] = lambda: None
         self.connected = asyncio.Event()
         self.connected.set()
-        self.connections = Connections(ALICE, Options(), Codec(), self, Random(1))  # type: ignore[arg-type]
+        self.connections = Connections(ALICE, Options(), Codec(), self, Random(1), Context)  # type: ignore[arg-type]
         self.connections.listen(self)
 
     async def dial(self, attempt: Attempt) -> Handshake:

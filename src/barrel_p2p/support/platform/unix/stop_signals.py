@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import signal
 import sys
 from collections.abc import Callable
@@ -30,4 +31,19 @@ def ignore() -> None:
     # Programs that a function starts would inherit an ignored or blocked SIGTERM, but they inherit no handler.
     signal.signal(signal.SIGTERM, lambda *_: None)
     signal.siginterrupt(signal.SIGTERM, False)
+    _unblock()
+    # A forked child does inherit the handler, and ``multiprocessing`` ends its children with SIGTERM.
+    os.register_at_fork(before=_block, after_in_parent=_unblock, after_in_child=_restore)
+
+
+def _block() -> None:
+    signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGTERM})
+
+
+def _unblock() -> None:
     signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGTERM})
+
+
+def _restore() -> None:
+    signal.signal(signal.SIGTERM, signal.SIG_DFL)
+    _unblock()
