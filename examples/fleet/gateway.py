@@ -6,7 +6,7 @@ from fastapi import FastAPI
 from fastapi.responses import JSONResponse
 from prices import PRICES, Prices
 
-from barrel_p2p import CallError, CallTimeout, Node, NodeDown, NoProc, Refused, export_observer, web
+from barrel_p2p import CallError, CallTimeout, Node, NodeDown, NoProc, Refused, cast_method, export_observer, web
 from barrel_p2p.node.config import load
 
 node = Node("gateway@127.0.0.1", **load())
@@ -28,6 +28,11 @@ app.mount("/cluster", web.app(node))  # the dashboard, and /cluster/metrics
 @app.get("/price/{item}")
 async def price(item: str, people: int = 1):
     return await prices.quote(item, people)
+
+
+@app.post("/wish/{item}", status_code=202)
+async def wish(item: str):
+    cast_method(prices.wish, item)  # The customer needn't wait for a worker.
 
 
 @app.put("/sale")

@@ -9,3 +9,7 @@ class Prices(GenServer):
     @method
     async def quote(self, item: str, people: int) -> dict:
         raise NotImplementedError
+
+    @method
+    async def wish(self, item: str) -> None:
+        raise NotImplementedError

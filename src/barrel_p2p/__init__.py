@@ -52,6 +52,8 @@ __getattr__, __dir__, __all__ = exports(
         "barrel_p2p.servers.gen_server": "GenServer",
         "barrel_p2p.process.io": "group_leader",
         "barrel_p2p.servers.methods": "method",
+        "barrel_p2p.servers.handles": "cast_method",
+        "barrel_p2p.process.middleware": "CallInfo",
         "barrel_p2p.process.multi_call": "abcast multi_call",
         "barrel_p2p.process.names": "entity global_ via",
         "barrel_p2p.process.offload": "offload",

@@ -84,6 +84,8 @@ from barrel_p2p.servers.dynamic_supervisor import DynamicSupervisor as DynamicSu
 from barrel_p2p.servers.gen_server import GenServer as GenServer
 from barrel_p2p.process.io import group_leader as group_leader
 from barrel_p2p.servers.methods import method as method
+from barrel_p2p.servers.handles import cast_method as cast_method
+from barrel_p2p.process.middleware import CallInfo as CallInfo
 from barrel_p2p.process.multi_call import abcast as abcast, multi_call as multi_call
 from barrel_p2p.process.names import entity as entity, global_ as global_, via as via
 from barrel_p2p.process.offload import offload as offload

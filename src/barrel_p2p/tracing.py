@@ -10,22 +10,23 @@
     async def handle_call(self, request, from_):                    # on bob
         with tracer.start_as_current_span("price"): ...             # a child of "order"
 
-Calls, casts and remote calls carry the trace context of the sender, on one node and between Python nodes. Each call of
-an entity has a span, and so has each save. Erlang nodes get no trace context. Needs the extra ``otel``.
+Calls, casts and remote calls carry the trace context of the sender, on one node and between Python nodes. Each has a
+span, and so has each save of an entity. Erlang nodes get no trace context. Needs the extra ``otel``.
 """
 
 from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
 from functools import partial
 from typing import Any
 
 from msgspec import Struct
 
-from barrel_p2p import ConfigError, Node
+from barrel_p2p import CallInfo, ConfigError, Exit, Node, Stop
 from barrel_p2p.distribution.remote.trace_token import Headers
+from barrel_p2p.process.reasons import is_orderly, ungrouped
 from barrel_p2p.process.traced import Within
 from barrel_p2p.support.version import __version__
 
@@ -42,6 +43,7 @@ def propagate(node: Node, on: bool = True) -> None:
     Raises:
         ConfigError: ``opentelemetry-api`` is not installed.
     """
+    node._middleware[:] = [each for each in node._middleware if not isinstance(each, _Spans)]
     if not on:
         node.propagation.headers = node.propagation.within = node.propagation.capture = node.propagation.spans = None
         return
@@ -75,11 +77,13 @@ def propagate(node: Node, on: bool = True) -> None:
         return partial(within, found) if found else None
 
     node.propagation.headers, node.propagation.within = headers, within
-    node.propagation.capture, node.propagation.spans = capture, _Spans(node)
+    node.propagation.capture = capture
+    spans = node.propagation.spans = _Spans(node)
+    node._middleware.insert(0, spans)  # The program's own middleware runs within the span.
 
 
 class _Spans:
-    """The spans of entities. Those of calls follow OpenTelemetry's semantic conventions for RPC servers."""
+    """Middleware that makes spans. Those of calls follow OpenTelemetry's semantic conventions for RPC servers."""
 
     def __init__(self, node: Node) -> None:
         from opentelemetry import context, trace
@@ -88,24 +92,55 @@ class _Spans:
         self._tracer = trace.get_tracer("barrel_p2p", __version__)
         self._node = node
 
+    def __call__(self, call: CallInfo) -> AbstractContextManager[None]:
+        if call.role == "entity":  # Its host makes the span, which also covers the write of an atomic call.
+            return nullcontext()
+        return self._around(call)
+
+    @contextmanager
+    def _around(self, call: CallInfo) -> Iterator[None]:
+        span = self._start_call(call.target, call.method, {})
+        error_type = None
+        try:
+            yield
+        except BaseException as error:
+            error_type = _error_type(ungrouped(error))
+            raise
+        finally:
+            span.leave()
+            span.end(error_type)
+
     def call(self, kind: str, key: str, method: str) -> _Span:
-        name = f"{kind}/{method}"
-        attributes = {"rpc.system.name": "barrel_p2p", "rpc.method": name}
-        return self._start(name, self._trace.SpanKind.SERVER, kind, key, attributes)
+        return self._start_call(kind, method, _of_entity(kind, key))
 
     def save(self, kind: str, key: str) -> _Span:
-        return self._start(f"save {kind}", self._trace.SpanKind.INTERNAL, kind, key, {})
+        return self._start(f"save {kind}", self._trace.SpanKind.INTERNAL, _of_entity(kind, key))
 
-    def _start(self, name: str, role: Any, kind: str, key: str, attributes: dict[str, str]) -> _Span:
-        ours = {"barrel_p2p.node": str(self._node.name), "barrel_p2p.entity.kind": kind, "barrel_p2p.entity.key": key}
+    def _start_call(self, target: str, method: str, attributes: dict[str, str]) -> _Span:
+        name = f"{target}/{method}"
+        of_rpc = {"rpc.system.name": "barrel_p2p", "rpc.method": name}
+        return self._start(name, self._trace.SpanKind.SERVER, of_rpc | attributes)
+
+    def _start(self, name: str, role: Any, attributes: dict[str, str]) -> _Span:
+        ours = {"barrel_p2p.node": str(self._node.name)}
         try:
             span = self._tracer.start_span(name, kind=role, attributes=attributes | ours)
-        except Exception:  # A faulty sampler or processor must not end the entity.
+        except Exception:  # A faulty sampler or processor must not end the server.
             log.exception("OpenTelemetry could not start a span")
             span = self._trace.get_current_span()
             span = self._trace.NonRecordingSpan(span.get_span_context())
         token = self._context.attach(self._trace.set_span_in_context(span))
         return _Span(span, partial(self._context.detach, token), self._trace.StatusCode.ERROR)
+
+
+def _of_entity(kind: str, key: str) -> dict[str, str]:
+    return {"barrel_p2p.entity.kind": kind, "barrel_p2p.entity.key": key}
+
+
+def _error_type(error: BaseException) -> str | None:
+    if isinstance(error, (Stop, Exit)) and is_orderly(error.reason):
+        return None
+    return type(error).__name__ if isinstance(error, Exception) else "interrupted"
 
 
 class _Span(Struct):

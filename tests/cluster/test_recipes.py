@@ -27,6 +27,8 @@ ELSEWHERE = [
     ("how-to/erlang-cluster.md", ""),  # tests/interop
     ("how-to/fleet.md", "def main"),  # test_tutorials.py
     ("how-to/observe.md", "def metrics_of"),  # test_workers.py
+    ("how-to/observe.md", "around_calls"),  # test_other_libraries.py
+    ("reference/gen_server.md", "class Mailer"),
     ("how-to/test-a-cluster.md", "# test_"),  # testing/test_pytest_plugin.py
     ("how-to/web.md", "# web.py"),  # test_examples.py
     ("how-to/web.md", "# shop.py"),
@@ -208,7 +210,7 @@ if __name__ == "__main__":
 """,
     "observing": f"""
 {block("how-to/dashboard.md", "app.mount")}
-{block("how-to/observe.md", "propagate")}
+{block("how-to/observe.md", "instrument(node)")}
 async def main():
     sent = asyncio.Queue()
     request = dict(type="http", method="GET", path="/cluster/healthz", query_string=b"")

@@ -251,6 +251,8 @@ def test_a_fleet_scales_and_restarts_without_a_failed_request_and_shows_its_sick
     gateway = programs.url("gateway")
     assert fetch(f"{gateway}/sale?on=true", "PUT")[0] == 200
     start("one")
+    block_until(lambda: fetch(f"{gateway}/price/tea")[0] == 200)
+    assert fetch(f"{gateway}/wish/milk", "POST")[0] == 202
     with ThreadPoolExecutor() as threads:
         customers = [threads.submit(customer) for _ in range(4)]
         try:
@@ -260,6 +262,7 @@ def test_a_fleet_scales_and_restarts_without_a_failed_request_and_shows_its_sick
             stop("three")
             for name in "one", "two":
                 stop(name)
+                assert ("{'milk': 1}" in programs.log(name)) == (name == "one")
                 start(name)
             assert [fetch(f"{gateway}/price/tea?people=0")[0] for _ in range(12)] == [500] * 12
             assert fetch(f"{gateway}/price/milk")[0] == 404

@@ -34,7 +34,7 @@ EXEMPT = [
     (["crash"], ["*rpc", "server init", "offload", "map validator"], "the caller gets the error, or a counter"),
     (["earlier call", "memory"], ["map validator"], "it must be deterministic, and the map keeps its values"),
     (["task group", "finally", "told of cut"], ["map validator", "offload"], "a plain function can't await"),
-    (["finally"], ["entity terminate", "entity handoff"], "it has used up its time, and the next host waits"),
+    (["finally"], ["entity terminate", "entity handoff", "* after yield"], "it is a cleanup that has used up its time"),
 ]
 
 

@@ -6,9 +6,10 @@ Each ``ignore`` marks a wrong use. ``tests/unit/test_typed_handles.py`` removes 
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, nullcontext
 from typing import Any, assert_type
 
-from barrel_p2p import ChildSpec, Entity, GenServer, Node, method, offload, receive, spawn
+from barrel_p2p import ChildSpec, Entity, GenServer, Node, cast_method, method, offload, receive, spawn
 
 
 class Counter(GenServer):
@@ -100,3 +101,28 @@ async def processes(node: Node) -> None:
     assert_type(await offload(len, "tea", node=node), int)
     ChildSpec("counter", Counter, restart="transient")
     ChildSpec("counter", Counter, restart="premanent")  # type: ignore[arg-type]
+
+
+class Outbox(Entity):
+    kind = "outbox"
+
+    async def init(self, key: int, state: list[str] | None = None) -> AsyncIterator[None]:
+        yield
+        assert_type(self.key, int)
+        await self.save(state)
+
+
+class SignedOutbox(Outbox):
+    async def init(self, key: int, state: list[str] | None = None) -> AsyncIterator[None]:
+        async with asynccontextmanager(super().init)(key, state):
+            yield
+
+
+def casts_and_middleware() -> None:
+    node = Node("a@127.0.0.1", contact_nodes=["b@127.0.0.1"])
+    node.around_calls(lambda call: nullcontext(call.method))
+    node.around_calls(lambda call: call.method)  # type: ignore[arg-type, return-value]
+    assert_type(Outbox.ref(1), Outbox)
+    cast_method(Counter.at("counter").add, 1, times=2)
+    cast_method(Counter.at("counter").add, "one")  # type: ignore[arg-type]
+    cast_method(Cart.ref("ann").show)  # type: ignore[arg-type]

@@ -51,3 +51,10 @@ def test_calls_that_wait_are_answered_in_a_mixed_pool(programs):
     for program in programs:
         assert program.ask("rush") == sorted(NAMES)
     assert not [line for program in programs for line in program.complaints() if line.startswith("ERROR")]
+
+
+def test_an_old_instance_runs_typed_casts(programs):
+    old, new = programs
+    old.ask("offer_tally")
+    assert new.ask("cast_to_tally") == 7
+    assert not [line for program in programs for line in program.complaints() if line.startswith("ERROR")]

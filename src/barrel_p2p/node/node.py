@@ -50,6 +50,7 @@ from barrel_p2p.overlay.api import Gossip
 from barrel_p2p.overlay.service import Overlay
 from barrel_p2p.process.current import caller_in, current_process, runtime_of
 from barrel_p2p.process.guard import refuse_in_worker
+from barrel_p2p.process.middleware import Middleware
 from barrel_p2p.process.multi_call import warn_of_missed_members
 from barrel_p2p.process.process import DEAD
 from barrel_p2p.process.runtime import Block, Runtime
@@ -112,6 +113,7 @@ class Node:
         self.name: Atom = name_before_start(name, self.options)
         self._slot = None if self.options.slots is None else Slot(name, self.options)
         self.exports = Exports()
+        self._middleware: list[Middleware] = []
         self.telemetry = Telemetry()
         self.propagation = Propagation()
         #: Byte streams to other nodes: ``register_acceptor``, ``open``. Over QUIC only.
@@ -190,6 +192,7 @@ class Node:
         kernel = self._started = Kernel(
             self.name, options, carrier, creation, self.exports, telemetry, self.propagation, environment, disk
         )
+        kernel.runtime.middleware = self._middleware
         self._set_running(kernel.runtime)
         stack.callback(self._set_running, None)
         stack.callback(kernel.runtime.mark_stopped)
@@ -733,6 +736,27 @@ class Node:
         return Replica(self._kernel, replication, maps, name, state, notify, anti_entropy_ms)
 
     # --- remote calls -----------------------------------------------------------------------------------------------
+
+    def around_calls(self, factory: Middleware) -> None:
+        """Add middleware, which surrounds each call and cast that your code handles on this node.
+
+        ::
+
+            node.around_calls(lambda call: structlog.contextvars.bound_contextvars(method=call.method))
+
+        It covers servers, pools, entities and exported functions. The first middleware is the outermost. What it raises
+        counts as raised by the handler, and it can't swallow an exception. It is no access control, because ``init``
+        and the stored reply of an atomic call don't pass through it.
+
+        Args:
+            factory: Gets a ``CallInfo``, and returns a plain or async context manager for the handler's task.
+
+        Raises:
+            TypeError: ``factory`` is no function.
+        """
+        if not callable(factory):
+            raise TypeError(f"around_calls takes a function that returns a context manager, not {factory!r:.80}")
+        self._middleware.append(factory)
 
     def export(
         self, what: ModuleType | Callable[..., Any], *, module: str | None = None, name: str | None = None

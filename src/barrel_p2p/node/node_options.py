@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Literal, TypedDict
 
@@ -36,8 +36,8 @@ class NodeOptions(TypedDict, total=False):
     cluster_secret: str | None
     cluster_secret_file: str | Path | None
     trust_mode: Literal["tofu", "strict"]
-    cookie_only_nodes: tuple[str, ...]
-    admin_nodes: tuple[str, ...]
+    cookie_only_nodes: Sequence[str]
+    admin_nodes: Sequence[str]
     auth_timestamp_window_ms: int
     auth_handshake_timeout_ms: int
     setup_timeout_ms: int
@@ -59,7 +59,7 @@ class NodeOptions(TypedDict, total=False):
     none_atom: Literal["undefined", "nil"]
     on_address: OnAddress | None
     on_output: Callable[[str], object] | None
-    contact_nodes: tuple[str, ...]
+    contact_nodes: Sequence[str]
     contact_retry_ms: int
     active_size: int
     passive_size: int

@@ -50,7 +50,8 @@ class Withdrawal(NodeService):
         except TimeoutError:
             calls = accepted_calls(self._kernel.runtime)
             self._warn("unanswered calls", Counter(call.target for call in calls if call.target is not None))
-            self._warn("unfinished casts", Counter({each.process: each.open_casts() for each in self._pools.servers()}))
+            casts = Counter({server.process: server.count_casts() for server in self._pools.servers()})
+            self._warn("unfinished casts", casts)
 
     def _warn(self, what: str, counts: Counter[Process]) -> None:
         servers = sorted({printable(server.title) for server, count in counts.items() if count})

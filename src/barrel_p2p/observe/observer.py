@@ -8,6 +8,7 @@ open channels, and pass at most ``MAX_PATH`` nodes.
 from __future__ import annotations
 
 import math
+import os
 import time
 from heapq import nlargest
 from itertools import islice
@@ -29,6 +30,7 @@ from barrel_p2p.overlay.service import Overlay
 from barrel_p2p.process.current import current
 from barrel_p2p.process.process import Process
 from barrel_p2p.process.reasons import OURS
+from barrel_p2p.process.stacks import waits_at
 from barrel_p2p.registry.state import Service, is_internal
 from barrel_p2p.replication.service import Replication
 from barrel_p2p.support.shown import name_text, shown
@@ -200,8 +202,25 @@ def _process(process: Process) -> dict[Atom, Any]:
         mailbox=process.queued,
         wakes=process.wakes,
         state=Atom(state),
+        waits_at=_place_of(process) if state == "working" else "",
         ours=_is_ours(process),
     )
+
+
+def _place_of(process: Process) -> str:
+    """The line at which a process waits. One of the program says more than one of a package that it uses."""
+    places = waits_at(_coroutine_of(process))
+    own = [place for place in places if "site-packages" not in place]
+    if not places:
+        return ""
+    innermost = (own or places)[-1]
+    return os.path.basename(innermost)[:MAX_TEXT]
+
+
+def _coroutine_of(process: Process) -> object:
+    if process.coro is None and process.task is not None:  # a block in the user's own task, which may run any coroutine
+        return process.task.get_coro()
+    return process.coro
 
 
 def _is_ours(process: Process) -> bool:
@@ -225,9 +244,7 @@ def _called(process: Process) -> str:
             return f"stream {tag.decode(errors='replace')} of {node}"
         case label:
             return str(label)
-    runs = process.coro
-    if runs is None and process.task is not None:  # a block in the user's own task, which may run any coroutine
-        runs = process.task.get_coro()
+    runs = _coroutine_of(process)
     return str(getattr(runs, "__qualname__", "")).rpartition("<locals>.")[2] or "block"
 
 

@@ -9,6 +9,7 @@ from collections.abc import Iterable
 from typing import Any, Final
 
 from barrel_p2p.observe.crawl import CLIENT, Cluster, Snapshot
+from barrel_p2p.observe.observer import MAX_TEXT
 from barrel_p2p.term.types import Atom
 
 _ORDER: Final = {"eager": 0, "lazy": 1, "active": 2, "on demand": 3, "visitor": 4}
@@ -90,8 +91,15 @@ def processes(looks: Iterable[tuple[Snapshot, Snapshot]], sort: str, *, ours: bo
             wakes = process["wakes"] - past.get(process["pid"], process["wakes"])
             rate = f"{wakes / seconds:.0f}" if seconds else "-"
             keys = {"name": (name,), "wakes": (-wakes, -mailbox), "mailbox": (-mailbox, -wakes)}
-            found.append((keys[sort], (str(process["pid"]), name[:40], str(mailbox), rate, process["state"])))
+            found.append((keys[sort], (str(process["pid"]), name[:40], str(mailbox), rate, _state(process))))
     return [row for _, row in sorted(found, key=lambda one: one[0])]
+
+
+def _state(process: Snapshot) -> str:
+    place = process.get("waits_at")  # A node of 0.7.0 sends none.
+    if isinstance(place, str) and place:
+        return f"{process['state']} at {safe_text(place[:MAX_TEXT])}"
+    return str(process["state"])
 
 
 def hosts(now: Cluster) -> list[Row]:

@@ -18,10 +18,10 @@ from barrel_p2p.pools.offers import Offers
 from barrel_p2p.pools.open_calls import OpenCalls
 from barrel_p2p.pools.serving import Serving
 from barrel_p2p.pools.wire import Wire
-from barrel_p2p.process.call import GEN_CAST, NamedCall
+from barrel_p2p.process.call import NamedCall, is_cast
 from barrel_p2p.process.names import Resolver, via
 from barrel_p2p.process.process import Process
-from barrel_p2p.process.reasons import NOPROC, is_signal
+from barrel_p2p.process.reasons import NOPROC
 from barrel_p2p.registry.service import RegistryService
 from barrel_p2p.servers.pooled import POOL
 from barrel_p2p.term.types import Pid
@@ -83,7 +83,7 @@ class PoolsService(NodeService, Resolver):
             error = NoProc(NOPROC, f"nobody is registered as {via(POOL, name)!r}")
             self._meters.call_failed(name, "pool", error)
             raise error
-        if pid.node == self._runtime.name and is_signal(message, GEN_CAST, 2):
+        if pid.node == self._runtime.name and is_cast(message):
             message = self._runtime.tracing.local(message)
         self._runtime.send_here(sender, pid, message)
 

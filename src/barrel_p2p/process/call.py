@@ -6,6 +6,9 @@ removed when the call ends, for whatever reason. So a late reply is dropped.
 
 A call with keyword arguments has the tag ``[[alias|Ref]|#{names => Names}]``, a form that OTP's ``gen:reply`` knows.
 ``Names`` are those of the last arguments of the request. A server that ignores the tag gets them by position.
+
+The cast of a typed method is a *one-way call*: it has ``'$gen_cast'`` in place of the alias, and the node's own pid.
+So any server runs it, and one that doesn't know this form replies to nobody.
 """
 
 from __future__ import annotations
@@ -354,7 +357,7 @@ def _begin_call(
     open_alias(runtime, monitor, waiter)
     try:
         if not monitor.until_answer and not waiter.done():
-            tag = ImproperList((alias_tag(ref),), {NAMES: list(map(Atom, names))}) if names else alias_tag(ref)
+            tag = _with_names(alias_tag(ref), names) if names else alias_tag(ref)
             message = (kind, (pid, tag), isolated(monitor.target, request) if kind is GEN_CALL else request)
             if monitor.target is None and remote is not None:  # the server is on another node
                 remote.send(caller, target, message)
@@ -404,7 +407,34 @@ def cast(to: Any, request: Any, *, node: Any = None) -> None:
     runtime = runtime_anywhere(node)
     if type(to) is Pid:
         request = isolated(runtime.find(to), request)
-    message: tuple[Any, ...] = (GEN_CAST, request)
+    _send_cast(runtime, to, (GEN_CAST, request))
+
+
+def call_one_way(runtime: Runtime, to: Any, request: Any, names: tuple[str, ...]) -> None:
+    """Send a call that nobody waits for. ``names`` are as for ``gen_call``."""
+    if type(to) is Pid:
+        request = isolated(runtime.find(to), request)
+    tag = _with_names(GEN_CAST, names) if names else GEN_CAST
+    _send_cast(runtime, to, (GEN_CALL, (runtime.pid, tag), request))
+
+
+def is_one_way(tag: Any) -> bool:
+    """Whether the tag of a call says that nobody waits for it."""
+    word = tag.elements[0] if type(tag) is ImproperList else tag
+    return type(word) is Atom and word == GEN_CAST
+
+
+def is_cast(message: Any) -> bool:
+    """Whether a message is a plain cast or a one-way call."""
+    match message:
+        case tuple((Atom() as kind, _)):
+            return kind == GEN_CAST
+        case tuple((Atom() as kind, (Pid(), tag), _)):
+            return kind == GEN_CALL and is_one_way(tag)
+    return False
+
+
+def _send_cast(runtime: Runtime, to: Any, message: tuple[Any, ...]) -> None:
     if runtime.tracing.capture is not None and runtime.is_local(to):
         message = runtime.tracing.local(message)
     try:
@@ -440,6 +470,10 @@ def alias_tag(ref: Reference) -> ImproperList:
     tag = _new(ImproperList)
     tag.elements, tag.tail = _ALIAS, ref  # type: ignore[misc]
     return tag
+
+
+def _with_names(tag: Atom | ImproperList, names: tuple[str, ...]) -> ImproperList:
+    return ImproperList((tag,), {NAMES: list(map(Atom, names))})
 
 
 def names_in(tag: Any) -> list[str]:

@@ -17,10 +17,14 @@ def note_crash(variables: Context) -> None:
     _crashed_in.set(variables if innermost is None else innermost)
 
 
+def forget_crash() -> None:
+    _crashed_in.set(None)
+
+
 def take_crash_context() -> Context:
     """The variables in which to log the current exception."""
     variables = _crashed_in.get()
     if variables is None:
         return copy_context()
-    _crashed_in.set(None)
+    forget_crash()
     return variables.copy()

@@ -26,6 +26,7 @@ class Incident(Struct):
     last: float
     count: int = 0
     method: str = ""
+    until: float = 0.0  # when it is forgotten
 
 
 class Incidents:
@@ -33,17 +34,21 @@ class Incidents:
         self._clock = clock
         self._incidents: dict[tuple[What, str, str], Incident] = {}
 
-    def add(self, what: What, subject: str, detail: str, method: str = "", *, count: int = 1) -> None:
+    def add(
+        self, what: What, subject: str, detail: str, method: str = "", *, count: int = 1, lasts_s: float = 0
+    ) -> None:
+        """``lasts_s``: how long the problem may go on without another occurrence."""
         now = self._clock()
         subject = subject[:MAX_SUBJECT]
         incident = self._incidents.get((what, subject, method))
-        if incident is None or now - incident.last > KEEP_S:
+        if incident is None or now > incident.until:
             incident = Incident(what, subject, detail, since=now, last=now, method=method)
         incident.detail = detail
         incident.last = now
+        incident.until = max(incident.until, now + lasts_s + KEEP_S)
         incident.count += count
         put_newest(self._incidents, (what, subject, method), incident, MAX_INCIDENTS)
 
     def recent(self) -> list[Incident]:
         now = self._clock()
-        return [incident for incident in self._incidents.values() if now - incident.last <= KEEP_S]
+        return [incident for incident in self._incidents.values() if now <= incident.until]

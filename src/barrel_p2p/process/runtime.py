@@ -22,6 +22,7 @@ from barrel_p2p.process.current import current
 from barrel_p2p.process.deadlines import Deadlines
 from barrel_p2p.process.incidents import Incidents
 from barrel_p2p.process.isolation import CopyingWaiter
+from barrel_p2p.process.middleware import Middleware
 from barrel_p2p.process.names import Resolver, ServerName
 from barrel_p2p.process.process import DEAD, EXITING, RUNNING, Process, alias_in
 from barrel_p2p.process.reasons import NOPROC, NORMAL, SHUTDOWN, reason_of
@@ -100,6 +101,8 @@ class Runtime(Signals):
         self.node: Any = None
         #: Whether local requests carry a trace context. The node sets it.
         self.tracing = Tracing()
+        #: The factories of ``Node.around_calls``. The node sets the list, and may add to it later.
+        self.middleware: list[Middleware] = []
         #: Copies a message that a thread sends, as another node would get it. The node sets it.
         self.snapshot: Callable[[Any], Any] = lambda message: message
         self._variables: Final = copy_context()
@@ -272,7 +275,8 @@ class Runtime(Signals):
             elif (process := self.names.get(to[0])) is not None:
                 gate = process.put(message)
         else:
-            raise TypeError(f"can't send to {to!r}: it is no pid, alias, name or (name, node)")
+            advice = "To cast a typed method, write cast_method(handle.method, ...)"
+            raise TypeError(f"can't send to {to!r}: it is no pid, alias, name or (name, node). {advice}")
         if gate is not None and sender is not None:
             sender.suspend(gate)
 

@@ -3,27 +3,30 @@
 from __future__ import annotations
 
 import gc
-from inspect import isasyncgen
-from typing import Any
+from collections.abc import Iterator
+from types import FrameType
+from typing import Any, Final
 
 from barrel_p2p.process.reasons import MAX_FRAMES, OURS, is_pythons
 from barrel_p2p.support.shown import printable
+
+#: These awaitables have no attribute that leads to their async generator. It is the first object that they refer to.
+_GENERATOR_STEPS: Final = ("anext_awaitable", "async_generator_asend", "async_generator_athrow")
 
 
 def waits_at(awaited: Any) -> list[str]:
     """The lines of the program at which a coroutine waits, the innermost last."""
     places = []
-    while awaited is not None:
-        if type(awaited).__name__ == "async_generator_asend":  # It has no attribute that leads to its generator.
-            awaited = next(filter(isasyncgen, gc.get_referents(awaited)), None)
-        frame = getattr(awaited, "cr_frame", None) or getattr(awaited, "ag_frame", None)
-        if frame is None:
-            break
+    for frame in _frames(awaited):
         file = frame.f_code.co_filename
         if not file.startswith(OURS) and not is_pythons(file):
             places.append(printable(f"{file}:{frame.f_lineno} in {frame.f_code.co_qualname}"))
-        awaited = getattr(awaited, "cr_await", None) or getattr(awaited, "ag_await", None)
     return places[-MAX_FRAMES:]
+
+
+def waits_for_task_group(awaited: Any) -> bool:
+    """Whether a coroutine waits at the end of a task group of asyncio or anyio."""
+    return any(frame.f_code.co_qualname == "TaskGroup.__aexit__" for frame in _frames(awaited))
 
 
 def stack_text(awaited: Any) -> str:
@@ -32,3 +35,14 @@ def stack_text(awaited: Any) -> str:
     if not places:
         return ""
     return "\n".join([". It waits at", *places])
+
+
+def _frames(awaited: Any) -> Iterator[FrameType]:
+    while awaited is not None:
+        while type(awaited).__name__ in _GENERATOR_STEPS:
+            awaited = gc.get_referents(awaited)[0]
+        frame = getattr(awaited, "cr_frame", None) or getattr(awaited, "ag_frame", None)
+        if frame is None:
+            return
+        yield frame
+        awaited = getattr(awaited, "cr_await", None) or getattr(awaited, "ag_await", None)

@@ -27,9 +27,10 @@ import weakref
 from typing import TYPE_CHECKING, Any, ClassVar, Final, Literal
 
 from barrel_p2p.errors import Exit, Refused
+from barrel_p2p.process.crash_context import take_crash_context
 from barrel_p2p.process.process import DEAD, EXITING, RUNNING
 from barrel_p2p.process.reasons import KILLED, NORMAL, UNWINDING, reason_of, ungrouped, user_traceback
-from barrel_p2p.process.stacks import stack_text
+from barrel_p2p.process.stacks import stack_text, waits_for_task_group
 from barrel_p2p.process.subject import BLOCKING_ADVICE, Subject, fields_of
 from barrel_p2p.support.reason_text import ReasonText
 from barrel_p2p.support.shown import shown
@@ -157,7 +158,7 @@ class Steps:
         if process.status == DEAD:
             self._close()
             raise StopIteration
-        for _ in range(TRIES):
+        for attempt in range(TRIES):
             try:
                 if self._hard:
                     awaited = self._kill()
@@ -174,6 +175,8 @@ class Steps:
             error = None
             if not self._hard and not self._swallowed():
                 return awaited
+            if self._hard and attempt and waits_for_task_group(process.coro):
+                return awaited  # The group has cancelled its tasks, and no error makes it end before them.
             _discard(awaited)
         text = "process %s kept swallowing its exit signal and was abandoned: %s"
         logger.error(text, process, ReasonText(process.exit_reason), extra=fields_of(process.label))
@@ -231,7 +234,8 @@ class Steps:
             self._finish(KILLED if isinstance(error, asyncio.CancelledError) else reason_of(error))
         else:
             if not isinstance(error, Exit):
-                logger.error("process %s crashed: %r", process, error, exc_info=user_traceback(error))
+                text = "process %s crashed: %r"
+                take_crash_context().run(logger.error, text, process, error, exc_info=user_traceback(error))
                 function = getattr(process.coro, "__qualname__", "a process")
                 process.runtime.incidents.add("crashing", str(process.name or function), shown(error))
             self._finish(reason_of(error))

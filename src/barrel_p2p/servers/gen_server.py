@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+from collections.abc import Callable
 from typing import Any, ClassVar, Self
 
 from barrel_p2p.errors import NotInProcess, Refused
@@ -14,6 +15,7 @@ from barrel_p2p.process.subject import fields_of
 from barrel_p2p.servers.handles import handle_class
 from barrel_p2p.servers.method_calls import lacks_method, name_in, no_such_method
 from barrel_p2p.servers.methods import methods_of, refuse_marks
+from barrel_p2p.servers.mistakes import new_server
 from barrel_p2p.servers.pooled import PooledLoop
 from barrel_p2p.servers.results import NOREPLY
 from barrel_p2p.servers.server_loop import ServerLoop
@@ -33,6 +35,11 @@ USE_TEST_KIT = "In a test, register it in a barrel_p2p.testing.LocalCluster, and
 
 class NoNode(NotInProcess, RuntimeError):
     """A server was made as a plain object."""
+
+
+def _may_yield(init: Callable[..., Any]) -> Callable[..., Any]:
+    """Lets type checkers accept a coroutine function and an async generator as an override."""
+    return init
 
 
 class GenServer:
@@ -73,8 +80,17 @@ class GenServer:
             if mixin is not None and mixin is not owners[0]:
                 setattr(cls, name, vars(mixin)[name])
 
+    @_may_yield
     async def init(self, *args: Any, **options: Any) -> Any:
-        """Set up the state. ``start`` passes its arguments on, and waits until ``init`` is done.
+        """Set up the state. ``start`` passes its arguments on, and waits until ``init`` is done or yields.
+
+        ::
+
+            async def init(self) -> AsyncIterator[None]:
+                async with httpx.AsyncClient() as self.http:
+                    yield
+
+        The code after a ``yield`` runs at every end of the server but a kill, and after ``terminate``.
 
         Returns:
             ``None`` to start the server. ``IGNORE`` or ``Stop(reason)`` don't start it. Then ``start`` raises
@@ -108,7 +124,10 @@ class GenServer:
 
     async def handle_cast(self, request: Any) -> Any:
         """Handle a ``cast``. Return ``None`` (or ``NOREPLY``), or ``Stop(reason)``."""
-        raise RuntimeError(f"{self._title} has no handle_cast, but got the cast {request_text(request)}")
+        text = f"{self._title} has no handle_cast, but got the cast {request_text(request)}"
+        if methods_of(type(self)):
+            text += f". To cast a typed method, write cast_method({self._title}.at(...).method, ...)"
+        raise RuntimeError(text)
 
     async def handle_info(self, message: Any) -> Any:
         """Handle any other message, such as ``DOWN``, a trapped ``EXIT`` or ``Atom("timeout")``.
@@ -126,8 +145,8 @@ class GenServer:
         """Clean up before the server ends. The result is ignored.
 
         The server calls it after ``Stop``, after a crash of a callback, and when the parent ends if the server traps
-        exits. It isn't called when an exit signal ends the process. Use ``finally`` or a linked process for work that
-        must happen even then.
+        exits. It isn't called when an exit signal ends the process. The code after a ``yield`` in ``init`` runs even
+        then.
         """
 
     async def handoff(self) -> Any:
@@ -249,7 +268,7 @@ class GenServer:
             StartError: ``init`` failed, or the name is taken. ``reason`` is that of ``init``, or ``(already_started,
                 pid)``. The process is gone.
         """
-        pid, _ = await start_server(cls(), args, options, name=name, timeout=timeout, node=node)
+        pid, _ = await start_server(new_server(cls), args, options, name=name, timeout=timeout, node=node)
         return pid
 
     @classmethod
@@ -261,7 +280,7 @@ class GenServer:
         Arguments and errors are those of ``start``. A failing ``init`` raises only ``StartError``. It sends no exit
         signal, because the link is removed first.
         """
-        pid, _ = await start_server(cls(), args, options, name=name, timeout=timeout, link=True)
+        pid, _ = await start_server(new_server(cls), args, options, name=name, timeout=timeout, link=True)
         return pid
 
     @classmethod
@@ -274,7 +293,7 @@ class GenServer:
 
         Arguments and errors are those of ``start``.
         """
-        return await start_server(cls(), args, options, name=name, timeout=timeout, monitor=True)
+        return await start_server(new_server(cls), args, options, name=name, timeout=timeout, monitor=True)
 
     # --- calling ----------------------------------------------------------------------------------------------------
 

@@ -2,20 +2,26 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
 from functools import lru_cache, wraps
-from typing import Any, NoReturn
+from types import MethodType
+from typing import Any, ClassVar, NoReturn, ParamSpec
 
-from barrel_p2p.process.call import GEN_CALL, address_text, gen_call
-from barrel_p2p.process.current import runtime_of
+from barrel_p2p.process.call import GEN_CALL, address_text, call_one_way, gen_call
+from barrel_p2p.process.current import runtime_anywhere, runtime_of
 from barrel_p2p.servers.methods import Method, methods_of
 from barrel_p2p.servers.streamed import Stream
+
+Parameters = ParamSpec("Parameters")
 
 
 class Handle:
     """The address of a server. It has no public names of its own, so that a method may have any name."""
 
     __slots__ = ("_target",)  # one slot, because ``__getattr__`` slows each look-up
+
+    _methods: ClassVar[dict[Callable[..., Any], Method]]  # by the function that the handle has for each
+    _request_id: Any = None
 
     def __init__(self, to: Any, node: Any, timeout: float | None) -> None:
         if timeout is not None and not isinstance(timeout, (float, int)):
@@ -32,10 +38,50 @@ class Handle:
         return f"<handle of {type(self).__name__} at {address_text(self._target[0])}>"
 
 
+def cast_method(
+    method: Callable[Parameters, Awaitable[object]], /, *args: Parameters.args, **kwargs: Parameters.kwargs
+) -> None:
+    """Run a typed method, and wait for nothing. It has the guarantees of ``cast``, and works in any thread.
+
+    >>> cast_method(Counter.at("counter").add, 3)
+
+    The result is dropped, and the server logs a refusal or a crash. A missing server is no error.
+
+    Args:
+        method: a method of a handle from ``at`` or ``ref``. The other arguments are its own.
+
+    Raises:
+        TypeError: it is no method of a handle, it streams its reply, or the handle has a ``request_id``.
+        EncodeError: the server is on another node, and an argument can't be sent. Nothing was sent.
+    """
+    if not isinstance(method, MethodType) or not isinstance(method.__self__, Handle):
+        example = "cast_method(Counter.at(pid).add, 3)"
+        raise TypeError(f"cast_method takes the method of a handle and then its arguments, as in {example}")
+    handle = method.__self__
+    marked = handle._methods[method.__func__]
+    if marked.streams:
+        raise TypeError(f"{marked.title} can't be cast, because it is a stream: read it with `async for`")
+    if handle._request_id is not None:
+        raise TypeError(f"a cast of {marked.title} would ignore the request_id: await the call instead")
+    to, _, node = handle._target
+    request, names = marked.request_by_position(args, kwargs)
+    call_one_way(runtime_anywhere(node), to, request, names)
+
+
 def _make_class(server: type) -> type[Any]:
     """The class of the handles of a class of servers."""
-    callers = {name: wraps(each.function)(_caller(each)) for name, each in methods_of(server).items()}
-    return type(server.__name__, (Handle,), {"__slots__": (), **callers})
+    callers: dict[str, Callable[..., Any]] = {
+        name: wraps(each.function)(_caller(each)) for name, each in methods_of(server).items()
+    }
+    return subclass_with(callers, Handle, server)
+
+
+def subclass_with(
+    callers: dict[str, Callable[..., Any]], base: type, server: type, slots: tuple[str, ...] = ()
+) -> type[Any]:
+    """A class of handles that has these functions for the methods of a server."""
+    methods = {callers[name]: method for name, method in methods_of(server).items()}
+    return type(server.__name__, (base,), {"__slots__": slots, "_methods": methods, **callers})
 
 
 handle_class: Callable[[type], type[Any]] = lru_cache(maxsize=1024)(_make_class)

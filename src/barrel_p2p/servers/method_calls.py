@@ -97,6 +97,8 @@ class MethodCalls:
         bare = partial(method.function, loop.server, *arguments, **accepted)
         work: Work = bare if relay is None else partial(_stream, loop, relay, bare)
         work = method.guard(work, parts, keywords)
+        if loop.middleware and method.needs_task:
+            work = loop.with_middleware(work, inner, from_)
         if method.cancellable:
             work = partial(_while_awaited, loop.process, from_, work)
         if method.concurrent:
@@ -155,6 +157,10 @@ class MethodCalls:
             loop.waiting.runs_beside(task)
         await asyncio.sleep(0)  # the method begins before the next message is handled
         return NOREPLY
+
+    def starts_task(self, function: object) -> bool:
+        """Whether a function that ``resolve`` has returned runs its call in a task, where it has its middleware."""
+        return getattr(function, "__self__", None) is self
 
     def goes_on(self, function: object) -> bool:
         """Whether a function that ``resolve`` has returned leaves its call running in a task."""

@@ -18,6 +18,7 @@ from msgspec import Struct
 from barrel_p2p.errors import Refused
 from barrel_p2p.servers.decorated import guarded, with_check
 from barrel_p2p.servers.parameters import Arguments, Parameters, positional_names, signature_of
+from barrel_p2p.servers.pid_advice import explain_on_pids
 from barrel_p2p.term.annotations import Converter, converter_for, hints_of
 from barrel_p2p.term.types import Atom
 
@@ -95,6 +96,7 @@ def method(
         if atomic and cancellable:
             raise TypeError(f"{function.__qualname__} is atomic, so it can't be cancellable")
         setattr(function, _MARK, _Mark(bool(concurrent), streams, bool(atomic), max_concurrency, cancellable))
+        explain_on_pids(function.__name__)
         return function
 
     return mark if function is None else mark(function)
@@ -125,8 +127,8 @@ class Method:
         self.function: Final = checked or function
         self._wrapper: Final = None if checked is None else signature_of(function, follow_wrapped=False)
         self._wrapper_names: Final = () if self._wrapper is None else positional_names(self._wrapper)
-        needs_task = self.concurrent or self.streams or self.cancellable
-        self.direct: Final = frozenset() if needs_task or checked else self.parameters.shapes
+        self.needs_task: Final = self.concurrent or self.streams or self.cancellable
+        self.direct: Final = frozenset() if self.needs_task or checked else self.parameters.shapes
 
     def request(self, arguments: tuple[Any, ...], keywords: dict[str, Any]) -> Any:
         """The request for a call. Only the server judges the arguments."""

@@ -10,17 +10,20 @@
 from __future__ import annotations
 
 import logging
+from collections.abc import Iterator
+from itertools import chain
 from traceback import walk_tb
 from typing import TYPE_CHECKING, Any, Final, Protocol, cast
 
 from barrel_p2p.errors import Exit, Refused
-from barrel_p2p.process.call import GEN_CAST, RemoteCall, is_awaited
+from barrel_p2p.process.call import RemoteCall, is_awaited, is_cast, is_one_way
 from barrel_p2p.process.incidents import MAX_SUBJECT
+from barrel_p2p.process.middleware import CallInfo
 from barrel_p2p.process.names import ServerName
 from barrel_p2p.process.process import Process
 from barrel_p2p.process.reasons import is_orderly, user_traceback
 from barrel_p2p.process.runtime import Runtime
-from barrel_p2p.servers.callers import alias_of_call, monitor_of
+from barrel_p2p.servers.callers import alias_of_call, is_call, monitor_of
 from barrel_p2p.servers.method_calls import lacks_method
 from barrel_p2p.servers.results import NOREPLY, Stop
 from barrel_p2p.servers.server_loop import ALREADY_STARTED, REQUESTS, ServerLoop, StartFailure
@@ -28,7 +31,7 @@ from barrel_p2p.servers.stuck import Orphans
 from barrel_p2p.support.reason_text import reason_text, request_text
 from barrel_p2p.support.repeat_log import RepeatLog
 from barrel_p2p.support.shown import name_text, shown
-from barrel_p2p.term.types import Atom, Pid, Reference
+from barrel_p2p.term.types import Pid, Reference
 
 if TYPE_CHECKING:
     from barrel_p2p.servers.gen_server import GenServer
@@ -73,7 +76,7 @@ class _PoolResolver(Protocol):
 
 
 class PooledLoop(ServerLoop):
-    __slots__ = ("_casts", "_errors", "_offering", "_servers", "_service", "orphans")
+    __slots__ = ("_errors", "_offering", "_servers", "_service", "orphans")
 
     orphans: Orphans
 
@@ -84,19 +87,27 @@ class PooledLoop(ServerLoop):
         self._servers: Final = resolver.serving
         self._service: Final = name.name
         self._errors: Final = RepeatLog(logger, logging.ERROR, runtime.loop)
-        self._casts = 0  # that have begun
 
-    def finished_casts(self) -> int:
-        return self._casts - _is_cast(self.message)
+    def open_casts(self) -> Iterator[object]:
+        """An object that stands for each unfinished cast. The running ones come first, and one may come twice."""
+        if self.methods is not None:
+            yield from (from_ for from_ in self.methods.running.values() if is_one_way(from_[1]))
+        held = () if self.waiting is None else self.waiting.queue.calls.values()
+        messages = chain([self.message], (call.message for call in held), self.process.mailbox)
+        for message in filter(is_cast, messages):
+            yield message[1] if is_call(message) else message  # A task keeps only the ``from_`` of a typed cast.
 
-    def open_casts(self) -> int:
-        return sum(map(_is_cast, (self.message, *self.process.mailbox)))
+    def count_casts(self) -> int:
+        return len(set(map(id, self.open_casts())))
 
     def _enter(self) -> None:
         self.process.slice_s = SLICE_S
         self.process.pause_turns = PAUSE_TURNS
         self.orphans = Orphans(self, self._subject())
         self._servers.add(self)
+
+    def _call_info(self, method: str, caller: str | None) -> CallInfo:
+        return CallInfo("pool", str(name_text(self._service, MAX_SUBJECT)), method, caller)
 
     def _subject(self) -> str:
         return f"{name_text(self._service, MAX_SUBJECT)} ({self.server._title})"
@@ -114,9 +125,7 @@ class PooledLoop(ServerLoop):
 
     async def _admits(self, message: Any) -> bool:
         alias = message[1][1].tail if type(message) is RemoteCall else alias_of_call(message)
-        if alias is None:
-            self._casts += _is_cast(message)
-        else:
+        if alias is not None:
             peer = self.process.runtime.peers.get(alias.node)
             is_watched = peer is not None and alias._etf in peer.watched  # The usual case, without the cost of a call.
             if not is_watched and not is_awaited(self.process, message[1], alias._etf):
@@ -146,7 +155,7 @@ class PooledLoop(ServerLoop):
         return callback in REQUESTS
 
     def _request_failed(self, address: Any, tag: Any, reason: Any) -> None:
-        if address is None:
+        if address is None or is_one_way(tag):
             return
         monitors = self.process.monitored_by or {}
         monitor = monitor_of(self.process, address)
@@ -204,7 +213,3 @@ def _cause_of(error: BaseException) -> tuple[object, ...]:
     """Errors of one class with the same traceback are repetitions. Their texts often quote the request."""
     places = tuple((frame.f_code.co_filename, line) for frame, line in walk_tb(error.__traceback__))
     return type(error), places or shown(error)
-
-
-def _is_cast(message: Any) -> bool:
-    return isinstance(message, tuple) and len(message) == 2 and type(message[0]) is Atom and message[0] == GEN_CAST

@@ -19,7 +19,7 @@ from barrel_p2p.process.api import exit, process_flag, unlink
 from barrel_p2p.process.call import GEN_CAST
 from barrel_p2p.process.current import current_process
 from barrel_p2p.process.process import Process
-from barrel_p2p.process.reasons import KILL, SHUTDOWN, is_orderly, is_word
+from barrel_p2p.process.reasons import KILL, SHUTDOWN, is_orderly, is_word, user_traceback
 from barrel_p2p.process.signals import Monitor
 from barrel_p2p.process.steps import Steps
 from barrel_p2p.process.system import sendable
@@ -27,7 +27,7 @@ from barrel_p2p.process.timers import send_after
 from barrel_p2p.servers.child import Child, ChildSpec
 from barrel_p2p.support.backoff import Backoff
 from barrel_p2p.support.futures import set_result
-from barrel_p2p.support.reason_text import ReasonText, reason_text
+from barrel_p2p.support.reason_text import ReasonText, message_text, reason_text
 from barrel_p2p.support.shown import Shown
 from barrel_p2p.term.types import Atom, Pid
 
@@ -81,7 +81,7 @@ class Supervision:
         return answer if caller.node == self._process.runtime.name else sendable(answer)
 
     def report_unexpected(self, message: Any) -> None:
-        logger.error("supervisor %s got an unexpected message: %s", self._process, Shown(message))
+        logger.error("supervisor %s got an unexpected message: %s", self._process, message_text(message))
 
     # --- starts and restarts ------------------------------------------------------------------------------------------
 
@@ -151,7 +151,11 @@ class Supervision:
 
     def report_failed_restart(self, child: Child, error: StartError) -> None:
         text = "supervisor %s: child %r could not be restarted: %s"
-        logger.error(text, self._process, child.spec.id, ReasonText(error.reason))
+        process = self._process
+        trace = None if error.__cause__ is None else user_traceback(error.__cause__)
+        logger.error(text, process, child.spec.id, ReasonText(error.reason), exc_info=trace)
+        detail = f"its child {Shown(child.spec.id)} can't start: {reason_text(error.reason)}"
+        process.runtime.incidents.add("restarting", process.title, detail, lasts_s=child.spec.max_backoff or 0)
 
     def _add_to_metric(self, restarts: int) -> None:
         counts = self._process.runtime.restarts

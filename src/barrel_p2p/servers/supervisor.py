@@ -17,8 +17,8 @@ from barrel_p2p.process.current import current_process
 from barrel_p2p.process.reasons import EXIT, SHUTDOWN, is_signal, is_word
 from barrel_p2p.servers.child import Child, ChildSpec
 from barrel_p2p.servers.gen_server import GenServer
+from barrel_p2p.servers.mistakes import callback_error
 from barrel_p2p.servers.results import IGNORE, Stop
-from barrel_p2p.servers.server_loop import callback_error
 from barrel_p2p.servers.start import start_server
 from barrel_p2p.servers.supervision import (
     ERROR,

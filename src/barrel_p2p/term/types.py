@@ -104,6 +104,9 @@ class Pid:
     def __reduce__(self) -> tuple[Any, ...]:
         return (Pid, (self.node, self.id, self.serial, self.creation))
 
+    def __dir__(self) -> list[str]:
+        return [name for name in dir(Pid) if hasattr(Pid, name)]  # without those of ``servers/pid_advice.py``
+
 
 class _Value:
     """A term that is compared and hashed by what ``__reduce__`` returns: its class and its parts."""

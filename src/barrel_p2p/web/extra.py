@@ -18,7 +18,8 @@ def make_app(source: Source, hosts: Sequence[str], node: Node | None = None) -> 
     """Return the dashboard of a source. Without ``node``, there is only the page."""
     with needs_extra():
         from barrel_p2p.web.site import site
-    return site(source, hosts, node)
+
+        return site(source, hosts, node)
 
 
 @contextmanager

@@ -30,7 +30,6 @@ from barrel_p2p.web.view import view
 from barrel_p2p.web.watch import Watch
 
 PAGE: Final = Path(__file__).parent / "page"
-PLOTLY: Final = str(files("plotly") / "package_data")  # raises ModuleNotFoundError
 PROBES: Final = ("/healthz", "/readyz")  # they tell nothing about the cluster, and probes use any host name
 HEADERS: Final = {
     # Plotly sets styles on its elements.
@@ -45,6 +44,21 @@ HEADERS: Final = {
 
 def site(source: Source, hosts: Sequence[str], node: Node | None) -> Starlette:
     """The application. Without ``node`` there is only the page."""
+    try:
+        routes = _of_the_page(source)
+    except ModuleNotFoundError:
+        if node is None:
+            raise
+        routes = [
+            Route("/", PlainTextResponse("this page needs its extra: pip install jinja2 plotly starlette uvicorn", 501))
+        ]
+    if node is not None:
+        routes += _of_the_node(node)
+    return Starlette(routes=routes, middleware=[Middleware(Guard, hosts=hosts)])
+
+
+def _of_the_page(source: Source) -> list[Route | Mount]:
+    plotly = str(files("plotly") / "package_data")
     watch = Watch(source)
     templates = Environment(loader=FileSystemLoader(PAGE), autoescape=True, trim_blocks=True, lstrip_blocks=True)
     template = templates.get_template("page.html")  # now, because an upgrade may replace the file
@@ -57,13 +71,11 @@ def site(source: Source, hosts: Sequence[str], node: Node | None) -> Starlette:
         shown = view(look, source.target, request.query_params.get("node"))
         return HTMLResponse(template.render(shown))
 
-    routes = [
+    return [
         Route("/", page),
-        *(() if node is None else _of_the_node(node)),
         Mount("/page", StaticFiles(directory=PAGE)),
-        Mount("/plotly", StaticFiles(directory=PLOTLY)),
+        Mount("/plotly", StaticFiles(directory=plotly)),
     ]
-    return Starlette(routes=routes, middleware=[Middleware(Guard, hosts=hosts)])
 
 
 def _of_the_node(node: Node) -> list[Route]:

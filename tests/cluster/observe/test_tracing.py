@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from barrel_p2p import Atom, GenServer, Node, call, cast, receive, self_pid, send
+from barrel_p2p import Atom, GenServer, Node, RemoteError, call, cast, receive, self_pid, send, via
 from barrel_p2p.distribution.control import Op, with_token, without_token
 from barrel_p2p.distribution.remote.trace_token import MAX_HEADERS, TRACE, Propagation
 from barrel_p2p.process import system
@@ -142,7 +142,7 @@ def propagation() -> Iterator[Propagation]:
 )
 def test_tokens_that_are_not_ours_are_skipped(propagation: Propagation, token: Any) -> None:
     assert propagation.incoming(token, REQUEST) is REQUEST
-    with propagation.entered(token):
+    with propagation.trace_in(token)():
         pass
 
 
@@ -182,3 +182,33 @@ async def test_a_remote_call_does_not_join_the_trace_that_opened_the_connection(
         alice, bob = await pair(cluster)
         await bob.connect(alice.name)
     assert await alice.rpc(bob.name, "shop", "here") == 0
+
+
+async def test_servers_pools_and_functions_have_a_span_each(cluster, monkeypatch):
+    spans = []
+
+    class Recorder(sdk.SpanProcessor):
+        def on_end(self, span):
+            spans.append((span.name, span.parent.span_id, span.attributes.get("error.type")))
+
+    provider = sdk.TracerProvider()
+    provider.add_span_processor(Recorder())
+    monkeypatch.setattr(trace, "get_tracer_provider", lambda: provider)
+    alice, bob = await pair(cluster)
+    instance = await Shop.start(name=via("pool", "shops"), node=bob)
+    bob.export(divmod, module="shop")
+    for node in alice, bob, bob:
+        propagate(node)
+    with TRACER.start_as_current_span("order") as order:
+        await call(("shop", bob.name), "tea")
+        await call(instance, "tea")
+        with pytest.raises(RemoteError):
+            await alice.rpc(bob.name, "shop", "divmod", [1, 0])
+        propagate(bob, on=False)
+        await call(instance, "tea")
+    parent = order.get_span_context().span_id
+    assert spans == [
+        ("Shop/handle_call", parent, None),
+        ("shops/handle_call", parent, None),
+        ("shop/divmod", parent, "ZeroDivisionError"),
+    ]

@@ -196,6 +196,13 @@ async def test_browsers_share_the_looks_and_without_browsers_nothing_is_asked(al
     assert (await get(site, "/metrics")).status == 404, "the node of the command is nobody's business"
 
 
+async def test_only_the_page_needs_plotly(cluster, monkeypatch):
+    monkeypatch.setitem(sys.modules, "plotly", None)
+    site = app(await cluster.node("alice"))
+    assert (await get(site, "/metrics")).status == 200
+    assert "needs its extra" in (await get(site, "/")).text
+
+
 def test_without_the_extra_the_error_says_what_to_install(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delitem(sys.modules, "barrel_p2p.web.site", raising=False)
     monkeypatch.setitem(sys.modules, "jinja2", None)

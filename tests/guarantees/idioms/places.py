@@ -2,8 +2,20 @@
 
 from functools import partial
 
-from barrel_p2p import call, cast, entity, send, spawn, via
-from guarantees.idioms.program import Life, Order, Server, Shop, Visit, offloading, runs, upload, user_code, validator
+from barrel_p2p import call, cast, cast_method, entity, send, spawn, via
+from guarantees.idioms.program import (
+    Life,
+    Order,
+    Server,
+    Shop,
+    Visit,
+    offloading,
+    own_request,
+    runs,
+    upload,
+    user_code,
+    validator,
+)
 from harness.waiting import until
 
 TIMEOUT_S = 60
@@ -15,6 +27,8 @@ def prepare(place, host):
     host.export(user_code, module="shop")
     host.export(offloading, module="shop")
     host.streams.register_acceptor("upload", upload)
+    if "middleware" in place:
+        host.around_calls(own_request)
     match place.split():
         case ["reminder", _]:
             host.reminders.handle("order", lambda key, order: user_code(order))
@@ -52,6 +66,8 @@ async def ask(role, handler, host, caller, way):
         case ["streamed", "method"]:
             async for _ in handle.streamed(Order(way)):
                 pass
+        case [name, "cast"]:
+            cast_method(getattr(handle, name), Order(way))
         case [name, "method"]:
             await getattr(handle, name)(Order(way))
 
@@ -88,8 +104,13 @@ PLACES = {
     "stream handler": send_upload,
     "map validator": lambda _, caller, way: caller.maps.open("orders").update({way: Order(way)}),
     **{f"{role} {each}": partial(ask, role, each) for role in ("server", "pool", "entity") for each in HANDLERS},
+    "pool cast of limited method": partial(ask, "pool", "limited cast"),
+    "entity cast of plain method": partial(ask, "entity", "plain cast"),
+    "pool middleware of serial method": partial(ask, "pool", "plain method"),
+    "server middleware of cancellable method": partial(ask, "server", "cancellable method"),
+    "entity middleware of concurrent method": partial(ask, "entity", "concurrent method"),
     "entity atomic method": partial(ask, "entity", "atomic method"),
     "entity handle_reminder": partial(ask, "entity", "remind method"),
-    **{f"server {each}": partial(end_server, each) for each in ("init", "terminate")},
+    **{f"server {each}": partial(end_server, each) for each in ("init", "terminate", "after yield")},
     **{f"entity {each}": partial(end_entity, each) for each in ("init", "terminate", "handoff")},
 }

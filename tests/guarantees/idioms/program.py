@@ -3,7 +3,7 @@
 import asyncio
 import sys
 import weakref
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from typing import NamedTuple
@@ -111,6 +111,15 @@ async def offloading(order):
             await offload(user_code_at_once, order)
 
 
+@contextmanager
+def own_request(call):
+    token = request.set(None)
+    try:
+        yield
+    finally:
+        request.reset(token)
+
+
 async def upload(stream):
     way = await stream.read()
     await user_code(Order(way.decode()))
@@ -164,6 +173,8 @@ class Life(GenServer):
     async def init(self, key):
         self.callback, self.way = key
         await self.run_in("init")
+        yield
+        await self.run_in("after yield")
 
     async def handoff(self):
         await self.run_in("handoff")

@@ -36,6 +36,13 @@ class Worker(bp.GenServer):
             yield number
 
 
+class Holder(bp.GenServer):
+    async def init(self):
+        await asyncio.sleep(MOMENT_S)
+        yield
+        await asyncio.sleep(MOMENT_S)
+
+
 class Cart(bp.Entity):
     kind = "cart"
 

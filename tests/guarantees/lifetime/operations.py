@@ -3,7 +3,7 @@
 import asyncio
 import inspect
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from dataclasses import dataclass
 from functools import partial
 
@@ -29,7 +29,7 @@ from barrel_p2p import (
     global_,
     via,
 )
-from guarantees.lifetime.bench import MOMENT_S, POOL, Cart, Tree, Worker
+from guarantees.lifetime.bench import MOMENT_S, POOL, Cart, Holder, Tree, Worker
 
 # The columns. ``situations.py`` describes each.
 CANCELLATIONS = ("cancelled", "timed_out", "in_cancel_scope")
@@ -134,6 +134,7 @@ NODE = [
     Operation("Node.rpc", lambda b: b.node.rpc(b.peer, "m", "sleep", [MOMENT_S], None), NodeDown),
     Operation("Node.rpc_multicall", lambda b: b.node.rpc_multicall([b.peer, b.node.name], "m", "sleep", [0], None)),
     Operation("Node.rpc_cast", lambda b: b.node.rpc_cast(b.peer, "m", "sleep", [0]), has_effect=True),
+    Operation("Node.around_calls", lambda b: b.node.around_calls(nullcontext), situations=STARTED),
     Operation("Node.monitor_node", lambda b: b.node.monitor_node(b.peer), in_process=True),
 ]
 
@@ -223,6 +224,7 @@ SERVERS = [
     Operation("wait_response", lambda b: bp.wait_response(request(b), None), NodeDown),
     Operation("multi_call", lambda b: bp.multi_call([b.peer], "worker", WORK, node=b.node)),
     starting("GenServer.start", lambda b: Worker.start(node=b.node)),
+    starting("GenServer.start, with yield", lambda b: Holder.start(node=b.node)),
     starting("GenServer.start, named", lambda b: Worker.start(name="new", node=b.node)),
     starting("GenServer.start, global", lambda b: Worker.start(name=global_("new"), node=b.node), StartError),
     starting("GenServer.start, pool", lambda b: Worker.start(name=via("pool", "new"), node=b.node)),
@@ -322,6 +324,7 @@ ENTITIES = [
     hosted("call, entity", lambda b: cart(b).add(), CallTimeout, has_effect=True),
     hosted("call, atomic", lambda b: cart(b).pay(), CallTimeout, has_effect=True),
     hosted("call, items of an entity", lambda b: collect(cart(b).count()), CallTimeout),
+    hosted("cast_method", lambda b: bp.cast_method(cart(b).add), has_effect=True),
     hosted("cast, entity", cast, has_effect=True),
     hosted("stop, entity", lambda b: stop(b, bp.entity("cart", b.new_key())), CallTimeout),
     hosted("Entities.register", lambda b: b.node.entities.register(b.new_key(), Worker), has_effect=True),

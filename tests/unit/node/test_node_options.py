@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import tomllib
+from collections.abc import Sequence
 from pathlib import Path
 from typing import get_type_hints
 
@@ -18,7 +19,9 @@ from harness.paths import ROOT
 
 
 def test_editors_know_every_option_and_its_type() -> None:
-    assert get_type_hints(NodeOptions) == get_type_hints(Options), "add new options to node/node_options.py as well"
+    kept = get_type_hints(Options)
+    taken = {name: Sequence[str] if hint == tuple[str, ...] else hint for name, hint in kept.items()}
+    assert get_type_hints(NodeOptions) == taken, "add new options to node/node_options.py as well"
 
 
 def test_the_version_is_that_of_the_package() -> None:

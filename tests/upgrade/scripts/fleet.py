@@ -14,6 +14,15 @@ class Worker(GenServer):
         return self_pid().node
 
 
+class Tally(GenServer):
+    total = 0
+
+    @method
+    async def add(self, amount, times=1):
+        self.total += amount * times
+        return self.total
+
+
 class Fleet:
     def __init__(self, node):
         self.node = node
@@ -49,6 +58,18 @@ class Fleet:
         with suppress(CallTimeout):
             await call(via("pool", "work"), ("work", 1000), 0.2)
         return max(await asyncio.gather(*(self.call("pool", ("work", 0.05)) for _ in range(3))))
+
+    async def offer_tally(self):
+        await Tally.start(name=via("pool", "work"))
+
+    async def cast_to_tally(self):
+        from barrel_p2p import cast_method  # since 0.8.0
+
+        await self.call("pool", ("add", 0))
+        tally = Tally.at(via("pool", "work"), timeout=PATIENCE)
+        cast_method(tally.add, 1)
+        cast_method(tally.add, times=2, amount=3)
+        return await tally.add(0)
 
     async def rush(self):
         await until(lambda: len(self.node.registry.lookup("work")) == 2, "both instances are known")

@@ -16,7 +16,9 @@ from types import ModuleType
 from typing import Any
 
 from barrel_p2p.errors import ConfigError, Exit, ExitReason, RemoteError
+from barrel_p2p.process.crash_context import take_crash_context
 from barrel_p2p.process.current import current_process
+from barrel_p2p.process.middleware import CallInfo, is_of_library, run_within
 from barrel_p2p.process.reasons import error_term, reason_of, ungrouped, user_traceback
 from barrel_p2p.process.steps import classify
 from barrel_p2p.support.reason_text import ReasonText
@@ -69,27 +71,30 @@ class Exports:
     def find(self, module: str, name: str) -> Callable[..., Any] | None:
         return self._functions.get((module, name)) or self._built_in.get((module, name))
 
-    async def apply(self, module: str, name: str, args: list[Any]) -> Any:
+    async def apply(self, module: str, name: str, args: list[Any], caller: Atom | None) -> Any:
         """Run an exported function. Raises ``Undefined`` if none of that name takes these arguments."""
         function = self.find(module, name)
         if function is None or not _takes(function, args):
             raise Undefined(module, name, args)
-        result = function(*args)
-        return await result if inspect.isawaitable(result) else result
+        middleware = current_process().runtime.middleware
+        if middleware and not is_of_library(function):
+            call = CallInfo("function", str(module), str(name), None if caller is None else str(caller))
+            return await run_within(middleware, call, _result_of, function, args)
+        return await _result_of(function, args)
 
     async def execute(self, module: Any, name: Any, args: Any, caller: Atom | None, *, is_cast: bool) -> Outcome:
         """Run an exported function, log its failure, and return how it ended. Raises only what ends its process."""
         if not (isinstance(module, str) and isinstance(name, str) and isinstance(args, list)):
             return (EXIT, Atom("badarg"))
         try:
-            return (RETURN, await self.apply(module, name, args))
+            return (RETURN, await self.apply(module, name, args, caller))
         except BaseException as error:
             match classify(error, current_process()):
                 case "refused":
                     return (RETURN, ungrouped(error))
                 case "interrupted":
                     raise
-            _log_failure(caller, (module, name), error, is_cast=is_cast)
+            take_crash_context().run(_log_failure, caller, (module, name), error, is_cast=is_cast)
             return outcome_of(error)
 
 
@@ -112,6 +117,11 @@ def outcome_of(error: BaseException) -> Outcome:
     if isinstance(error, ExitReason):
         return (EXIT, error.exit_term)
     return (ERROR, *error_term(error))
+
+
+async def _result_of(function: Callable[..., Any], args: list[Any]) -> Any:
+    result = function(*args)
+    return await result if inspect.isawaitable(result) else result
 
 
 def _log_failure(caller: Atom | None, called: tuple[str, str], error: BaseException, *, is_cast: bool) -> None:

@@ -106,7 +106,7 @@ async def _report_outcome(
     ended: asyncio.Future[tuple[Outcome, Exception | None]],
 ) -> None:
     try:
-        result = await spawner.exports.apply(module, function, args)
+        result = await spawner.exports.apply(module, function, args, spawner.runtime.name)
     except Exception as error:
         if classify(error, current_process()) == "refused":
             set_result(ended, ((RETURN, ungrouped(error)), None))

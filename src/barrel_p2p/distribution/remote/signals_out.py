@@ -20,7 +20,7 @@ from barrel_p2p.distribution.remote.exports import RETURN, outcome_of
 from barrel_p2p.distribution.remote.spawner import Spawner
 from barrel_p2p.distribution.remote.trace_token import Propagation
 from barrel_p2p.errors import EncodeError, Refused
-from barrel_p2p.process.call import GEN_CALL, SYSTEM, reply_address
+from barrel_p2p.process.call import GEN_CALL, SYSTEM, is_one_way, reply_address
 from barrel_p2p.process.process import Process
 from barrel_p2p.process.reasons import NOPROC, is_word
 from barrel_p2p.process.signals import Monitor, is_answer
@@ -155,7 +155,7 @@ class SignalsOut:
             self._spawner.fail(control[1], error)
             return
         match message:
-            case (Atom() as kind, (Pid() as caller, tag), _) if kind in (GEN_CALL, SYSTEM):
+            case (Atom() as kind, (Pid() as caller, tag), _) if kind in (GEN_CALL, SYSTEM) and not is_one_way(tag):
                 runtime.send(None, reply_address(caller, tag), (tag, Refused(f"the request was not sent: {error}")))
             case _:
                 text = "a message that waited for the connection to %s is lost: %s"

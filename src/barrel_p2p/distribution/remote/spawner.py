@@ -291,7 +291,7 @@ class Spawner:
             await self._run_erpc(node, args)
             return
         try:
-            await self.exports.apply(module, function, args)
+            await self.exports.apply(module, function, args, node)
         except Undefined as undefined:
             called = printable(f"{module}:{function}/{len(args)}")
             log.info("%s asked for %s, which is not exported", node, called, extra={"peer": node})

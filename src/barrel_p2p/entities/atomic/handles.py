@@ -9,7 +9,7 @@ from typing import Any
 from barrel_p2p.entities.atomic.caller import AtomicCalls
 from barrel_p2p.entities.keys import Key
 from barrel_p2p.process.current import runtime_of
-from barrel_p2p.servers.handles import handle_class
+from barrel_p2p.servers.handles import handle_class, subclass_with
 from barrel_p2p.servers.methods import Method, methods_of
 
 
@@ -24,14 +24,14 @@ def checked_request_id(request_id: Any) -> Any:
 
 def atomic_handle_class(server: type, has_id: bool) -> type[Any]:
     """Make the class of the handles that ``Entity.ref`` returns."""
-    members: dict[str, Any] = {"__slots__": ("_request_id",)} if has_id else {"__slots__": (), "_request_id": None}
+    members: dict[str, Callable[..., Any]] = {}
     plain = handle_class(server)
     for name, method in methods_of(server).items():
         if method.atomic or has_id:
             members[name] = wraps(method.function)(_caller(method) if method.atomic else _refuser(method))
         else:
             members[name] = vars(plain)[name]
-    return type(server.__name__, (plain,), members)
+    return subclass_with(members, plain, server, slots=("_request_id",) if has_id else ())
 
 
 def _caller(method: Method) -> Callable[..., Any]:

@@ -10,6 +10,7 @@ must not keep it from ending, so it leaves more and more calls to its successor:
    streams.
 
 Calls that wait for their ``max_concurrency`` are left to the successor too, unless a call of another name is open.
+The casts of concurrent methods are finished like calls, but begin only while a caller of step 1 waits.
 """
 
 from __future__ import annotations
@@ -26,16 +27,20 @@ from barrel_p2p.entities.reminders.migrate import REMIND
 from barrel_p2p.entities.request import call_in
 from barrel_p2p.entities.routing.probes import PROBE
 from barrel_p2p.process.api import receive
+from barrel_p2p.process.call import is_cast
 from barrel_p2p.process.process import RUNNING
 from barrel_p2p.process.reasons import SHUTDOWN, TIMEOUT, user_traceback
 from barrel_p2p.process.stacks import stack_text
 from barrel_p2p.process.steps import cancels_of, is_unwinding
+from barrel_p2p.servers.callers import is_call
+from barrel_p2p.servers.method_calls import name_in
 from barrel_p2p.servers.methods import methods_of
 from barrel_p2p.servers.results import NOREPLY, Stop
 from barrel_p2p.support.clock import Timers
 
 log = logging.getLogger("barrel_p2p.entities")
 
+CASTS: Final = b""  # Among the open calls, this reference stands for all running casts.
 POLL_INTERVAL_S: Final = 0.05  # The interval at which a draining process checks whether its calls are answered.
 HAND_OVER_S: Final = 10.0  # The time for ``handoff``, the last save and ``terminate`` after ``drain_timeout``.
 
@@ -100,7 +105,7 @@ class Drain:
 
     def may_need(self, method: str) -> bool:
         """Whether an open call may depend on the waiting calls of a limited method."""
-        return any(name != method for name in self._awaited.values())
+        return any(name != method for ref, name in self._awaited.items() if ref != CASTS)
 
     async def next_message(self, timeout: float | None) -> Any:
         slow = set(self._awaited.values())
@@ -110,6 +115,8 @@ class Drain:
             return TIMEOUT
 
     def _takes(self, message: Any, slow_names: set[str]) -> bool:
+        if self._is_concurrent_cast(message):
+            return self._step is _Step.ALL_CALLS and any(ref != CASTS for ref in self._awaited)
         if self._step is _Step.ALL_CALLS:
             return True
         call = call_in(message)
@@ -121,6 +128,12 @@ class Drain:
         if method is not None and not method.concurrent and not method.streams:
             return True
         return self._step is _Step.OTHER_NAMES and call.name not in slow_names
+
+    def _is_concurrent_cast(self, message: Any) -> bool:
+        if not (is_cast(message) and is_call(message)):
+            return False
+        method = methods_of(type(self._entity.server)).get(name_in(message[2]))
+        return method is not None and method.concurrent
 
     def _advance(self) -> bool:
         """Note which calls have ended. Return whether the process must look at its mailbox again."""

@@ -41,6 +41,7 @@ from barrel_p2p.errors import DecodeError, StateUnavailable
 from barrel_p2p.process.isolation import Isolation
 from barrel_p2p.process.reasons import KILL
 from barrel_p2p.servers.gen_server import GenServer
+from barrel_p2p.servers.mistakes import new_server
 from barrel_p2p.servers.server_loop import StartFailure
 from barrel_p2p.storage.contract import unavailable
 from barrel_p2p.support.futures import set_result
@@ -192,7 +193,7 @@ class HostDriver(Driver):
         try:
             if key.id in self._edits:
                 await self._edits[key.id].wait()
-            server = self._make()
+            server = new_server(self._make)
             lease = StateLease(self.states, self._waits, key, server)
             state = await lease.open()
             self._starting[key.id] = _Fetched(server, lease, state)

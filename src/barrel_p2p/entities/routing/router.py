@@ -35,11 +35,11 @@ from barrel_p2p.errors import (
     StateUnavailable,
 )
 from barrel_p2p.membership.unleased import is_gone
-from barrel_p2p.process.call import GEN_CALL, GEN_CAST, NamedCall, isolated, overloaded
+from barrel_p2p.process.call import GEN_CALL, NamedCall, is_cast, isolated, overloaded
 from barrel_p2p.process.isolation import Isolation
 from barrel_p2p.process.names import Resolver, ServerName, entity
 from barrel_p2p.process.process import Gate, Process
-from barrel_p2p.process.reasons import NOCONNECTION, TIMEOUT, is_signal
+from barrel_p2p.process.reasons import NOCONNECTION, TIMEOUT
 from barrel_p2p.process.signals import Monitor
 from barrel_p2p.process.traced import Within
 from barrel_p2p.storage.contract import PARTS
@@ -212,7 +212,7 @@ class Router(Driver, Resolver):
     def _send_to(self, pid: Pid, sender: Process | None, message: Any) -> None:
         process = self._runtime.find(pid)
         message = isolated(process, message)
-        if process is not None and self._runtime.tracing.capture is not None and is_signal(message, GEN_CAST, 2):
+        if process is not None and self._runtime.tracing.capture is not None and is_cast(message):
             message = self._runtime.tracing.local(message)
         self._runtime.send_here(sender, pid, message)
 

@@ -175,6 +175,9 @@ class VirtualLoop(asyncio.AbstractEventLoop):
     def create_task(self, coro: Any, **options: Any) -> asyncio.Task[Any]:
         return asyncio.Task(coro, loop=self, **options)
 
+    def get_task_factory(self) -> None:
+        return None
+
     def run_in_executor(self, executor: Any, func: Callable[[*Args], Any], *args: *Args) -> asyncio.Future[Any]:
         """Run the function in the next turn, because a thread would make runs differ."""
 

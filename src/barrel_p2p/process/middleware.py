@@ -1,0 +1,100 @@
+"""Middleware: the context managers that ``Node.around_calls`` puts around the handlers of a program."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import AbstractAsyncContextManager, AbstractContextManager
+from contextvars import copy_context
+from dataclasses import dataclass
+from inspect import iscoroutine
+from typing import Any, Literal
+
+from barrel_p2p.errors import Refused
+from barrel_p2p.process.crash_context import forget_crash, note_crash
+from barrel_p2p.process.reasons import ungrouped
+
+
+@dataclass(frozen=True, slots=True)
+class CallInfo:
+    """A call or a cast that a node is about to handle, for ``Node.around_calls``.
+
+    Attributes:
+        role: What handles it.
+        target: The class of a server, the name of a pool, the kind of an entity, or the module of a function.
+        method: The marked method or the function, or else ``handle_call`` or ``handle_cast``.
+        caller: The node that the request names as its sender, which proves nothing. None for a plain ``cast``.
+        key: The key of an entity. None for the other roles.
+    """
+
+    role: Literal["server", "pool", "entity", "function"]
+    target: str
+    method: str
+    caller: str | None
+    key: Any = None
+
+
+Middleware = Callable[[CallInfo], AbstractContextManager[object] | AbstractAsyncContextManager[object]]
+
+
+def is_of_library(code: object) -> bool:
+    """Whether a class or a function is the library's own."""
+    return str(getattr(code, "__module__", "")).startswith("barrel_p2p.")
+
+
+async def run_within(
+    middleware: Sequence[Middleware], call: CallInfo, handler: Callable[..., Awaitable[Any]], *arguments: Any
+) -> Any:
+    """Await ``handler(*arguments)`` within all middleware, of which the first is the outermost.
+
+    The result of ``__exit__`` is ignored. If it could swallow an exception, an atomic method would store half its work.
+    """
+    if not middleware:
+        return await handler(*arguments)
+    factory, *inner = middleware
+    manager = factory(call)
+    await _enter(manager)
+    try:
+        result = await run_within(inner, call, handler, *arguments)
+    except BaseException as error:
+        _note(error)
+        await _exit(manager, error)
+        raise
+    await _exit(manager, None)
+    return result
+
+
+async def _enter(manager: object) -> None:
+    if isinstance(manager, AbstractAsyncContextManager):
+        await manager.__aenter__()
+    elif isinstance(manager, AbstractContextManager):
+        manager.__enter__()
+    else:
+        if iscoroutine(manager):
+            manager.close()
+        raise TypeError(
+            f"a factory of around_calls must return a context manager, not {type(manager).__name__}: use "
+            "@contextmanager or @asynccontextmanager, and nullcontext() to skip a call"
+        )
+
+
+async def _exit(
+    manager: AbstractContextManager[object] | AbstractAsyncContextManager[object], error: BaseException | None
+) -> None:
+    info = (None, None, None) if error is None else (type(error), error, error.__traceback__)
+    try:
+        if isinstance(manager, AbstractAsyncContextManager):
+            await manager.__aexit__(*info)
+        else:
+            manager.__exit__(*info)
+    except BaseException as replacement:
+        _note(replacement)
+        raise
+    finally:
+        del error, info  # The traceback may hold this frame.
+
+
+def _note(error: BaseException) -> None:
+    if isinstance(ungrouped(error), Refused):
+        forget_crash()
+    else:
+        note_crash(copy_context())

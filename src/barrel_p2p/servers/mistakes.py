@@ -1,0 +1,78 @@
+"""Common mistakes in the class of a server, each with a message that names the remedy."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from inspect import isasyncgenfunction, iscoroutinefunction, unwrap
+from typing import TYPE_CHECKING, Any, Final, TypeVar
+
+from barrel_p2p.process.middleware import is_of_library
+from barrel_p2p.process.process import Process
+from barrel_p2p.process.reasons import is_orderly
+from barrel_p2p.process.runtime import Runtime
+
+if TYPE_CHECKING:
+    from barrel_p2p.servers.gen_server import GenServer
+
+Server = TypeVar("Server")
+
+USE_INIT: Final = "a server gets its arguments in `async def init(self, ...)`, and not in __init__"
+
+
+def new_server(make: Callable[[], Server]) -> Server:
+    try:
+        return make()
+    except TypeError as error:
+        if isinstance(make, type) and _is_from_own_frame(error):
+            raise TypeError(f"{error}: {USE_INIT}") from None
+        raise
+
+
+def warn_of_unused_arguments(server: GenServer, runtime: Runtime) -> None:
+    """Call this for a start that has arguments."""
+    kind = type(server)
+    has_constructor = kind.__init__ is not object.__init__ and not is_of_library(kind.__init__)
+    if has_constructor and is_of_library(server.init):
+        runtime.once.warning("%s ignores the arguments of its start: %s", server._title, USE_INIT, cause=server._title)
+
+
+def warn_of_skipped_terminate(server: GenServer, process: Process) -> None:
+    """Call this when an exit signal has ended the loop of a server."""
+    if is_orderly(process.exit_reason) and not is_of_library(server.terminate):
+        text = (
+            "%s was shut down without its terminate. Clean up after a yield in init, or call "
+            'process_flag("trap_exit", True) there'
+        )
+        process.runtime.once.warning(text, server._title, cause=server._title)
+
+
+def init_error(error: BaseException, server: GenServer) -> BaseException:
+    """``error``, or a clearer one if something has awaited an ``init`` that can't be awaited."""
+    if not _is_failed_await(error):
+        return error
+    name = f"{server._title}.init"
+    if _is_from_own_frame(error) and isasyncgenfunction(unwrap(server.init)):
+        return TypeError(f"{name} may yield without a decorator: remove @asynccontextmanager")
+    inits = [vars(base).get("init") for base in type(server).__mro__[1:]]
+    if "async_generator" in str(error) and any(map(isasyncgenfunction, inits)):
+        advice = "write `async with asynccontextmanager(super().init)(...):`, and yield in that block"
+        clearer = TypeError(f"{name} can't await an init that yields: {advice}")
+        return clearer.with_traceback(error.__traceback__)
+    return callback_error(error, server.init, name)
+
+
+def callback_error(error: BaseException, function: Any, name: str) -> BaseException:
+    """``error``, or a clearer one if the callback is a plain ``def`` and ``await`` failed on its result."""
+    if _is_failed_await(error) and _is_from_own_frame(error) and not iscoroutinefunction(function):
+        return TypeError(f"{name} must be an async def")
+    return error
+
+
+def _is_failed_await(error: BaseException) -> bool:
+    return type(error) is TypeError and "await" in str(error)
+
+
+def _is_from_own_frame(error: BaseException) -> bool:
+    """Whether the frame that has caught an error has also raised it."""
+    trace = error.__traceback__
+    return trace is not None and trace.tb_next is None

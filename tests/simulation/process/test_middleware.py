@@ -1,0 +1,168 @@
+"""``node.around_calls`` surrounds each handler of the program once, in its own task, and none of the library's."""
+
+import asyncio
+from contextlib import asynccontextmanager, contextmanager, suppress
+
+import pytest
+
+from barrel_p2p import (
+    CallError,
+    CallInfo,
+    Entity,
+    GenServer,
+    Refused,
+    Supervisor,
+    call,
+    cast,
+    cast_method,
+    export_observer,
+    method,
+    send,
+    via,
+)
+from harness.stories import story
+
+WORKERS = via("pool", "workers")
+events = []
+
+
+@pytest.fixture(autouse=True)
+def no_events():
+    events.clear()
+
+
+def note(what="handler"):
+    events.append((what, asyncio.current_task()))
+
+
+@contextmanager
+def outer(call):
+    note(call)
+    yield
+    note("outer exit")
+
+
+@asynccontextmanager
+async def inner(call):
+    note("inner")
+    yield
+    await asyncio.sleep(0.1)
+    note("inner exit")
+
+
+class Worker(GenServer):
+    async def handle_call(self, request, from_=None):
+        note()
+
+    handle_cast = handle_info = handle_call
+
+    @method
+    async def plain(self, *, fails=False):
+        note()
+        if fails:
+            raise KeyError("tea")
+
+    @method(max_concurrency=2)
+    async def limited(self):
+        note()
+
+    @method(cancellable=True)
+    async def cancellable(self):
+        note()
+
+    @method
+    async def items(self):
+        yield 1
+        note()
+
+
+class Cart(Entity):
+    kind = "cart"
+
+    async def init(self, key, state=None):
+        self.total = state or 0
+
+    @method(atomic=True)
+    async def add(self, amount):
+        note()
+        await self.save(self.total + amount)
+        if amount < 0:
+            raise ValueError("too little")
+        return self.total + amount
+
+
+async def serve(node):
+    await Worker.start(name="worker")
+    await Worker.start(name=WORKERS)
+    await Supervisor.start_link([], name="tree")
+    node.entities.register(Cart)
+    node.export(note, module="shop")
+    export_observer(node)
+
+
+async def read(items):
+    return [item async for item in items]
+
+
+@story
+async def test_each_handler_runs_within_the_middleware(world):
+    (host,) = await world.cluster(1, serve)
+    web = await world.client(contact_nodes=[host.name])
+    host.node.around_calls(outer)
+    host.node.around_calls(inner)
+    to = ("worker", host.name)
+    worker = Worker.at(to)
+
+    async def events_of(request):
+        events.clear()
+        await web.run(request)
+        await asyncio.sleep(1)
+        assert len({task for _, task in events}) <= 1
+        return [what for what, _ in events]
+
+    for request, info in [
+        (lambda: call(to, "other"), CallInfo("server", "Worker", "handle_call", web.name)),
+        (lambda: cast(to, "other"), CallInfo("server", "Worker", "handle_cast", None)),
+        (lambda: worker.plain(fails=False), CallInfo("server", "Worker", "plain", web.name)),
+        (lambda: cast_method(worker.limited), CallInfo("server", "Worker", "limited", web.name)),
+        (worker.cancellable, CallInfo("server", "Worker", "cancellable", web.name)),
+        (lambda: read(worker.items()), CallInfo("server", "Worker", "items", web.name)),
+        (Worker.at(WORKERS).limited, CallInfo("pool", "workers", "limited", web.name)),
+        (lambda: Cart.ref(7).add(1), CallInfo("entity", "cart", "add", web.name, 7)),
+        (lambda: web.node.rpc(host.name, "shop", "note"), CallInfo("function", "shop", "note", web.name)),
+        (lambda: web.node.rpc_cast(host.name, "shop", "note"), CallInfo("function", "shop", "note", web.name)),
+    ]:
+        assert await events_of(request) == [info, "inner", "handler", "inner exit", "outer exit"]
+
+    assert await events_of(lambda: send(to, "other")) == ["handler"]
+    assert await events_of(lambda: web.node.ping(host.name)) == []
+    assert await events_of(lambda: Supervisor.which_children(("tree", host.name))) == []
+    assert await events_of(lambda: web.node.rpc(host.name, "barrel_p2p_observer", "snapshot")) == []
+
+
+@story
+async def test_middleware_replaces_an_exception_but_swallows_none(world):
+    @contextmanager
+    def refusing(call):
+        try:
+            yield
+        except KeyError as error:
+            raise Refused(f"there is no {error}") from error
+
+    (host,) = await world.cluster(1, serve)
+    host.node.around_calls(refusing)
+    host.node.around_calls(lambda call: suppress(Exception))
+    with pytest.raises(Refused, match="there is no 'tea'"):
+        await host.run(Worker.at("worker").plain, fails=True)
+    await host.run(Worker.at("worker").plain)
+    with pytest.raises(CallError, match="too little"):
+        await host.run(Cart.ref(7).add, -5)
+    assert await host.run(Cart.ref(7).add, 1) == 1
+
+
+@story
+async def test_a_factory_without_a_context_manager_gets_advice(world):
+    (host,) = await world.cluster(1, serve)
+    host.node.around_calls(inner.__wrapped__)
+    with pytest.raises(CallError, match="use @contextmanager"):
+        await host.run(Worker.at(WORKERS).plain)
