@@ -111,6 +111,7 @@ async def absence(fleet: Fleet) -> None:
     if fleet.rng.random() < 0.5:
         await fleet.stop(host)
     host.unplug()
+    fleet.ledger.has_straggler = host.running
     await asyncio.sleep(15)
     await fleet.skip_hours(fleet.rng.choice([0, 2, 20]))
     deploy = fleet.rng.choice([rolling_restart, replacement])

@@ -35,6 +35,7 @@ async def _play(fleet: Fleet, episode: Episode) -> None:
     fleet.ledger.episodes.append(episode.__name__)
     fleet.ledger.healthy = {run.number for run in fleet.runs.values()}
     fleet.ledger.broadcasts.clear()
+    fleet.ledger.has_straggler = False
     fleet.pause_s = fleet.rng.choice([0.2, 0.5, 3])
     work = asyncio.create_task(fleet.work())
     await asyncio.sleep(5)

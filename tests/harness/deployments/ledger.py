@@ -38,6 +38,7 @@ class Ledger:
         counts: By counter and run, the increments that must not be lost.
         broadcasts: The run that made each broadcast of this episode.
         healthy: The runs that no fault has touched in this episode.
+        has_straggler: A node is cut off in this episode. It may get a broadcast late, and pass it on to a new run.
         skew_s: By how much the clocks may differ.
         faults: The first example of each kind.
     """
@@ -50,6 +51,7 @@ class Ledger:
         self.counts: dict[str, dict[int, int]] = defaultdict(dict)
         self.broadcasts: dict[int, int] = {}
         self.healthy: set[int] = set()
+        self.has_straggler = False
         self.skew_s = 0.2
         self.episodes: list[str] = []
         self.faults: dict[str, str] = {}
@@ -74,8 +76,9 @@ class Ledger:
         self.counts[name].clear()
 
     def heard(self, broadcast: int, node: str, run: int) -> None:
-        if (broadcast, node) in self._hearers:
-            self.report("repeated broadcast", f"{broadcast} on {node}, runs {self._hearers[broadcast, node]} and {run}")
+        earlier = self._hearers.get((broadcast, node))
+        if earlier == run or (earlier is not None and not self.has_straggler):
+            self.report("repeated broadcast", f"{broadcast} on {node}, in the runs {earlier} and {run}")
         self._hearers[broadcast, node] = run
 
     def check_broadcasts(self, node: str, run: int) -> None:

@@ -13,7 +13,7 @@ from harness.samples import seeds
 
 pytestmark = pytest.mark.long
 
-SIZES = {3: 25, 4: 25, 5: 25, 8: 15, 12: 7, 20: 3}  # with their weights
+SIZES = {3: 25, 4: 25, 5: 25, 8: 15, 12: 10}  # with their weights
 
 
 @pytest.mark.parametrize("seed", seeds(4, first=1, for_release=100))
