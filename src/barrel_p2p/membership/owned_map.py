@@ -34,6 +34,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Hashable, Iterator, Mapping, Sequence
 from itertools import islice
+from operator import itemgetter
 from typing import Any, Final, Literal, Protocol, Required, TypedDict
 
 from msgspec import Struct
@@ -106,7 +107,7 @@ class Review(Struct, frozen=True):
 NodeOperation = NodeAlive | NodeDead | NodeRestarted | Reap | Inventory | Review
 
 
-class EntryChanged(Struct, frozen=True):
+class EntryChanged(Struct, frozen=True, gc=False):
     """An entry is shown with a new value, has ended, or is hidden because its node is dead."""
 
     name: Any
@@ -179,7 +180,7 @@ class OwnedMap:
             max_bytes=shares * share,
             share=share,
             max_tombstones=MAX_TOMBSTONES,
-            writer=lambda key: key[1],
+            writer=itemgetter(1),
         )
         self._index = OwnedIndex()
         self._awaited: dict[Atom, int] = {}  # nodes that never had a lease, and until when their entries are shown
@@ -192,6 +193,7 @@ class OwnedMap:
         self._refuted: list[Entry] = []  # such entries in the present delta
         self._superseded: list[Entry] = []  # likewise, the entries of former runs of Python nodes
         self._abandoned: list[Entry] = []  # likewise, the entries of clients that are gone
+        self._verdicts: dict[tuple[Atom, int | None], bool] = {}  # likewise, whether each of its runs is current
 
     # --- looking up ---------------------------------------------------------------------------------------------------
 
@@ -273,8 +275,9 @@ class OwnedMap:
         self._refuted = []
         self._superseded = []
         self._abandoned = []
+        self._verdicts = {}
         applied = self.state.merge(delta, wall_ms)
-        applied.changes = self._indexed(applied.changes, wall_ms)
+        applied.changes = self._indexed(applied.changes, wall_ms, are_current=all(self._verdicts.values()))
         if self._disputed:
             overruled = [self._written_over(name, stamp, wall_ms) for name, stamp in self._disputed]
             self._announce(overruled, applied, wall_ms)
@@ -308,6 +311,8 @@ class OwnedMap:
             return "invalid_value"
         if entry.node != node or entry.more:
             return "foreign_dot"
+        if self._is_of_current_run(entry, node):
+            return None
         if node in self._inventories and self._inventories[node].refutes(entry):
             self._refuted.append(entry)
             return "removed_before"
@@ -319,6 +324,26 @@ class OwnedMap:
         if has_ephemeral_name(node):  # No version vector tells the nodes that joined later when its lease has ended.
             self._abandoned.append(entry)
         return "dead_node"
+
+    def _is_of_current_run(self, entry: Entry, node: Atom) -> bool:
+        """Most deltas come from one living run. It is judged once, and its entries need no further checks."""
+        pid = None if self._pid_of is None else self._pid_of(entry)
+        if pid is not None and pid.node != node:
+            pid = None
+        run = (node, None if pid is None else pid.creation)
+        verdict = self._verdicts.get(run)
+        if verdict is None:
+            verdict = self._verdicts[run] = self._is_current(node, pid)
+        return verdict
+
+    def _is_current(self, node: Atom, pid: Pid | None) -> bool:
+        """Whether each entry of a run would be shown, whatever its stamp."""
+        is_dead = node in self._hidden or node in self._gone or not self._alive(node)
+        if is_dead or node in self._inventories:
+            return False
+        if pid is None or self._runs is None:
+            return True
+        return not (self._runs.is_former(pid, after_ms=0) or self._runs.is_superseded(pid, after_ms=0))
 
     def _is_superseded(self, entry: Entry) -> bool:
         """The margin is for the entry of a new run with a slower clock, which may overtake its first heartbeat."""
@@ -353,23 +378,28 @@ class OwnedMap:
         self._disputed.append((name, entry.stamp))
         return "own_entry"
 
-    def _indexed(self, changes: list[Change], wall_ms: int) -> list[Any]:
-        """Update the index, and return the changes that show."""
+    def _indexed(self, changes: list[Change], wall_ms: int, *, are_current: bool = False) -> list[Any]:
+        """Update the index, and return the changes that show. ``are_current``: all values are of current runs."""
         told: list[EntryChanged] = []
         for change in changes:
             new = change.new
             name, node = change.key
             index = term_key(name)
-            if new is not None and new.node is not None:
+            if new is None or new.node is None:
+                if change.removed:
+                    self._index.remove(index, node)
+                    if self._index.hide(index, node):
+                        told.append(EntryChanged(name, node, "removed"))
+            elif are_current:
+                self._index.add(index, node, new)
+                if self._index.show(index, node, new):
+                    told.append(EntryChanged(name, node, "shown"))
+            else:
                 if node != self._node and not self._alive(node) and node not in self._hidden:
                     self._await_lease(node, new.stamp, wall_ms)
                 self._index.add(index, node, new)
                 # An entry that is newer than the last heartbeat may be of a new run, whose heartbeat it has overtaken.
                 self._show_or_hide(index, new, told, is_former=self._is_former(new, hlc.wall_ms(new.stamp)))
-            elif change.removed:
-                self._index.remove(index, node)
-                if self._index.hide(index, node):
-                    told.append(EntryChanged(name, node, "removed"))
         return told
 
     def _show_or_hide(self, index: Hashable, entry: Entry, told: list[EntryChanged], *, is_former: bool) -> None:

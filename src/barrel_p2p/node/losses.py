@@ -66,9 +66,9 @@ class Losses:
 
     def _services_changed(self, changes: Sequence[ServiceChange]) -> None:
         for change in changes:
-            if isinstance(change, ServiceRegistered):
+            if self._services and type(change) is ServiceRegistered:
                 self._services.pop(name_key(change.name), None)
-            elif isinstance(change, ServiceDown) and self._has_vanished(change):
+            elif type(change) is ServiceDown and self._has_vanished(change):
                 detail = (
                     f"no instance is left. The last one was on {change.node}: {reason_text(change.reason, MAX_TEXT)}"
                 )

@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from collections import deque
 from collections.abc import Iterator, Sequence
-from typing import Final
+from typing import Any, Final
 
 from barrel_p2p.distribution.context import NodeService
 from barrel_p2p.membership.peer import PeerChanged
@@ -36,14 +36,16 @@ class RecentEvents(NodeService):
 
     def __init__(self, membership: Membership, registry: RegistryService) -> None:
         self.since = time.monotonic()
-        self._events: deque[Event] = deque(maxlen=MAX_EVENTS)
+        self._events: deque[tuple[float, Atom, Atom, Any, str]] = deque(maxlen=MAX_EVENTS)
         membership.watch(self._life_changed)
         registry.watch(self._services_changed)
 
     def __iter__(self) -> Iterator[Event]:
-        return reversed(self._events)
+        """Names become texts only here, because nobody looks at most events."""
+        for at, kind, node, name, reason in reversed(self._events):
+            yield at, kind, node, name_text(name, MAX_TEXT), reason
 
-    def _add(self, kind: Atom, node: Atom, service: str = "", reason: str = "") -> None:
+    def _add(self, kind: Atom, node: Atom, service: Any = "", reason: str = "") -> None:
         self._events.append((time.time(), kind, node, service, reason))
 
     def _life_changed(self, change: PeerChanged) -> None:
@@ -52,12 +54,11 @@ class RecentEvents(NodeService):
 
     def _services_changed(self, changes: Sequence[ServiceChange]) -> None:
         for change in changes:
-            if (isinstance(change, ServiceDown) and is_word(change.reason, NODEDOWN)) or is_internal(change.name):
-                continue  # the death of a node is an event already
-            name = name_text(change.name, MAX_TEXT)
+            if is_internal(change.name):
+                continue
             if isinstance(change, ServiceRegistered):
-                self._add(SERVICE_UP, change.node, name)
-            elif isinstance(change, ServiceDown):
-                self._add(SERVICE_DOWN, change.node, name, reason_text(change.reason, MAX_TEXT))
-            else:
-                self._add(SERVICE_GONE, change.node, name)
+                self._add(SERVICE_UP, change.node, change.name)
+            elif not isinstance(change, ServiceDown):
+                self._add(SERVICE_GONE, change.node, change.name)
+            elif not is_word(change.reason, NODEDOWN):  # The death of a node is an event already.
+                self._add(SERVICE_DOWN, change.node, change.name, reason_text(change.reason, MAX_TEXT))

@@ -16,7 +16,7 @@ from barrel_p2p.process.current import current_process
 from barrel_p2p.process.names import Resolver
 from barrel_p2p.process.reasons import NOPROC
 from barrel_p2p.process.threads import loop_only
-from barrel_p2p.registry.service import RegistryService, Services, copied, name_key
+from barrel_p2p.registry.service import RegistryService, Services, copied, for_program, name_key
 from barrel_p2p.registry.state import Service
 from barrel_p2p.registry.subscribers import ALL_NAMES, Filter
 from barrel_p2p.support.backoff import Backoff
@@ -105,12 +105,12 @@ class Registry:
             The instance of this node first, the others by the names of their nodes. Instances on nodes that this node
             has lost come last.
         """
-        return [_for_program(service) for service in self._service.lookup(name)]
+        return self._service.copies(name)
 
     def lookup_local(self, name: Any) -> Service | None:
         """The instance of this node."""
         service = self._service.local.get(name_key(name))
-        return None if service is None else _for_program(service)
+        return None if service is None else for_program(service)
 
     async def whereis(self, name: Any, retries: int = RETRIES) -> Service | None:
         """Find one instance: the first of ``lookup``, or else one that another node of the overlay knows.
@@ -145,7 +145,7 @@ class Registry:
                 found = Service(name, pid, node, {})
                 return self._copy_of(found) or found
             if known := self._service.lookup(name):  # gossip may have overtaken the search
-                return _for_program(known[0])
+                return for_program(known[0])
         return None
 
     async def _stops_within(self, seconds: float) -> bool:
@@ -297,10 +297,6 @@ class _Names(Resolver):
                 if (service := await self._registry._locate(name, retries=0)) is not None:
                     return service.pid
         return None
-
-
-def _for_program(service: Service) -> Service:
-    return Service(copied(service.name), service.pid, service.node, copied(service.meta))
 
 
 def _filter(name: Any, pattern: str | None) -> Filter:

@@ -40,6 +40,7 @@ from barrel_p2p.registry.state import (
     ServiceUnregistered,
     Unregister,
     is_internal,
+    new_service,
     service_slices,
 )
 from barrel_p2p.registry.subscribers import ServiceSubscribers
@@ -116,7 +117,9 @@ class RegistryService(PeerListener, NodeService):
         return self.search.refused
 
     def register(self, name: Any, pid: Pid, meta: Mapping[Any, Any]) -> None:
-        if type(meta) is dict or isinstance(meta, Mapping):
+        if type(name) is str and type(meta) is dict and not meta:
+            meta = {}  # The limit of a name is far below that of a message.
+        elif type(meta) is dict or isinstance(meta, Mapping):
             meta = dict(meta)
             self._context.check_size(len(encode(meta)) + 2 * len(encode(name)))  # the key has the name, too
             name, meta = copied(name), copied(meta)
@@ -126,7 +129,7 @@ class RegistryService(PeerListener, NodeService):
         self._replica.check_idle()
         entry = self.state.store(Register(name, pid, meta), self._context.wall_ms())
         self._replica.announce(entry, [ServiceRegistered(name, self._context.name)])
-        service = self.local[key] = Service(name, pid, self._context.name, meta)
+        service = self.local[key] = new_service(name, pid, self._context.name, meta)
         self.meters.attach(name, pid)
         provider = self._providers.get(service.pid)
         if provider is not None:
@@ -210,6 +213,16 @@ class RegistryService(PeerListener, NodeService):
     def lookup(self, name: Any) -> Services:
         found = self.found.get(name_key(name))
         return self._find(name) if found is None else found.copy()
+
+    def copies(self, name: Any) -> Services:
+        """Do the same as ``lookup`` for the program, which may change names and metadata."""
+        copies = []
+        for found in self.found.get(name_key(name)) or self._find(name):
+            if found.meta or type(found.name) not in _IMMUTABLE:
+                copies.append(for_program(found))
+            else:
+                copies.append(new_service(found.name, found.pid, found.node, {}))
+        return copies
 
     def _find(self, name: Any) -> Services:
         found = [service for service in self.state.lookup(name) if not self.is_outdated(service.pid)]
@@ -347,6 +360,10 @@ async def _erlang_services(context: ServiceContext, node: Atom) -> list[tuple[An
             case _:
                 return None
     return services
+
+
+def for_program(service: Service) -> Service:
+    return new_service(copied(service.name), service.pid, service.node, copied(service.meta))
 
 
 def copied(term: Any) -> Any:

@@ -10,7 +10,7 @@ entry. A node that learns of the end by comparing copies reports ``ServiceUnregi
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, fields
 from typing import Any, Final, TypeVar
 
 from msgspec import Struct, field
@@ -46,6 +46,19 @@ class Service:
     pid: Pid
     node: Atom
     meta: Mapping[Any, Any]
+
+
+_set_name, _set_pid, _set_node, _set_meta = (vars(Service)[slot.name].__set__ for slot in fields(Service))
+
+
+def new_service(name: Any, pid: Pid, node: Atom, meta: Mapping[Any, Any]) -> Service:
+    """Make a ``Service`` quickly. The ``__init__`` of a frozen dataclass would be most of the cost of a lookup."""
+    service = object.__new__(Service)
+    _set_name(service, name)
+    _set_pid(service, pid)
+    _set_node(service, node)
+    _set_meta(service, meta)
+    return service
 
 
 # --- operations -------------------------------------------------------------------------------------------------------
@@ -228,7 +241,11 @@ def _is_service(value: Any, name: Any, node: Atom) -> bool:
         return False
     if value[0] != "service_entry" or value[2].__class__ is not Pid or not _is_mapping(value[4]):
         return False
-    return value[3].__class__ is Atom and value[3] == node and term_key(value[1]) == term_key(name)
+    if value[3].__class__ is not Atom or value[3] != node:
+        return False
+    if type(name) is str and type(value[1]) is str:
+        return value[1] == name
+    return term_key(value[1]) == term_key(name)
 
 
 def _told(applied: Applied, reason: tuple[Any] | None = None) -> Applied:
@@ -278,4 +295,4 @@ def service_slices(delta: Any) -> Iterator[Any] | None:
 
 def _service(entry: Entry) -> Service:
     _, name, pid, node, meta = entry.value
-    return Service(name, pid, node, meta)
+    return new_service(name, pid, node, meta)
