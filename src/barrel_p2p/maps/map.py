@@ -168,7 +168,10 @@ class ReplicatedMap(MutableMapping[Any, Any]):
             MapClosed: The map is closed.
             RuntimeError: The validator itself writes to the map.
         """
-        self._put(self._copy(key), self._copy(value))
+        if key.__class__ in _FIXED and value.__class__ in _FIXED:
+            self._commit(self._state.prepare_put(key, value, self._begin_write()))
+        else:
+            self._put(self._copy(key), self._copy(value))
 
     def __delitem__(self, key: Any) -> None:
         """Remove a key. Raises KeyError if it has no value here."""

@@ -38,7 +38,7 @@ log = logging.getLogger("barrel_p2p.replica")
 
 REPLICA = Atom("$barrel_p2p_replica")
 COPIES: Final = Atom(Feature.COPIES.value)
-WINDOW: Final = 4  # marks, which are 400 entries. Merging them takes some ten milliseconds
+WINDOW: Final = 2  # marks, which are up to 800 entries. Merging them takes some ten milliseconds
 STOP_PATIENCE_S: Final = 3.0  # A stopping node gives up a peer that is silent for this time.
 _WITH_DELTA: Final = ("delta", "full_sync")
 

@@ -19,16 +19,15 @@ from collections.abc import Hashable
 from typing import Any, Final
 
 from msgspec import Struct
+from msgspec.structs import replace
 
-from barrel_p2p.term.keys import canonical, hash64, is_same, term_key
+from barrel_p2p.term.keys import canonical, is_same, term_key
 from barrel_p2p.term.size import weigh
 from barrel_p2p.term.types import Atom
 
 MAX_NODES: Final = 64  # dots that an entry keeps; hardly ever do more nodes share a key
 BUCKETS: Final = 1024  # of keys, by the upper 10 bits of the key's hash
 BUCKET_SHIFT: Final = 54
-_BUCKET_BITS: Final = BUCKETS - 1 << BUCKET_SHIFT
-_OTHER_BITS: Final = (1 << BUCKET_SHIFT) - 1
 OVERHEAD_BYTES: Final = 240  # of an entry and its places in the tables, beside its key and value
 
 
@@ -42,8 +41,10 @@ class Entry(Struct, eq=False, gc=False):
         index: The ``term_key`` of ``key``.
         node, stamp: The winning dot. A tombstone has no node.
         more: The dots of other nodes, if there are any.
-        hash: The hash of the key. The map that holds the entry sets it.
+        digest: 64 bits for this version of the key, equal on every node. The upper bits tell the key's bucket. ``more``
+            doesn't count, because it may differ between replicas that agree. The map sets the digest if it is 0.
         size: About how many bytes the entry takes in memory. The map sets it, unless it was measured before.
+        encoded: The bytes of the encoded key and value, if they were measured and are small. Otherwise 0.
     """
 
     key: Any
@@ -52,8 +53,9 @@ class Entry(Struct, eq=False, gc=False):
     node: Atom | None
     stamp: int
     more: dict[Atom, int] | None = None
-    hash: int = 0
+    digest: int = 0
     size: int = 0
+    encoded: int = 0
 
     @property
     def live(self) -> bool:
@@ -103,7 +105,7 @@ def join(mine: Entry, other: Entry) -> Entry:
         return other if other.stamp > mine.stamp else mine
     # Most keys have one writer.
     if other.node == mine.node and other.stamp > mine.stamp and mine.more is None and other.more is None:
-        return Entry(mine.key, mine.index, other.value, other.node, other.stamp, size=other.size)
+        return replace(other, key=mine.key, index=mine.index)
     if other.stamp == mine.stamp and other.node == mine.node:
         winner = other if _greater(other.value, mine.value) else mine
         if winner is mine and other.more is None:
@@ -119,7 +121,7 @@ def join(mine: Entry, other: Entry) -> Entry:
     more = keep_greatest(dots, MAX_NODES - 1) or None
     if winner is mine and more == mine.more:
         return mine
-    return Entry(mine.key, mine.index, winner.value, winner.node, winner.stamp, more, size=winner.size)
+    return replace(winner, key=mine.key, index=mine.index, more=more)
 
 
 def put_over(mine: Entry | None, key: Any, value: Any, node: Atom, stamp: int) -> Entry:
@@ -143,17 +145,6 @@ def _greater(one: Any, other: Any) -> bool:
         return not is_same(one, other) and canonical(one) > canonical(other)
     except ValueError:
         return False  # values nested too deeply for an order, which only a faulty node writes
-
-
-def entry_digest(entry: Entry) -> int:
-    """The digest of this version of the key: 64 bits, equal on every node.
-
-    The upper bits are those of the key's hash, which tell the bucket. The dots of other nodes are left out, because
-    they may differ between replicas that agree.
-    """
-    node = b"" if entry.node is None else entry.node.encode()
-    mixed = hash64((entry.hash << 96 | entry.stamp).to_bytes(20) + node)
-    return entry.hash & _BUCKET_BITS | mixed & _OTHER_BITS
 
 
 def bucket_shift(count: int) -> int:

@@ -15,12 +15,13 @@ Departures from the Erlang library, whose nodes accept our stamps:
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Final
 
+from barrel_p2p._native import MAX_LOGICAL as MAX_LOGICAL
+from barrel_p2p._native import MAX_WALL_MS as MAX_WALL_MS
+from barrel_p2p._native import read_stamp
 from barrel_p2p.term.types import Atom
 
-MAX_WALL_MS: Final = 253_402_300_799_999  # the end of the year 9999
-MAX_LOGICAL: Final = 2**31 - 2  # the clocks of the Erlang library fail when they count past it
 CARRY_LOGICAL: Final = 2**20  # our own counter stays below; no node writes a thousandth of that in a millisecond
 MAX_AHEAD_MS: Final = 60_000  # right clocks differ by seconds, wrong ones by hours
 
@@ -53,16 +54,8 @@ def to_term(stamp: int) -> tuple[Atom, int, int]:
     return (TIMESTAMP, stamp >> 32, stamp & 0xFFFFFFFF)
 
 
-def from_term(term: Any) -> int | None:
-    """The stamp of ``{timestamp, Wall, Logical}``. None for anything else, also if a number is out of range."""
-    if term.__class__ is not tuple or len(term) != 3:
-        return None
-    tag, wall, count = term
-    if tag.__class__ is not Atom or tag != "timestamp" or wall.__class__ is not int or count.__class__ is not int:
-        return None
-    if not (0 <= wall <= MAX_WALL_MS and 0 <= count <= MAX_LOGICAL):
-        return None
-    return (wall << 32) | count
+#: The reverse of ``to_term``. It returns None for anything else, also if a number is out of range.
+from_term: Final = read_stamp
 
 
 class Clock:
@@ -83,7 +76,8 @@ class Clock:
 
     def over(self, stamp: int, wall: int) -> int:
         """Make a stamp for a write that replaces an entry of ``stamp``. It is greater, wherever the clock stands."""
-        self.update(stamp, wall)
+        if stamp > self.last:
+            self.update(stamp, wall)
         fresh = self.now(wall)
         return fresh if fresh > stamp else successor(stamp)
 

@@ -38,13 +38,14 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from barrel_p2p.replication.crdt import Applied
-from barrel_p2p.replication.entry import BUCKETS, Entry, bucket_shift, entry_digest, put_over, size_of, tombstone
+from barrel_p2p.replication.entry import BUCKETS, Entry, bucket_shift, put_over, size_of, tombstone
 from barrel_p2p.replication.hlc import MAX_AHEAD_MS, Clock, from_term, pack, successor, to_term
 from barrel_p2p.replication.ormap import MAX_BYTES, ORMap
 from barrel_p2p.replication.version_vector import MAX_WRITERS, NOTHING, Span, VersionVector
 from barrel_p2p.replication.wire import (
     AROUND_KEY,
     AROUND_VALUE,
+    ENTRIES,
     Rules,
     copy_parts,
     delta_parts,
@@ -159,6 +160,7 @@ class MapState:
         self._validator = validator
         self._inner_check = None if rules is None else rules.check
         self._rules = replace(rules or Rules(), check=self._inner_check if validator is None else self._check)
+        self._small_bytes = self._rules.small_bytes
         self._writer = writer
         self._check_size = check_size
         self._adjustable = adjustable
@@ -210,7 +212,7 @@ class MapState:
 
     def prepare_put(self, key: Any, value: Any, wall_ms: int) -> Entry:
         """The same for a ``Put``."""
-        size = self._rules.size_if_small(key, value)
+        size, encoded = ENTRIES.measure(key, value, self._small_bytes)
         if not size:
             self._check_key(key)
         if self._validator is not None:
@@ -226,6 +228,7 @@ class MapState:
         else:
             entry = put_over(old, key, value, self.node, self.stamp_over(old.stamp, wall_ms))
         entry.size = size
+        entry.encoded = encoded
         self._has_put = True
         if wall_ms - self._begun_ms >= RECENT_MS:
             self._recent.clear()
@@ -504,7 +507,7 @@ class MapState:
         return self.map.sums(count)
 
     def versions(self, buckets: Collection[int], count: int) -> dict[int, Any]:
-        return {entry_digest(entry): entry for entry in self.map.entries_in(buckets, count)}
+        return {entry.digest: entry for entry in self.map.entries_in(buckets, count)}
 
     def bucket_of(self, version: int, count: int) -> int:
         return version >> bucket_shift(count)

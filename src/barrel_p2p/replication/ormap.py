@@ -22,11 +22,12 @@ from typing import Any, Final
 from msgspec import Struct, field
 
 from barrel_p2p.replication.crdt import FORGOTTEN_AT_ONCE
-from barrel_p2p.replication.entry import BUCKET_SHIFT, BUCKETS, Entry, entry_digest, join, put_over, size_of, tombstone
+from barrel_p2p.replication.entry import BUCKET_SHIFT, BUCKETS, Entry, join, put_over, size_of, tombstone
 from barrel_p2p.replication.hlc import successor
 from barrel_p2p.replication.version_vector import VersionVector
+from barrel_p2p.replication.wire import ENTRIES
 from barrel_p2p.support.tables import add_count, remove_inner
-from barrel_p2p.term.keys import key_hash, term_key
+from barrel_p2p.term.keys import term_key
 from barrel_p2p.term.types import Atom
 
 MAX_BYTES: Final = 1 << 30  # not measured
@@ -88,9 +89,8 @@ class ORMap:
         self._share = share
         self._writer = writer
         self._bytes = self._dead_bytes = 0
-        self._bytes_of: dict[Atom, int] = {}  # of the live entries of each writer
+        self._bytes_of: dict[Atom, int] = {}  # of the live entries that each node wrote last
         self._live: dict[Hashable, Entry] = {}
-        self._live_of: dict[Atom, int] = {}  # how many live entries each node wrote last
         self._dead: dict[Hashable, Entry] = {}
         self._dead_in: defaultdict[int, dict[Hashable, Entry]] = defaultdict(dict)  # by the second of their stamps
         self._buckets: defaultdict[int, dict[Hashable, Entry]] = defaultdict(dict)  # with tombstones
@@ -118,12 +118,12 @@ class ORMap:
 
     def has_values_of(self, node: Atom) -> bool:
         """Whether ``node`` is the last writer of a live entry."""
-        return node in self._live_of
+        return node in self._bytes_of
 
     @property
     def writers(self) -> list[Atom]:
         """The last writers of the live entries."""
-        return list(self._live_of)
+        return list(self._bytes_of)
 
     def stamp_of(self, key: Any) -> int:
         """The stamp that a write of the key must exceed."""
@@ -233,7 +233,7 @@ class ORMap:
         old = list(islice(due, FORGOTTEN_AT_ONCE))
         for entry in old:
             self._forget_tombstone(entry)
-            del self._buckets[entry.hash >> BUCKET_SHIFT][entry.index]
+            del self._buckets[entry.digest >> BUCKET_SHIFT][entry.index]
         return old
 
     def tombstone_stamp(self, count: int) -> int:
@@ -247,25 +247,31 @@ class ORMap:
         entry = self._live.pop(index, None)
         if entry is None:
             return None
-        del self._buckets[entry.hash >> BUCKET_SHIFT][index]
-        self._count_live(entry, -1)
+        del self._buckets[entry.digest >> BUCKET_SHIFT][index]
+        self._subtract_live(entry)
         return Change(entry, None)
 
     def _store(self, old: Entry | None, new: Entry) -> Change:
-        index = new.index
-        new.hash = key_hash(index) if old is None else old.hash
-        new.size = new.size or size_of(new.key, new.value)
-        self._buckets[new.hash >> BUCKET_SHIFT][index] = new
+        index, node = new.index, new.node
+        if not new.digest:
+            new.digest = ENTRIES.digest(index, node, new.stamp)
+        if not new.size:
+            new.size = size_of(new.key, new.value)
+        bucket = new.digest >> BUCKET_SHIFT
+        self._buckets[bucket][index] = new
         if old is not None and old.node is None:
             self._forget_tombstone(old)
         elif old is not None:
-            self._count_live(old, -1)
-        if new.node is None:
+            self._subtract_live(old)
+        if node is None:
             self._live.pop(index, None)
             self._keep_tombstone(new)
         else:
             self._live[index] = new
-            self._count_live(new, 1)
+            self._bytes += new.size
+            self._bytes_of[node] = self._bytes_of.get(node, 0) + new.size
+            self._sums[bucket] ^= new.digest
+            self.root ^= new.digest
         return Change(old, new)
 
     def _keep_tombstone(self, entry: Entry) -> None:
@@ -279,16 +285,13 @@ class ORMap:
         self._bytes -= entry.size
         self._dead_bytes -= entry.size
 
-    def _count_live(self, entry: Entry, sign: int) -> None:
-        """Add a live entry to the counts and the digests, or subtract it."""
+    def _subtract_live(self, entry: Entry) -> None:
+        """Take a live entry out of the counts and the digests."""
         assert entry.node is not None
-        self._bytes += sign * entry.size
-        add_count(self._live_of, entry.node, sign)
-        if self._writer is not None:
-            add_count(self._bytes_of, self._writer(entry.key), sign * entry.size)
-        digest = entry_digest(entry)
-        self._sums[entry.hash >> BUCKET_SHIFT] ^= digest
-        self.root ^= digest
+        self._bytes -= entry.size
+        add_count(self._bytes_of, entry.node, -entry.size)
+        self._sums[entry.digest >> BUCKET_SHIFT] ^= entry.digest
+        self.root ^= entry.digest
 
     # --- digests ------------------------------------------------------------------------------------------------------
 

@@ -15,7 +15,7 @@ from msgspec import Struct, field
 from barrel_p2p.replication.replica_events import Action, AwaitDrain, SendTo
 from barrel_p2p.term.types import Atom
 
-MESSAGES_PER_TURN: Final = 2  # 100 entries, which take half a millisecond
+MESSAGES_PER_TURN: Final = 2  # up to 400 entries, which take about a millisecond
 MAX_QUEUED: Final = 32  # answers that wait for one peer; a peer with more asks faster than it reads
 MAX_QUEUES: Final = 256  # peers with a queue at one time; well above the number of neighbours
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator
 from typing import Any
 
-from barrel_p2p.replication.entry import entry_digest
 from barrel_p2p.replication.map_state import MapState
 from barrel_p2p.replication.wire import copy_parts
 
@@ -28,7 +27,7 @@ class ValuesOnly:
         return len(self._map)
 
     def versions(self, buckets: Collection[int], count: int) -> dict[int, Any]:
-        return {entry_digest(entry): entry for entry in self._map.entries_in(buckets, count) if entry.live}
+        return {entry.digest: entry for entry in self._map.entries_in(buckets, count) if entry.live}
 
     def snapshot(self) -> Iterator[Any]:
         return copy_parts(self._map.view.values())

@@ -7,6 +7,7 @@ L}}``.
 Each entry is checked by itself. A bad one is refused and counted by its reason, and the others are taken. Nothing
 raises. The Erlang library checks only the shape, with gaps that can stop its nodes. Here the numbers in stamps and the
 sizes are checked as well, and keys and writers if the data type has a rule for them (``Rules.check``).
+Each node reads each write, so the shapes are read in Rust (``py/entries.rs``).
 """
 
 from __future__ import annotations
@@ -18,12 +19,20 @@ from typing import Any, Final
 
 from msgspec import Struct, field
 
+from barrel_p2p._native import EntryCodec
 from barrel_p2p.overlay.plumtree.wire import AROUND_PAYLOAD
-from barrel_p2p.replication.entry import MAX_NODES, OVERHEAD_BYTES, Entry, keep_greatest, size_of, tombstone
-from barrel_p2p.replication.hlc import from_term, to_term
+from barrel_p2p.replication.entry import (
+    BUCKET_SHIFT,
+    MAX_NODES,
+    OVERHEAD_BYTES,
+    Entry,
+    keep_greatest,
+    size_of,
+)
+from barrel_p2p.replication.hlc import pack, to_term
 from barrel_p2p.support.slices import batched
 from barrel_p2p.term.keys import term_key, term_map
-from barrel_p2p.term.size import fits, weigh_small
+from barrel_p2p.term.size import IN_MEMORY, codec_within, fits
 from barrel_p2p.term.types import Atom
 
 DELTA: Final = Atom("delta")
@@ -34,12 +43,14 @@ AROUND_DELTA: Final = AROUND_PAYLOAD + 1  # levels of a message
 AROUND_KEY: Final = AROUND_DELTA + 1
 AROUND_VALUE: Final = AROUND_KEY + 1
 MAX_AHEAD_MS: Final = 86_400_000  # a day; entries with later stamps are refused
-PART_ENTRIES: Final = 50  # of one message; making it takes a quarter of a millisecond
+PART_ENTRIES: Final = 200  # of one message, which by itself costs as much as some dozen entries
 PART_BYTES: Final = 1 << 15  # of one message, roughly; a larger entry travels alone
-ENTRY_BYTES: Final = 80  # of an entry without its key and value, roughly
+ENTRY_BYTES: Final = 80  # of an entry without its key, its value and the name of its writer, at most
 SMALL_BYTES: Final = 4096  # of a key and its value, encoded
-SLICE_ENTRIES: Final = 17  # merged at once: a third of a message, which takes some 0.2 ms
+SLICE_ENTRIES: Final = 67  # merged at once: a third of a message
 MAX_ENTRIES: Final = 1 << 20  # of a message of another node
+
+ENTRIES: Final = EntryCodec(Entry, term_key, codec_within(AROUND_KEY), OVERHEAD_BYTES, IN_MEMORY, BUCKET_SHIFT)
 
 
 class Rules(Struct, frozen=True):
@@ -59,10 +70,10 @@ class Rules(Struct, frozen=True):
     max_value_bytes: int = 1 << 20
     max_entries: int = MAX_ENTRIES
 
-    def size_if_small(self, key: Any, value: Any) -> int:
-        """The ``size_of`` an entry that is far from all limits, as most are. 0: its parts need their own checks."""
-        weight = weigh_small((key, value), min(self.max_key_bytes, self.max_value_bytes, SMALL_BYTES), AROUND_KEY)
-        return weight and OVERHEAD_BYTES + weight
+    @property
+    def small_bytes(self) -> int:
+        """An entry of this encoded size is far from all limits, as most are. Its parts need no checks of their own."""
+        return min(self.max_key_bytes, self.max_value_bytes, SMALL_BYTES)
 
 
 class Read(Struct):
@@ -81,74 +92,37 @@ def read_entries(term: Any, rules: Rules, wall_ms: int) -> Read:
     if not isinstance(term, Mapping):
         read.refuse("no_map")
         return read
-    latest = wall_ms + rules.max_ahead_ms
-    entries = read.entries
-    for count, (key, shape) in enumerate(term.items()):
-        if count >= rules.max_entries:
-            read.refuse("too_many", len(term) - count)
-            break
-        try:
-            entry = _entry(key, shape, rules, latest)
-        except ValueError:
-            entry = "bad_key"
-        if entry.__class__ is str:
-            read.refuse(entry)
+    entries, malformed = ENTRIES.read(islice(term.items(), rules.max_entries), rules.small_bytes)
+    for fault in malformed:
+        read.refuse(fault)
+    future = pack(wall_ms + rules.max_ahead_ms + 1)
+    for entry in entries:
+        if entry.more:
+            entry.more = keep_greatest(entry.more, MAX_NODES - 1)
+        reason = _refusal(entry, rules, future)
+        if reason is None:
+            read.entries.append(entry)
         else:
-            entries.append(entry)  # type: ignore[arg-type]  # mypy doesn't narrow by class
+            read.refuse(reason)
+    if len(term) > rules.max_entries:
+        read.refuse("too_many", len(term) - rules.max_entries)
     return read
 
 
-def _entry(key: Any, shape: Any, rules: Rules, latest: int) -> Entry | str:
-    """The entry, or why it is refused."""
-    if shape.__class__ is not tuple:
-        return "bad_shape"
-    if len(shape) == 3 and shape[0].__class__ is Atom and shape[0] == "value":
-        entry = _live_entry(key, shape[1], shape[2])
-        if entry is None:
-            return "bad_dots"
-    elif len(shape) == 2 and shape[0].__class__ is Atom and shape[0] == "tombstone":
-        stamp = from_term(shape[1])
-        if stamp is None:
-            return "bad_stamp"
-        entry = tombstone(key, stamp)
-    else:
-        return "bad_shape"
-    entry.size = rules.size_if_small(key, entry.value)
-    if not entry.size and entry.live and not fits(entry.value, rules.max_value_bytes):
+def _refusal(entry: Entry, rules: Rules, future: int) -> str | None:
+    is_large = not entry.size
+    if is_large and entry.live and not fits(entry.value, rules.max_value_bytes):
         return "value_too_large"
-    if entry.stamp >> 32 > latest:
+    if entry.stamp >= future:
         return "future"
-    if not entry.size and not fits(key, rules.max_key_bytes):
+    if is_large and not fits(entry.key, rules.max_key_bytes):
         return "key_too_large"
-    if rules.check is not None:
-        try:
-            reason = rules.check(entry)
-        except Exception:  # a validator is the user's code
-            reason = "check_failed"
-        if reason is not None:
-            return reason
-    return entry
-
-
-def _live_entry(key: Any, value: Any, dots: Any) -> Entry | None:
-    """None if a dot is wrong. The Erlang library keeps and sends every dot, and we keep the greatest of each node."""
-    if dots.__class__ is not dict and not isinstance(dots, Mapping):
+    if rules.check is None:
         return None
-    stamps: dict[Atom, int] = {}
-    for dot in dots:
-        if dot.__class__ is not tuple or len(dot) != 2 or dot[0].__class__ is not Atom:
-            return None
-        node, stamp = dot[0], from_term(dot[1])
-        if stamp is None:
-            return None
-        if len(dots) == 1:
-            return Entry(key, term_key(key), value, node, stamp)
-        stamps[node] = max(stamp, stamps.get(node, 0))
-    if not stamps:
-        return None
-    stamp, node = max((stamp, node) for node, stamp in stamps.items())
-    del stamps[node]
-    return Entry(key, term_key(key), value, node, stamp, keep_greatest(stamps, MAX_NODES - 1) or None)
+    try:
+        return rules.check(entry)
+    except Exception:  # a validator is the user's code
+        return "check_failed"
 
 
 def entry_term(entry: Entry) -> tuple[Any, ...]:
@@ -195,7 +169,12 @@ def entry_parts(entries: Iterable[Entry]) -> Iterator[tuple[list[Entry], int]]:
 
 def part_size(entry: Entry) -> int:
     """About how many bytes an entry adds to a delta, at most."""
-    return ENTRY_BYTES + (entry.size or size_of(entry.key, entry.value)) - OVERHEAD_BYTES
+    size = entry.encoded
+    if not size:  # A term takes more in memory than encoded.
+        size = (entry.size or size_of(entry.key, entry.value)) - OVERHEAD_BYTES
+    if entry.more:
+        size += sum(ENTRY_BYTES + len(node) for node in entry.more)
+    return ENTRY_BYTES + len(entry.node or "") + size
 
 
 def delta_slices(delta: Any, size: int = SLICE_ENTRIES) -> Iterator[Any] | None:

@@ -62,13 +62,8 @@ def term_key(term: Any) -> Hashable:
 
 def key_hash(key: Hashable) -> int:
     """A 64-bit hash of a result of ``term_key``. It is the same on every node."""
-    return hash64(key_bytes(key))
-
-
-def hash64(data: bytes) -> int:
-    """64 bits of BLAKE2b."""
     hasher = _HASHER.copy()
-    hasher.update(data)
+    hasher.update(key_bytes(key))
     return int.from_bytes(hasher.digest())
 
 

@@ -24,27 +24,18 @@ def weigh(term: Any) -> int:
     return _codec.weigh(term)
 
 
-def weigh_small(term: Any, limit: int, around: int) -> int:
-    """The weight of a term that ``fits``, also inside ``around`` levels of a message. 0 for any other value."""
-    most = IN_MEMORY * limit
-    try:
-        weight = _codec.weigh(term, most)
-        return weight if weight <= most and len(_shallower(around).encode(term)) <= limit else 0
-    except EncodeError:
-        return 0
-
-
 def size_within(term: Any, around: int) -> int:
     """The bytes of a term that travels inside ``around`` levels of a message.
 
     Raises:
         EncodeError: The value is no term that every node knows, or the message would be nested too deeply.
     """
-    return len(_shallower(around).encode(term))
+    return len(codec_within(around).encode(term))
 
 
 @cache
-def _shallower(levels: int) -> Codec:
+def codec_within(levels: int) -> Codec:
+    """The codec for terms that travel inside so many levels of a message."""
     return Codec(max_depth=MAX_DEPTH - levels, max_bytes=(1 << 32) - 1).without_native_records()
 
 

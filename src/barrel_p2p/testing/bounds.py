@@ -114,7 +114,7 @@ def of_tables(scenario: Scenario, members: int) -> dict[str, int]:
         ".seen._heard": version_vector.MAX_WRITERS,
         ".map._buckets": BUCKETS,
         SHARE: MAX_BYTES // SHARES,
-        **dict.fromkeys((*_OF_ENTRIES, ".map._bytes_of", ".map._live_of", "._index.checksums"), MAX_ENTRIES),
+        **dict.fromkeys((*_OF_ENTRIES, ".map._bytes_of", "._index.checksums"), MAX_ENTRIES),
         **dict.fromkeys(("._index.shown", "._index.of_node", "._awaited", "._hidden", "._reviews"), MAX_ENTRIES),
         **{f"{SHARED}]{table}": SHARED_ENTRIES for table in _OF_ENTRIES},
         **{f"{TIGHT}]{table}": TIGHT_ENTRIES for table in _OF_ENTRIES},

@@ -98,11 +98,14 @@ async def test_the_event_loop_turns_while_a_large_delta_is_merged(cluster: Clust
 
     alice.maps.open("m", validator=validate)
     to = (Atom("barrel_p2p_map_replica$m"), alice.name)
-    live = {number: (Atom("value"), number, {(bob.name, (Atom("timestamp"), 1, 0)): True}) for number in range(60)}
-    for part in (dict(islice(live.items(), 59)), {59: live[59]}):
+    last = 3 * SLICE_ENTRIES
+    live = {
+        number: (Atom("value"), number, {(bob.name, (Atom("timestamp"), 1, 0)): True}) for number in range(last + 1)
+    }
+    for part in (dict(islice(live.items(), last)), {last: live[last]}):
         send(to, (REPLICA, (Atom("full_sync"), bob.name, part)))
-    assert await turns.until(lambda: len(values) == 60) <= SLICE_ENTRIES
-    assert values == list(range(60))
+    assert await turns.until(lambda: len(values) == len(live)) <= SLICE_ENTRIES
+    assert values == list(live)
     assert await bob.ping(alice.name)
 
 

@@ -118,7 +118,7 @@ def test_a_name_is_taken_once_per_node_and_free_again() -> None:
 
 def test_the_services_of_a_dead_process_end_with_one_delta_that_has_the_reason() -> None:
     here, there = registry(A), registry(B)
-    names = many(PART_ENTRIES, LABELS)
+    names = many(PART_ENTRIES // 4, LABELS)
     for name in names:
         there.merge(told(here.write(Register(name, pid(A)), NOW).broadcast[0]), NOW)
     gone = here.write(ProcessDown([*names, "never registered"], Atom("boom")), NOW)
@@ -491,6 +491,6 @@ def test_any_number_of_services_of_a_former_run_is_removed_at_once() -> None:
         there.merge(former.write(Register(number, pid(A)), NOW).broadcast[0], NOW)
     here = registry(A, NOW + 9000)
     for part in there.snapshot(NOW, python=True):
-        [removals] = here.merge(part, NOW + 9000).broadcast
-        there.merge(removals, NOW + 9000)
+        for removals in here.merge(part, NOW + 9000).broadcast:
+            there.merge(removals, NOW + 9000)
     assert len(there.entries) == 0

@@ -10,7 +10,7 @@ import pytest
 from barrel_p2p.replication.entry import Entry
 from barrel_p2p.replication.hlc import MAX_WALL_MS
 from barrel_p2p.replication.map_state import MapState, Put
-from barrel_p2p.replication.wire import Rules, delta_term, read_entries
+from barrel_p2p.replication.wire import PART_BYTES, PART_ENTRIES, Rules, delta_parts, delta_term, read_entries
 from barrel_p2p.term.codec import decode, encode
 from barrel_p2p.term.maps import TermMap
 from barrel_p2p.term.size import fits
@@ -135,3 +135,25 @@ def test_of_many_dots_the_greatest_of_each_node_counts() -> None:
 def test_keys_that_a_dict_would_merge_stay_apart() -> None:
     term = TermMap([(1, value(1)), (1.0, value(2)), (True, value(3))])
     assert [entry.value for entry in read_entries(decode(encode(term)), Rules(), WALL).entries] == [1, 2, 3]
+
+
+@pytest.mark.parametrize(
+    ("key", "digest"),
+    [
+        ("a", 0x5500DAC6321FE245),
+        (Atom("a"), 0x31BB64A7EA46ECBA),
+        (7, 0x30D8FEE31818B25B),
+        (("é", [1.5]), 0xB2957943FB836D1D),
+    ],
+)
+def test_digests_are_those_of_earlier_releases(key: Any, digest: int) -> None:
+    """Otherwise equal copies would never agree during an upgrade."""
+    (entry,) = read_entries(TermMap([(key, value(1, dot(WALL, 3)))]), Rules(), WALL).entries
+    assert entry.digest == digest
+
+
+@pytest.mark.parametrize("writers", [1, 20])
+def test_a_delta_stays_small_although_its_writers_have_long_names(writers: int) -> None:
+    dots = [dot(node=Atom(f"{number}@{'h' * 240}")) for number in range(writers)]
+    entries = read_entries({key: value(1, *dots) for key in range(PART_ENTRIES)}, Rules(), WALL).entries
+    assert max(len(encode(part)) for part in delta_parts(entries)) <= PART_BYTES
