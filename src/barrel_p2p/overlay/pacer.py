@@ -28,6 +28,7 @@ log = logging.getLogger("barrel_p2p.membership")
 HOLD_S: Final = 0.008  # In this time a busy writer fills a delta.
 REFILL_S: Final = 0.002  # for one token. A slower writer would save little by batches.
 BURST: Final = 8  # tokens: enough for a worker that changes some names and groups before its job
+MAX_DEBT: Final = 50  # tokens, which take 0.1 s: longer than a loaded machine keeps a process waiting for a CPU
 QUIET_TURNS: Final = 4  # A request takes a few turns from its socket to its handler.
 MAX_BYTES: Final = 1 << 16  # of what waits, roughly. A writer that never awaits must still meet back-pressure.
 
@@ -57,21 +58,22 @@ class Pacer:
 
     def submit(self, send: Sender, size: int) -> None:
         """Call ``send`` now or soon. It broadcasts about ``size`` bytes."""
+        if self._take_token():
+            self.flush()
+            send()
+            return
         if not self._waiting:
-            if self._take_token():
-                send()
-                return
             self._begin_to_wait()
         self._waiting.append(send)
         self.last = send
-        self.grow(size)
+        self._hold(size)
 
     def grow(self, size: int) -> None:
-        """Note that about ``size`` more bytes wait."""
-        self._quiet_turns = 0
-        self._bytes += size
-        if self._take_token() or self._bytes >= MAX_BYTES or self._written_at >= self._hold_until:
+        """Note that a write of about ``size`` bytes has joined ``last``."""
+        if self._take_token():
             self.flush()
+        else:
+            self._hold(size)
 
     def seal(self) -> None:
         """Let nothing more join what waits, because it would pass a broadcast that is yet to be submitted."""
@@ -91,18 +93,24 @@ class Pacer:
             channel.before_send = None
         self._guarded = []
         self._bytes = 0
-        self._written_at = self._now()  # Sending is no pause.
 
     def _take_token(self) -> bool:
-        """A write without a token empties the bucket, so a busy writer earns none until it pauses."""
+        """A busy writer runs into debt. Otherwise each wait for a CPU would look like a pause, and end its batches."""
         now = self._now()
         tokens = self._tokens + (now - self._written_at) / REFILL_S
         self._written_at = now
-        if tokens < 1:
-            self._tokens = 0.0
-            return False
-        self._tokens = min(tokens, BURST) - 1
-        return True
+        if tokens > BURST:
+            tokens = BURST
+        if tokens > -MAX_DEBT:
+            tokens -= 1
+        self._tokens = tokens
+        return tokens >= 0
+
+    def _hold(self, size: int) -> None:
+        self._quiet_turns = 0
+        self._bytes += size
+        if self._bytes >= MAX_BYTES or self._written_at >= self._hold_until:
+            self.flush()
 
     def _begin_to_wait(self) -> None:
         self._hold_until = self._written_at + HOLD_S
@@ -119,8 +127,11 @@ class Pacer:
 
     def _turned(self) -> None:
         self._quiet_turns += 1
-        if self._waiting and self._quiet_turns <= QUIET_TURNS and self._now() < self._hold_until:
-            self._context.call_soon(self._turned)
-        else:
+        has_paused = self._quiet_turns > QUIET_TURNS
+        if has_paused:
             self._counts_turns = False
+            self._tokens = max(self._tokens, 0.0)
+        else:
+            self._context.call_soon(self._turned)
+        if has_paused or self._now() >= self._hold_until:
             self.flush()

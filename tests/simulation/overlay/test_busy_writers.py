@@ -151,7 +151,8 @@ async def test_a_write_after_a_pause_leaves_at_once(world, write):
         await asyncio.sleep(0)
         return channel.sent_messages - before
 
-    for number in range(5):
+    await alice.run(write_busily, alice.node, write)
+    for number in range(WRITES, WRITES + 2 * BURST):
         await asyncio.sleep(0.003)
         assert await alice.run(messages_after_one_turn, number) == 1
 
@@ -169,6 +170,21 @@ async def test_a_few_writes_in_a_row_leave_before_the_program_blocks(world, writ
         return channel.sent_messages - before
 
     assert await alice.run(messages_without_a_turn) == BURST
+
+
+@story
+async def test_a_busy_writer_keeps_batching_although_it_often_waits_for_a_cpu(world):
+    alice, _ = await with_maps(world)
+    sent = tap(world, GOSSIP)
+
+    async def put_or_stall(node, number):
+        await put(node, number)
+        if number % 40 == 39:
+            alice.block(0.02)
+
+    await alice.run(write_busily, alice.node, put_or_stall)
+    await asyncio.sleep(1)
+    assert len(sent) <= BURST + 2 * WRITES // 40
 
 
 @story
