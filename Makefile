@@ -177,6 +177,9 @@ bench-quick: setup erlang  ## A short run beside the rivals that are installed, 
 bench-pool: optimized bench-rivals  ## Calls to a pool of three workers beside gRPC and NATS, also under load (some seven minutes)
 	$(BIN)/python -m benchmarks pool
 
+bench-payloads: optimized erlang $(VENV)/.rivals  ## Calls with records beside pickle, msgspec and gRPC (under three minutes)
+	$(BIN)/python -m benchmarks payloads
+
 bench-tables: optimized newest  ## Maps, the registry and broadcasts on three hosts, beside Mnesia and pg (some five minutes)
 	$(BIN)/python -m benchmarks tables
 

@@ -8,16 +8,23 @@ from __future__ import annotations
 
 import asyncio
 import datetime
+import enum
 import sys
 import tempfile
 from contextlib import closing, suppress
+from dataclasses import dataclass
+from decimal import Decimal
 from functools import partial
 from typing import Any
 from unittest.mock import patch
+from uuid import UUID, uuid4
 
-from barrel_p2p import Atom, GenServer, Node, Pid, Reference, Stream, call, cast, receive, self_pid, send, spawn
+import msgspec
+
+from barrel_p2p import Atom, GenServer, Node, Pid, Reference, Stream, call, cast, method, receive, self_pid, send, spawn
 from barrel_p2p.distribution.connect import carrier_quic
 from barrel_p2p.net.quic import QuicTransport
+from barrel_p2p.process.isolation import Isolation
 from barrel_p2p.term.codec import Codec
 
 TIMES = 400  # takes some ten seconds; an argument replaces it
@@ -35,6 +42,43 @@ def terms() -> list[Any]:
         (Atom("ok"), REFERENCE),
         RECORD,
     ]
+
+
+class Status(enum.StrEnum):
+    OPEN = "open"
+
+
+class Line(msgspec.Struct):
+    status: Status
+    due: datetime.date
+    tags: set[str]
+    weights: list[float]
+
+
+@dataclass
+class Order:
+    id: UUID
+    at: datetime.datetime
+    price: Decimal
+    status: Status
+    item: str
+    lines: list[Line]
+
+
+def orders(count: int) -> list[Order]:
+    zones = [datetime.UTC, datetime.UTC, None, datetime.timezone(datetime.timedelta(hours=2))]
+    made = []
+    for number in range(count):
+        at = datetime.datetime.now(zones[number % len(zones)])
+        lines = [Line(Status.OPEN, at.date(), {"new"}, [0.5] * 20)] * (number % 2)
+        made.append(Order(uuid4(), at, Decimal(number) / 100, Status.OPEN, "tea", lines))
+    return made
+
+
+class Shop(GenServer):
+    @method
+    async def check(self, orders: list[Order]) -> list[Order]:
+        return orders
 
 
 class Server(GenServer):
@@ -91,6 +135,11 @@ async def pour(node: Node, peer: str, times: int) -> None:
             await swallow(stream)
 
 
+async def trade(shop: Shop, times: int) -> None:
+    for batch in [orders(1)] * times + [orders(500)] * (times // 20):
+        await shop.check(batch)
+
+
 async def share(node: Node) -> None:
     prices = node.maps.open("prices")
     for _ in range(10):
@@ -111,6 +160,7 @@ async def work(times: int, **options: Any) -> None:
             async with Node("alice@127.0.0.1", data_dir=f"{directory}/alice", **options) as alice:
                 await alice.join(bob.name, bob.listen_address)
                 await talk(other, server, times)
+                await trade(Shop.at(await Shop.start(node=bob), alice, timeout=60), times)
                 await asyncio.gather(share(alice), share(bob))
                 if "epmd_port" not in options:
                     bob.streams.register_acceptor("bytes", swallow)
@@ -139,6 +189,8 @@ def code() -> None:
     for term in ([RECORD] * 200, list(range(2_000)), [0.5] * 2_000, {f"key {n}": n for n in range(500)}, rare):
         for _ in range(100):
             codec.decode(codec.encode(term))
+    for term in [[RECORD] * 200, orders(100)] * 50:
+        codec.weigh(Isolation(codec, None).copy(term))
     for _ in range(20_000):
         codec.decode(codec.encode((Atom("ok"), 7, b"value")))
 

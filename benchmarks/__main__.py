@@ -8,6 +8,7 @@ from typing import Final
 BENCHMARKS: Final = {
     "messages": ("messages.run", "messages and calls beside Erlang/OTP, between hosts and on loopback"),
     "pool": ("pool", "calls to a pool of workers beside gRPC and NATS"),
+    "payloads": ("payloads.run", "calls with records beside pickle, msgspec and gRPC"),
     "tables": ("tables.run", "maps, the registry and broadcasts beside Mnesia and pg"),
     "paths": ("paths", "an upload and calls on slow and lossy paths, over QUIC and TCP"),
     "durable": ("durable.run", "durable calls beside replicated PostgreSQL and Restate"),

@@ -35,6 +35,19 @@ TABLE_WORKS: Final = {
     "broadcast": "broadcasts",
 }
 TABLE_TARGETS: Final = {"put": 0.45, "load": 0.4, "get": 0.4, "register": 0.17}  # our rate, as a multiple of OTP's
+PACKERS: Final = {"ours": "barrel_p2p", "pickle": "pickle", "msgspec": "msgspec", "grpc": "gRPC", "otp": "OTP over TLS"}
+#: Our CPU time at most, as a multiple of pickle's.
+PAYLOAD_TARGETS: Final = {
+    "1,000 TypedDicts": 2.0,
+    "1,000 flat dataclasses": 1.5,
+    "200 nested dataclasses": 2.0,
+    "1,000 orders as dataclasses": 2.2,
+    "1,000 orders as Structs": 2.2,
+    "1,000 orders as pydantic models": 3.0,
+    "32 vectors in Structs": 2.2,
+    "32 vectors in pydantic models": 3.0,
+    "1,000 documents, through an entity on the same node": 2.2,
+}
 
 Document = dict[str, Any]
 
@@ -49,6 +62,7 @@ def text(results: Path = RESULTS) -> str:
         "jumbo": ("Large messages with jumbo frames", messages),
         "loopback": ("Messages on loopback", messages),
         "pool": ("Pools", pool),
+        "payloads": ("Records and other payloads", payloads),
         "tables": ("Maps, the registry and broadcasts", tables),
         "paths": ("Slow and lossy paths", paths),
         "durable": ("Durable calls", durable),
@@ -117,6 +131,41 @@ def _pool_load(rows: list[Document]) -> str:
     systems = dict.fromkeys(row["system"] for row in rows)
     lines = [[title, *(f"{values[figure, each]:,.0f}" for each in systems)] for figure, title in titles.items()]
     return markdown(["jobs of 100 ms", *(names[each] for each in systems)], lines)
+
+
+def payloads(document: Document) -> str:
+    def of_figure(corner: str, figure: str) -> str:
+        rows = [row for row in document["rows"] if row["figure"] == figure]
+        return _by_system(corner, rows, "work", {row["work"]: row["work"] for row in rows}, PACKERS)
+
+    parts = [
+        "A call returns its argument. An order has a UUID, a datetime, a Decimal, an enum and three plain fields. "
+        "A vector has 1,536 floats. pickle and msgspec send their bytes by the same route. gRPC doesn't encrypt.",
+        of_figure("CPU time of both sides, in ms", "payload_ms"),
+        _sizes_and_stalls([row for row in document["rows"] if "kb" in row and row["route"] is None]),
+        of_figure("CPU time with 50 callers, in µs", "operation_us"),
+    ]
+    return "\n\n".join(parts)
+
+
+def _sizes_and_stalls(rows: list[Document]) -> str:
+    cells = {(row["work"], row["system"]): f"{show(row['kb'])} kB, {show(row['stall_ms'])} ms" for row in rows}
+    works = dict.fromkeys(row["work"] for row in rows)
+    systems = dict.fromkeys(row["system"] for row in rows)
+    lines = [[work, *(cells.get((work, system), "") for system in systems)] for work in works]
+    return markdown(["size of the request, and longest stall of a loop", *(PACKERS[each] for each in systems)], lines)
+
+
+def payload_targets(document: Document) -> str:
+    medians = {(row["work"], row["system"]): row["median"] for row in document["rows"]}
+    verdicts = []
+    for work in (work for work, system in medians if system == "ours"):
+        # The target of a payload holds on each route.
+        target = PAYLOAD_TARGETS.get(work) or PAYLOAD_TARGETS.get(work.partition(", through")[0])
+        if target is not None:
+            ratio = medians[work, "ours"] / medians[work, "pickle"]
+            verdicts.append([work, f"{target:g}", f"{ratio:.2f}, {'met' if ratio <= target else 'MISSED'}"])
+    return markdown(["CPU time beside pickle", "highest ratio", "result"], verdicts)
 
 
 def tables(document: Document) -> str:

@@ -103,6 +103,14 @@ def test_each_work_of_the_tables_is_measured(tmp_path: Path) -> None:
     assert works["ours"] == 10 and works["otp"] == (0 if "otp" in document["left_out"] else 9)
 
 
+@pytest.mark.tools
+def test_each_payload_is_measured_beside_pickle(tmp_path: Path) -> None:
+    rows = measured("payloads", "--scale", "0.01", "--rounds", "1", "--seconds", "0", into=tmp_path / "p.json")["rows"]
+    counts = Counter((row["figure"], row["system"]) for row in rows if row["median"] > 0)
+    assert counts["payload_ms", "ours"] == counts["payload_ms", "pickle"] == 37
+    assert counts["operation_us", "ours"] == 13
+
+
 def test_a_pool_is_measured_with_one_caller_and_with_fifty(tmp_path: Path) -> None:
     figures = measured("pool", "--seconds", "0.05", "--rounds", "1", into=tmp_path / "pool.json")
     assert [row["figure"] for row in figures["load"] if row["system"] == "pool"] == ["p99", "goodput"]

@@ -6,9 +6,15 @@
 %%   setup Rounds                             -> result P50ms
 %%
 %% messages/ours/peer.py does the same works in the same way; change both or neither.
+%%
+%% For payloads/otp.py, which measures the CPU time itself:
+%%
+%%   load                                     -> result   (reads payload.etf beside this module)
+%%   echo_call Callers CallsPerCaller         -> result
+%%   echo_rpc Callers CallsPerCaller          -> result
 -module(bench_peer).
 -behaviour(gen_server).
--export([main/0, init/1, handle_call/3, handle_cast/2]).
+-export([main/0, echo/1, init/1, handle_call/3, handle_cast/2]).
 
 main() ->
     spawn(fun() ->
@@ -50,6 +56,14 @@ run("pingpong", [Rounds, Bytes], Peer) ->
 run("call", [Callers, Count, Bytes], Peer) ->
     _ = calls(Peer, Callers, warm_up(Count), Bytes),
     [calls(Peer, Callers, Count, Bytes)];
+run("load", [], _Peer) ->
+    {ok, Data} = file:read_file(filename:join(filename:dirname(code:which(?MODULE)), "payload.etf")),
+    put(payload, binary_to_term(Data)),
+    [];
+run("echo_call", [Callers, Count], Peer) ->
+    echoes(Callers, Count, fun(Payload) -> gen_server:call({bench_server, Peer}, {work, Payload}, 60000) end);
+run("echo_rpc", [Callers, Count], Peer) ->
+    echoes(Callers, Count, fun(Payload) -> erpc:call(Peer, ?MODULE, echo, [Payload], 60000) end);
 run("setup", [Rounds], Peer) ->
     ok = net_kernel:monitor_nodes(true),
     _ = disconnect(Peer),
@@ -57,6 +71,15 @@ run("setup", [Rounds], Peer) ->
     Times = lists:sort(setups(Peer, Rounds)),
     ok = net_kernel:monitor_nodes(false),
     [percentile(Times, 0.50) / 1.0e6].
+
+echo(Payload) -> Payload.
+
+echoes(Callers, Count, Call) ->
+    Payload = get(payload),
+    Work = fun() -> lists:foreach(fun(_) -> Call(Payload) end, lists:seq(1, Count)) end,
+    Monitors = [spawn_monitor(Work) || _ <- lists:seq(1, Callers)],
+    [receive {'DOWN', Ref, process, _, Reason} -> normal = Reason end || {_, Ref} <- Monitors],
+    [].
 
 warm_up(Count) -> max(2, Count div 10).
 

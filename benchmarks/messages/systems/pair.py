@@ -26,13 +26,13 @@ class Pair:
 
     def run(self, work: str, sizes: Sizes) -> list[float]:
         smaller = self._smaller(sizes)
-        before = self._cpu_seconds()
+        before = self.cpu_seconds()
         values = in_row_units(work, self.ask(pair_command(work, smaller), sizes.patience))
         if (count := round_trips(work, smaller)) and self._other is not self.driver:  # Ray's processes are out of sight
-            values.append((self._cpu_seconds() - before) / count * 1e6)
+            values.append((self.cpu_seconds() - before) / count * 1e6)
         return values
 
-    def _cpu_seconds(self) -> float:
+    def cpu_seconds(self) -> float:
         return self.driver.cpu_seconds() + self._other.cpu_seconds()
 
     def ask(self, command: str, patience: float) -> list[float]:

@@ -1,0 +1,1 @@
+"""What a call costs with the data of real programs."""
