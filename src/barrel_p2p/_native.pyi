@@ -3,8 +3,11 @@
 from asyncio import AbstractEventLoop
 from collections.abc import Callable, Generator, Hashable, Iterable, Mapping
 from contextvars import Context
+from datetime import date, datetime
+from decimal import Decimal
 from pathlib import Path
 from typing import Any, Final, Literal, Never, Self, TypeVar, final, type_check_only
+from uuid import UUID
 
 from barrel_p2p.term.types import Pid, Reference
 
@@ -55,10 +58,23 @@ __all__ = [
     "end_call",
     "give_way",
     "handle",
+    "has_container_subclass",
+    "holds_only",
+    "is_map_of_set",
     "jenkins_mix",
+    "make_aware",
+    "make_date",
+    "make_decimal",
+    "make_naive",
+    "make_uuid",
     "read_stamp",
     "send",
     "spawn",
+    "split_aware",
+    "split_date",
+    "split_decimal",
+    "split_naive",
+    "split_uuid",
     "then_resume",
     "uncollected",
     "untrack",
@@ -374,3 +390,16 @@ class TlsSession:
 
 def jenkins_mix(a: int, b: int, c: int, /) -> tuple[int, int, int]: ...
 def give_way() -> None: ...
+def holds_only(container: object, classes: set[type]) -> bool: ...
+def has_container_subclass(value: object) -> bool: ...
+def is_map_of_set(items: object) -> bool: ...
+def split_date(value: date) -> tuple[Any, ...]: ...
+def split_naive(value: datetime) -> tuple[Any, ...] | None: ...
+def split_aware(value: datetime) -> tuple[Any, ...] | None: ...
+def split_decimal(value: Decimal) -> tuple[int, int, int] | None: ...
+def split_uuid(value: UUID) -> tuple[str]: ...
+def make_date(*parts: object) -> date | None: ...
+def make_naive(*parts: object) -> datetime | None: ...
+def make_aware(*parts: object) -> datetime | None: ...
+def make_decimal(sign: object, coefficient: object, exponent: object) -> Decimal | None: ...
+def make_uuid(hex: object) -> UUID | None: ...

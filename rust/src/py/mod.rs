@@ -29,8 +29,7 @@ use pyo3::types::PyTuple;
 fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     let py = module.py();
     require_gil(py)?;
-    module.add_class::<term::Codec>()?;
-    module.add_function(wrap_pyfunction!(term::pace::give_way, module)?)?;
+    term::add_to(module)?;
     module.add_function(wrap_pyfunction!(jenkins::jenkins_mix, module)?)?;
     module.add_function(wrap_pyfunction!(collector::untrack, module)?)?;
     module.add_function(wrap_pyfunction!(collector::uncollected, module)?)?;

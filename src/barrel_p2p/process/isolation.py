@@ -14,7 +14,7 @@ from typing import Any, Final
 
 from msgspec import Struct
 
-from barrel_p2p._native import Waiter
+from barrel_p2p._native import Waiter, has_container_subclass, holds_only
 from barrel_p2p.errors import DecodeError, EncodeError, Refused
 from barrel_p2p.support.once_log import OnceLog
 from barrel_p2p.term.codec import Codec, is_term
@@ -24,7 +24,7 @@ from barrel_p2p.term.types import Atom
 log = logging.getLogger("barrel_p2p.entities")
 
 _UNCHANGING: Final = frozenset({type(None), bool, int, str, bytes})
-_LEAVES: Final = _UNCHANGING | {float, Atom}
+_LEAVES: Final[set[type]] = {*_UNCHANGING, float, Atom}
 
 
 class Isolation:
@@ -59,16 +59,18 @@ class Isolation:
 
 def _with_classes(value: Any, copy: Any) -> Any:
     """Give the parts of a copy the classes of the original's named tuples and ``defaultdict``."""
+    if not has_container_subclass(value):
+        return copy
     plain = type(copy)
     if plain not in (tuple, list, dict) or not isinstance(value, plain) or len(value) != len(copy):
         return copy
     if plain is dict:
-        if not (_LEAVES.issuperset(map(type, copy)) and _LEAVES.issuperset(map(type, copy.values()))):
+        if not holds_only(copy, _LEAVES):
             copy = copy | {key: _with_classes(part, copy[key]) for key, part in value.items() if key in copy}
             keys = {key: key for key in value}
             copy = {_with_classes(keys.get(key), key): part for key, part in copy.items()}
         return defaultdict(value.default_factory, copy) if type(value) is defaultdict else copy
-    if not _LEAVES.issuperset(map(type, copy)):
+    if not holds_only(copy, _LEAVES):
         copy = plain(map(_with_classes, value, copy))
     return value._make(copy) if plain is tuple and hasattr(value, "_make") else copy
 

@@ -4,6 +4,7 @@ A term doesn't keep every type. A ``StrEnum`` arrives as a ``str``, a named tupl
 ``Page``. Erlang sends a map where Python has a dataclass. A converter rebuilds such values, on a copy.
 
 A value that fits its annotation stays as it is. Any other is converted only if exactly one type can be meant.
+Most values leave nothing to choose, and follow a plan (see ``annotation_plans.py``).
 
 Only the program's own annotations choose a class, so a peer can't cause an import. A class's code runs only if the
 class is registered, as in a message, except for its default factories.
@@ -14,7 +15,7 @@ from __future__ import annotations
 import enum
 import logging
 from collections import Counter, OrderedDict, abc, defaultdict
-from collections.abc import Callable, Generator, Iterable
+from collections.abc import Callable, Container, Generator, Iterable
 from contextlib import suppress
 from functools import cached_property, lru_cache
 from itertools import repeat
@@ -23,15 +24,16 @@ from types import NoneType
 from typing import Any, Final, Literal
 
 from barrel_p2p.support.once_log import OnceLog
-from barrel_p2p.term import models, objects, stored, unknown_fields
-from barrel_p2p.term.hints import alternatives, field_hints
+from barrel_p2p.term import annotation_plans, models, objects, stored, unknown_fields
+from barrel_p2p.term.annotation_plans import Plan, Step, Unplanned
+from barrel_p2p.term.hints import alternatives, annotations_of, field_hints
 from barrel_p2p.term.hints import hints_of as hints_of
 
 log = logging.getLogger("barrel_p2p.term")
 
 Converter = Callable[[Any], Any]
 Result = tuple[Any, bool]  # the converted value, and whether it fits
-Steps = Generator[tuple["_Form", Any], Result, Result]  # yields parts, so that depth needs no recursion
+Search = Generator[tuple["_Form", Any], Result, Result]  # yields parts, so that depth needs no recursion
 
 _CONTAINERS: Final = (list, tuple, set, frozenset, dict)
 _SETS: Final = (set, frozenset, abc.Set, abc.MutableSet)
@@ -73,6 +75,7 @@ class _Form:
         self.annotation = annotation
         self.members = [_Member(*each) for each in alternatives(annotation)]
         self.is_choice = sum(each.kind is not NoneType for each in self.members) > 1
+        self.plan = Plan(self._step_for)
         self._once = OnceLog(log)
         kinds = [each.kind for each in self.members]
         has_rival = any(issubclass(kind, (enum.Enum, bytearray)) for kind in kinds)
@@ -97,7 +100,24 @@ class _Form:
         return self.plain | {kind for kind in kinds if not _has_fields_to_rebuild(kind)}
 
     def convert(self, value: Any) -> Any:
-        return value if type(value) in self.settled else self.run(value)[0]
+        if type(value) in self.settled:
+            return value
+        try:
+            return self.plan[type(value)](value, set())
+        except (Unplanned, RecursionError):
+            pass
+        return self.run(value)[0]
+
+    def _step_for(self, kind: type) -> Step | None:
+        """What ``run`` does with each value of a class. None if that depends on the value."""
+        if kind in self.settled or kind is NoneType:
+            return annotation_plans.keep
+        members = [each for each in self.members if each.kind is not NoneType]
+        if self.is_choice:
+            if not all(each.kind in _annotated and not each.arguments for each in members):
+                return None
+            members = [each for each in members if models.origin(each.kind) in kind.__mro__]
+        return members[0].step_for(kind) if len(members) == 1 else None
 
     def run(self, value: Any) -> Result:
         # An entry holds its part, so that the id isn't reused. While it is open, a cycle finds that the part fits.
@@ -106,9 +126,9 @@ class _Form:
         stack, shared = [(key, self._choose(value))], set()
         result: Any = None
         while stack:
-            key, steps = stack[-1]
+            key, search = stack[-1]
             try:
-                form, part = steps.send(result)
+                form, part = search.send(result)
             except StopIteration as stop:
                 result, part = stop.value, seen[stack.pop()[0]][0]
                 if key in shared and result[0] is not part:
@@ -126,7 +146,7 @@ class _Form:
                 stack.append((key, form._choose(part)))
         return result[0], result[1]
 
-    def _choose(self, value: Any) -> Steps:
+    def _choose(self, value: Any) -> Search:
         if type(value) in self.plain:
             return value, True
         fitting: list[Any] = []
@@ -155,27 +175,82 @@ class _Member:
         kind = type(arguments[0]) if self.is_literal else kind
         self.kind: Any = kind
         self.arguments = arguments
-        self.steps: Callable[[Any], Steps] | None = None
+        self.search: Callable[[Any], Search] | None = None
         self.rebuilds = kind in (bytearray, OrderedDict, Counter)
         if issubclass(kind, enum.Enum):
             self.rebuilds = issubclass(kind, (int, float, str, bytes))
         elif kind in (tuple, *_COLLECTIONS, *_MAPPINGS):
-            self.steps = self._mapping if kind in _MAPPINGS else self._collection
+            self.search = self._mapping if kind in _MAPPINGS else self._collection
         elif issubclass(kind, dict) and hasattr(kind, "__required_keys__"):
-            self.steps, self.rebuilds = self._typed_dict, True
+            self.search, self.rebuilds = self._typed_dict, True
         elif issubclass(kind, tuple) and hasattr(kind, "_fields"):
-            self.steps, self.rebuilds = self._named_tuple, True
+            self.search, self.rebuilds = self._named_tuple, True
         elif objects.has_fields(kind):
-            self.steps, self.rebuilds = self._object, True
+            self.search, self.rebuilds = self._object, True
             _annotated.add(kind)
 
     @cached_property
     def parts(self) -> list[_Form]:
-        return [_form(each) for each in self.arguments if self.steps and each is not ...]
+        return [_form(each) for each in self.arguments if self.search and each is not ...]
 
-    def convert(self, value: Any) -> Steps:
-        if self.steps is not None:
-            return (yield from self.steps(value))
+    def step_for(self, kind: Any) -> Step | None:
+        """What ``convert`` does with each value of a class. None if that depends on the value."""
+        if issubclass(self.kind, enum.Enum):
+            return self._step_for_member(kind)
+        if self.search == self._object and self.kind in kind.__mro__:
+            if _keeps_enum_values(kind):
+                return annotation_plans.keep
+            return annotation_plans.for_fields(kind, self._plans_of(kind, objects.field_names(kind)))
+        if kind is dict:
+            return self._step_for_dict()
+        if kind in (list, tuple, set, frozenset):
+            return self._step_for_collection(kind)
+        return None
+
+    def _step_for_member(self, kind: type) -> Step | None:
+        if kind is self.kind:
+            return annotation_plans.keep
+        if kind in (str, int) and not issubclass(self.kind, enum.Flag):
+            return annotation_plans.for_members(self.kind)
+        return None
+
+    def _step_for_dict(self) -> Step | None:
+        if self.search == self._typed_dict:
+            return annotation_plans.for_fields(dict, self._plans_of(self.kind, self._forms_of(self.kind)))
+        if self.search != self._mapping or self.rebuilds or len(self.parts) != 2:
+            return None
+        keys, values = self.parts
+        return None if keys.converts else annotation_plans.for_values(values.plan)
+
+    def _step_for_collection(self, kind: type) -> Step | None:
+        if self.search == self._named_tuple and kind is tuple:
+            names = self.kind._fields
+            plans = {names.index(name): plan for name, plan in self._plans_of(self.kind, names).items()}
+            return annotation_plans.for_positions(self.kind, plans, len(names))
+        if self.search != self._collection:
+            return None
+        plans = {position: form.plan for position, form in enumerate(self.parts) if form.converts}
+        if self._is_fixed_tuple:
+            return annotation_plans.for_positions(tuple, plans, len(self.parts)) if kind is tuple else None
+        return annotation_plans.for_items(plans[0]) if 0 in plans else None
+
+    def _plans_of(self, kind: Any, names: Container[str]) -> dict[str, Plan]:
+        """The plans for those of these fields that may need a conversion."""
+        return {name: form.plan for name, form in self._forms_of(kind).items() if name in names and form.converts}
+
+    def _forms_of(self, kind: Any) -> dict[str, _Form]:
+        try:
+            return _fields_of(kind, self.arguments if kind is self.kind else ())
+        except TypeError:  # an argument has no hash
+            return _fields_of(kind, ())
+
+    @property
+    def _is_fixed_tuple(self) -> bool:
+        return self.kind is tuple and ... not in self.arguments
+
+    def convert(self, value: Any) -> Search:
+        if self.search is not None:
+            return (yield from self.search(value))
         if self.kind is bytearray:
             value = bytearray(value) if type(value) is bytes else value
         elif self.rebuilds:
@@ -183,16 +258,16 @@ class _Member:
         fits = not getattr(self.kind, "_is_protocol", False) and isinstance(value, self.kind)
         return value, fits and (not self.is_literal or value in self.arguments)
 
-    def _collection(self, value: Any) -> Steps:
+    def _collection(self, value: Any) -> Search:
         if type(value) not in (list, tuple, set, frozenset) or not self.parts:
             return value, isinstance(value, self.kind) and not any(each.converts for each in self.parts)
-        is_fixed = self.kind is tuple and ... not in self.arguments
+        is_fixed = self._is_fixed_tuple
         if is_fixed and (type(value) is not tuple or len(value) != len(self.parts)):
             return value, False
         items, fits = yield from _each(self.parts if is_fixed else repeat(self.parts[0]), value)
         return value if all(map(is_, items, value)) else type(value)(items), fits and isinstance(value, self.kind)
 
-    def _mapping(self, value: Any) -> Steps:
+    def _mapping(self, value: Any) -> Search:
         if type(value) is not dict:
             return value, isinstance(value, self.kind)
         key, part, *_ = *self.parts, _form(Any), _form(Any)
@@ -205,25 +280,22 @@ class _Member:
             return value, False
         return self.kind(made) if self.rebuilds else made, keys_fit and fits
 
-    def _changes(self, kind: Any, fields: dict[Any, Any]) -> Steps:
+    def _changes(self, kind: Any, fields: dict[Any, Any]) -> Search:
         """The fields that have to be rebuilt, with their new values."""
-        try:
-            forms = _fields_of(kind, self.arguments if kind is self.kind else ())
-        except TypeError:  # an argument has no hash
-            forms = _fields_of(kind, ())
+        forms = self._forms_of(kind)
         names = [name for name in forms if name in fields]
         parts, fits = yield from _each(map(forms.__getitem__, names), map(fields.get, names))
         return {name: part for name, part in zip(names, parts, strict=True) if part is not fields[name]}, fits
 
-    def _typed_dict(self, value: Any) -> Steps:
+    def _typed_dict(self, value: Any) -> Search:
         if type(value) is not dict:
             return value, False
         changes, fits = yield from self._changes(self.kind, value)
-        declared = self.kind.__annotations__  # ``__required_keys__`` overlooks a ``NotRequired`` in a string
+        declared = annotations_of(self.kind)  # ``__required_keys__`` overlooks a ``NotRequired`` in a string
         fits &= all("NotRequired[" in str(declared[name]) for name in self.kind.__required_keys__ - value.keys())
         return value | changes if changes else value, fits and value.keys() <= declared.keys()
 
-    def _named_tuple(self, value: Any) -> Steps:
+    def _named_tuple(self, value: Any) -> Search:
         names, defaults = self.kind._fields, self.kind._field_defaults
         if type(value) not in (tuple, self.kind) or not len(names) - len(defaults) <= len(value) <= len(names):
             return value, isinstance(value, self.kind)
@@ -233,7 +305,7 @@ class _Member:
             value = unknown_fields.passed_on(value, tuple.__new__(self.kind, map((fields | changes).get, names)))
         return value, fits
 
-    def _object(self, value: Any) -> Steps:
+    def _object(self, value: Any) -> Search:
         kind, origin = self.kind, models.origin(self.kind)
         if (named := objects.class_of_struct(origin, value)) is not None:
             value = stored.as_annotated(named, value, (yield from self._changes(named, value))[0])
@@ -245,15 +317,19 @@ class _Member:
                 fields |= (yield from self._changes(kind, fields))[0]
             with suppress(Exception):
                 value = objects.create(kind, self.arguments, fields)
-        if not isinstance(value, kind) or (models.is_model(kind) and value.model_config.get("use_enum_values")):
+        if not isinstance(value, kind) or _keeps_enum_values(type(value)):
             return value, isinstance(value, kind)
         own: Any = type(value)
         held = {name: getattr(value, name, None) for name in objects.field_names(own)}
         changes, fits = yield from self._changes(own, held)
-        return objects.replaced(value, changes) if changes else value, fits or not self.arguments
+        return objects.replacer(own)(value, changes) if changes else value, fits or not self.arguments
 
 
-def _each(forms: Iterable[_Form], values: Iterable[Any]) -> Steps:
+def _keeps_enum_values(kind: Any) -> bool:
+    return models.is_model(kind) and bool(kind.model_config.get("use_enum_values"))
+
+
+def _each(forms: Iterable[_Form], values: Iterable[Any]) -> Search:
     items, all_fit = [], True
     for pair in zip(forms, values, strict=False):
         item, fits = yield pair

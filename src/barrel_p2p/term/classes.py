@@ -12,13 +12,17 @@ import enum
 import functools
 import inspect
 import logging
+import sys
 from collections.abc import Callable, Mapping
 from typing import Any, Final, TypeVar
 
 import msgspec
 
+from barrel_p2p._native import holds_only
 from barrel_p2p.errors import ConfigError
-from barrel_p2p.term import models, plain_classes, versions
+from barrel_p2p.support.attributes import slots_of
+from barrel_p2p.term import changes, models, plain_classes, versions
+from barrel_p2p.term.hints import signature_of, text_fields
 from barrel_p2p.term.texts import as_text
 from barrel_p2p.term.types import STRUCT, Atom
 
@@ -27,6 +31,8 @@ log = logging.getLogger("barrel_p2p.term")
 MAX_COMBINATIONS: Final = 4096  # of the flags of a class that are made for peers; not measured
 _DROPS_UNKNOWN_BITS: Final = vars(enum.Flag)["_boundary_"] is enum.CONFORM
 NAME, VALUE = Atom("name"), Atom("value")
+_SCALARS: Final[set[type]] = {str, int, float, bool, bytes}
+_key_for: Final = functools.lru_cache(4096, typed=True)(Atom)  # a new atom takes five times as long
 
 Dump = Callable[[Any], Mapping[str, Any]]
 Load = Callable[[dict[str, Any]], Any]
@@ -39,6 +45,7 @@ Reader = Callable[[dict[Any, Any]], Any]
 written: Final[dict[type, Writer]] = {}
 read: Final[dict[str, Reader]] = {}
 holders: Final[dict[str, type]] = {}
+names: Final[dict[type, Atom]] = {}  # under which the registered classes are written
 own_loads: Final[dict[type, Load]] = {}  # of the classes that were registered with one
 integer_names: Final[set[bytes]] = set()  # the names of the registered subclasses of ``int``
 _unsearched: Final[list[type]] = []  # registered models, whose fields may name further models
@@ -88,8 +95,7 @@ def sendable(name: str, *, dump: Dump | None = None, load: Load | None = None) -
                 _unsearched.append(kind)
             elif (dump, load) == (model.model_dump, model.model_validate):
                 write, create = models.own_methods(kind)
-        written[kind], read[atom] = _as_struct(atom, kind, write, create)
-        holders[atom] = kind
+        _enter(atom, kind, write, create)
         if issubclass(kind, int):
             integer_names.add(atom.encode())
         if load is not None:
@@ -112,9 +118,15 @@ def register_parts() -> None:
         for kind in parts:
             name = Atom(plain_classes.name_of(kind))
             if kind not in written and name not in holders:
-                holders[name], (written[kind], read[name]) = kind, _as_struct(name, kind, *conversion(kind))
+                _enter(name, kind, *conversion(kind))
         with contextlib.suppress(ValueError):  # the node of another thread was faster
             _unsearched.remove(outer)
+
+
+def _enter(name: Atom, kind: type, dump: Dump, load: Load) -> None:
+    names[kind] = name
+    written[kind], read[name] = _as_struct(name, kind, dump, load)
+    holders[name] = kind
 
 
 @functools.lru_cache(1024)
@@ -138,12 +150,9 @@ def _as_struct(
 ) -> tuple[Writer, Reader]:
     """``factories`` are the fields whose defaults a peer must not cause to be made."""
 
-    is_validated = hasattr(kind, "__pydantic_fields__")
-
     def writer(value: Any) -> dict[Any, Any]:
-        if is_validated:
-            _warn_of_ambiguity(kind)
-        return {STRUCT: name} | {Atom(attribute): part for attribute, part in dump(value).items()}
+        warn_of_ambiguity(kind)
+        return {STRUCT: name} | {_key_for(attribute): part for attribute, part in dump(value).items()}
 
     def reader(struct: dict[Any, Any]) -> Any:
         match = versions.Match(kind, struct)
@@ -158,7 +167,7 @@ def _as_struct(
 
 
 @functools.lru_cache(1024)
-def _warn_of_ambiguity(kind: Any) -> None:
+def warn_of_ambiguity(kind: Any) -> None:
     """Unregistered named tuples and enums travel as plain terms, and pydantic picks the first class that fits."""
     for union in models.unions(kind):
         plain = [each for each in union if each not in written and issubclass(each, (tuple, str, int))]
@@ -167,7 +176,33 @@ def _warn_of_ambiguity(kind: Any) -> None:
             log.warning("%s is ambiguous: one of %s may arrive as another. Register them with sendable", kind, plain)
 
 
+@functools.lru_cache(1024)
+def warn_of_unregistered_code(kind: type) -> None:
+    """Call it before an object is made for a peer."""
+    if kind not in written and (code := plain_classes.tolerated_code(kind)) is not None:
+        text = (
+            "%s isn't registered, but has %s, which any node can run with its own data. "
+            "To allow that, put @barrel_p2p.sendable(%r) before the class"
+        )
+        name = plain_classes.name_of(kind)  # under another name, its saved objects wouldn't load
+        log.warning(text, name, code, name)
+
+
+@functools.lru_cache(1024)
 def conversion(kind: type) -> tuple[Dump, Load]:
+    """How the objects of a class become attributes and back, unless the program has given a ``dump`` and a ``load``."""
+    dump, load = _conversion(kind)
+    if not plain_classes.runs_code(kind):
+        return dump, load
+
+    def load_with_warnings(attributes: dict[str, Any]) -> Any:
+        warn_of_unregistered_code(kind)
+        return changes.watched(kind, load, attributes)
+
+    return dump, load_with_warnings
+
+
+def _conversion(kind: type) -> tuple[Dump, Load]:
     if issubclass(kind, enum.Flag):
         return lambda value: {VALUE: value.value}, lambda attributes: _flag(kind, *_only(attributes, VALUE))
     if issubclass(kind, enum.Enum):
@@ -205,13 +240,12 @@ def _only(attributes: dict[str, Any], name: str) -> tuple[Any]:
 
 # --- dataclasses ------------------------------------------------------------------------------------------------------
 
-_TEXTS: Final = (str, "str", str | None, "str | None", "Optional[str]")
-
 
 def _dataclass(kind: Any) -> tuple[Dump, Load]:
     fields = {field.name: field for field in dataclasses.fields(kind)}
-    texts = {name for name, field in fields.items() if field.type in _TEXTS}
-    required = [p for p in inspect.signature(kind).parameters.values() if p.default is p.empty and p.name not in fields]
+    texts = text_fields(kind)
+    assigned = [name for name, field in fields.items() if not field.init]
+    required = [p for p in signature_of(kind).parameters.values() if p.default is p.empty and p.name not in fields]
     if any(p.kind not in (p.VAR_POSITIONAL, p.VAR_KEYWORD) for p in required):
         raise ConfigError(f"{kind.__qualname__} needs {required[0].name!r}, which is no field: give dump and load")
 
@@ -219,34 +253,41 @@ def _dataclass(kind: Any) -> tuple[Dump, Load]:
         return {name: getattr(value, name) for name in fields}
 
     def load(attributes: dict[str, Any]) -> Any:
-        for name in texts & attributes.keys():
-            attributes[name] = as_text(attributes[name])  # a str from Erlang, or an empty one, is bytes
+        _decode_texts(attributes, texts)
+        if not assigned:
+            return models.new_dataclass(kind, attributes)
         value = models.new_dataclass(kind, {name: part for name, part in attributes.items() if fields[name].init})
-        for name, part in attributes.items():
-            if not fields[name].init:
-                object.__setattr__(value, name, part)
+        for name in assigned:
+            if name in attributes:
+                object.__setattr__(value, name, attributes[name])
         return value
 
     return dump, load
+
+
+def _decode_texts(attributes: dict[str, Any], texts: frozenset[str]) -> None:
+    """A ``str`` from Erlang, or an empty one, is ``bytes``."""
+    for name in texts:
+        if isinstance(attributes.get(name), bytes):
+            attributes[name] = attributes[name].decode()
 
 
 # --- structs of msgspec -----------------------------------------------------------------------------------------------
 
 
 def _msgspec_struct(kind: Any) -> tuple[Dump, Load]:
-    names = kind.__struct_fields__
-    annotations = {name: each for base in kind.__mro__[::-1] for name, each in inspect.get_annotations(base).items()}
-    texts = {name for name in names if annotations.get(name) in _TEXTS}
+    texts = text_fields(kind)
     optional = {name for name, default in plain_classes.defaults(kind).items() if default is msgspec.UNSET}
 
     def dump(value: Any) -> dict[str, Any]:
-        held = {name: getattr(value, name) for name in names}
+        held = msgspec.structs.asdict(value)
         return {
             name: _with_enums(part) for name, part in held.items() if part is not msgspec.UNSET or name not in optional
         }
 
     def load(attributes: dict[str, Any]) -> Any:
-        return kind(**{name: as_text(part) if name in texts else part for name, part in attributes.items()})
+        _decode_texts(attributes, texts)
+        return kind(**attributes)
 
     return dump, load
 
@@ -254,16 +295,18 @@ def _msgspec_struct(kind: Any) -> tuple[Dump, Load]:
 def _with_enums(value: Any) -> Any:
     """Keep the class of an ``IntEnum`` or a ``StrEnum``, which the codec would send as a number or a text."""
     kind = type(value)
+    if kind in _SCALARS or holds_only(value, _SCALARS):
+        return value
     if kind in (list, tuple):
         return kind(map(_with_enums, value))
     if kind is dict:
         return {key: _with_enums(part) for key, part in value.items()}
     if isinstance(value, enum.Enum) and isinstance(value, (int, str)) and kind not in written:
-        return _Member(value)
+        return Member(value)
     return value
 
 
-class _Member:
+class Member:
     """Hides the base class of an enum's member from the codec."""
 
     def __init__(self, member: enum.Enum) -> None:
@@ -271,7 +314,7 @@ class _Member:
         self.kind: type = type(member)
 
 
-written[_Member] = lambda hidden: of_plain_data(hidden.kind)[0](hidden.member)
+written[Member] = lambda hidden: of_plain_data(hidden.kind)[0](hidden.member)
 
 
 # --- other classes ----------------------------------------------------------------------------------------------------
@@ -284,7 +327,7 @@ def is_ordinary(kind: Any) -> bool:
 
 def _ordinary(kind: type) -> tuple[Dump, Load]:
     members = inspect.getmembers_static(kind)
-    slots = [name for name, member in members if inspect.ismemberdescriptor(member)]
+    slots = slots_of(kind)
     methods = {name for name, member in members if callable(member) or isinstance(member, (property, staticmethod))}
 
     def dump(value: Any) -> dict[str, Any]:
@@ -299,6 +342,26 @@ def _ordinary(kind: type) -> tuple[Dump, Load]:
             if name.startswith("__") or name in methods:
                 raise ValueError(f"{name!r} is no attribute of its objects")
             object.__setattr__(value, name, part)
+        for field in getattr(kind, "__attrs_attrs__", ()):
+            if field.name not in attributes:
+                _set_default(value, field)
         return value
 
     return dump, load
+
+
+def _set_default(value: Any, field: Any) -> None:
+    """Give a field of an attrs class its default, if it has one, as the ``__init__`` of attrs does."""
+    attr = sys.modules["attr"]
+    default = field.default
+    if default is attr.NOTHING:
+        return
+    if isinstance(default, attr.Factory):
+        default = default.factory(value) if default.takes_self else default.factory()
+    converter = field.converter
+    if hasattr(converter, "takes_field"):  # an ``attrs.Converter``
+        context = [value] * converter.takes_self + [field] * converter.takes_field
+        default = converter.converter(default, *context)
+    elif converter is not None:
+        default = converter(default)
+    object.__setattr__(value, field.name, default)

@@ -1,38 +1,53 @@
-"""Evaluates annotations, and reduces their many spellings to the types that they allow."""
+"""Evaluates annotations, and reduces their many spellings to the types that they allow.
+
+No other module reads the program's signatures and annotations. Since Python 3.14, reading them evaluates them, and a
+name that only type checkers import would raise.
+"""
 
 from __future__ import annotations
 
+import dataclasses
 import inspect
 import sys
+from collections.abc import Callable
 from contextlib import suppress
+from functools import lru_cache
 from types import NoneType, UnionType
 from typing import Annotated, Any, Final, Literal, TypeVar, Union, get_args, get_origin, get_type_hints
 
 from barrel_p2p.term import models
 
+_TEXTS: Final = (str, "str", str | None, "str | None", "Optional[str]")
 _UNEVALUATED: Final[dict[str, Any]] = {}
-if sys.version_info >= (3, 14):  # else a name that only type checkers import would raise
+_AS_SOURCE: Final[dict[str, Any]] = {}
+if sys.version_info >= (3, 14):
     from annotationlib import Format
 
     _UNEVALUATED["format"] = Format.FORWARDREF
+    _AS_SOURCE["annotation_format"] = Format.STRING
+
+
+def signature_of(function: Callable[..., Any], *, follow_wrapped: bool = True) -> inspect.Signature:
+    """The signature of a function or a class. Its annotations are only fit to be shown."""
+    return inspect.signature(function, follow_wrapped=follow_wrapped, **_AS_SOURCE)
 
 
 def hints_of(owner: Any) -> dict[str, Any]:
     """The annotations of a function or a class, without those that can't be evaluated."""
     hints: dict[str, Any] = {}
     for each in reversed(owner.__mro__) if isinstance(owner, type) else (inspect.unwrap(owner),):
-        module = sys.modules.get(getattr(each, "__module__", ""))
-        names = getattr(each, "__globals__", None) or getattr(module, "__dict__", {})
+        names = getattr(each, "__globals__", None) or _globals_of(each)
         own = {parameter.__name__: parameter for parameter in getattr(each, "__type_params__", ())}
         if isinstance(each, type):
             own |= {name: part for name, part in vars(each).items() if isinstance(part, type)} | {each.__name__: each}
-        for name, annotation in _annotations(each).items():
+        for name, annotation in annotations_of(each).items():
             with suppress(Exception):  # an annotation may be any expression, with names that only checkers know
                 hints[name] = _evaluated(annotation, names, own)
     return hints
 
 
-def _annotations(owner: Any) -> dict[str, Any]:
+def annotations_of(owner: Any) -> dict[str, Any]:
+    """The annotations as they are written, without those of base classes."""
     try:
         return inspect.get_annotations(owner, **_UNEVALUATED)
     except TypeError:  # a callable object, such as a ``partial``
@@ -63,14 +78,65 @@ def alternatives(annotation: Any) -> list[tuple[Any, tuple[Any, ...]]]:
         return alternatives(arguments[0] if arguments else Any)
     if hasattr(origin, "__supertype__"):  # a NewType
         return alternatives(origin.__supertype__)
-    if type(origin).__name__ == "TypeAliasType":
-        with suppress(Exception):  # it is evaluated only now, and may have names that only checkers know
-            names = getattr(sys.modules.get(origin.__module__), "__dict__", {})
-            value = _evaluated(origin.__value__, names, {origin.__name__: origin})
-            return alternatives(*_substituted((value,), dict(zip(origin.__type_params__, arguments, strict=False))))
+    if _is_alias(origin):
+        with suppress(RecursionError):  # ``type A = A | None``
+            return alternatives(_target(annotation))
     if origin is None:
         return [(NoneType, ())]
     return [(origin, arguments) if isinstance(origin, type) and origin is not Any else (object, ())]
+
+
+def unaliased(annotation: Any) -> Any:
+    """An annotation with the targets of the aliases that ``type`` has made, at its top and among its union."""
+    origin = get_origin(annotation) or annotation
+    with suppress(RecursionError, TypeError):  # an alias may stand for itself, or for any value
+        if origin in (Union, UnionType):
+            return Union[tuple(map(unaliased, get_args(annotation)))]  # noqa: UP007 - any number of members
+        if _is_alias(origin):
+            return unaliased(_target(annotation))
+    return annotation
+
+
+def _is_alias(origin: Any) -> bool:
+    return type(origin).__name__ == "TypeAliasType"  # of ``typing`` or of ``typing_extensions``
+
+
+def _target(annotation: Any) -> Any:
+    alias = get_origin(annotation) or annotation
+    try:
+        value = _evaluated(alias.__value__, _globals_of(alias), {alias.__name__: alias})
+    except Exception:  # it is evaluated only now, and may have names that only checkers know
+        return Any
+    variables = dict(zip(alias.__type_params__, get_args(annotation), strict=False))
+    return _substituted((value,), variables)[0]
+
+
+def _globals_of(owner: Any) -> dict[str, Any]:
+    module = sys.modules.get(getattr(owner, "__module__", ""))
+    return getattr(module, "__dict__", {})
+
+
+@lru_cache(1024)
+def text_fields(kind: Any) -> frozenset[str]:
+    """The fields of a dataclass or a struct that are a ``str`` or a ``str | None``.
+
+    A peer can name the class, so no annotation in quotes is evaluated.
+    """
+    is_text = {}
+    for base in reversed(kind.__mro__):
+        if dataclasses.is_dataclass(kind) and "__dataclass_fields__" not in vars(base):
+            continue
+        for name, annotation in annotations_of(base).items():
+            is_text[name] = _is_text(annotation, _globals_of(base))
+    return frozenset(filter(is_text.get, is_text))
+
+
+def _is_text(annotation: Any, names: dict[str, Any]) -> bool:
+    if isinstance(annotation, str):
+        named = names.get(annotation.removesuffix(" | None"))
+        if _is_alias(named):
+            annotation = named
+    return unaliased(annotation) in _TEXTS
 
 
 def _variables(kind: Any, arguments: tuple[Any, ...]) -> dict[Any, Any]:

@@ -12,13 +12,18 @@ from collections import deque
 from collections.abc import Callable, Iterator
 from typing import Any, Final
 
+from barrel_p2p._native import holds_only
 from barrel_p2p.errors import ConfigError, EncodeError
+from barrel_p2p.support.attributes import getter_of
 from barrel_p2p.term.texts import as_text
 
 # What a model has besides its fields. The releases wrote these names too, so their saved states open.
 FIELDS_SET, EXTRA, PRIVATE = "__pydantic_fields_set__", "__pydantic_extra__", "__pydantic_private__"
 #: Objects of these packages have no term. They travel as the text that pydantic makes them from.
 _AS_TEXT: Final = frozenset({"pydantic", "pydantic_core", "pathlib", "ipaddress", "fractions", "zoneinfo"})
+#: Classes whose values ``_plain`` leaves as they are. It adds those that it meets.
+_unchanged: Final[set[type]] = {str, int, float, bool, bytes}
+_MAX_UNCHANGED: Final = 1024  # a program may make classes without end
 
 
 def is_model(kind: type) -> bool:
@@ -52,10 +57,14 @@ def dump(model: Any) -> dict[str, Any]:
     """
     kind: Any = type(model)
     _refuse_imports(kind)
-    held = {name: _plain(getattr(model, name)) for name in kind.model_fields}
-    if not model.model_fields_set >= held.keys():
-        held[FIELDS_SET] = sorted(model.model_fields_set)
-    held |= {name: _plain(part) for name in (EXTRA, PRIVATE) if (part := getattr(model, name))}
+    *parts, extra, private = _getter(kind)(model)
+    held: dict[str, Any] = _plain(dict(zip(kind.__pydantic_fields__, parts)))  # noqa: B905 - a keyword is slow
+    if not model.__pydantic_fields_set__.issuperset(held):
+        held[FIELDS_SET] = sorted(model.__pydantic_fields_set__)
+    if extra:
+        held[EXTRA] = _plain(extra)
+    if private:
+        held[PRIVATE] = _plain(private)
     if (fault := _fault(model, held)) is None:
         return held
     # Types such as Json and Base64Bytes hold one form, and are validated from another.
@@ -70,30 +79,60 @@ def dump(model: Any) -> dict[str, Any]:
     )
 
 
+def split(all_are_set: bool, model: Any) -> tuple[Any, ...] | None:
+    """The values of ``dump``, if a model has nothing but its fields, and all or not all of them were set."""
+    if model.__pydantic_extra__ or model.__pydantic_private__:
+        return None
+    if model.__pydantic_fields_set__.issuperset(model.__pydantic_fields__) != all_are_set:
+        return None
+    return tuple(dump(model).values())
+
+
+@functools.lru_cache(1024)
+def _getter(kind: Any) -> Callable[[Any], tuple[Any, ...]]:
+    return getter_of((*kind.__pydantic_fields__, EXTRA, PRIVATE))
+
+
 def load(kind: Any, attributes: dict[str, Any]) -> Any:
     _refuse_imports(kind)
-    declared = kind.model_fields
-    given, extra, private = (attributes.pop(name, None) for name in (FIELDS_SET, EXTRA, PRIVATE))
+    given = attributes.pop(FIELDS_SET, None)
+    extra = attributes.pop(EXTRA, None)
+    private = attributes.pop(PRIVATE, None)
     if extra and kind.model_config.get("extra") == "allow":
         attributes = {as_text(name): part for name, part in extra.items()} | attributes
-    given = set(attributes) if given is None else set(map(as_text, given)) & attributes.keys()
-    for name in (attributes.keys() & declared.keys()) - given:
-        if _same(attributes[name], declared[name].default):  # pydantic doesn't validate defaults
-            del attributes[name]
+    if given is None:
+        given = set(attributes)
+    else:
+        given = set(map(as_text, given)) & attributes.keys()
+        _drop_defaults(kind, attributes, given)
     if not kind.__pydantic_root_model__:
         model = kind.model_validate(attributes, strict=False, by_alias=False, by_name=True)
     else:
         model = kind.model_validate(attributes["root"], strict=False) if attributes else kind()
     object.__setattr__(model, FIELDS_SET, given)
-    for name, part in (private or {}).items():
+    if private:
+        _set_private(model, kind, private)
+    return model
+
+
+def _drop_defaults(kind: Any, attributes: dict[str, Any], given: set[str]) -> None:
+    """pydantic doesn't validate defaults."""
+    declared = kind.__pydantic_fields__
+    for name in attributes.keys() - given:
+        if name in declared and _same(attributes[name], declared[name].default):
+            del attributes[name]
+
+
+def _set_private(model: Any, kind: Any, private: dict[Any, Any]) -> None:
+    for name, part in private.items():
         if as_text(name) in kind.__private_attributes__:
             model.__pydantic_private__[as_text(name)] = part
-    return model
 
 
 def new_dataclass(kind: Any, attributes: dict[str, Any]) -> Any:
     """Create any dataclass. The ``__init__`` of pydantic's would ignore the name of a field that has an alias."""
-    if not any(each.validation_alias for each in vars(kind).get("__pydantic_fields__", {}).values()):
+    declared = vars(kind).get("__pydantic_fields__")
+    if declared is None or not any(each.validation_alias for each in declared.values()):
         return kind(**attributes)
     value, arguments = kind.__new__(kind), sys.modules["pydantic_core"].ArgsKwargs((), attributes)
     kind.__pydantic_validator__.validate_python(arguments, self_instance=value, by_alias=False, by_name=True)
@@ -113,13 +152,16 @@ def own_methods(kind: Any) -> tuple[Callable[[Any], Any], Callable[[Any], Any]]:
 
 def _fault(model: Any, attributes: dict[str, Any]) -> str | None:
     """What validation does to the attributes of a model, unless it makes an equal model."""
-    kind = type(model)
+    kind: Any = type(model)
     try:
         copy = load(kind, _plain(attributes))  # validators may change their input
     except Exception as error:
         # The text of a ValidationError shows the values, which may be secrets.
         places = [each["loc"] for each in error.errors()] if hasattr(error, "errors") else []
         return f"refuses its field {places[0][0]!r}" if places and places[0] else f"raises {type(error).__name__}"
+    get = _getter(kind)
+    if _same(get(model), get(copy)):
+        return None
     for name in (*kind.model_fields, EXTRA, PRIVATE):
         if not _same(getattr(model, name), getattr(copy, name)):
             return f"changes its field {name!r}"
@@ -136,21 +178,31 @@ def _same(one: Any, other: Any) -> bool:
 def _plain(value: Any) -> Any:
     """A value with its special types in the form that pydantic validates them from."""
     kind = type(value)
-    if kind in (str, int, float, bool, bytes):
+    if kind in _unchanged:
         return value
+    if holds_only(value, _unchanged):
+        return kind(value)
     if isinstance(value, dict):
         return {_plain(key): _plain(part) for key, part in value.items()}
     if kind in (list, tuple, set, frozenset, deque):
         return (list if kind is deque else kind)(map(_plain, value))
-    if is_model(kind) or isinstance(value, (str, int)):
-        return value
-    if hasattr(kind, "get_secret_value"):
-        return _plain(value.get_secret_value())
-    if kind.__module__ == "re":
-        return value.pattern
-    if kind is complex or any(base.__module__.partition(".")[0] in _AS_TEXT for base in kind.__mro__):
-        return str(value)
+    if not is_model(kind) and not isinstance(value, (str, int)):
+        if hasattr(kind, "get_secret_value"):
+            return _plain(value.get_secret_value())
+        if kind.__module__ == "re":
+            return value.pattern
+        if kind is complex or has_text_form(kind):
+            return str(value)
+    if len(_unchanged) < _MAX_UNCHANGED:
+        _unchanged.add(kind)
     return value
+
+
+def has_text_form(kind: type) -> bool:
+    """Whether an object can be made again from its ``str``. That of a secret has only asterisks."""
+    if hasattr(kind, "get_secret_value"):
+        return False
+    return any(base.__module__.partition(".")[0] in _AS_TEXT for base in kind.__mro__)
 
 
 # --- the schema -------------------------------------------------------------------------------------------------------
@@ -176,6 +228,17 @@ def unions(kind: Any) -> Iterator[list[Any]]:
 def imports(kind: Any) -> bool:
     """Whether the validation of a model, or of a dataclass of pydantic, imports a module that its input names."""
     return any(getattr(each.get("function"), "__name__", "") == "import_string" for each in _schemas(kind))
+
+
+def has_validators(kind: Any) -> bool:
+    """Whether the validation of a dataclass of pydantic calls functions other than those of pydantic and Python."""
+    for schema in _schemas(kind):
+        if schema.get("type") in ("no-info", "with-info"):
+            function = getattr(schema["function"], "func", schema["function"])  # of a ``partial``
+            package = str(getattr(function, "__module__", "builtins")).partition(".")[0]
+            if package != "pydantic" and package not in sys.stdlib_module_names:
+                return True
+    return False
 
 
 @functools.lru_cache(1024)

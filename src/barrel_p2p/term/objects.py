@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import copy
+import copyreg
 import dataclasses
 import enum
 import logging
@@ -13,13 +14,19 @@ from typing import Any, Final
 
 import msgspec
 
+from barrel_p2p.support.attributes import slots_of
 from barrel_p2p.term import classes, models, plain_classes, unknown_fields
-from barrel_p2p.term.hints import hints_of
+from barrel_p2p.term.hints import hints_of, unaliased
 from barrel_p2p.term.texts import text_if_valid
 from barrel_p2p.term.types import STRUCT
 from barrel_p2p.term.versions import is_first
 
 log = logging.getLogger("barrel_p2p.term")
+
+Replace = Callable[[Any, dict[str, Any]], Any]
+
+#: With one of these, a class takes part in ``copy.copy``.
+_COPY_HOOKS: Final = ("__new__", "__copy__", "__reduce__", "__reduce_ex__", "__getstate__", "__setstate__")
 
 
 def member(kind: Any, value: Any) -> Any:
@@ -73,12 +80,41 @@ def has_fields(kind: type) -> bool:
     return not models.is_base(kind) if models.is_model(kind) else plain_classes.is_data(kind)
 
 
-def replaced(value: Any, changes: dict[str, Any]) -> Any:
-    value = unknown_fields.passed_on(value, copy.copy(value))
-    assign: Any = msgspec.structs.force_setattr if isinstance(value, msgspec.Struct) else object.__setattr__
-    for name, part in changes.items():
-        assign(value, name, part)
-    return value
+@lru_cache(1024)
+def replacer(kind: Any) -> Replace:
+    """What returns a copy of an object of this class in which some fields have other values."""
+    duplicate = _copier(kind)
+    assign: Any = msgspec.structs.force_setattr if issubclass(kind, msgspec.Struct) else object.__setattr__
+
+    def replace(value: Any, changes: dict[str, Any]) -> Any:
+        made = duplicate(value)
+        for name in changes:
+            assign(made, name, changes[name])
+        return unknown_fields.passed_on(value, made)
+
+    return replace
+
+
+def _copier(kind: Any) -> Callable[[Any], Any]:
+    """``copy.copy`` for one class. That function takes ten times as long, because it looks for hooks each time."""
+    hooks = [vars(base)[name] for base in kind.__mro__[:-1] for name in _COPY_HOOKS if name in vars(base)]
+    has_own_hook = any(getattr(hook, "__module__", None) != "dataclasses" for hook in hooks)
+    if has_own_hook or kind in copyreg.dispatch_table:
+        return copy.copy
+    slots = slots_of(kind)
+    has_dict = kind.__dictoffset__ != 0
+    new, assign = object.__new__, object.__setattr__
+
+    def duplicate(value: Any) -> Any:
+        made = new(kind)
+        if has_dict:
+            assign(made, "__dict__", value.__dict__.copy())
+        for name in slots:
+            if hasattr(value, name):
+                assign(made, name, getattr(value, name))
+        return made
+
+    return duplicate
 
 
 def class_of_struct(kind: type, value: Any) -> type | None:
@@ -109,17 +145,20 @@ def plain_fields(kind: Any, value: Any) -> dict[str, Any] | None:
     """The items of a dict that may become an object."""
     if type(value) is not dict or STRUCT in value or not may_create(models.origin(kind)):
         return None
-    hints = {} if models.is_model(kind) else _hints_of_class(kind)
+    texts = _texts_of(kind)
     names = [str(text_if_valid(name)) for name in value]
     if len(field_names(kind).keys() & names) < len(value):
         return None
     return {
-        name: text_if_valid(part) if hints.get(name) in (str, str | None) else part
-        for name, part in zip(names, value.values(), strict=True)
+        name: text_if_valid(part) if name in texts else part for name, part in zip(names, value.values(), strict=True)
     }
 
 
-_hints_of_class: Final[Callable[[type], dict[str, Any]]] = lru_cache(1024)(hints_of)
+@lru_cache(1024)
+def _texts_of(kind: Any) -> frozenset[str]:
+    """The fields that are a ``str``, in a class that an annotation names. A model decodes bytes itself."""
+    hints = {} if models.is_model(kind) else hints_of(kind)
+    return frozenset(name for name, hint in hints.items() if unaliased(hint) in (str, str | None))
 
 
 def may_create(kind: Any) -> bool:

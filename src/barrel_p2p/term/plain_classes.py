@@ -5,6 +5,7 @@ two rules keep it harmless:
 
 - Only a class that the program has imported already is found. No look-up imports a module.
 - Only a class of plain data is created. None of its code runs, because it has no ``__post_init__`` or the like.
+  ``tolerated_code`` has the exceptions.
 """
 
 from __future__ import annotations
@@ -75,6 +76,27 @@ def objection(kind: type) -> str | None:
     return code and f"has {code}, which would run with data of other nodes"
 
 
+def tolerated_code(kind: Any) -> str | None:
+    """Code of a dataclass that is no objection, because released programs send such classes without a name."""
+    if not dataclasses.is_dataclass(kind):
+        return None
+    if hasattr(kind, "__pydantic_fields__"):
+        return "a validator" if models.has_validators(kind) else None
+    # ``dataclass`` keeps a hand-written method, and compiles its own within a function of this name.
+    code = getattr(inspect.getattr_static(kind, "__init__"), "__code__", None)
+    is_generated = code is not None and code.co_qualname.startswith("__create_fn__.")
+    return None if is_generated else "a hand-written __init__"
+
+
+def runs_code(kind: Any) -> bool:
+    """Whether a dataclass, a struct or a named tuple may do more with its arguments than to store them."""
+    if issubclass(kind, enum.Enum):
+        return False
+    if not is_data(kind):
+        return issubclass(kind, tuple) and "_fields" not in vars(kind)
+    return hasattr(kind, "__pydantic_fields__") or bool(objection(kind) or tolerated_code(kind))
+
+
 def factories(kind: type, within: tuple[type, ...] = ()) -> frozenset[str]:
     """The fields whose default is made by code of the program or of a library."""
     if issubclass(kind, msgspec.Struct):
@@ -100,7 +122,12 @@ def defaults(kind: Any) -> dict[str, Any]:
 def _main_name() -> str:
     main = sys.modules["__main__"]
     spec, file = getattr(main, "__spec__", None), getattr(main, "__file__", None)
-    return spec.name if spec is not None else os.path.basename(file).removesuffix(".py") if file else "__main__"
+    return _script_name(file) if spec is None else spec.name
+
+
+@functools.lru_cache(1)
+def _script_name(file: str | None) -> str:
+    return os.path.basename(file).removesuffix(".py") if file else "__main__"
 
 
 def _code_of_enum(kind: type) -> str | None:

@@ -12,7 +12,6 @@ fields that it has only kept for other versions, as ``{Class, Field}``. ``Codec.
 from __future__ import annotations
 
 import enum
-import functools
 from collections.abc import Callable, Iterator, Mapping
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, Final
@@ -178,14 +177,20 @@ def rebuild(name: Atom, struct: dict[Any, Any], state: Reading) -> Any:
         return _array(struct) if name == arrays.ARRAY else _object(name, struct, state)
     except MemoryError:
         raise
-    except Misfit as misfit:
-        failure = DecodeError(f"can't rebuild a stored {name}: {misfit}")
-    except Exception as error:  # of the program's own class
+    except Exception as error:
+        leave(name, struct, state, error)
+        return struct
+
+
+def leave(name: Atom, struct: dict[Any, Any], state: Reading, error: Exception) -> None:
+    """Note why a stored struct can't be rebuilt."""
+    if isinstance(error, Misfit):
+        failure = DecodeError(f"can't rebuild a stored {name}: {error}")
+    else:
         text = f"can't rebuild a stored {name}: the class refuses it with {error!r}. Make the class accept old values"
         failure = DecodeError(text)
         failure.__cause__ = error
     state.left[id(struct)] = (struct, failure)
-    return struct
 
 
 def as_annotated(kind: type, struct: dict[Any, Any], rebuilt: dict[str, Any]) -> Any:
@@ -197,7 +202,7 @@ def as_annotated(kind: type, struct: dict[Any, Any], rebuilt: dict[str, Any]) ->
     if state is not None and id(struct) in state.left:  # the reader converts it
         return struct
     try:
-        return Match(kind, struct | rebuilt).build(_load(kind), is_stored=state is not None)
+        return Match(kind, struct | rebuilt).build(classes.conversion(kind)[1], is_stored=state is not None)
     except MemoryError:
         raise
     except Exception:  # decoding has logged why
@@ -243,7 +248,7 @@ def _object(name: Atom, struct: dict[Any, Any], state: Reading) -> Any:
         member = match.attributes.get(classes.NAME)
         if isinstance(member, str) and member not in kind.__members__:
             raise Misfit(f"the enum has no member {str(member)!r}. Add it again; it may be an alias of another member")
-    return match.build(_load(kind), is_stored=True)
+    return match.build(classes.conversion(kind)[1], is_stored=True)
 
 
 def _maps_in(term: Any) -> Iterator[Any]:
@@ -255,8 +260,3 @@ def _maps_in(term: Any) -> Iterator[Any]:
         elif type(each) in (dict, TermMap):
             yield each
             waiting += (*each, *each.values())
-
-
-@functools.lru_cache(1024)
-def _load(kind: type) -> classes.Load:
-    return classes.conversion(kind)[1]

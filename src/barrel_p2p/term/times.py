@@ -17,6 +17,7 @@ from barrel_p2p.term.texts import as_text
 from barrel_p2p.term.types import STRUCT, Atom
 
 Struct = dict[Any, Any]
+ZoneParts = tuple[str, str, int, int]  # the name, its abbreviation, and the standard and daylight offsets in seconds
 
 DATE: Final = Atom("Elixir.Date")
 TIME: Final = Atom("Elixir.Time")
@@ -33,13 +34,21 @@ UTC_OFFSET, STD_OFFSET = Atom("utc_offset"), Atom("std_offset")
 WEEK: Final = Atom("week")
 
 ETC_UTC: Final = "Etc/UTC"
-_UTC_FIELDS: Final[Struct] = {TIME_ZONE: ETC_UTC, ZONE_ABBR: "UTC", UTC_OFFSET: 0, STD_OFFSET: 0}
+UTC_PARTS: Final = (ETC_UTC, "UTC", 0, 0)
+_ZONE_KEYS: Final = (TIME_ZONE, ZONE_ABBR, UTC_OFFSET, STD_OFFSET)
 
 _DATE_FIELDS: Final = {STRUCT, CALENDAR, YEAR, MONTH, DAY}
 _TIME_FIELDS: Final = {STRUCT, CALENDAR, HOUR, MINUTE, SECOND, MICROSECOND}
 _NAIVE_FIELDS: Final = _DATE_FIELDS | _TIME_FIELDS
-_DATETIME_FIELDS: Final = _NAIVE_FIELDS | {TIME_ZONE, ZONE_ABBR, UTC_OFFSET, STD_OFFSET}
+_DATETIME_FIELDS: Final = _NAIVE_FIELDS.union(_ZONE_KEYS)
 _DURATION_FIELDS: Final = {STRUCT, YEAR, MONTH, WEEK, DAY, HOUR, MINUTE, SECOND, MICROSECOND}
+
+
+class Real:
+    """Python's own classes. While freezegun pins the time, it replaces them among the globals of every module."""
+
+    date: Final = date
+    datetime: Final = datetime
 
 
 # --- to structs -------------------------------------------------------------------------------------------------------
@@ -58,20 +67,47 @@ def time_out(value: time, exact: bool) -> Struct:
 
 def datetime_out(value: datetime, exact: bool) -> Struct:
     """A ``NaiveDateTime`` or, with a time zone, a ``DateTime``. Elixir knows UTC by the name ``Etc/UTC``."""
-    fields = date_out(value, exact) | time_out(value.time(), exact) | {STRUCT: DATETIME}
-    if value.tzinfo is UTC:
-        return fields | _UTC_FIELDS
+    fields = date_out(value, exact) | time_out(value.time(), exact)
+    zone = zone_parts(value)
+    if zone is None:
+        return fields | {STRUCT: NAIVE}
+    return fields | {STRUCT: DATETIME} | dict(zip(_ZONE_KEYS, zone, strict=True))
+
+
+def zone_parts(value: datetime) -> ZoneParts | None:
+    """What a ``DateTime`` says about the time zone of a value. None if the value is naive."""
+    zone = value.tzinfo
+    if type(zone) is zoneinfo.ZoneInfo:
+        return _known_zone_parts(zone.key, zone.tzname(value), zone.utcoffset(value), zone.dst(value))
     offset = value.utcoffset()
     if offset is None:
-        fields[STRUCT] = NAIVE
-        return fields
-    if offset % timedelta(seconds=1):
+        return None
+    name = getattr(zone, "key", None) or getattr(zone, "zone", None)  # the second one is that of pytz
+    if not offset and name is None:
+        return _known_zone_parts(None, None, offset, value.dst())
+    return _zone_parts(name, value.tzname(), offset, value.dst())
+
+
+def _zone_parts(name: object, abbreviation: str | None, offset: timedelta, saving: timedelta | None) -> ZoneParts:
+    fixed, standard_s, saving_s = _offset_parts(offset, saving)
+    if not offset and name in (None, "UTC", ETC_UTC):
+        return ETC_UTC, "UTC", standard_s, saving_s
+    if not isinstance(name, str):
+        name = fixed
+    return name, abbreviation or fixed, standard_s, saving_s
+
+
+_known_zone_parts: Final = functools.lru_cache(1024)(_zone_parts)  # not for other zones, whose names peers choose
+
+
+@functools.lru_cache(256)
+def _offset_parts(offset: timedelta, saving: timedelta | None) -> tuple[str, int, int]:
+    """A name such as ``UTC+02:00``, and the two offsets in seconds."""
+    if offset.microseconds:
         raise EncodeError(f"a time zone that is {offset} from UTC has no Erlang form, which has whole seconds")
-    saving = value.dst() or timedelta(0)
-    fields[TIME_ZONE], fields[ZONE_ABBR] = _zone_names(value, offset)
-    fields[UTC_OFFSET] = (offset - saving) // timedelta(seconds=1)
-    fields[STD_OFFSET] = saving // timedelta(seconds=1)
-    return fields
+    saving = saving or timedelta(0)
+    second = timedelta(seconds=1)
+    return str(timezone(offset)), (offset - saving) // second, saving // second
 
 
 def timedelta_out(value: timedelta, exact: bool) -> Struct:
@@ -86,21 +122,12 @@ def _fraction(microseconds: int) -> tuple[int, int]:
     return (microseconds, 6 if microseconds else 0)
 
 
-def _zone_names(value: datetime, offset: timedelta) -> tuple[str, str]:
-    """The name and the abbreviation of a time zone. One that is only an offset has a name such as ``UTC+02:00``."""
-    name = getattr(value.tzinfo, "key", None) or getattr(value.tzinfo, "zone", None)  # the second one is that of pytz
-    if not offset and name in (None, "UTC", ETC_UTC):
-        return ETC_UTC, "UTC"
-    fixed = str(timezone(offset))
-    return name if isinstance(name, str) else fixed, value.tzname() or fixed
-
-
 # --- from structs -----------------------------------------------------------------------------------------------------
 
 
 def date_in(struct: Struct) -> date:
     _check(struct, _DATE_FIELDS)
-    return date(struct[YEAR], struct[MONTH], struct[DAY])
+    return Real.date(struct[YEAR], struct[MONTH], struct[DAY])
 
 
 def time_in(struct: Struct) -> time:
@@ -110,7 +137,7 @@ def time_in(struct: Struct) -> time:
 
 def naive_in(struct: Struct) -> datetime:
     _check(struct, _NAIVE_FIELDS)
-    return datetime(struct[YEAR], struct[MONTH], struct[DAY], *_clock(struct))
+    return Real.datetime(struct[YEAR], struct[MONTH], struct[DAY], *_clock(struct))
 
 
 def datetime_in(struct: Struct) -> datetime:
@@ -118,8 +145,8 @@ def datetime_in(struct: Struct) -> datetime:
     seconds = struct[UTC_OFFSET] + struct[STD_OFFSET]
     name = as_text(struct[TIME_ZONE])
     if name == ETC_UTC and seconds == 0:
-        return datetime(struct[YEAR], struct[MONTH], struct[DAY], *_clock(struct), tzinfo=UTC)
-    moment = datetime(struct[YEAR], struct[MONTH], struct[DAY], *_clock(struct))
+        return Real.datetime(struct[YEAR], struct[MONTH], struct[DAY], *_clock(struct), tzinfo=UTC)
+    moment = Real.datetime(struct[YEAR], struct[MONTH], struct[DAY], *_clock(struct))
     offset = timedelta(seconds=seconds)
     zone = time_zone(name)
     if zone is not None:
@@ -160,6 +187,11 @@ def _whole(number: Any) -> int:
 
 
 # --- time zones -------------------------------------------------------------------------------------------------------
+
+
+def zone_for(name: str, abbreviation: str, standard_s: int, saving_s: int) -> tzinfo:
+    """The time zone that a ``DateTime`` names, or else its offset."""
+    return time_zone(name) or _fixed(timedelta(0, standard_s + saving_s), abbreviation)
 
 
 def time_zone(name: str) -> tzinfo | None:

@@ -78,9 +78,14 @@ def keep(value: Any, unknown: Unknown) -> None:
 
 def passed_on(original: Any, copy: Any) -> Any:
     """Give a copy the unknown fields of its original, and return it."""
-    if (unknown := of(original)) is not None:
+    if (unknown := _table.unknown.get(id(original))) is not None:
         keep(copy, unknown)
     return copy
+
+
+def exist() -> bool:
+    """Whether any object has unknown fields."""
+    return bool(_table.unknown)
 
 
 def of(value: Any) -> Unknown | None:

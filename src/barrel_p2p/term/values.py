@@ -2,6 +2,7 @@
 
 The codec asks ``outgoing`` for the term of a value that it can't encode itself, and ``incoming`` for the value of each
 map with the key ``__struct__``. Such a term may hold any values, because the codec encodes them in turn.
+This is the general way, for all that ``plans.py`` leaves.
 
 Keys must keep their rows on disk and their owners in a cluster. So the term ``for_keys`` of a value never changes: it
 is the one that 0.1.0 wrote, whatever struct the value came as.
@@ -10,7 +11,6 @@ is the one that 0.1.0 wrote, whatever struct the value came as.
 from __future__ import annotations
 
 import functools
-import inspect
 import logging
 from collections.abc import Callable
 from datetime import date, datetime, time, timedelta
@@ -18,8 +18,10 @@ from decimal import Decimal
 from typing import Any, Final
 from uuid import UUID
 
+from barrel_p2p._native import is_map_of_set
 from barrel_p2p.errors import ConfigError, EncodeError, Refused
 from barrel_p2p.term import (
+    advice,
     arrays,
     classes,
     models,
@@ -66,7 +68,7 @@ def outgoing(value: Any, exact: bool, for_keys: bool = False) -> Any:
         if isinstance(value, Verbatim) and not for_keys and (struct := verbatim.struct_of(value)) is not None:
             return struct
         for base in kind.__mro__:
-            writer = _WRITERS.get(base)
+            writer = WRITERS.get(base)
             if writer is not None:
                 return writer(value, exact)
         if plain_classes.is_data(kind):
@@ -80,12 +82,9 @@ def outgoing(value: Any, exact: bool, for_keys: bool = False) -> Any:
         raise EncodeError(f"{_name(kind)} could not be made a term: {error!r}") from error
     if term is not NotImplemented:
         return _completed(term, value) if type(term) is dict else term
-    hint = ""
-    if inspect.isawaitable(value):
-        hint = "; an await is missing where it was made"
-    elif classes.is_ordinary(kind):
-        hint = f"; make it a dataclass, or put @barrel_p2p.sendable({kind.__name__!r}) before the class on all nodes"
-    raise EncodeError(f"{_name(kind)} has no Erlang form{hint}")
+    if (remedy := advice.for_value(value)) is not None:
+        raise EncodeError(f"{_name(kind)} has no Erlang form; {remedy}")
+    raise EncodeError(f"{_name(kind)} has no Erlang form")
 
 
 def incoming(struct: dict[Any, Any], exact: bool, keep: bool) -> Any:
@@ -99,7 +98,7 @@ def incoming(struct: dict[Any, Any], exact: bool, keep: bool) -> Any:
     name = struct[STRUCT]
     if type(name) is not Atom:
         return struct
-    reader = _READERS.get(name)
+    reader = READERS.get(name)
     if exact and name == MAP_SET:
         reader = _exact_set_in
     reading = stored.reading.get()
@@ -130,9 +129,27 @@ def incoming(struct: dict[Any, Any], exact: bool, keep: bool) -> Any:
     except MemoryError:
         raise
     except Exception as error:
-        if versions.is_first(kind or object, type(error)):
-            log.warning("a struct with the name %s stays a dict: %r", name, error)
+        _tell_refusal(name, kind, error)
         return struct
+
+
+def refused(struct: dict[Any, Any], error: BaseException) -> None:
+    """Treat an error of a struct's maker as ``incoming`` treats that of its reader."""
+    if isinstance(error, MemoryError) or not isinstance(error, Exception):
+        raise error
+    name = struct[STRUCT]
+    if name in READERS:
+        return
+    reading = stored.reading.get()
+    if reading is not None and reading.was_object(name):
+        stored.leave(name, struct, reading, error)
+    else:
+        _tell_refusal(name, classes.holders.get(name) or plain_classes.find(name), error)
+
+
+def _tell_refusal(name: Atom, kind: type | None, error: Exception) -> None:
+    if versions.is_first(kind or object, type(error)):
+        log.warning("a struct with the name %s stays a dict: %r", name, error)
 
 
 def _completed(struct: dict[Any, Any], value: Any) -> dict[Any, Any]:
@@ -147,8 +164,7 @@ def _plain_data(kind: type) -> classes.Writer:
     try:
         return classes.of_plain_data(kind)[0]
     except ConfigError as error:
-        hint = f"put @barrel_p2p.sendable({kind.__name__!r}) before the class on all nodes"
-        raise EncodeError(f"{error}. To send it, {hint}") from None
+        raise EncodeError(f"{error}. To send it, {advice.for_class(kind)}") from None
 
 
 def _model(kind: type) -> classes.Writer:
@@ -157,8 +173,7 @@ def _model(kind: type) -> classes.Writer:
     if kind not in registered:
         kind = models.origin(kind)
     if kind not in registered:
-        hint = f"put @barrel_p2p.sendable({kind.__name__!r}) before the class on all nodes"
-        raise EncodeError(f"the model {_name(kind)} isn't registered. To send it, {hint}")
+        raise EncodeError(f"the model {_name(kind)} isn't registered. To send it, {advice.for_class(kind)}")
     return registered[kind]
 
 
@@ -175,34 +190,32 @@ def _name(kind: type) -> str:
 # --- sets -------------------------------------------------------------------------------------------------------------
 
 
-_NOTHING: Final[list[Any]] = []  # the value of each item in the map of a MapSet
+SET_FILLER: Final[list[Any]] = []  # the value of each item in the map of a MapSet
 
 # Elixir 1.15 dropped the field ``version: 2``. Between Python nodes and on disk, a plain set has it, as in the
 # releases. There a set of Elixir 1.14 has a number that no Elixir writes, and that the releases ignore.
-_VERSION: Final = 2
+SET_VERSION: Final = 2
 _EXACT_VERSIONED: Final = 114
 
 
 def _set_out(value: Any, exact: bool, for_keys: bool) -> Any:
-    struct: dict[Any, Any] = {STRUCT: MAP_SET, MAP: dict.fromkeys(value, _NOTHING)}
+    struct: dict[Any, Any] = {STRUCT: MAP_SET, MAP: dict.fromkeys(value, SET_FILLER)}
     versioned = isinstance(value, (VersionedSet, VersionedFrozenset))
     if exact:
-        struct[VERSION] = _EXACT_VERSIONED if versioned else _VERSION
+        struct[VERSION] = _EXACT_VERSIONED if versioned else SET_VERSION
         if isinstance(value, frozenset):
             struct[FROZEN] = True
     elif versioned or for_keys:
-        struct[VERSION] = _VERSION
+        struct[VERSION] = SET_VERSION
     return struct
 
 
-def _set_in(struct: dict[Any, Any], plain: int | None = None, versioned: int = _VERSION) -> Any:
+def _set_in(struct: dict[Any, Any], plain: int | None = None, versioned: int = SET_VERSION) -> Any:
     """Items that a ``set`` can't hold, such as lists, or both 1 and 1.0, are in a ``TermMap``."""
     items, version = struct[MAP], struct.get(VERSION)
-    if type(items) is not dict or struct.keys() - {STRUCT, MAP, VERSION, FROZEN}:
+    if not is_map_of_set(items) or struct.keys() - {STRUCT, MAP, VERSION, FROZEN}:
         return struct
     if VERSION in struct and (type(version) is not int or version not in (plain, versioned)):
-        return struct
-    if set(map(type, items.values())) - {list} or any(items.values()):
         return struct
     if version == versioned:
         return VersionedFrozenset(items) if FROZEN in struct else VersionedSet(items)
@@ -210,7 +223,7 @@ def _set_in(struct: dict[Any, Any], plain: int | None = None, versioned: int = _
 
 
 def _exact_set_in(struct: dict[Any, Any]) -> Any:
-    return _set_in(struct, _VERSION, _EXACT_VERSIONED)
+    return _set_in(struct, SET_VERSION, _EXACT_VERSIONED)
 
 
 def frozen(key: Any) -> Any:
@@ -227,7 +240,7 @@ def _verbatim(read: classes.Reader) -> classes.Reader:
 
     def reader(struct: dict[Any, Any]) -> Any:
         value = read(struct)
-        if verbatim.is_same_struct(_WRITERS[type(value)](value, False), struct):
+        if verbatim.is_same_struct(WRITERS[type(value)](value, False), struct):
             return value
         return verbatim.with_struct(value, struct)
 
@@ -274,7 +287,7 @@ def _uuid_in(struct: dict[Any, Any]) -> Any:
     return UUID(hex=struct[HEX]) if len(struct) == 2 else struct
 
 
-_WRITERS: Final[dict[type, Callable[[Any, bool], Any]]] = {
+WRITERS: Final[dict[type, Callable[[Any, bool], Any]]] = {
     datetime: times.datetime_out,
     date: times.date_out,
     time: times.time_out,
@@ -283,7 +296,7 @@ _WRITERS: Final[dict[type, Callable[[Any, bool], Any]]] = {
     UUID: _uuid_out,
     Refused: refusals.refused_out,
 }
-_READERS: Final[dict[str, Callable[[dict[Any, Any]], Any]]] = {
+READERS: Final[dict[str, Callable[[dict[Any, Any]], Any]]] = {
     times.DATETIME: _verbatim(times.datetime_in),
     times.NAIVE: _verbatim(times.naive_in),
     times.DATE: _verbatim(times.date_in),

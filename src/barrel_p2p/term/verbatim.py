@@ -10,6 +10,8 @@ from __future__ import annotations
 from datetime import date, datetime, time, timedelta
 from typing import Any, Final
 
+from barrel_p2p.term.times import Real
+
 
 class Verbatim:
     """A date, a time or a duration with the struct that it came as."""
@@ -70,7 +72,7 @@ def struct_of(value: Verbatim) -> dict[Any, Any] | None:
 
 def _arguments(base: Any, value: Any) -> tuple[Any, ...]:
     """What makes an equal value of the class ``base``. Only protocols above 3 keep the ``fold`` of a time."""
-    reduced = base.__reduce_ex__(value, 4) if base in (datetime, time) else base.__reduce__(value)
+    reduced = base.__reduce_ex__(value, 4) if base in (Real.datetime, time) else base.__reduce__(value)
     return reduced[1]  # type: ignore[no-any-return]
 
 

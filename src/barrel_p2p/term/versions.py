@@ -18,6 +18,7 @@ from typing import Any
 from msgspec import UNSET, Struct
 
 from barrel_p2p.term import models, plain_classes, unknown_fields
+from barrel_p2p.term.hints import signature_of
 from barrel_p2p.term.types import STRUCT
 
 log = logging.getLogger("barrel_p2p.term")
@@ -39,6 +40,11 @@ class Fields(Struct, frozen=True):
     known: frozenset[str] | None = None
     written: frozenset[str] = frozenset()
     required: frozenset[str] = frozenset()
+
+    def match(self, names: list[str]) -> bool:
+        """Whether a struct with these attributes lacks no field, and has no unknown one."""
+        are_known = self.known is None or self.known.issuperset(names)
+        return are_known and self.written.issubset(names)
 
 
 class Match:
@@ -140,5 +146,5 @@ def fields_of(kind: Any) -> Fields:
         names = frozenset(kind._fields)
     else:
         return Fields()
-    parameters = inspect.signature(kind).parameters.values()
+    parameters = signature_of(kind).parameters.values()
     return Fields(names, names, names & {each.name for each in parameters if each.default is each.empty})

@@ -20,7 +20,8 @@ from barrel_p2p import GenServer, sendable
 def release(monkeypatch):
     """Runs a version of the module ``shop``, in a program that knows nothing of the versions before."""
     classes.register_parts()  # of other tests, which would lose them
-    tables = [(table, dict(table)) for table in (classes.written, classes.read, classes.holders, classes.own_loads)]
+    registry = (classes.written, classes.read, classes.holders, classes.names, classes.own_loads)
+    tables = [(table, dict(table)) for table in registry]
 
     def forget():
         classes.register_parts()

@@ -228,7 +228,7 @@ HUGE = 1 << 4_000_000
 
 
 @given(
-    st.sampled_from(sorted({*values._READERS, *classes.read})),
+    st.sampled_from(sorted({*values.READERS, *classes.read})),
     st.dictionaries(
         st.sampled_from(FIELDS),
         st.one_of(leaves, st.integers(-3, 3), st.text(max_size=3), st.lists(leaves)),

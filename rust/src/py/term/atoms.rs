@@ -1,6 +1,6 @@
-//! The atoms and pids met last: one object each, found by their bytes.
+//! The atoms, pids and keys met last: one object each, found by their bytes.
 //!
-//! Both tables are caches of a fixed size, so no peer can fill the memory. Whatever is missing is made anew.
+//! All tables are caches of a fixed size, so no peer can fill the memory. Whatever is missing is made anew.
 
 use std::collections::HashMap;
 
@@ -14,6 +14,7 @@ use crate::etf::AtomText;
 /// Slots of the atoms' first level, which is direct-mapped. A power of two.
 const FRONT: usize = 1024;
 const PIDS: usize = 1024;
+const KEYS: usize = 512;
 /// Atoms that are kept. An atom has at most 1,020 bytes, and its object about as many again: 18 MiB at most.
 const ATOMS: usize = 8192;
 
@@ -139,6 +140,49 @@ impl Pids {
             id ^ serial << 32 ^ creation << 16
         });
         (tail.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 40) as usize % PIDS
+    }
+}
+
+/// The short texts met last as keys of maps. The dicts of a list then share their keys, and Python hashes each key once.
+#[derive(Default)]
+pub struct Keys {
+    /// Empty until the first key, because many codecs never decode.
+    slots: Vec<Option<Key>>,
+}
+
+pub struct Key {
+    length: u8,
+    bytes: [u8; Keys::MAX_BYTES],
+    object: Py<PyAny>,
+}
+
+impl Keys {
+    /// Longer keys are rarely the names of fields.
+    pub const MAX_BYTES: usize = 31;
+
+    #[inline]
+    pub fn find(&self, text: &[u8]) -> Option<Obj> {
+        let key = self.slots.get(Self::slot(text))?.as_ref()?;
+        let known = &key.bytes[..key.length as usize];
+        // SAFETY: the table holds the object.
+        is_same(known, text).then(|| unsafe { Obj::share(key.object.as_ptr()) })
+    }
+
+    /// `text` has at most `MAX_BYTES`. The caller drops the previous key, outside of the table.
+    pub fn insert(&mut self, text: &[u8], object: Py<PyAny>) -> Option<Key> {
+        let mut key = Key {
+            length: text.len() as u8,
+            bytes: [0; Self::MAX_BYTES],
+            object,
+        };
+        key.bytes[..text.len()].copy_from_slice(text);
+        self.slots.resize_with(KEYS, || None);
+        self.slots[Self::slot(text)].replace(key)
+    }
+
+    #[inline]
+    fn slot(text: &[u8]) -> usize {
+        cheap_hash(text) as usize % KEYS
     }
 }
 

@@ -5,12 +5,13 @@ use pyo3::exceptions::{PyMemoryError, PyRecursionError};
 use pyo3::ffi;
 use pyo3::prelude::*;
 
-use super::atoms::make_atom;
+use super::atoms::{make_atom, Keys};
 use super::classes::{Class, Slot};
 use super::crowding::{is_crowded, Key, MAX_STEPS};
 use super::hidden::Hidden;
 use super::object::Obj;
 use super::pace::{give_way, ITEMS};
+use super::plans::Makers;
 use super::Codec;
 use crate::etf::check::atom_text;
 use crate::etf::{Builder, Fail, Fault, RawRecord, RawReference};
@@ -88,6 +89,7 @@ pub struct Objects<'a, 'py> {
     open_keys: u32,
     /// Empty unless the term is built in the background.
     hidden: Hidden,
+    makers: Makers<'py>,
 }
 
 impl Drop for Objects<'_, '_> {
@@ -116,6 +118,13 @@ pub fn dict_memory(n: usize) -> usize {
         0 => 64,
         _ => 96 + 20 * (n + n / 2 + 1).next_power_of_two().max(8),
     }
+}
+
+/// None unless the value is a set or a frozenset.
+pub fn set_size(value: &Bound<'_, PyAny>) -> Option<usize> {
+    let value = value.as_ptr();
+    // SAFETY: the value is alive, and its type is checked first.
+    unsafe { (ffi::PyAnySet_Check(value) != 0).then(|| ffi::PySet_Size(value) as usize) }
 }
 
 /// An open map.
@@ -180,6 +189,7 @@ impl<'a, 'py> Objects<'a, 'py> {
             struct_in_key: false,
             open_keys: 0,
             hidden: Hidden::default(),
+            makers: Makers::default(),
         }
     }
 
@@ -285,32 +295,95 @@ impl<'a, 'py> Objects<'a, 'py> {
         self.map_end(pairs, 0)
     }
 
-    /// The value that a struct stands for, or the struct itself if it is none of ours.
+    /// The value that the open struct stands for, if a plan makes it.
+    #[inline(never)]
+    fn planned_value(&mut self, first: usize) -> Result<Option<Obj>, Fail> {
+        let classes = self.codec.classes;
+        let [key, name, fields @ ..] = &self.pairs[first..] else {
+            return Ok(None);
+        };
+        if key.ptr() != classes.struct_key.as_ptr() || self.keeps_structs() {
+            return Ok(None);
+        }
+        let exact = self.codec.limits.empty_text;
+        let made = match self.makers.find(self.py, classes, name, fields, exact) {
+            Ok(Some(maker)) => maker.apply(fields),
+            Ok(None) => return Ok(None),
+            Err(error) => return Err(self.host(error)),
+        };
+        let value = match made {
+            Ok(value) => value,
+            Err(error) => self.refused_struct(first, error)?,
+        };
+        value.map(|value| self.charged(value)).transpose()
+    }
+
+    /// The open struct as a dict. The general way would run the code that has refused it a second time.
+    #[cold]
+    fn refused_struct(
+        &self,
+        first: usize,
+        error: PyErr,
+    ) -> Result<Option<Bound<'py, PyAny>>, Fail> {
+        let Some(map) = self.dict(first)? else {
+            return Ok(None);
+        };
+        let map = map.into_bound(self.py);
+        match self.codec.classes.values.refused(&map, error) {
+            Ok(()) => Ok(Some(map)),
+            Err(error) => Err(self.host(error)),
+        }
+    }
+
+    /// The value that a struct without a plan stands for, or the struct itself if it is none of ours.
+    #[inline(never)]
+    fn value_of(&mut self, map: Obj) -> Result<Obj, Fail> {
+        let values = &self.codec.classes.values;
+        let exact = self.codec.limits.empty_text;
+        let value = values
+            .incoming(map.into_bound(self.py), exact, self.keeps_structs())
+            .map_err(|error| self.host(error))?;
+        self.charged(value)
+    }
+
+    fn keeps_structs(&self) -> bool {
+        self.keep_keys && self.open_keys > 0
+    }
+
+    /// Accounts for the value of a struct.
     ///
     /// The items of a set were keys of a dict, which was not crowded. So the set isn't either: it leaves a place only if
     /// nine neighbours are taken, too.
-    #[inline(never)]
-    fn value_of(&mut self, map: Obj) -> Result<Obj, Fail> {
-        self.charge(INSTANCE)?;
-        let in_key = self.open_keys > 0;
-        self.struct_in_key |= in_key;
-        let value = self
-            .codec
-            .classes
-            .values
-            .incoming(
-                map.into_bound(self.py),
-                self.codec.limits.empty_text,
-                in_key && self.keep_keys,
-            )
-            .map_err(|error| self.host(error))?;
-        // SAFETY: the value is alive, and a new reference is given up.
+    fn charged(&mut self, value: Bound<'py, PyAny>) -> Result<Obj, Fail> {
+        self.struct_in_key |= self.open_keys > 0;
+        self.charge(INSTANCE + SET_ITEM * set_size(&value).unwrap_or(0))?;
+        // SAFETY: a new reference is given up.
+        unsafe { Obj::new(value.into_ptr()) }
+    }
+
+    #[inline]
+    fn new_text(&mut self, data: &[u8]) -> Result<Obj, Fail> {
+        // SAFETY: the pointer and the length are those of a slice. The call returns a new reference or NULL.
         unsafe {
-            if ffi::PyAnySet_Check(value.as_ptr()) != 0 {
-                self.charge(SET_ITEM * ffi::PySet_Size(value.as_ptr()) as usize)?;
+            let text = ffi::PyUnicode_FromStringAndSize(data.as_ptr().cast(), data.len() as isize);
+            if text.is_null() && std::str::from_utf8(data).is_err() {
+                drop(PyErr::take(self.py));
+                return self.binary(data); // no Python node sent this, and Erlang sees an ordinary binary
             }
-            Obj::new(value.into_ptr())
+            Obj::new(text)
         }
+    }
+
+    #[inline(never)]
+    fn shared_text(&mut self, data: &[u8]) -> Result<Obj, Fail> {
+        let keys = &self.codec.keys;
+        if let Some(known) = keys.with(self.py, |keys| keys.find(data)) {
+            return Ok(known);
+        }
+        let text = self.new_text(data)?;
+        let kept = text.keep(self.py);
+        drop(keys.with(self.py, |keys| keys.insert(data, kept)));
+        Ok(text)
     }
 
     /// The open map as a dict, if a dict can hold all its pairs.
@@ -541,13 +614,10 @@ impl Builder for Objects<'_, '_> {
 
     #[inline]
     fn text(&mut self, data: &[u8]) -> Result<Obj, Fail> {
-        let text =
-            unsafe { ffi::PyUnicode_FromStringAndSize(data.as_ptr().cast(), data.len() as isize) };
-        if text.is_null() && std::str::from_utf8(data).is_err() {
-            drop(PyErr::take(self.py));
-            return self.binary(data); // no Python node sent this, and Erlang sees an ordinary binary
+        match self.open_keys > 0 && data.len() <= Keys::MAX_BYTES {
+            true => self.shared_text(data),
+            false => self.new_text(data),
         }
-        unsafe { Obj::new(text) }
     }
 
     fn bits(&mut self, data: &[u8], bits: u8) -> Result<Obj, Fail> {
@@ -753,11 +823,15 @@ impl Builder for Objects<'_, '_> {
             is_struct,
             mark,
         } = pairs;
-        if is_struct {
-            self.hidden.reveal(self.py, mark);
-        }
         let n = (self.pairs.len() - first) / 2;
         self.charge(dict_memory(n))?;
+        if is_struct {
+            self.hidden.reveal(self.py, mark);
+            if let Some(value) = self.planned_value(first)? {
+                self.pairs.truncate(first);
+                return Ok(value);
+            }
+        }
         loop {
             if n > MAX_STEPS && self.is_crowded(&self.pairs[first..]) {
                 break;

@@ -3,10 +3,11 @@
 use pyo3::ffi;
 use pyo3::prelude::*;
 use pyo3::sync::PyOnceLock;
-use pyo3::types::{PyDict, PyString, PyType};
+use pyo3::types::{PyDict, PyString, PyTuple, PyType};
 
 use super::atoms::make_atom;
 use super::object::Obj;
+use super::standard::Standard;
 use crate::etf::Fail;
 
 /// Looked up once, and never dropped.
@@ -21,6 +22,7 @@ pub struct Classes {
     pub fun: Class,
     pub record: Class,
     pub term_map: Class,
+    pub enumeration: Class,
     pub pid_slots: [Slot; 5],       // node, id, serial, creation, _etf
     pub port_slots: [Slot; 3],      // node, id, creation
     pub reference_slots: [Slot; 2], // node, _etf
@@ -34,6 +36,7 @@ pub struct Classes {
     /// The key by which Elixir marks a struct.
     pub struct_key: Py<PyAny>,
     pub values: Values,
+    pub standard: Standard,
     /// The integers from 0 to 255.
     pub small: Vec<Py<PyAny>>,
     encode_error: Py<PyType>,
@@ -64,6 +67,8 @@ impl Classes {
         Ok(Classes {
             struct_key: make_atom(py, atom.ptr, "__struct__")?,
             values: Values::load(py)?,
+            standard: Standard::load(py)?,
+            enumeration: Class::new(py.import("enum")?.getattr("Enum")?)?,
             atom,
             pid_slots: slots(py, &pid, ["node", "id", "serial", "creation", "_etf"])?,
             port_slots: slots(py, &port, ["node", "id", "creation"])?,
@@ -146,17 +151,24 @@ impl Classes {
 pub struct Values {
     outgoing: Py<PyAny>,
     incoming: Py<PyAny>,
+    refused: Py<PyAny>,
     frozen: Py<PyAny>,
+    plans_for: Py<PyAny>,
+    maker_for: Py<PyAny>,
     registered: Py<PyDict>,
 }
 
 impl Values {
     fn load(py: Python<'_>) -> PyResult<Values> {
         let module = py.import("barrel_p2p.term.values")?;
+        let plans = py.import("barrel_p2p.term.plans")?;
         Ok(Values {
             outgoing: module.getattr("outgoing")?.unbind(),
             incoming: module.getattr("incoming")?.unbind(),
+            refused: module.getattr("refused")?.unbind(),
             frozen: module.getattr("frozen")?.unbind(),
+            plans_for: plans.getattr("plans_for")?.unbind(),
+            maker_for: plans.getattr("maker_for")?.unbind(),
             registered: module.getattr("registered")?.cast_into()?.unbind(),
         })
     }
@@ -182,6 +194,31 @@ impl Values {
         keep: bool,
     ) -> PyResult<Bound<'py, PyAny>> {
         self.incoming.bind(map.py()).call1((map, exact, keep))
+    }
+
+    /// Reports that the maker of a struct has raised an error. The struct stays as it is.
+    pub fn refused(&self, map: &Bound<'_, PyAny>, error: PyErr) -> PyResult<()> {
+        self.refused.bind(map.py()).call1((map, error)).map(drop)
+    }
+
+    /// The plans for the objects of a class.
+    pub fn plans_for<'py>(
+        &self,
+        kind: &Bound<'py, PyType>,
+        exact: bool,
+    ) -> PyResult<Bound<'py, PyAny>> {
+        self.plans_for.bind(kind.py()).call1((kind, exact))
+    }
+
+    /// The maker for the structs with this name and these keys, or `None`.
+    pub fn maker_for<'py>(
+        &self,
+        name: &Bound<'py, PyAny>,
+        keys: &[Bound<'py, PyAny>],
+        exact: bool,
+    ) -> PyResult<Bound<'py, PyAny>> {
+        let keys = PyTuple::new(name.py(), keys)?;
+        self.maker_for.bind(name.py()).call1((name, keys, exact))
     }
 
     /// The frozenset for a set that the codec has made. Any other value is returned as it is.

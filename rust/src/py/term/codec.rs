@@ -1,6 +1,6 @@
 //! The methods of a codec, for Rust and for Python.
 
-use super::atoms::{Atoms, Pids};
+use super::atoms::{Atoms, Keys, Pids};
 use super::build::{Objects, Room};
 use super::classes::Classes;
 use super::object::{Attached, Obj};
@@ -165,6 +165,7 @@ impl Codec {
             none_atom: none_atom.to_owned(),
             atoms: Attached::new(Atoms::new(py, none_atom, &classes.struct_key)),
             pids: Attached::new(Pids::new()),
+            keys: Attached::new(Keys::default()),
             spare: Attached::new(Vec::new()),
         })
     }
@@ -178,6 +179,7 @@ impl Codec {
             none_atom: self.none_atom.clone(),
             atoms: Attached::new(Atoms::new(py, &self.none_atom, &self.classes.struct_key)),
             pids: Attached::new(Pids::new()),
+            keys: Attached::new(Keys::default()),
             spare: Attached::new(Vec::new()),
             ..*self
         }

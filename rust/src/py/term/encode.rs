@@ -7,9 +7,10 @@ use pyo3::prelude::*;
 use pyo3::sync::PyOnceLock;
 use pyo3::types::{PyBytes, PyInt, PyType};
 
-use super::build::{ATOM, INSTANCE, ITEM, LIST, SET_ITEM, TERM_MAP_PAIR, TUPLE};
+use super::build::{set_size, ATOM, INSTANCE, ITEM, LIST, SET_ITEM, TERM_MAP_PAIR, TUPLE};
 use super::classes::Slot;
 use super::object::Obj;
+use super::plans::{Split, Splitter};
 use super::rehearse::Cost;
 use super::weigh::CYCLE_CHECK_BYTES;
 use super::{Codec, Source};
@@ -61,6 +62,8 @@ impl Codec {
             open: Vec::new(),
             met: 0,
             cost: Cost::default(),
+            splitter: Splitter::default(),
+            enums_kept_at: None,
         };
         // SAFETY: `term` is alive.
         let done = unsafe { encoder.term(term.as_ptr()) };
@@ -136,6 +139,15 @@ fn refuse(what: impl Into<String>) -> Box<Refusal> {
         error: None,
         too_large: false,
     })
+}
+
+#[cold]
+#[inline(never)]
+fn not_finite(value: f64) -> Box<Refusal> {
+    match value.is_nan() {
+        true => refuse("float nan has no Erlang form; send None or Decimal(value)"),
+        false => refuse(format!("float {value} has no Erlang form")),
+    }
 }
 
 /// A long binary may find no memory. A plain `extend_from_slice` would then abort the process.
@@ -250,12 +262,16 @@ struct Encoder<'a, 'py> {
     open: Vec<usize>,
     met: u8,
     cost: Cost,
+    splitter: Splitter<'py>,
+    /// Set within the fields of an object that keeps the classes of enums, and within their lists, tuples and dicts.
+    /// It has the number of keys around that object, because an enum in a further key doesn't keep its class.
+    enums_kept_at: Option<u32>,
 }
 
 /// SAFETY of all functions that take a pointer: the object stays alive during the call. Containers hold their items.
 /// Items of mutable containers are shared first, because a finalizer could run in the meantime and change the
 /// container.
-impl Encoder<'_, '_> {
+impl<'py> Encoder<'_, 'py> {
     unsafe fn term(&mut self, object: *mut ffi::PyObject) -> Done {
         self.check_size(0)?;
         let kind = ffi::Py_TYPE(object);
@@ -296,15 +312,33 @@ impl Encoder<'_, '_> {
             self.met |= met::CONSTANT;
             self.put_atom(b"false");
             Ok(())
-        } else if kind == classes.improper.ptr {
-            self.improper(object)
         } else {
-            self.rare(object)
+            self.instance(object)
         }
     }
 
     #[inline(never)]
-    unsafe fn rare(&mut self, object: *mut ffi::PyObject) -> Done {
+    unsafe fn instance(&mut self, object: *mut ffi::PyObject) -> Done {
+        let is_kept_enum = self.is_kept_enum(object);
+        let outside = self.enums_kept_at.take();
+        if ffi::Py_TYPE(object) == self.codec.classes.improper.ptr {
+            self.improper(object)?;
+        } else {
+            self.rare(object, is_kept_enum)?;
+        }
+        self.enums_kept_at = outside;
+        Ok(())
+    }
+
+    #[inline]
+    unsafe fn is_kept_enum(&self, object: *mut ffi::PyObject) -> bool {
+        self.enums_kept_at == Some(self.cost.open_keys)
+            && (ffi::PyLong_Check(object) != 0 || ffi::PyUnicode_Check(object) != 0)
+            && self.codec.classes.enumeration.is_base_of(object)
+    }
+
+    #[inline(never)]
+    unsafe fn rare(&mut self, object: *mut ffi::PyObject, is_kept_enum: bool) -> Done {
         let classes = self.codec.classes;
         self.cost.memory += INSTANCE;
         let kind = ffi::Py_TYPE(object);
@@ -327,17 +361,17 @@ impl Encoder<'_, '_> {
             self.met |= met::BINARY;
             self.memory_view(object)
         } else {
-            self.subclass(object)
+            self.subclass(object, is_kept_enum)
         }
     }
 
     /// Encodes a subclass as the class that it extends: an IntEnum as its number, a namedtuple as a tuple. Classes that
     /// the program has registered come first.
-    unsafe fn subclass(&mut self, object: *mut ffi::PyObject) -> Done {
+    unsafe fn subclass(&mut self, object: *mut ffi::PyObject, is_kept_enum: bool) -> Done {
         let classes = self.codec.classes;
         self.met |= met::ODD;
         let value = Bound::from_borrowed_ptr(self.py, object);
-        if classes.values.has_class_of(&value) {
+        if is_kept_enum || classes.values.has_class_of(&value) {
             self.value(&value)
         } else if classes.atom.is_base_of(object) {
             self.atom(object)
@@ -372,7 +406,46 @@ impl Encoder<'_, '_> {
     }
 
     /// Encodes the term that stands for a value of Python. Both count for the depth, because both take stack.
-    fn value(&mut self, value: &Bound<'_, PyAny>) -> Done {
+    #[inline(never)]
+    fn value(&mut self, value: &Bound<'py, PyAny>) -> Done {
+        let exact = self.codec.limits.empty_text;
+        let split = self
+            .splitter
+            .split(self.codec.classes, value, exact)
+            .map_err(|error| self.foreign(error))?;
+        let set_size = set_size(value);
+        self.cost.memory += SET_ITEM * set_size.unwrap_or(0);
+        self.enter(value.as_ptr())?;
+        let done = match &split {
+            Some(split) => self.planned_value(split),
+            None => self.general_value(value),
+        };
+        self.room += 1;
+        done.map_err(|refusal| refusal.in_value(set_size.is_some()))
+    }
+
+    /// The keys are distinct atoms, so the map needs no search for equal ones.
+    fn planned_value(&mut self, split: &Split<'py>) -> Done {
+        let pairs = 1 + split.keys.len();
+        self.enter(split.parts.as_ptr())?;
+        write::head(self.out, tag::MAP, pairs as u32);
+        self.cost.map(pairs);
+        self.enums_kept_at = split.keeps_enums.then_some(self.cost.open_keys);
+        self.put_atom(b"__struct__");
+        // SAFETY: `split` holds the name, and its tuples hold the keys and the parts.
+        unsafe {
+            self.atom(split.name.as_ptr())?;
+            for (key, part) in split.keys.iter_borrowed().zip(split.parts.iter_borrowed()) {
+                self.atom(key.as_ptr())?;
+                self.term(part.as_ptr())
+                    .map_err(|refusal| refusal.at(Step::Value(Obj::share(key.as_ptr()))))?;
+            }
+        }
+        self.room += 1;
+        Ok(())
+    }
+
+    fn general_value(&mut self, value: &Bound<'py, PyAny>) -> Done {
         let classes = self.codec.classes;
         let term = classes
             .values
@@ -384,18 +457,8 @@ impl Encoder<'_, '_> {
                     self.foreign(error)
                 }
             })?;
-        self.enter(value.as_ptr())?;
-        // SAFETY: both are alive.
-        unsafe {
-            let is_set = ffi::PyAnySet_Check(value.as_ptr()) != 0;
-            if is_set {
-                self.cost.memory += SET_ITEM * ffi::PySet_Size(value.as_ptr()) as usize;
-            }
-            self.term(term.as_ptr())
-                .map_err(|refusal| refusal.in_value(is_set))?;
-        }
-        self.room += 1;
-        Ok(())
+        // SAFETY: the term is alive.
+        unsafe { self.term(term.as_ptr()) }
     }
 
     // --- atoms and numbers ----------------------------------------------------------------------------------
@@ -508,14 +571,7 @@ impl Encoder<'_, '_> {
     unsafe fn float(&mut self, object: *mut ffi::PyObject) -> Done {
         let value = ffi::PyFloat_AsDouble(object);
         if !value.is_finite() {
-            let name = if value.is_nan() {
-                "nan"
-            } else if value > 0.0 {
-                "inf"
-            } else {
-                "-inf"
-            };
-            return Err(refuse(format!("float {name} has no Erlang form")));
+            return Err(not_finite(value));
         }
         write::float(self.out, value);
         Ok(())
@@ -652,13 +708,14 @@ impl Encoder<'_, '_> {
         true
     }
 
-    /// A member of a registered `IntEnum` is an integer too, but it travels with its class.
+    /// A member of an `IntEnum` is an integer too, but it may travel with its class.
     #[inline]
     unsafe fn is_plain_byte(&self, item: *mut ffi::PyObject) -> bool {
         let values = &self.codec.classes.values;
-        is_byte(item)
-            && (ffi::Py_TYPE(item) == &raw mut ffi::PyLong_Type
-                || !values.has_class_of(&Bound::from_borrowed_ptr(self.py, item)))
+        let keeps_class = || {
+            self.is_kept_enum(item) || values.has_class_of(&Bound::from_borrowed_ptr(self.py, item))
+        };
+        is_byte(item) && (ffi::Py_TYPE(item) == &raw mut ffi::PyLong_Type || !keeps_class())
     }
 
     #[inline(never)]

@@ -9,23 +9,35 @@ mod build;
 mod classes;
 mod codec;
 mod crowding;
+mod decimal;
 mod encode;
 mod free;
 mod hidden;
 mod object;
 pub mod pace;
+mod plans;
 mod rehearse;
+mod scan;
+mod standard;
 mod weigh;
 
 use crate::etf::Limits;
-use atoms::{Atoms, Pids};
+use atoms::{Atoms, Keys, Pids};
 pub use build::Room;
 use classes::Classes;
 pub use codec::{Role, Source};
 use object::Attached;
 use pyo3::prelude::*;
 
-/// Encodes and decodes terms, and caches the last atoms and pids. One codec serves a whole node.
+pub fn add_to(module: &Bound<'_, PyModule>) -> PyResult<()> {
+    module.add_class::<Codec>()?;
+    module.add_function(wrap_pyfunction!(pace::give_way, module)?)?;
+    module.add_function(wrap_pyfunction!(scan::holds_only, module)?)?;
+    module.add_function(wrap_pyfunction!(scan::has_container_subclass, module)?)?;
+    standard::add_to(module)
+}
+
+/// Encodes and decodes terms, and caches the last atoms, pids and keys. One codec serves a whole node.
 #[pyclass(frozen, module = "barrel_p2p._native")]
 pub struct Codec {
     classes: &'static Classes,
@@ -42,6 +54,7 @@ pub struct Codec {
     none_atom: String,
     atoms: Attached<Atoms>,
     pids: Attached<Pids>,
+    keys: Attached<Keys>,
     /// The empty buffer of the last `encode`, for the next one.
     spare: Attached<Vec<u8>>,
 }

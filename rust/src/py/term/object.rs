@@ -80,6 +80,12 @@ impl Obj {
         unsafe { Bound::from_borrowed_ptr(py, self.ptr()).unbind() }
     }
 
+    #[inline]
+    pub fn bind<'a, 'py>(&'a self, py: Python<'py>) -> Borrowed<'a, 'py, PyAny> {
+        // SAFETY: our reference outlives the result.
+        unsafe { Borrowed::from_ptr(py, self.ptr()) }
+    }
+
     pub fn into_bound(self, py: Python<'_>) -> Bound<'_, PyAny> {
         // SAFETY: the reference is owned and given up here.
         unsafe { Bound::from_owned_ptr(py, self.give()) }

@@ -9,6 +9,7 @@ use pyo3::prelude::*;
 use super::build::{dict_memory, ATOM, INSTANCE, ITEM, LIST, TUPLE};
 use super::classes::Slot;
 use super::object::Obj;
+use super::plans::Splitter;
 use super::Codec;
 use crate::etf::{tag, MAX_DEPTH};
 
@@ -40,10 +41,11 @@ impl Codec {
         let mut todo = vec![unsafe { Obj::share(term.as_ptr()) }];
         // The containers around the current object, each with the index of its first part in `todo`.
         let mut open: Vec<(Obj, usize)> = Vec::new();
+        let mut splitter = Splitter::default();
         let mut size = 0;
         while let Some(object) = todo.pop() {
             let index = todo.len();
-            size += self.shallow_memory(py, &object, &mut todo)?;
+            size += self.shallow_memory(py, &object, &mut todo, &mut splitter)?;
             if size > limit {
                 break;
             }
@@ -70,10 +72,11 @@ impl Codec {
         // SAFETY: `value` is alive.
         let mut todo = vec![unsafe { Obj::share(value.as_ptr()) }];
         let mut seen = HashMap::new(); // it holds the objects, so that no address is reused
+        let mut splitter = Splitter::default();
         let mut size = 0;
         while let Some(object) = todo.pop() {
             if let Entry::Vacant(entry) = seen.entry(object.ptr()) {
-                size += self.shallow_memory(py, entry.insert(object), &mut todo)?;
+                size += self.shallow_memory(py, entry.insert(object), &mut todo, &mut splitter)?;
             }
             if size > limit {
                 break;
@@ -84,7 +87,13 @@ impl Codec {
 
     /// The memory of `object` without its parts, which are added to `todo`.
     #[inline]
-    fn shallow_memory(&self, py: Python<'_>, object: &Obj, todo: &mut Vec<Obj>) -> PyResult<usize> {
+    fn shallow_memory<'py>(
+        &self,
+        py: Python<'py>,
+        object: &Obj,
+        todo: &mut Vec<Obj>,
+        splitter: &mut Splitter<'py>,
+    ) -> PyResult<usize> {
         let classes = self.classes;
         let (part, kind) = (object.ptr(), object.kind());
         // SAFETY: `object` is alive, and its type is checked before its use. Each object in `todo` is one more reference.
@@ -143,13 +152,7 @@ impl Codec {
                 } else if classes.is_small(part) {
                     &[]
                 } else {
-                    let value = Bound::from_borrowed_ptr(py, part);
-                    match classes.values.outgoing(&value, true, false) {
-                        Ok(term) => todo.push(Obj::share(term.as_ptr())),
-                        Err(error) if error.is_instance_of::<PyException>(py) => {}
-                        Err(interrupt) => return Err(interrupt),
-                    }
-                    &[]
+                    return self.shallow_memory_of_value(&object.bind(py), todo, splitter);
                 };
                 for slot in slots {
                     match Obj::new(slot.get(part)) {
@@ -166,5 +169,28 @@ impl Codec {
                 INSTANCE
             }
         })
+    }
+
+    /// The same for a value that travels as a struct, or not at all.
+    fn shallow_memory_of_value<'py>(
+        &self,
+        value: &Bound<'py, PyAny>,
+        todo: &mut Vec<Obj>,
+        splitter: &mut Splitter<'py>,
+    ) -> PyResult<usize> {
+        // SAFETY: the part is alive.
+        let share = |part: &Bound<'_, PyAny>| unsafe { Obj::share(part.as_ptr()) };
+        if let Some(split) = splitter.split(self.classes, value, true)? {
+            todo.extend(split.parts.iter_borrowed().map(|part| share(&part)));
+            let pairs = 1 + split.keys.len();
+            let atoms = pairs + 1; // the keys and the name
+            return Ok(INSTANCE + dict_memory(pairs) + ATOM * atoms);
+        }
+        match self.classes.values.outgoing(value, true, false) {
+            Ok(term) => todo.push(share(&term)),
+            Err(error) if error.is_instance_of::<PyException>(value.py()) => {}
+            Err(interrupt) => return Err(interrupt),
+        }
+        Ok(INSTANCE)
     }
 }

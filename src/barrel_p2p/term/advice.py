@@ -1,0 +1,38 @@
+"""What a program can do about a value that has no term."""
+
+from __future__ import annotations
+
+import inspect
+import os
+import sys
+from typing import Any
+
+from barrel_p2p.term import classes, models
+
+
+def for_value(value: Any) -> str | None:
+    kind = type(value)
+    if inspect.isawaitable(value):
+        return "an await is missing where it was made"
+    if any(base.__module__.startswith("barrel_p2p.servers.") for base in kind.__mro__):
+        return "send the server's pid or name, or the entity's key, and let the receiver call at() or ref()"
+    if isinstance(value, os.PathLike):
+        return "send os.fspath(value)"
+    if models.has_text_form(kind):
+        return "send str(value)"
+    if classes.is_ordinary(kind) and _may_be_edited(kind):
+        return f"make it a dataclass, or {for_class(kind)}"
+    return None
+
+
+def for_class(kind: type) -> str:
+    """How to register a class."""
+    decorator = f"barrel_p2p.sendable({kind.__name__!r})"
+    if _may_be_edited(kind):
+        return f"put @{decorator} before the class on all nodes"
+    return f"call {decorator}({kind.__name__}) on all nodes"
+
+
+def _may_be_edited(kind: type) -> bool:
+    package = kind.__module__.partition(".")[0]
+    return package != "barrel_p2p" and package not in sys.stdlib_module_names

@@ -1,0 +1,129 @@
+"""Converts the values in which the class of each part leaves nothing to choose.
+
+An annotation decides once what happens to the values of a class, and its plan repeats that step. A value raises
+``Unplanned`` if a part has no step, or if it occurs twice. ``annotations.py`` then searches for the conversion.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from operator import is_
+from typing import Any
+
+from barrel_p2p._native import holds_only
+from barrel_p2p.term import objects
+
+#: Takes a value, and the ids of the containers that were visited. Returns the value itself, or a converted copy.
+Step = Callable[[Any, set[int]], Any]
+
+
+class Unplanned(Exception):
+    pass
+
+
+class Plan(dict[type, Step]):
+    """The steps of an annotation, by the class of the value.
+
+    Attributes:
+        unchanged: The classes so far whose step is ``keep``.
+    """
+
+    def __init__(self, decide: Callable[[type], Step | None]) -> None:
+        self._decide = decide
+        self.unchanged: set[type] = set()
+
+    def __missing__(self, kind: type) -> Step:
+        step = self._decide(kind)
+        if step is None:
+            raise Unplanned
+        if step is keep:
+            self.unchanged.add(kind)
+        self[kind] = step
+        return step
+
+
+def keep(value: Any, visited: set[int]) -> Any:
+    return value
+
+
+def for_members(kind: Any) -> Step:
+    """The step for a number or a text that may be the value of an enum's member."""
+    members = kind._value2member_map_
+    return lambda value, visited: members.get(value, value)
+
+
+def for_items(plan: Plan) -> Step:
+    """The step for a list, a tuple or a set whose items have one annotation."""
+
+    def step(value: Any, visited: set[int]) -> Any:
+        if holds_only(value, plan.unchanged):
+            return value
+        _visit(value, visited)
+        items = [plan[type(item)](item, visited) for item in value]
+        return value if all(map(is_, items, value)) else type(value)(items)
+
+    return step
+
+
+def for_positions(kind: type[tuple[Any, ...]], plans: dict[int, Plan], length: int) -> Step:
+    """The step for a plain tuple of a fixed length. It gets the class ``kind``, whose own ``__new__`` doesn't run."""
+
+    def step(value: Any, visited: set[int]) -> Any:
+        if len(value) != length:
+            raise Unplanned
+        _visit(value, visited)
+        items = list(value)
+        for position, plan in plans.items():
+            item = items[position]
+            items[position] = plan[type(item)](item, visited)
+        if kind is tuple and all(map(is_, items, value)):
+            return value
+        return tuple.__new__(kind, items)
+
+    return step
+
+
+def for_values(plan: Plan) -> Step:
+    """The step for a dict whose values have one annotation, and whose keys stay."""
+
+    def step(value: Any, visited: set[int]) -> Any:
+        if holds_only(list(value.values()), plan.unchanged):
+            return value
+        _visit(value, visited)
+        made = {key: plan[type(part)](part, visited) for key, part in value.items()}
+        return value if all(map(is_, made.values(), value.values())) else made
+
+    return step
+
+
+def for_fields(kind: type, plans: dict[str, Plan]) -> Step:
+    """The step for an object of a class with fields, or for the ``dict`` of a ``TypedDict``."""
+    if not plans:
+        return keep
+    fields = tuple(plans.items())
+    get: Callable[[Any, str, None], Any]
+    replace: objects.Replace
+    if kind is dict:
+        get, replace = dict.get, dict.__or__
+    else:
+        get, replace = getattr, objects.replacer(kind)
+
+    def step(value: Any, visited: set[int]) -> Any:
+        _visit(value, visited)
+        changes = {}
+        for name, plan in fields:
+            part = get(value, name, None)
+            made = plan[type(part)](part, visited)
+            if made is not part:
+                changes[name] = made
+        return replace(value, changes) if changes else value
+
+    return step
+
+
+def _visit(value: Any, visited: set[int]) -> None:
+    """A part that occurs twice must get one copy, and it may be in a cycle."""
+    identity = id(value)
+    if identity in visited:
+        raise Unplanned
+    visited.add(identity)

@@ -1,0 +1,253 @@
+"""Decides how the objects of a class travel. The codec asks once for each term, and repeats the plan for each object.
+
+A plan spares each object the ``dict`` of its struct, and the search for its class. Its functions return None for an
+unusual object, such as one with unknown fields. That object takes the general way through ``values.py``. Both ways give
+the same bytes and the same objects.
+"""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import Callable, Collection, Iterable
+from datetime import UTC, date, datetime
+from decimal import Decimal
+from functools import lru_cache, partial
+from itertools import repeat
+from operator import is_
+from typing import Any, Final
+from uuid import UUID
+
+from msgspec import UNSET, Struct, structs
+
+from barrel_p2p import _native
+from barrel_p2p.support.attributes import getter_of, slots_of
+from barrel_p2p.term import classes, models, objects, plain_classes, stored, unknown_fields, values, versions
+from barrel_p2p.term.hints import signature_of, text_fields
+from barrel_p2p.term.types import STRUCT, Atom
+
+Keys = tuple[Atom, ...]
+Parts = tuple[Any, ...]
+Split = Callable[[Any], Parts | None]
+
+
+class Plan(Struct, frozen=True):
+    """How an object becomes a struct.
+
+    Attributes:
+        split: Returns a part of the object for each key.
+        keeps_enums: An ``IntEnum`` or a ``StrEnum`` among the parts keeps its class.
+    """
+
+    name: Atom
+    keys: Keys
+    split: Split
+    keeps_enums: bool = False
+
+
+class Maker(Struct, frozen=True):
+    """How a struct becomes an object.
+
+    Attributes:
+        make: Takes the parts as its arguments.
+        texts: The positions of the parts that must not be ``bytes``, because the general way decodes them.
+    """
+
+    make: Callable[..., Any]
+    texts: tuple[int, ...] = ()
+
+
+def plans_for(kind: type, exact: bool) -> tuple[Plan, ...]:
+    """The plans for a class, which the codec tries in turn. With ``exact``, the reader is a node of this library."""
+    try:
+        if kind in classes.own_loads or kind is classes.Member:
+            return ()
+        if kind in classes.written:
+            plans = _plans_of_class(kind, classes.names[kind])
+        elif kind in _STANDARD_PLANS[exact]:
+            return _STANDARD_PLANS[exact][kind]
+        else:
+            plans = _plans_of_plain_data(kind)
+    except Exception:  # the general way explains what is wrong with the class
+        return ()
+    writing = stored.writing.get()
+    if writing is not None:
+        writing.names.update(plan.name for plan in plans)
+    if unknown_fields.exist() or (writing is not None and writing.inherited):
+        return tuple(_without_unknown_fields(plan, writing) for plan in plans)
+    return plans
+
+
+def maker_for(name: Atom, keys: Keys, exact: bool) -> Maker | None:
+    """The maker for the structs with a name and keys. With ``exact``, the writer was a node of this library."""
+    if name in values.READERS:
+        return _STANDARD_MAKERS[exact].get((name, keys))
+    reading = stored.reading.get()
+    if reading is not None and reading.first:
+        return None
+    try:
+        maker = _maker_of_class(name, keys)
+    except Exception:  # the general way explains what is wrong with the class
+        return None
+    if maker is None or reading is None:
+        return maker
+    return _until_a_misfit(maker, reading)
+
+
+def _without_unknown_fields(plan: Plan, writing: stored.Writing | None) -> Plan:
+    def split(value: Any) -> Parts | None:
+        may_inherit = writing is not None and value is writing.root
+        if may_inherit or unknown_fields.of(value) is not None:
+            return None
+        return plan.split(value)
+
+    return structs.replace(plan, split=split)
+
+
+def _until_a_misfit(maker: Maker, reading: stored.Reading) -> Maker:
+    """After one stored object has stayed a dict, any further object may hold that dict."""
+    return Maker(lambda *parts: None if reading.left else maker.make(*parts), maker.texts)
+
+
+# --- the program's classes --------------------------------------------------------------------------------------------
+
+
+@lru_cache(1024)
+def _plans_of_plain_data(kind: Any) -> tuple[Plan, ...]:
+    if not plain_classes.is_data(kind) or issubclass(kind, (set, frozenset, *values.WRITERS)):
+        return ()
+    classes.of_plain_data(kind)  # raises if the class must be registered
+    return _plans_of_class(kind, Atom(plain_classes.name_of(kind)))
+
+
+@lru_cache(1024)
+def _plans_of_class(kind: Any, name: Atom) -> tuple[Plan, ...]:
+    keys = _keys_of(kind)
+    if keys is None:
+        return ()
+    if _travels_by_name(kind):
+        parts = {id(member): (Atom(member.name),) for member in kind}  # a member computes its hash in Python
+        return (Plan(name, keys, lambda member: parts.get(id(member))),)
+    if issubclass(kind, Struct):
+        has_optional_fields = len(versions.fields_of(kind).written) < len(keys)
+        split = _split_if_all_set if has_optional_fields else structs.astuple
+        return (Plan(name, keys, split, keeps_enums=True),)
+    classes.warn_of_ambiguity(kind)
+    if models.is_model(kind):
+        complete = Plan(name, keys, partial(models.split, True))
+        with_defaults = Plan(name, (*keys, Atom(models.FIELDS_SET)), partial(models.split, False))
+        return complete, with_defaults
+    if issubclass(kind, tuple) and "_fields" not in vars(kind):  # a subclass may have its own ``_asdict``
+        return ()
+    return (Plan(name, keys, getter_of(keys)),)
+
+
+def _split_if_all_set(value: Struct) -> Parts | None:
+    parts = structs.astuple(value)
+    return None if any(map(is_, parts, repeat(UNSET))) else parts
+
+
+def _maker_of_class(name: Atom, keys: Keys) -> Maker | None:
+    kind = classes.holders.get(name) or plain_classes.find(name)
+    if kind is None or kind in classes.own_loads:
+        return None
+    if name not in classes.read:
+        classes.of_plain_data(kind)  # raises if the class must be registered
+    if keys == _keys_of(kind):
+        return _usual_maker(kind)
+    return _maker_by_name(kind, keys)  # not cached, because a peer chooses the keys
+
+
+@lru_cache(1024)
+def _usual_maker(kind: Any) -> Maker | None:
+    """The maker for the structs that this version of the class writes."""
+    keys = _keys_of(kind) or ()
+    if _travels_by_name(kind):
+        return Maker(kind.__members__.get)
+    if not _only_assigns(kind, keys):
+        return _maker_by_name(kind, keys)
+    return Maker(kind, texts=tuple(position for position, key in enumerate(keys) if key in text_fields(kind)))
+
+
+def _maker_by_name(kind: type, keys: Keys) -> Maker | None:
+    names = [str(key) for key in keys]
+    are_distinct = len({STRUCT, *names}) > len(names)
+    if not are_distinct or _travels_by_name(kind) or not versions.fields_of(kind).match(names):
+        return None
+    load = classes.conversion(kind)[1]
+    return Maker(lambda *parts: load(dict(zip(names, parts))))  # noqa: B905 - a keyword would double its time
+
+
+@lru_cache(1024)
+def _keys_of(kind: Any) -> Keys | None:
+    """The keys of each object's struct, beside its name. None if objects may differ in their keys or in the name."""
+    names: Collection[str]
+    if issubclass(kind, enum.Flag):
+        names = [classes.VALUE]
+    elif issubclass(kind, enum.Enum):
+        names = [classes.NAME]
+    elif objects.has_fields(kind):
+        names = objects.field_names(kind)
+    elif issubclass(kind, tuple) and hasattr(kind, "_fields"):
+        names = kind._fields
+    elif kind.__dictoffset__ == 0:
+        names = slots_of(kind)
+    else:
+        return None
+    return None if STRUCT in names else tuple(map(Atom, names))
+
+
+def _travels_by_name(kind: type) -> bool:
+    return issubclass(kind, enum.Enum) and not issubclass(kind, enum.Flag)
+
+
+def _only_assigns(kind: Any, keys: Keys) -> bool:
+    """Whether a call of the class with the parts as its arguments just stores them in these fields."""
+    if issubclass(kind, enum.Enum) or not plain_classes.is_data(kind) or plain_classes.runs_code(kind):
+        return False
+    if issubclass(kind, Struct):
+        return bool(kind.__match_args__ == keys)
+    parameters = signature_of(kind).parameters.values()
+    positional = tuple(each.name for each in parameters if each.kind is each.POSITIONAL_OR_KEYWORD)
+    return positional == keys
+
+
+# --- Python's own classes ---------------------------------------------------------------------------------------------
+
+#: Both tables have one part for other readers and writers, and one for the exact terms of this library.
+_STANDARD_PLANS: Final[dict[bool, dict[type, tuple[Plan, ...]]]] = {False: {}, True: {}}
+_STANDARD_MAKERS: Final[dict[bool, dict[tuple[Atom, Keys], Maker]]] = {False: {}, True: {}}
+
+
+def _add_standard(sample: Any, split: Split, make: Callable[..., Any], *, only_exact: bool = False) -> None:
+    """Add the plan for the values whose struct has the same name and keys as that of a sample."""
+    kind = type(sample)
+    struct = values.outgoing(sample, exact=True)
+    name = struct.pop(STRUCT)
+    plan = Plan(name, tuple(struct), split)
+    for exact in (True,) if only_exact else (True, False):
+        plans = _STANDARD_PLANS[exact]
+        plans[kind] = (*plans.get(kind, ()), plan)
+        _STANDARD_MAKERS[exact][name, plan.keys] = Maker(make)
+
+
+def _split_set(value: Iterable[Any]) -> Parts:
+    return dict.fromkeys(value, values.SET_FILLER), values.SET_VERSION
+
+
+def _split_frozenset(value: Iterable[Any]) -> Parts:
+    return *_split_set(value), True
+
+
+def _make_set(items: Any, version: Any, *frozen: Any) -> set[Any] | frozenset[Any] | None:
+    if type(version) is not int or version != values.SET_VERSION or not _native.is_map_of_set(items):
+        return None
+    return frozenset(items) if frozen else set(items)
+
+
+_add_standard(datetime.min.replace(tzinfo=UTC), _native.split_aware, _native.make_aware)
+_add_standard(datetime.min, _native.split_naive, _native.make_naive)
+_add_standard(date.min, _native.split_date, _native.make_date)
+_add_standard(Decimal(), _native.split_decimal, _native.make_decimal)
+_add_standard(UUID(int=0), _native.split_uuid, _native.make_uuid, only_exact=True)
+_add_standard(set(), _split_set, _make_set, only_exact=True)
+_add_standard(frozenset(), _split_frozenset, _make_set, only_exact=True)

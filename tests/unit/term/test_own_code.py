@@ -1,0 +1,144 @@
+"""An object arrives unchanged, or a warning says why not."""
+
+import datetime
+import ipaddress
+import os
+import pathlib
+import threading
+from decimal import Decimal
+
+import freezegun
+import pytest
+
+from barrel_p2p import EncodeError, GenServer
+from barrel_p2p.term.codec import Codec
+from harness.term.structs import ISO, struct
+from harness.term.versions import release as release
+
+CODEC = Codec(exact_empty_str=True)
+
+
+def sent(value):
+    return CODEC.decode(CODEC.encode(value))
+
+
+def saved(value):
+    return CODEC.decode_stored(CODEC.encode_stored(value))
+
+
+QUOTA = """
+@sendable("Shop.Quota")
+{head}:
+    left: Any
+    def __post_init__(self):
+        {statement}
+"""
+
+
+@pytest.mark.parametrize("travel", [sent, saved])
+@pytest.mark.parametrize("head", ["@dataclass\nclass Quota", "class Quota(msgspec.Struct)"])
+@pytest.mark.parametrize(
+    ("statement", "warnings"),
+    [("self.left = [100]", 1), ("self.left = None", 1), ("self.left.clear()", 1), ("self.left = list(self.left)", 0)],
+)
+def test_one_warning_names_a_field_that_its_class_changes(release, caplog, travel, head, statement, warnings):
+    quota = release(QUOTA.format(head=head, statement=statement)).Quota([])
+    quota.left = ["secret"]
+    travel([quota, quota])
+    travel(quota)
+    assert caplog.text.count("shop:Quota has changed its field 'left'") == warnings
+    assert "secret" not in caplog.text
+
+
+OWN_INIT = """
+@dataclass
+class Price:
+    cents: int
+    def __init__(self, cents):
+        self.cents = cents
+"""
+WITH_PYDANTIC = """
+@pydantic.dataclasses.dataclass
+class Price:
+    cents: pydantic.PositiveInt
+    link: pydantic.HttpUrl | None = None
+"""
+VALIDATOR = """
+    @pydantic.field_validator("cents")
+    def check(cls, cents):
+        return cents
+"""
+
+
+@pytest.mark.parametrize("source", [OWN_INIT, WITH_PYDANTIC + VALIDATOR])
+def test_code_of_an_unregistered_class_runs_with_one_warning(release, caplog, source):
+    price = release("import pydantic" + source).Price(5)
+    data = CODEC.encode_stored(price)
+    assert sent(price) == saved(price) == price
+    [warning] = caplog.messages
+    assert "sendable('shop:Price')" in warning
+
+    shop = release("import pydantic\n@sendable('shop:Price')" + source)
+    assert CODEC.decode_stored(data) == shop.Price(5)
+    assert caplog.messages == [warning]
+
+
+def test_the_checks_of_pydantic_itself_need_no_registration(release, caplog):
+    price = release("import pydantic" + WITH_PYDANTIC).Price(5)
+    assert sent(price) == price
+    assert not caplog.messages
+
+
+BASKET = """
+import attrs
+@sendable("Shop.Basket")
+@attrs.frozen(slots={slots})
+class Basket:
+    total: int
+"""
+NEW_FIELDS = """
+    discount: int = attrs.field(default="3", converter=int)
+    items: list = attrs.Factory(list)
+    tax: int = attrs.Factory(lambda self: self.total // 5, takes_self=True)
+    due: int = attrs.field(default=1, converter=attrs.Converter(lambda fee, self: self.total + fee, takes_self=True))
+"""
+
+
+@pytest.mark.parametrize("slots", [True, False])
+def test_a_new_field_of_an_attrs_class_takes_its_default(release, slots):
+    data = CODEC.encode_stored(release(BASKET.format(slots=slots)).Basket(50))
+    shop = release(BASKET.format(slots=slots) + NEW_FIELDS)
+    assert CODEC.decode_stored(data) == CODEC.decode(data) == shop.Basket(50)
+
+
+def test_dates_stay_dates_while_the_time_is_frozen():
+    clock = {"hour": 1, "minute": 2, "second": 3, "microsecond": (120_000, 3)}
+    of_elixir = struct("NaiveDateTime", calendar=ISO, year=2030, month=1, day=1, **clock)
+    with freezegun.freeze_time("2030-01-01"):
+        dates = [datetime.date.today(), datetime.datetime.now(), datetime.datetime.now(datetime.UTC)]
+        assert sent(dates) == dates
+        assert sent(struct("Date", day=1, month=1, year=2030, calendar=ISO)) == dates[0]
+        assert sent(of_elixir) == datetime.datetime(2030, 1, 1, 1, 2, 3, 120_000)
+        assert CODEC.encode(sent(of_elixir)) == CODEC.encode(of_elixir)
+
+
+@pytest.mark.parametrize(
+    ("value", "advice", "follow"),
+    [
+        (pathlib.Path("a", "b"), "send os.fspath(value)", os.fspath),
+        (ipaddress.ip_address("10.0.0.1"), "send str(value)", str),
+        (float("nan"), "send None or Decimal(value)", Decimal),
+    ],
+)
+def test_the_advice_of_an_error_works(value, advice, follow):
+    with pytest.raises(EncodeError) as refusal:
+        sent(value)
+    assert str(refusal.value).endswith(advice)
+    assert repr(type(value)(sent(follow(value)))) == repr(value)
+
+
+def test_nobody_is_told_to_edit_a_class_of_python_or_of_the_library():
+    with pytest.raises(EncodeError, match="form; send the server's pid or name"):
+        sent(GenServer.at("shop"))
+    with pytest.raises(EncodeError, match=r"has no Erlang form$"):
+        sent(threading.Event())
