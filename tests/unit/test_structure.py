@@ -180,6 +180,14 @@ def test_no_task_comes_from_the_factory_of_the_program() -> None:
     assert not found, f"it may be an eager one; use start_task of support/tasks.py: {found}"
 
 
+def test_only_one_file_reads_the_annotations_of_the_program() -> None:
+    pattern = r"\b(signature|from_callable|getfullargspec|get_annotations|get_type_hints)\(|\.__annotations__\b"
+    of_our_own_code = ("settings.py:", "machine.py:")
+    found = found_in_the_library(pattern, but="term/hints.py")
+    found = [line for line in found if not line.startswith(of_our_own_code)]
+    assert not found, f"Python 3.14 evaluates them, which may raise; ask term/hints.py: {found}"
+
+
 PLATFORM = PACKAGE / "support" / "platform"
 #: What one of the operating systems lacks, or what means something else there.
 KNOWS_THE_SYSTEM = re.compile(

@@ -60,7 +60,12 @@ FILES: dict[str, dict[str, str]] = {
     "simulation/pubsub/test_pubsub.py": {},
     "simulation/storage/test_saved_states.py": {},
     "unit/process/test_gen_server.py": {},
-    "unit/process/test_methods.py": {},
+    "unit/process/test_methods.py": {
+        f"test_a_wrong_request_is_refused_and_the_server_lives_on[{place}-request_14-": (
+            "expects a wrong result: the value of an argument, which may be a secret, in the text of a refusal"
+        )
+        for place in ("same node", "other node")
+    },
     "unit/process/test_supervisor.py": {},
 }
 

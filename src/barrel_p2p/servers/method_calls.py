@@ -63,7 +63,8 @@ class MethodCalls:
         if isinstance(name, str):
             method = self._methods.get(name)
             if method is not None:
-                if type(tag := from_[1]) is ImproperList and type(tag.tail) is dict:  # it has names of arguments
+                has_names = type(tag := from_[1]) is ImproperList and type(tag.tail) is dict
+                if has_names and not method.parameters.are_last(names_in(tag), len(parts) - 1):
                     return self._resolve_unusual(loop, request, from_)
                 # Most calls have one argument or none, and building a shape by ``map`` would add 5 % to a call.
                 if len(parts) == 2:

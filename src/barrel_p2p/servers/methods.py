@@ -17,9 +17,10 @@ from msgspec import Struct
 
 from barrel_p2p.errors import Refused
 from barrel_p2p.servers.decorated import guarded, with_check
-from barrel_p2p.servers.parameters import Arguments, Parameters, positional_names, signature_of
+from barrel_p2p.servers.parameters import Arguments, Parameters, positional_names
 from barrel_p2p.servers.pid_advice import explain_on_pids
-from barrel_p2p.term.annotations import Converter, converter_for, hints_of
+from barrel_p2p.term.annotations import Converter, converter_for
+from barrel_p2p.term.hints import hints_of, signature_of, unaliased
 from barrel_p2p.term.types import Atom
 
 KEYWORDS: Final = Atom("$keywords")
@@ -181,7 +182,7 @@ class Method:
     def rebuild(self) -> Converter | None:
         """The converter for a result, or for an item of a stream. The first call asks: all names are defined then."""
         annotation = hints_of(self.function).get("return", Any)
-        return converter_for(next(iter(get_args(annotation)), Any) if self.streams else annotation)
+        return converter_for(next(iter(get_args(unaliased(annotation))), Any) if self.streams else annotation)
 
 
 def refuse_marks(server: type, needed: Iterable[str]) -> None:

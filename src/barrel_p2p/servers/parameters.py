@@ -8,8 +8,7 @@ from __future__ import annotations
 import dataclasses
 import enum
 import inspect
-import sys
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 from functools import cached_property
 from itertools import takewhile
@@ -19,9 +18,10 @@ from typing import Any, Final, Union, get_args, get_origin
 
 from msgspec import Struct
 
-from barrel_p2p.support.shown import shown
 from barrel_p2p.term import models
-from barrel_p2p.term.annotations import Converter, allows, converter_for, has_parts, hints_of
+from barrel_p2p.term.annotations import Converter, allows, converter_for, has_parts
+from barrel_p2p.term.hints import hints_of, signature_of, unaliased
+from barrel_p2p.term.texts import text_if_valid
 
 MOST_SHAPES: Final = 64  # that a method remembers; callers use a few
 
@@ -38,17 +38,7 @@ _ADMITS: Final[dict[Any, tuple[type, ...]]] = {
     dict: (Mapping,),
 }
 
-_SIGNATURE_OPTIONS: Final[dict[str, Any]] = {}
-if sys.version_info >= (3, 14):  # else a name that only type checkers import would raise
-    from annotationlib import Format
-
-    _SIGNATURE_OPTIONS["annotation_format"] = Format.STRING
-
 Arguments = tuple[tuple[Any, ...], dict[str, Any]]
-
-
-def signature_of(function: Callable[..., Any], *, follow_wrapped: bool = True) -> inspect.Signature:
-    return inspect.signature(function, follow_wrapped=follow_wrapped, **_SIGNATURE_OPTIONS)
 
 
 def positional_names(signature: inspect.Signature) -> tuple[str, ...]:
@@ -74,13 +64,25 @@ class Parameters:
 
     def by_position(self, arguments: tuple[Any, ...], keywords: dict[str, Any]) -> Arguments:
         """Turn as many keyword arguments as possible into positional ones. The others keep their order."""
+        if self.are_last(keywords, len(arguments) + len(keywords)):
+            return (*arguments, *keywords.values()), {}
         movable = self._named & keywords.keys()
         moved = list(takewhile(movable.__contains__, self.positional[len(arguments) :]))
         rest = {name: value for name, value in keywords.items() if name not in moved}
         return (*arguments, *map(keywords.get, moved)), rest
 
+    def are_last(self, names: Collection[str], count: int) -> bool:
+        """Whether keywords name the last of ``count`` arguments in their order, so that positions mean the same."""
+        if len(names) > count:
+            return False
+        return tuple(names) == self.positional[count - len(names) : count] and self._named.issuperset(names)
+
     def check(self, request: tuple[Any, ...], keywords: dict[str, Any]) -> Arguments:
         """Return the arguments for the function, without ``self``. Raise TypeError if they are wrong."""
+        if keywords and self.are_last(keywords, len(request) - 1 + len(keywords)):
+            request, keywords = (*request, *keywords.values()), {}
+        if not keywords and tuple(map(type, request)) in self.shapes:
+            return request[1:], {}
         bound = self.signature.bind(*request, **keywords)  # the name stands in for ``self``
         is_usual = not keywords
         for name, value in bound.arguments.items():
@@ -108,14 +110,17 @@ class Parameters:
 
     def _as_text(self, name: str, value: Any) -> Any:
         """Erlang has one type for text and bytes."""
+        hint = self._hints[name]
         if type(value) is bytes and str in self._classes[name]:
-            with suppress(UnicodeDecodeError):
-                return value.decode()
-        elif name in self._converters and allows(self._hints[name], value):  # it is ambiguous, which the log says
+            if isinstance(text := text_if_valid(value), str):
+                return text
+        elif name in self._converters and allows(hint, value):  # it is ambiguous, which the log says
+            return value
+        if isinstance(value, _admitted(hint)):  # the releases check no alias, so their programs may pass anything
             return value
         annotation = self.signature.parameters[name].annotation
         wanted = annotation if isinstance(annotation, str) else inspect.formatannotation(annotation)
-        raise TypeError(f"{name} must be {wanted}, not {shown(value, 100)}")
+        raise TypeError(f"{name} must be {wanted}, not {_type_name(value)}")
 
     @cached_property
     def _hints(self) -> dict[str, Any]:
@@ -131,11 +136,16 @@ class Parameters:
 
     @cached_property
     def _classes(self) -> dict[str, tuple[type, ...]]:
-        return {name: _admitted(hint) for name, hint in self._hints.items()}
+        return {name: _admitted(unaliased(hint)) for name, hint in self._hints.items()}
 
     @cached_property
     def _converters(self) -> dict[str, Converter]:
         return {name: convert for name, hint in self._hints.items() if (convert := converter_for(hint)) is not None}
+
+
+def _type_name(value: Any) -> str:
+    """The value itself may be a secret."""
+    return "None" if value is None else type(value).__qualname__
 
 
 def _may_need_converter(value: Any) -> bool:

@@ -18,6 +18,7 @@ from barrel_p2p.errors import ConfigError
 from barrel_p2p.process.current import current_process
 from barrel_p2p.process.threads import loop_only
 from barrel_p2p.term.annotations import converter_for, hints_of
+from barrel_p2p.term.hints import signature_of
 
 MAX_NAME: Final = 200  # characters; with its prefixes it is an atom
 
@@ -168,7 +169,7 @@ def _check_name(what: str, name: Any) -> None:
 
 def _payload_converter(function: Any) -> Callable[[Any], Any] | None:
     try:
-        names = list(inspect.signature(function).parameters)
+        names = list(signature_of(function).parameters)
     except ValueError:  # some built-in functions have none
         return None
     while isinstance(function, partial):
@@ -184,7 +185,7 @@ def _count_arguments(function: Any, counts: tuple[int, ...], expected: str) -> i
     if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
         raise ConfigError(f"{function!r:.200} is a generator, so a call would run none of its code: remove the yield")
     try:
-        signature = inspect.signature(function)
+        signature = signature_of(function)
     except ValueError:  # some built-in functions have none
         return counts[-1]
     for count in counts:

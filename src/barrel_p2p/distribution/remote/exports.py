@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import inspect
 import logging
+import sys
 from collections.abc import Callable
 from types import ModuleType
 from typing import Any
@@ -23,6 +24,7 @@ from barrel_p2p.process.reasons import error_term, reason_of, ungrouped, user_tr
 from barrel_p2p.process.steps import classify
 from barrel_p2p.support.reason_text import ReasonText
 from barrel_p2p.support.shown import Shown
+from barrel_p2p.term.hints import signature_of
 from barrel_p2p.term.types import Atom
 
 log = logging.getLogger("barrel_p2p.spawn")
@@ -42,6 +44,7 @@ class Exports:
     def __init__(self) -> None:
         self._functions: dict[tuple[str, str], Callable[..., Any]] = {}
         self._built_in: dict[tuple[str, str], Callable[..., Any]] = {}
+        self._arities: dict[tuple[str, str], range] = {}  # of the functions that were called
 
     def add(self, what: ModuleType | Callable[..., Any], *, module: str | None = None, name: str | None = None) -> None:
         """See ``Node.export``."""
@@ -63,10 +66,12 @@ class Exports:
         known = self._functions.setdefault((module, name), function)
         if known is not function:
             raise ConfigError(f"{module}:{name} is exported already, for {known!r}")
+        self._arities.pop((module, name), None)
 
     def serve(self, function: Callable[..., Any], module: str, name: str) -> None:
         """Export a function of this library. A function that the user exports under the same name replaces it."""
         self._built_in[module, name] = function
+        self._arities.pop((module, name), None)
 
     def find(self, module: str, name: str) -> Callable[..., Any] | None:
         return self._functions.get((module, name)) or self._built_in.get((module, name))
@@ -74,7 +79,12 @@ class Exports:
     async def apply(self, module: str, name: str, args: list[Any], caller: Atom | None) -> Any:
         """Run an exported function. Raises ``Undefined`` if none of that name takes these arguments."""
         function = self.find(module, name)
-        if function is None or not _takes(function, args):
+        if function is None:
+            raise Undefined(module, name, args)
+        arities = self._arities.get((module, name))
+        if arities is None:
+            arities = self._arities[module, name] = _arities_of(function)
+        if len(args) not in arities:
             raise Undefined(module, name, args)
         middleware = current_process().runtime.middleware
         if middleware and not is_of_library(function):
@@ -140,14 +150,19 @@ def _log_failure(caller: Atom | None, called: tuple[str, str], error: BaseExcept
         log.log(level, text, caller or "a node", Shown(called), reason, exc_info=trace, extra={"peer": caller})
 
 
-def _takes(function: Callable[..., Any], args: list[Any]) -> bool:
+def _arities_of(function: Callable[..., Any]) -> range:
+    """The numbers of positional arguments with which a function can be called."""
     try:
-        inspect.signature(function).bind(*args)
-    except TypeError:
-        return False
-    except ValueError:  # a builtin without a signature checks its arguments itself
-        return True
-    return True
+        parameters = signature_of(function).parameters.values()
+    except (ValueError, TypeError):  # a builtin without a signature checks its arguments itself
+        return range(sys.maxsize)
+    if any(each.kind is each.KEYWORD_ONLY and each.default is each.empty for each in parameters):
+        return range(0)
+    positional = [each for each in parameters if each.kind <= each.POSITIONAL_OR_KEYWORD]
+    fewest = sum(each.default is each.empty for each in positional)
+    if any(each.kind is each.VAR_POSITIONAL for each in parameters):
+        return range(fewest, sys.maxsize)
+    return range(fewest, len(positional) + 1)
 
 
 def _public_functions(module: ModuleType) -> list[tuple[str, Callable[..., Any]]]:

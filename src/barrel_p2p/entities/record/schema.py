@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import inspect
 from collections.abc import Callable, Mapping, MutableMapping
 from functools import lru_cache
 from types import NoneType, UnionType
@@ -15,7 +14,7 @@ from barrel_p2p.servers.methods import methods_of
 from barrel_p2p.term import models, plain_classes, stored, unknown_fields
 from barrel_p2p.term.annotations import Converter, converter_for, hints_of
 from barrel_p2p.term.codec import Codec
-from barrel_p2p.term.hints import alternatives
+from barrel_p2p.term.hints import alternatives, signature_of
 from barrel_p2p.term.stored import Renamed
 
 StateParameter = Literal["position", "keyword"] | None
@@ -95,7 +94,7 @@ def may_need_state(make: Callable[[], GenServer]) -> bool:
 
 @lru_cache(maxsize=256)
 def _of_init(init: Callable[..., Any]) -> StateParameter:
-    parameters = inspect.signature(init).parameters
+    parameters = signature_of(init).parameters
     named = parameters.get("state")
     if named is not None and (named.kind is named.KEYWORD_ONLY or list(parameters).index("state") > 2):
         return "keyword"
@@ -106,7 +105,7 @@ def _of_init(init: Callable[..., Any]) -> StateParameter:
 
 @lru_cache(maxsize=256)
 def _declared(init: Callable[..., Any]) -> StateType:
-    names, how = list(inspect.signature(init).parameters), _of_init(init)
+    names, how = list(signature_of(init).parameters), _of_init(init)
     name = names[2] if how == "position" and len(names) > 2 else "state"
     annotation = hints_of(init).get(name, Any)
     convert = _by_own_class if annotation is Any else converter_for(annotation)
@@ -122,7 +121,7 @@ def _by_own_class(state: Any) -> Any:
 @lru_cache(maxsize=512)
 def parameter_converter(method: Callable[..., Any], place: int) -> Converter | None:
     """What gives an argument the type that a method declares. The place of ``self`` is 0."""
-    names = list(inspect.signature(method).parameters)
+    names = list(signature_of(method).parameters)
     return converter_for(hints_of(method).get(names[place], Any)) if len(names) > place else None
 
 
@@ -150,7 +149,7 @@ def _has_fields(kind: Any) -> bool:
 def takes(method: Callable[..., Any], count: int, *keywords: str) -> bool:
     """Whether a method takes ``count`` arguments after ``self``, and these keywords."""
     try:
-        inspect.signature(method).bind(*[None] * (1 + count), **dict.fromkeys(keywords))
+        signature_of(method).bind(*[None] * (1 + count), **dict.fromkeys(keywords))
     except TypeError:
         return False
     return True

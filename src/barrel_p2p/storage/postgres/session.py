@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import inspect
 import logging
 import secrets
 from collections.abc import Iterable
@@ -22,6 +21,7 @@ from barrel_p2p.storage.contract import ONE_PLACE
 from barrel_p2p.storage.postgres import sql
 from barrel_p2p.storage.postgres.address import Address
 from barrel_p2p.storage.postgres.resolving import ResolvingLoop
+from barrel_p2p.term.hints import signature_of
 
 log = logging.getLogger("barrel_p2p.storage")
 
@@ -78,7 +78,7 @@ class Session:
             import asyncpg
         except ImportError:
             raise ConfigError("the PostgreSQL store needs its driver: pip install asyncpg") from None
-        if address.has_service and "service" not in inspect.signature(asyncpg.connect).parameters:
+        if address.has_service and "service" not in signature_of(asyncpg.connect).parameters:
             raise ConfigError("the URL of the PostgreSQL store has the parameter service, which needs a newer asyncpg")
         self._driver = asyncpg
         self._address = address
