@@ -178,6 +178,7 @@ _TYPES: dict[_Check, tuple[type, ...]] = {
     _ref: (Reference,),
     _name: (Atom,),
     _process: (Pid, Atom),
+    _exited: (Pid, Atom),
 }
 
 

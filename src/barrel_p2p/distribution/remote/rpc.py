@@ -120,13 +120,15 @@ async def _report_outcome(
 async def _ask(spawner: Spawner, node: Atom, module: str, function: str, args: list[Any]) -> Outcome:
     runtime = spawner.runtime
     result, request = runtime.reference(), runtime.reference()
-    down: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
+    down: asyncio.Future[Any] = runtime.loop.create_future()
     call = (result, Atom(module), Atom(function), args)
     try:
         spawned = spawner.request(None, node, ("erpc", "execute_call"), call, SpawnOptions(monitor=request), down)
-        await asyncio.wait([down, spawned], return_when=asyncio.FIRST_EXCEPTION)
-        if not down.done() and spawned.done():
-            spawned.result()
+        try:
+            await spawned
+        except BarrelError:
+            if not down.done():  # The result may have overtaken the reply.
+                raise
         reason = await down
     except EncodeError as error:
         raise error.in_content() from None

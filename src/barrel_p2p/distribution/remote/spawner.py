@@ -121,7 +121,6 @@ class Spawner:
         sender = caller or caller_in(self.runtime)
         owner = self.runtime.pid if sender is None else sender.pid
         request = _Request(node, owner, caller, asyncio.get_running_loop().create_future())
-        request.future.add_done_callback(lambda future: future.cancelled() or future.exception())
         way = self._connections.to(node)
         leader = self.runtime.group_leader_of(caller if caller is not None else current.get())
         mfa = (Atom(module), Atom(function_name), len(args))
@@ -217,6 +216,7 @@ class Spawner:
         self.abandon(ref)
         if request is not None and not request.future.done():
             request.future.set_exception(error)
+            request.future.exception()  # Nobody awaits that of a cast, which asyncio would log.
 
     def node_lost(self, node: Atom) -> None:
         for ref in [ref for ref, request in self._requests.items() if request.node == node]:
@@ -237,7 +237,6 @@ class Spawner:
             raise ProtocolError(f"{channel.name} asks to spawn in the name of {owner}, which is not its process")
         wanted = next((o[1] for o in options if isinstance(o, tuple) and len(o) == 2 and o[0] == "name"), None)
         name = wanted if isinstance(wanted, Atom) else None
-        called = printable(f"{module}:{function}/{arity}")
 
         def reply(flags: int, result: Pid | Atom) -> None:
             channel.send(None, (int(Op.SPAWN_REPLY), ref, owner, flags, result))
@@ -247,6 +246,7 @@ class Spawner:
             return
         if name is not None and not channel.is_admin:
             reply(0, NOT_ALLOWED)
+            called = printable(f"{module}:{function}/{arity}")
             text = "%s may not start %s as %s: it is not in admin_nodes, and can't choose names of processes here"
             log.warning(text, channel.name, called, Shown(name), extra={"peer": channel.name})
             return
