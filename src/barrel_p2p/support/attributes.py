@@ -9,14 +9,11 @@ from typing import Any
 
 
 def getter_of(names: Iterable[str]) -> Callable[[Any], tuple[Any, ...]]:
-    """Like ``attrgetter``, but the result is a tuple for any number of names."""
+    """Like ``attrgetter``, but the result is a tuple for any number of names, and a dot is a part of a name."""
     plain = [str(name) for name in names]  # Python caches no look-up by a subclass of ``str``
-    if not plain:
-        return lambda value: ()
-    get = attrgetter(*plain)
-    if len(plain) == 1:
-        return lambda value: (get(value),)
-    return get
+    if len(plain) > 1 and all(name.isidentifier() for name in plain):
+        return attrgetter(*plain)
+    return lambda value: tuple([getattr(value, name) for name in plain])
 
 
 def slots_of(kind: type) -> list[str]:

@@ -31,6 +31,7 @@ log = logging.getLogger("barrel_p2p.term")
 MAX_COMBINATIONS: Final = 4096  # of the flags of a class that are made for peers; not measured
 _DROPS_UNKNOWN_BITS: Final = vars(enum.Flag)["_boundary_"] is enum.CONFORM
 NAME, VALUE = Atom("name"), Atom("value")
+ORIGINAL_CLASS: Final = "__orig_class__"  # an attribute that ``Box[int]()`` sets, and that doesn't travel
 _SCALARS: Final[set[type]] = {str, int, float, bool, bytes}
 _key_for: Final = functools.lru_cache(4096, typed=True)(Atom)  # a new atom takes five times as long
 
@@ -333,7 +334,7 @@ def _ordinary(kind: type) -> tuple[Dump, Load]:
     def dump(value: Any) -> dict[str, Any]:
         filled = {name: getattr(value, name) for name in slots if hasattr(value, name)}
         attributes = filled | getattr(value, "__dict__", {})
-        attributes.pop("__orig_class__", None)  # ``Box[int]()`` sets it
+        attributes.pop(ORIGINAL_CLASS, None)
         return attributes
 
     def load(attributes: dict[str, Any]) -> Any:

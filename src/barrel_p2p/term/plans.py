@@ -190,7 +190,7 @@ def _keys_of(kind: Any) -> Keys | None:
     elif issubclass(kind, tuple) and hasattr(kind, "_fields"):
         names = kind._fields
     elif kind.__dictoffset__ == 0:
-        names = slots_of(kind)
+        names = [name for name in slots_of(kind) if name != classes.ORIGINAL_CLASS]
     else:
         return None
     return None if STRUCT in names else tuple(map(Atom, names))

@@ -5,7 +5,7 @@ from collections import defaultdict
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta, timezone
 from decimal import Decimal
-from typing import Any, TypedDict
+from typing import Any, AnyStr, Generic, TypedDict
 from uuid import UUID
 
 import msgspec
@@ -147,6 +147,20 @@ def test_a_class_that_refuses_a_struct_runs_once():
     struct = {STRUCT: Atom("Elixir.Plans.Picky"), Atom("count"): 1}
     assert sent(struct) == struct
     assert runs == [1]
+
+
+def test_the_name_of_a_field_may_have_a_dot():
+    fields = {"host.name": "web", "level": "info"}
+    model = sendable("Plans.Dotted")(pydantic.create_model("Dotted", **dict.fromkeys(fields, str)))
+    assert sent(model(**fields)) == model(**fields)
+
+
+def test_the_type_arguments_of_an_object_do_not_travel():
+    @sendable("Plans.Box")
+    class Box(Generic[AnyStr]):
+        __slots__ = ("__orig_class__",)
+
+    assert type(sent(Box[str]())) is Box
 
 
 def test_a_struct_with_a_key_twice_is_refused():
