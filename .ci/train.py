@@ -140,7 +140,16 @@ async def trade(shop: Shop, times: int) -> None:
         await shop.check(batch)
 
 
-async def share(node: Node) -> None:
+async def share(*nodes: Node) -> None:
+    """The maps are closed at the end, or the last node would warn that its writes end with it."""
+    await asyncio.gather(*map(write_prices, nodes))
+    for node in nodes:
+        await node.maps.open("prices").synced()
+    for node in nodes:
+        node.maps.close("prices")
+
+
+async def write_prices(node: Node) -> None:
     prices = node.maps.open("prices")
     for _ in range(10):
         await prices.aupdate({f"item {number}": RECORD for number in range(200)})
@@ -161,7 +170,7 @@ async def work(times: int, **options: Any) -> None:
                 await alice.join(bob.name, bob.listen_address)
                 await talk(other, server, times)
                 await trade(Shop.at(await Shop.start(node=bob), alice, timeout=60), times)
-                await asyncio.gather(share(alice), share(bob))
+                await share(alice, bob)
                 if "epmd_port" not in options:
                     bob.streams.register_acceptor("bytes", swallow)
                     await pour(alice, bob.name, times)
