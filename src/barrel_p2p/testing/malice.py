@@ -96,10 +96,11 @@ class Malice:
         cluster.clock.after(0, self._act)
 
     def _exceed_share(self) -> None:
-        """Begin with too many services and keys. Random messages would reach these bounds only by chance."""
+        """Begin with too many services, keys and leases. Random messages would reach these bounds only by chance."""
         delta = dict(self._bender.heavy_service(number) for number in range(MAX_BYTES // SHARES // HEAVY + 1))
         self._offer_services(delta)
         self._tell_all(TIGHT, (Atom("full_sync"), self._member.name, self._bender.too_many_keys()))
+        self._tell_all(NODE_LEASES, (Atom("full_sync"), self._member.name, dict.fromkeys(range(NAMES))))
 
     def _send_malformed_entries(self) -> None:
         """Random changes hit the frame of an entry only by chance, too."""

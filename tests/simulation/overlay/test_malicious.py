@@ -51,7 +51,7 @@ def test_a_malicious_member_harms_nobody() -> None:
 @pytest.mark.parametrize("seed", range(3))
 def test_a_malicious_member_causes_the_rare_refusals_with_any_seed(seed: int) -> None:
     plan = dataclasses.replace(minutes(1, per_minute=1), nodes=3, duration=65.0, quiet=60.0, broadcasts=())
-    assert run(plan, seed=seed).refused.keys() >= {"share_full", "bad_shape", "bad_dots", "bad_stamp"}
+    assert run(plan, seed=seed).refused.keys() >= {"share_full", "too_many", "bad_shape", "bad_dots", "bad_stamp"}
 
 
 @pytest.mark.long
