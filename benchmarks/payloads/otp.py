@@ -20,11 +20,15 @@ class Erlang:
         self._file = directory / "payload.etf"
         self._pair = OTP.start(directory)
         stack.callback(self._pair.close)
+        self._load(None)  # connects the nodes, so that a failure shows before the long measurements
+
+    def _load(self, payload: Any) -> None:
+        self._file.write_bytes(encode(payload))
+        self._pair.ask("load", PATIENCE_S)
 
     async def cpu_s(self, work: str, payload: Any, callers: int, count: int) -> float:
         """The CPU time of both nodes for one call. ``work`` is a command of ``bench_peer.erl``."""
-        self._file.write_bytes(encode(payload))
-        self._pair.ask("load", PATIENCE_S)
+        self._load(payload)
         before = self._pair.cpu_seconds()
         self._pair.ask(f"{work} {callers} {count}", PATIENCE_S)
         return (self._pair.cpu_seconds() - before) / (callers * count)
