@@ -1,6 +1,6 @@
 """What a call costs with the data of real programs, beside pickle, msgspec, gRPC and Erlang/OTP.
 
-    python -m benchmarks payloads [--only WORD] [--scale 1] [--rounds 5] [--seconds 0.05] [--json PATH]
+    python -m benchmarks payloads [--only WORD] [--scale 1] [--rounds 5] [--seconds 0.03] [--json PATH]
 
 A server in a second OS process returns what it gets, over loopback. A figure is the CPU time of both processes for one
 call. The systems take turns in each round, after a warm-up. One further call gives the bytes of the request, and the
@@ -232,7 +232,7 @@ def main() -> None:
     parser.add_argument("--only", default="", metavar="WORD", help="the rows whose title contains this text")
     parser.add_argument("--scale", type=float, default=1, help="multiplies the number of items")
     parser.add_argument("--rounds", type=int, default=5)
-    parser.add_argument("--seconds", type=float, default=0.05, help="the caller's least CPU time for one sample")
+    parser.add_argument("--seconds", type=float, default=0.03, help="the caller's least CPU time for one sample")
     parser.add_argument("--json", type=Path)
     options = parser.parse_args()
     record = Record("payloads", options.json, full_size=has_defaults(parser, options))
