@@ -1,8 +1,8 @@
 """Lets the broadcasts of a busy node leave together, so that they share packets, and writes can share a delta.
 
 A few broadcasts in a row leave at once, because the program may block its event loop next. A token bucket counts them.
-Only a writer that keeps writing runs out of tokens. Its broadcasts wait for more, until ``HOLD_S`` have passed, or the
-event loop has turned a few times without a broadcast. This needs no timer, and an idle node holds nothing back.
+The first broadcast after a pause needs no token. All others wait for more, until ``HOLD_S`` have passed, or the event
+loop has turned a few times without a broadcast. This needs no timer, and an idle node holds nothing back.
 
 Broadcasts leave in their order, and before anything else that this node sends to a neighbour. So a neighbour in the
 tree gets a name before a message that mentions it. Only the broadcasts that this node relays may pass, because they
@@ -26,9 +26,10 @@ from barrel_p2p.term.types import Atom
 log = logging.getLogger("barrel_p2p.membership")
 
 HOLD_S: Final = 0.008  # In this time a busy writer fills a delta.
-REFILL_S: Final = 0.002  # for one token. A slower writer would save little by batches.
+PAUSE_S: Final = 0.002  # A writer with such pauses would save little by batches.
+REFILL_S: Final = 0.01  # for one token. A single write must take less, or a slow machine would never begin to batch.
 BURST: Final = 8  # tokens: enough for a worker that changes some names and groups before its job
-MAX_DEBT: Final = 50  # tokens, which take 0.1 s: longer than a loaded machine keeps a process waiting for a CPU
+MAX_DEBT: Final = 10  # tokens, which take 0.1 s: longer than a loaded machine keeps a process waiting for a CPU
 QUIET_TURNS: Final = 4  # A request takes a few turns from its socket to its handler.
 MAX_BYTES: Final = 1 << 16  # of what waits, roughly. A writer that never awaits must still meet back-pressure.
 
@@ -53,14 +54,18 @@ class Pacer:
         self._tokens = 0.0
         self._written_at = -inf
         self._hold_until = -inf
+        self._busy_until = -inf
         self._quiet_turns = 0
         self._counts_turns = False
 
     def submit(self, send: Sender, size: int) -> None:
         """Call ``send`` now or soon. It broadcasts about ``size`` bytes."""
-        if self._take_token():
+        has_token = self._take_token()
+        has_paused = not self._waiting and self._written_at >= self._busy_until
+        if has_token or has_paused:
             self.flush()
             send()
+            self._note_departure()
             return
         if not self._waiting:
             self._begin_to_wait()
@@ -93,9 +98,18 @@ class Pacer:
             channel.before_send = None
         self._guarded = []
         self._bytes = 0
+        self._note_departure()
+
+    def _note_departure(self) -> None:
+        """A pause counts from the next turn, because the packets wake their receivers, which may take this CPU."""
+        self._busy_until = inf
+        self._context.call_soon(self._departed)
+
+    def _departed(self) -> None:
+        self._busy_until = self._now() + PAUSE_S
 
     def _take_token(self) -> bool:
-        """A busy writer runs into debt. Otherwise each wait for a CPU would look like a pause, and end its batches."""
+        """A busy writer runs into debt. Otherwise each wait for a CPU would earn it tokens, and end its batches."""
         now = self._now()
         tokens = self._tokens + (now - self._written_at) / REFILL_S
         self._written_at = now
@@ -127,11 +141,8 @@ class Pacer:
 
     def _turned(self) -> None:
         self._quiet_turns += 1
-        has_paused = self._quiet_turns > QUIET_TURNS
-        if has_paused:
-            self._counts_turns = False
-            self._tokens = max(self._tokens, 0.0)
-        else:
+        if self._waiting and self._quiet_turns <= QUIET_TURNS and self._now() < self._hold_until:
             self._context.call_soon(self._turned)
-        if has_paused or self._now() >= self._hold_until:
+        else:
+            self._counts_turns = False
             self.flush()
