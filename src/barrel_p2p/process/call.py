@@ -405,8 +405,9 @@ def cast(to: Any, request: Any, *, node: Any = None) -> None:
         EncodeError: the server is on another node, and the request is no Erlang term. Nothing was sent.
     """
     runtime = runtime_anywhere(node)
-    if type(to) is Pid:
-        request = isolated(runtime.find(to), request)
+    server = runtime.find(to) if type(to) is Pid else None
+    if server is not None and server.isolation is not None:  # ``isolated``, without the cost of a call
+        request = server.isolation.copy(request)
     _send_cast(runtime, to, (GEN_CAST, request))
 
 
