@@ -52,6 +52,7 @@ class Offers:
         self._joining = joining
         self._maps = maps
         self._reserved: dict[Hashable, _Reservation] = {}
+        self._retired: dict[Hashable, Pid] = {}
         self._changed = asyncio.Event()
         self._is_waiting = False
         self._tasks = Tasks(context.runtime.loop)
@@ -63,6 +64,10 @@ class Offers:
         key = name_key(name)
         entry = self._reserved.get(key) or self._registry.local.get(key)
         return None if entry is None else entry.pid
+
+    def last_holder(self, name: Any) -> Pid | None:
+        """The holder, or else a retired one that still cleans up."""
+        return self.holder(name) or self._retired.get(name_key(name))
 
     def reserve(self, name: Any, pid: Pid) -> Pid:
         holder = self.holder(name)
@@ -88,6 +93,15 @@ class Offers:
     def withdraw(self, name: Any) -> None:
         self._release(name)
         self._registry.unregister(name)
+
+    def retire(self, name: Any, pid: Pid) -> None:
+        """Withdraw a server that cleans up. Its successor may need what it releases, such as a port."""
+        if self.holder(name) != pid:
+            return
+        self.withdraw(name)
+        key = name_key(name)
+        self._retired[key] = pid
+        self._runtime.watch(pid, lambda _: self._forget(key, pid))
 
     async def wait_for(self, name: Any, timeout: float | None) -> None:
         """Wait while a server of that name has started, and is not offered yet."""
@@ -127,6 +141,10 @@ class Offers:
         self._release(reservation.name)
         if not self._registry.has_withdrawn:  # A stopping node must not attract calls again.
             self._registry.register(reservation.name, reservation.pid, {})
+
+    def _forget(self, key: Hashable, pid: Pid) -> None:
+        if self._retired.get(key) == pid:
+            del self._retired[key]
 
     def _release(self, name: Any) -> None:
         reservation = self._reserved.pop(name_key(name), None)

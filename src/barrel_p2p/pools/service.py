@@ -97,7 +97,7 @@ class PoolsService(NodeService, Resolver):
         return True
 
     def local_holder(self, name: Any) -> Pid | None:
-        return self.offers.holder(name)
+        return self.offers.last_holder(name)
 
     def unregister_name(self, name: Any) -> None:
         self.offers.withdraw(name)

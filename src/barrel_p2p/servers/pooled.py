@@ -54,9 +54,9 @@ class Offering(Protocol):
     def offer(self, name: Any) -> None:
         """Offer the process of a reserved name, as soon as the node can serve."""
 
-    def holder(self, name: Any) -> Pid | None: ...
+    def last_holder(self, name: Any) -> Pid | None: ...
 
-    def withdraw(self, name: Any) -> None: ...
+    def retire(self, name: Any, pid: Pid) -> None: ...
 
 
 class Servers(Protocol):
@@ -113,7 +113,7 @@ class PooledLoop(ServerLoop):
         return f"{name_text(self._service, MAX_SUBJECT)} ({self.server._title})"
 
     async def _take_name(self, name: ServerName) -> None:
-        await self.process.runtime.wait_if_exiting(self._offering.holder(self._service))
+        await self.process.runtime.wait_if_exiting(self._offering.last_holder(self._service))
         holder = self._offering.reserve(self._service, self.process.pid)
         if holder != self.process.pid:
             raise Stop((ALREADY_STARTED, holder))
@@ -181,8 +181,8 @@ class PooledLoop(ServerLoop):
 
     def _begin_cleanup(self, reason: Any) -> None:
         """After a crash the name stays, so that its end tells subscribers the reason."""
-        if is_orderly(reason) and self._offering.holder(self._service) == self.process.pid:
-            self._offering.withdraw(self._service)
+        if is_orderly(reason):
+            self._offering.retire(self._service, self.process.pid)
         self._hand_back_calls()
 
     async def _before_terminate(self) -> None:

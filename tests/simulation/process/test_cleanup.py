@@ -77,6 +77,28 @@ async def test_a_pool_offers_no_server_that_waits_for_a_cleanup(world):
     await host.run(program)
 
 
+@pytest.mark.parametrize("name", [WORKERS, via("registry", "worker"), via("global", "worker")])
+@story
+async def test_a_successor_starts_after_the_cleanup(world, name):
+    steps = []
+
+    class Listener(GenServer):
+        async def init(self):
+            steps.append("open")
+            yield
+            await asyncio.sleep(2)
+            steps.append("close")
+
+    async def program():
+        exit(await Listener.start(name=name), "shutdown")
+        await asyncio.sleep(1)
+        await Listener.start(name=name)
+        assert steps == ["open", "close", "open"]
+
+    (host,) = await world.cluster(1)
+    await host.run(program)
+
+
 @story
 async def test_a_killed_process_passes_only_awaits_that_need_no_wait(world):
     passed = []
