@@ -5,9 +5,12 @@ from __future__ import annotations
 import inspect
 import os
 import sys
+from collections import deque
+from collections.abc import MappingView
+from types import GeneratorType
 from typing import Any
 
-from barrel_p2p.term import classes, models
+from barrel_p2p.term import classes, models, plain_classes
 
 
 def for_value(value: Any) -> str | None:
@@ -18,6 +21,8 @@ def for_value(value: Any) -> str | None:
         return "send the server's pid or name, or the entity's key, and let the receiver call at() or ref()"
     if isinstance(value, os.PathLike):
         return "send os.fspath(value)"
+    if isinstance(value, (deque, range, MappingView, GeneratorType)):
+        return "send list(value)"
     if models.has_text_form(kind):
         return "send str(value)"
     if classes.is_ordinary(kind) and _may_be_edited(kind):
@@ -26,8 +31,11 @@ def for_value(value: Any) -> str | None:
 
 
 def for_class(kind: type) -> str:
-    """How to register a class."""
-    decorator = f"barrel_p2p.sendable({kind.__name__!r})"
+    """How to register a class. One that an earlier deployment may have sent as plain data keeps that name."""
+    name = plain_classes.name_of(kind)
+    if not plain_classes.is_data(kind) or plain_classes.find(name) is None:
+        name = kind.__name__
+    decorator = f"barrel_p2p.sendable({name!r})"
     if _may_be_edited(kind):
         return f"put @{decorator} before the class on all nodes"
     return f"call {decorator}({kind.__name__}) on all nodes"

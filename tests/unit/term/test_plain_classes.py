@@ -165,7 +165,14 @@ def test_erlang_gets_a_map_and_may_send_one() -> None:
 def test_classes_that_run_code_must_be_registered(kind: Any) -> None:
     value = kind.A if issubclass(kind, enum.Enum) else object.__new__(kind)
     ran.clear()
-    with pytest.raises(EncodeError, match=rf"^{kind.__name__} has an? .*put @barrel_p2p.sendable\('{kind.__name__}'\)"):
+    name = kind.__name__
+    with pytest.raises(EncodeError, match=rf"^{name} has an? .*put @barrel_p2p.sendable\('{HERE}:{name}'\)"):
+        CODEC.encode(value)
+
+
+@pytest.mark.parametrize("value", [range(3), {}.keys(), (n for n in ())], ids=type)
+def test_other_iterables_get_the_advice_to_send_a_list(value):
+    with pytest.raises(EncodeError, match=r"send list\(value\)"):
         CODEC.encode(value)
 
 
