@@ -50,7 +50,7 @@ from barrel_p2p.overlay.api import Gossip
 from barrel_p2p.overlay.service import Overlay
 from barrel_p2p.process.current import caller_in, current_process, runtime_of
 from barrel_p2p.process.guard import refuse_in_worker
-from barrel_p2p.process.middleware import Middleware
+from barrel_p2p.process.middleware import Middleware, check_factory
 from barrel_p2p.process.multi_call import warn_of_missed_members
 from barrel_p2p.process.process import DEAD
 from barrel_p2p.process.runtime import Block, Runtime
@@ -752,10 +752,9 @@ class Node:
             factory: Gets a ``CallInfo``, and returns a plain or async context manager for the handler's task.
 
         Raises:
-            TypeError: ``factory`` is no function.
+            TypeError: ``factory`` can't return a context manager.
         """
-        if not callable(factory):
-            raise TypeError(f"around_calls takes a function that returns a context manager, not {factory!r:.80}")
+        check_factory(factory)
         self._middleware.append(factory)
 
     def export(

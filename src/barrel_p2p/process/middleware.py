@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
-from contextlib import AbstractAsyncContextManager, AbstractContextManager
+from contextlib import AbstractAsyncContextManager, AbstractContextManager, AsyncContextDecorator, ContextDecorator
 from contextvars import copy_context
 from dataclasses import dataclass
-from inspect import iscoroutine
+from inspect import isasyncgenfunction, iscoroutine, iscoroutinefunction, isgeneratorfunction
 from typing import Any, Literal
 
 from barrel_p2p.errors import Refused
@@ -39,6 +39,17 @@ Middleware = Callable[[CallInfo], AbstractContextManager[object] | AbstractAsync
 def is_of_library(code: object) -> bool:
     """Whether a class or a function is the library's own."""
     return str(getattr(code, "__module__", "")).startswith("barrel_p2p.")
+
+
+def check_factory(factory: object) -> None:
+    """Refuse middleware that would fail each call."""
+    rule = "around_calls takes a function that returns a context manager"
+    if not callable(factory) or isinstance(factory, (ContextDecorator, AsyncContextDecorator)):
+        raise TypeError(f"{rule}, not {factory!r:.80}")
+    if isgeneratorfunction(factory):
+        raise TypeError(f"{rule}: add @contextmanager")
+    if isasyncgenfunction(factory) or iscoroutinefunction(factory):
+        raise TypeError(f"{rule}: an async def needs a yield and @asynccontextmanager")
 
 
 async def run_within(

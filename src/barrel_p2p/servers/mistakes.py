@@ -10,6 +10,7 @@ from barrel_p2p.process.middleware import is_of_library
 from barrel_p2p.process.process import Process
 from barrel_p2p.process.reasons import is_orderly
 from barrel_p2p.process.runtime import Runtime
+from barrel_p2p.servers.results import IGNORE, Stop
 
 if TYPE_CHECKING:
     from barrel_p2p.servers.gen_server import GenServer
@@ -46,6 +47,11 @@ def warn_of_skipped_terminate(server: GenServer, process: Process) -> None:
         process.runtime.once.warning(text, server._title, cause=server._title)
 
 
+def check_yielded(value: object, server: GenServer) -> None:
+    if value is not None and value is not IGNORE and not isinstance(value, Stop):
+        raise TypeError(f"{server._title}.init must yield nothing: keep what it has opened in an attribute of self")
+
+
 def init_error(error: BaseException, server: GenServer) -> BaseException:
     """``error``, or a clearer one if something has awaited an ``init`` that can't be awaited."""
     if not _is_failed_await(error):
@@ -64,6 +70,8 @@ def init_error(error: BaseException, server: GenServer) -> BaseException:
 def callback_error(error: BaseException, function: Any, name: str) -> BaseException:
     """``error``, or a clearer one if the callback is a plain ``def`` and ``await`` failed on its result."""
     if _is_failed_await(error) and _is_from_own_frame(error) and not iscoroutinefunction(function):
+        if isasyncgenfunction(function):
+            return TypeError(f"{name} can't yield: only the init of a GenServer can")
         return TypeError(f"{name} must be an async def")
     return error
 

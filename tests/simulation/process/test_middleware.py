@@ -163,6 +163,26 @@ async def test_middleware_replaces_an_exception_but_swallows_none(world):
 @story
 async def test_a_factory_without_a_context_manager_gets_advice(world):
     (host,) = await world.cluster(1, serve)
-    host.node.around_calls(inner.__wrapped__)
+    host.node.around_calls(lambda call: inner.__wrapped__(call))
     with pytest.raises(CallError, match="use @contextmanager"):
         await host.run(Worker.at(WORKERS).plain)
+
+
+def generator(call):
+    yield
+
+
+async def async_generator(call):
+    yield
+
+
+async def coroutine(call):
+    pass
+
+
+@pytest.mark.parametrize("factory", [None, generator, async_generator, coroutine, contextmanager(generator)(None)])
+@story
+async def test_middleware_that_would_fail_each_call_is_refused_at_once(world, factory):
+    (host,) = await world.cluster(1)
+    with pytest.raises(TypeError, match="takes a function that returns a context manager"):
+        host.node.around_calls(factory)

@@ -55,6 +55,16 @@ class Till(GenServer):
         raise ValueError("no change")
 
 
+@pytest.mark.parametrize(("base", "advice"), [(GenServer, "must yield nothing"), (Supervisor, "can't yield")])
+async def test_a_wrong_yield_in_init(as_process, base, advice):
+    class Yielding(base):
+        async def init(self):
+            yield self
+
+    with pytest.raises(StartError, match=advice):
+        await Yielding.start_link()
+
+
 async def test_an_init_that_is_no_async_def(as_process: None) -> None:
     with pytest.raises(StartError, match=r"TypeError\('PlainInit.init must be an async def'\)"):
         await PlainInit.start()
