@@ -79,7 +79,7 @@ def text(results: Path = RESULTS) -> str:
     for name, (title, table) in sections.items():
         if (path := results / f"{name}.json").exists():
             document = json.loads(path.read_text())
-            runs = document.values() if name == "load" else [document]
+            runs = _runs_of_overload(document) if name == "load" else [document]
             parts += [f"## {title}", table(document), *dict.fromkeys(map(_conditions, runs))]
     return "\n\n".join(parts) + "\n"
 
@@ -129,7 +129,7 @@ def _pool_load(rows: list[Document]) -> str:
     }
     values = {(row["figure"], row["system"]): row["value"] for row in rows}
     systems = dict.fromkeys(row["system"] for row in rows)
-    lines = [[title, *(f"{values[figure, each]:,.0f}" for each in systems)] for figure, title in titles.items()]
+    lines = [[title, *(show(values[figure, each]) for each in systems)] for figure, title in titles.items()]
     return markdown(["jobs of 100 ms", *(names[each] for each in systems)], lines)
 
 
@@ -223,6 +223,11 @@ def overload(document: Document) -> str:
     return f"{markdown(headings, lines)}\n\n{about}"
 
 
+def _runs_of_overload(document: Document) -> list[Document]:
+    """Each row can have a run of its own. Without its name, equal conditions are printed once."""
+    return [run | {"command": run["command"].replace(f"--only {name}", "--only ROW")} for name, run in document.items()]
+
+
 def group_send(document: Document) -> str:
     titles = {row["channels"]: f"to a group of {row['channels']} channels" for row in document["rows"]}
     return _by_system("messages per second", document["rows"], "channels", titles, LAYERS)
@@ -236,7 +241,7 @@ def idle(document: Document) -> str:
         "kb_s": "traffic, kB/s",
         "heartbeats_kb_s": "of which heartbeats",
     }
-    lines = [[f"{row[column]:,g}" for column in columns] for row in document["rows"]]
+    lines = [[show(row[column]) for column in columns] for row in document["rows"]]
     about = "Each figure is for one simulated node, shortly after all have joined. The traffic doesn't include QUIC."
     return f"{markdown(list(columns.values()), lines)}\n\n{about}"
 
@@ -253,9 +258,10 @@ def _by_system(
 
 def _conditions(document: Document) -> str:
     machine, disk = document["machine"], f", {document['file_system']}" if "file_system" in document else ""
+    versions = {name: version for name, version in document["versions"].items() if not name.startswith("ours_plain")}
     lines = [
         f"`{document['command']}` at commit {document['commit']}. {machine['cpu']}, {machine['cores']} cores, "
-        f"{machine['memory_gib']} GiB{disk}, {machine['kernel']}. {named(document['versions'])}."
+        f"{machine['memory_gib']} GiB{disk}, {machine['kernel']}. {named(versions)}."
     ]
     lines += [f"Left out: {system}: {why}" for system, why in document.get("left_out", {}).items()]
     lines += [f"FAILED: {failure.splitlines()[0]}" for failure in document.get("failures", [])]

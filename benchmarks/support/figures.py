@@ -15,7 +15,9 @@ def rounded(value: float) -> float:
 
 
 def show(value: float) -> str:
-    return f"{value:,.0f}" if value >= 100 else f"{value:.3g}"
+    """Two significant digits, because samples differ in the first or second one."""
+    significant = float(f"{value:.2g}")
+    return f"{significant:,.0f}" if significant >= 10 else f"{significant:g}"
 
 
 def spread(figure: Mapping[str, float] | None) -> str:
