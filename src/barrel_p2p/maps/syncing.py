@@ -204,14 +204,29 @@ class Syncing:
 
     async def hand_over(self, name: Name, replica: ReplicaDriver, *, is_volatile: bool) -> str | None:
         """Deliver the unconfirmed writes, and finish the copies that are under way. Return what has failed, or None."""
+        may_know_more = replica.machine.may_know_more
         since = replica.begin_hand_over()
         failure = None
         if since is not None:
             failure = await self._deliver(name, replica, since, is_volatile)
+        elif may_know_more:
+            await self._pass_on(name, replica)
         silent = await replica.finish_copies(self._is_near)
         if silent is not None:
             return f"{silent} doesn't answer"
         return failure
+
+    async def _pass_on(self, name: Name, replica: ReplicaDriver) -> None:
+        """Others probably have what this node hasn't written. So it tries no silent holder, and reports no failure."""
+        for holder in self._receivers(name):
+            if self._table[holder].is_responsive and await replica.deliver(holder, 0):
+                return
+
+    def _receivers(self, name: Name) -> list[Atom]:
+        """The holders, with the best one for a delivery first."""
+        records = [self._table[node] for node in self._holders.of(name)]
+        records.sort(key=lambda peer: (peer.is_client, not peer.is_responsive, not peer.is_connected))
+        return [peer.name for peer in records]
 
     async def _deliver(self, name: Name, replica: ReplicaDriver, since: int, is_volatile: bool) -> str | None:
         """One holder is enough, because it passes the writes on. Without any, each neighbour may have the map."""
@@ -224,9 +239,7 @@ class Syncing:
                     await self._replication.filled(HOLDERS)
                 if is_new:
                     await self._await_leases(name)
-        records = [self._table[node] for node in self._holders.of(name)]
-        records.sort(key=lambda peer: (peer.is_client, not peer.is_responsive, not peer.is_connected))
-        holders = [peer.name for peer in records]
+        holders = self._receivers(name)
         neighbours = self._overlay.linked
         if is_new and not (holders or neighbours):
             return "it has not joined its cluster"

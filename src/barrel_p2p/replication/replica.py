@@ -159,6 +159,8 @@ class Replica(TableMachine[Event, Action]):
     Attributes:
         partners: Each with the root at which its copy was last equal to ours.
         unconfirmed: The lowest stamp of the user's writes since this copy was last equal to another one.
+        may_know_more: Since a program's own type was last shared with a holder, a copy has brought it news, or the
+            holders have changed. The latter covers a hand-over to a type that doesn't tell what is new to it.
     """
 
     def __init__(
@@ -189,6 +191,7 @@ class Replica(TableMachine[Event, Action]):
         self.partners: dict[Atom, bytes | None] = {}
         self._merged: dict[Atom, None] = {}  # the holders whose copies this one has merged
         self.unconfirmed: int | None = None
+        self.may_know_more = False
         self._spread_at, self._spread_delay = -inf, 0.0
         self._started_at = inf
         self._has_compared = False  # this copy has been equal to another one since then
@@ -261,6 +264,7 @@ class Replica(TableMachine[Event, Action]):
 
     def _on_hand_over_began(self, event: HandOverBegan) -> None:
         self.unconfirmed = None
+        self.may_know_more = False
 
     def _on_delivery_asked(self, event: DeliveryAsked) -> None:
         if self._map is None:
@@ -418,6 +422,7 @@ class Replica(TableMachine[Event, Action]):
 
     def _on_holder_changed(self, event: HolderChanged) -> None:
         self._merged.pop(event.node, None)
+        self.may_know_more = self._map is None
 
     def _on_caught_up(self, event: CaughtUp) -> None:
         self._pulls.is_complete = True
@@ -469,7 +474,7 @@ class Replica(TableMachine[Event, Action]):
         if kind == ("full_sync", 3):
             self._full_sync(peer, message[2])
         elif kind == ("request_sync", 2):
-            self._send_whole(peer)
+            self._copy_requested(peer)
         elif kind == ("pull", 4):
             self._pull(peer, message[2], message[3])
         elif kind == ("pulled", 4):
@@ -484,6 +489,11 @@ class Replica(TableMachine[Event, Action]):
         else:
             self._refuse("unknown_message")
 
+    def _copy_requested(self, peer: Atom) -> None:
+        if peer not in self.receivers and not has_ephemeral_name(peer):  # A copy that is under way may be older.
+            self.may_know_more = False
+        self._send_whole(peer)
+
     def _full_sync(self, peer: Atom, delta: Any) -> None:
         applied = self._state.merge(delta, self._wall_ms)
         if self._tells_erlang and peer in self._peers and not self._peers[peer].python:
@@ -495,8 +505,8 @@ class Replica(TableMachine[Event, Action]):
         self._pulls.heard(peer, self._now)
         if self._map is not None and applied.merged:
             self._spread_soon()
-        elif self._map is None and self._has_holders:
-            self.note_write()  # The peer may be handing over, and such a type needn't tell what is new to it.
+        elif self._map is None and (applied.changes or applied.merged):
+            self.may_know_more = True
         self._out += [SendTo(peer, message) for message in self._syncs(iter(applied.corrections))]
         self._follow_up(applied)
 
@@ -524,8 +534,10 @@ class Replica(TableMachine[Event, Action]):
     def _found_equal(self, peer: Atom, root: bytes, ours: Comparable) -> None:
         if peer in self.partners:
             self.partners[peer] = root
-        if self.unconfirmed is not None and root == ours.root() and not has_ephemeral_name(peer):
+        is_owed = self.unconfirmed is not None or self.may_know_more
+        if is_owed and root == ours.root() and not has_ephemeral_name(peer):
             self.unconfirmed = None
+            self.may_know_more = False
         self._has_compared = True
         self._pulls.incomplete_from = None
 

@@ -197,3 +197,17 @@ async def test_a_crdt_hands_its_writes_over_at_a_stop(world):
     job = await world.start("job", lambda node: node.replicate("visits", Tally()).write(1), contact_nodes=[stays.name])
     await job.stop()
     assert visits.state == {1: 1}
+
+
+@story
+async def test_a_reader_of_a_crdt_stops_without_a_hand_over(world):
+    writer, reader = await world.cluster(2)
+    visits = await writer.run(writer.node.replicate, "visits", Tally())
+    await reader.run(reader.node.replicate, "visits", Tally())
+    await writer.run(visits.write, 1)
+    await asyncio.sleep(70)
+    writer.power_off()
+    began = world.now
+    await reader.stop()
+    assert world.now - began < 1
+    assert not any("may lack" in line.text for line in world.log)
