@@ -78,11 +78,21 @@ class PoolsService(NodeService, Resolver):
         return self._calls.pick(name)
 
     def send_name(self, name: Any, sender: Process | None, message: Any) -> None:
+        self._send_to(self._receiver(name), sender, message)
+
+    def send_for_thread(self, name: Any, original: Any, fixed: Any) -> None:
+        pid = self._receiver(name)
+        self._send_to(pid, None, original if pid.node == self._runtime.name else fixed)
+
+    def _receiver(self, name: Any) -> Pid:
         pid = self._calls.pick(name)
         if pid is None:
             error = NoProc(NOPROC, f"nobody is registered as {via(POOL, name)!r}")
             self._meters.call_failed(name, "pool", error)
             raise error
+        return pid
+
+    def _send_to(self, pid: Pid, sender: Process | None, message: Any) -> None:
         if pid.node == self._runtime.name and is_cast(message):
             message = self._runtime.tracing.local(message)
         self._runtime.send_here(sender, pid, message)

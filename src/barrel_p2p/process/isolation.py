@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import defaultdict
+from functools import partial
 from typing import Any, Final
 
 from msgspec import Struct
@@ -19,6 +20,7 @@ from barrel_p2p.errors import DecodeError, EncodeError, Refused
 from barrel_p2p.support.once_log import OnceLog
 from barrel_p2p.term.codec import Codec, is_term
 from barrel_p2p.term.refusals import with_class
+from barrel_p2p.term.stored import decode_without_objects
 from barrel_p2p.term.types import Atom
 
 log = logging.getLogger("barrel_p2p.entities")
@@ -30,9 +32,10 @@ _LEAVES: Final[set[type]] = {*_UNCHANGING, float, Atom}
 class Isolation:
     """Copies values for the entities of one kind."""
 
-    def __init__(self, codec: Codec, kind: str | None) -> None:
-        """Without a kind, it doesn't warn."""
+    def __init__(self, codec: Codec, kind: str | None, *, builds_objects: bool = True) -> None:
+        """Without a kind, it doesn't warn. A copy that is only sent on needs no objects, whose code would run twice."""
         self._codec = codec
+        self._decode = codec.decode if builds_objects else partial(decode_without_objects, codec)
         self._kind = kind
         self._once = OnceLog(log)
 
@@ -42,7 +45,7 @@ class Isolation:
             return value
         try:
             term = with_class(value, is_term) if isinstance(value, Refused) else value
-            copy = self._codec.decode(self._codec.encode(term))
+            copy = self._decode(self._codec.encode(term))
         except (EncodeError, DecodeError) as error:
             if self._kind is not None:
                 text = (

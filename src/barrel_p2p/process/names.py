@@ -78,6 +78,10 @@ class Resolver(ABC):
         """Send to the process of a name as soon as it runs."""
         raise NotImplementedError
 
+    def send_for_thread(self, name: Any, original: Any, fixed: Any) -> None:
+        """The same for a thread. ``fixed`` is a copy of its message, for a receiver that may not share the original."""
+        self.send_name(name, None, fixed)
+
 
 class _OfProgram(Resolver):
     """An object that a program gave to ``via``."""

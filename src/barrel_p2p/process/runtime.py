@@ -306,8 +306,10 @@ class Runtime(Signals):
 
     def _send_for_thread(self, to: Any, original: Any, fixed: Any) -> None:
         try:
-            message = original if self.is_local(to) else fixed
-            self.send_here(None, to, message)
+            if isinstance(to, ServerName) and to.resolver(self).delivers_messages:
+                to.resolver(self).send_for_thread(to.name, original, fixed)
+            else:
+                self.send_here(None, to, original if self.is_local(to) else fixed)
         except Exception as error:
             logger.error("a message that a thread sent to %s is lost: %s", Shown(to), error)
 

@@ -82,12 +82,15 @@ class PhoenixPubSub(Topics):
     def _broadcast(self, topic: str | bytes, message: Any, dispatcher: Atom) -> None:
         key = topic_key(topic)
         if get_ident() != self._runtime.thread:
-            self._from_thread(self._broadcast, key, self._runtime.snapshot(message), dispatcher)
-            return
+            self._from_thread(self._send, key, message, self._runtime.snapshot(message), dispatcher)
+        else:
+            self._send(key, message, message, dispatcher)
+
+    def _send(self, key: bytes, message: Any, for_peers: Any, dispatcher: Atom) -> None:
         sender = caller_in(self._runtime)
         for pid in self._groups.members(self._group, scope=SCOPE):
             if pid.node != self._runtime.name:
-                self._runtime.send(sender, pid, (FORWARD, key, message, dispatcher))
+                self._runtime.send(sender, pid, (FORWARD, key, for_peers, dispatcher))
         self._subscribers.deliver(key, message, sender)
 
     # --- workers ------------------------------------------------------------------------------------------------------

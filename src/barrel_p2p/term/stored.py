@@ -148,6 +148,11 @@ def read(codec: Codec, data: Data, renamed: Renamed, convert: Callable[[Any], An
     return term if convert is None else _within(state, convert, term)
 
 
+def decode_without_objects(codec: Codec, data: Data) -> Any:
+    """The objects of the program stay structs, so none of its code runs."""
+    return _within(Reading(first=True), codec.decode, data)
+
+
 def _within(state: Reading, function: Callable[[Any], Any], argument: Any) -> Any:
     token = reading.set(state)
     try:

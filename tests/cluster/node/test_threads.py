@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 import inspect
 from collections.abc import Callable
+from dataclasses import dataclass
+from enum import StrEnum
 from typing import Any
 
 import pytest
@@ -12,16 +14,21 @@ import pytest
 from barrel_p2p import (
     NOREPLY,
     Applied,
+    Entity,
     GenServer,
     Node,
     NotInProcess,
     Stream,
+    cast,
+    entity,
     receive,
     receive_response,
     self_pid,
     send,
     send_after,
     send_request,
+    sendable,
+    via,
     wait_response,
 )
 from harness.cluster import Cluster
@@ -173,3 +180,44 @@ async def test_a_thread_may_ask_for_a_map_that_is_open(cluster: Cluster) -> None
     with pytest.raises(NotInProcess):
         await asyncio.to_thread(node.maps.open, "closed")
     assert node.maps.names() == ["flags"]
+
+
+class Size(StrEnum):
+    SMALL = "small"
+
+
+@sendable("Threads.Parcel")
+@dataclass(unsafe_hash=True)
+class Parcel:
+    size: Size
+    builds: int = 0
+
+    def __post_init__(self):
+        self.builds += 1
+
+
+async def test_a_message_of_a_thread_arrives_like_one_of_the_event_loop(cluster):
+    arrived = asyncio.Queue()
+
+    class Desk(GenServer):
+        async def handle_cast(self, request):
+            arrived.put_nowait(repr(request))
+
+    class Box(Entity):
+        async def init(self, key, state=None): ...
+
+        handle_cast = Desk.handle_cast
+
+    alice, bob = await cluster.node("alice"), await cluster.node("bob")
+    await alice.join(BOB)
+    alice.entities.register("box", Box)
+    await Desk.start(name=via("pool", "desks"), node=alice)
+    parcel = Parcel(Size.SMALL)
+    message = [parcel, {parcel}, {parcel: ""}, bytearray(1)]
+    for to in via("pool", "desks"), await Desk.start(node=bob), entity("box", 1):
+        cast(to, "wake up", node=alice)
+        await arrived.get()
+        cast(to, message, node=alice)
+        expected = await arrived.get()
+        await asyncio.to_thread(cast, to, message, node=alice)
+        assert await arrived.get() == expected
