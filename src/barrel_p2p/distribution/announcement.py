@@ -73,6 +73,7 @@ class Announcement(Struct, frozen=True, omit_defaults=True):
         features: Values of ``Feature``. A later release has some that we don't know.
         max_message: The node's option, see ``limits.py``. None: it doesn't tell.
         is_client: The node is a client or a ``barrel`` command. The name of ``--as`` doesn't show that.
+        uptime_ms: How long this run of the node has lasted. None: it doesn't tell.
     """
 
     release: Annotated[str, Meta(pattern=r"\A[ -~]{1,64}\Z")]
@@ -81,6 +82,7 @@ class Announcement(Struct, frozen=True, omit_defaults=True):
     features: frozenset[str]
     max_message: int | None = None
     is_client: bool = False
+    uptime_ms: Annotated[int, Meta(ge=0, le=1 << 53)] | None = None
 
     def __post_init__(self) -> None:
         if self.oldest > self.newest:

@@ -118,6 +118,7 @@ class Channel:
         "receiver",
         "sent_messages",
         "settled",
+        "started_by",
     )
 
     def __init__(
@@ -132,6 +133,7 @@ class Channel:
     ) -> None:
         self.name = connected.peer
         self.creation = connected.creation
+        self.started_by = connected.started_by
         self.flags = connected.flags
         self.announcement = spoken_by(connected.flags, connected.announced)
         self.lacks = OURS.features if self.announcement is None else OURS.features - self.announcement.features

@@ -211,6 +211,8 @@ class Membership(PeerListener, NodeService):
     def _known_since(self, neighbour: Atom) -> float:
         """The overlay hears of a channel first, so the record may still be about the former run."""
         peer, channel = self.table[neighbour], self._context.channel(neighbour)
+        if channel is not None and channel.started_by is not None:
+            return channel.started_by
         if channel is None or channel.creation != peer.creation:
             return self._context.now()
         return peer.known_since

@@ -51,7 +51,7 @@ class BroadcastDriver(PeerDriver):
         pacer: Holds broadcasts back while this node makes many.
         urgent_tags: Their broadcasts never wait behind other messages.
         trimmers: By tag. ``trim(payload, client)`` returns the part of a broadcast that a client gets.
-        known_since: Returns when this node first heard of a neighbour's present run. Membership sets it.
+        known_since: Returns the earliest time at which a neighbour is known to have run. Membership sets it.
     """
 
     def __init__(self, context: ServiceContext, membership: PeerDriver, is_silent: Callable[[str], bool]) -> None:

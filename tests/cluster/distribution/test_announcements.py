@@ -41,20 +41,20 @@ async def test_nodes_with_a_common_version_work_together(cluster: Cluster, their
     billing, orders = await announcing(cluster, "billing", theirs), await cluster.node("orders")
     await (orders.join(billing.name) if we_dial else billing.join(orders.name))
     channel = kernel_of(orders).connections.open[billing.name]
-    assert channel.announcement == replace(theirs, max_message=Options().max_message)
+    assert replace(channel.announcement, uptime_ms=None) == replace(theirs, max_message=Options().max_message)
     assert all(channel.understands(feature) for feature in Feature)
     assert await orders.ping(billing.name) and await billing.ping(orders.name)
 
 
 async def test_the_largest_announcement_passes_in_both_directions(cluster: Cluster) -> None:
-    ours = replace(OURS, max_message=Options().max_message)
+    ours = replace(OURS, max_message=Options().max_message, uptime_ms=999_999)
     room = wire.MAX_ANNOUNCEMENT - len(wire.announcement(replace(ours, features=OURS.features | {""})))
     largest = replace(ours, features=OURS.features | {"f" * room})
 
     billing, orders = [await announcing(cluster, name, largest) for name in ("billing", "orders")]
     await orders.connect(billing.name)
-    assert kernel_of(orders).connections.open[billing.name].announcement == largest
-    assert kernel_of(billing).connections.open[orders.name].announcement == largest
+    assert kernel_of(orders).connections.open[billing.name].announcement.features == largest.features
+    assert kernel_of(billing).connections.open[orders.name].announcement.features == largest.features
 
 
 @pytest.mark.parametrize("connected", [True, False], ids=["channel", "queue"])

@@ -55,3 +55,18 @@ async def test_a_node_may_broadcast_before_it_has_joined(world):
     boss = await world.start("boss", listener(heard))
     await world.start("worker", lambda node: node.gossip.broadcast("orders", "hello"), contact_nodes=[boss.name])
     await world.until(lambda: heard == ["hello"])
+
+
+@story
+async def test_a_newcomer_gets_the_broadcasts_between_its_start_and_its_join(world):
+    heard = []
+    boss, _ = await world.cluster(2)
+    await boss.run(boss.node.gossip.broadcast, "orders", "before")
+    await asyncio.sleep(0.2)
+    worker = await world.start("worker", listener(heard))
+    await asyncio.sleep(0.2)
+    await boss.run(boss.node.gossip.broadcast, "orders", "after")
+    await asyncio.sleep(1)
+    await worker.run(worker.node.join, boss.name)
+    await asyncio.sleep(5)
+    assert heard == ["after"]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import inspect
 import ipaddress
 import logging
@@ -181,6 +182,7 @@ class Carrier(ABC):
             setup_time=options.setup_timeout_ms / 1000,
             announcement=replace(OURS, is_client=self.is_client),
             max_message=options.max_message,
+            started_at=asyncio.get_running_loop().time(),
         )
         return Settings(handshake, options.max_message, make_channel, owner, self._counts)
 

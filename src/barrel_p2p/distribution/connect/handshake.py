@@ -74,6 +74,7 @@ class HandshakeConfig(Struct, frozen=True):
         setup_time: Seconds for each step.
         announcement: What we understand. None: we announce nothing, and refuse no release.
         max_message: The option, which goes into the announcement.
+        started_at: When the node started, for the uptime in the announcement.
 
     Raises:
         ConfigError: An Erlang cookie can't have these characters, or the creation is out of range.
@@ -87,6 +88,7 @@ class HandshakeConfig(Struct, frozen=True):
     setup_time: float = SETUP_TIME
     announcement: Announcement | None = None
     max_message: int | None = None
+    started_at: float | None = None
 
     def __post_init__(self) -> None:
         try:
@@ -120,6 +122,7 @@ class Connected(Struct, frozen=True):
     """Both sides have proven the cookie, and messages may flow.
 
     ``chosen`` are the flags that both sides offer. ``announced`` is None if the peer announced nothing.
+    ``started_by`` is a time of our clock at which the peer's run had begun, if it has told its uptime.
     """
 
     peer: Atom
@@ -127,6 +130,7 @@ class Connected(Struct, frozen=True):
     chosen: Flags
     creation: int
     announced: Announcement | None = None
+    started_by: float | None = None
 
 
 class _State(Enum):
@@ -280,9 +284,13 @@ class _Handshake(ByteMachine[PeerNamed | Connected]):
         """Our announcement, if this peer exchanges them."""
         return self._config.announcement if (Flags.PYTHON | Flags.ANNOUNCES) in self._peer_flags else None
 
-    def _announce(self) -> None:
-        if self._announcement is not None:
-            self._send(wire.announcement(replace(self._announcement, max_message=self._config.max_message)))
+    def _announce(self, now: float) -> None:
+        if self._announcement is None:
+            return
+        started_at = self._config.started_at
+        uptime_ms = None if started_at is None else int((now - started_at) * 1000)
+        ours = replace(self._announcement, max_message=self._config.max_message, uptime_ms=uptime_ms)
+        self._send(wire.announcement(ours))
 
     def _proven(self, now: float) -> None:
         """The peer has the cookie. Its announcement is on its way already, so the deadline stays."""
@@ -298,7 +306,9 @@ class _Handshake(ByteMachine[PeerNamed | Connected]):
             self._fail(INCOMPATIBLE, why, release=theirs.release)
         else:
             chosen = self._config.offered & self._peer_flags
-            self._end(Connected(self.peer, self._peer_flags, chosen, self._peer_creation, announced))
+            uptime_ms = None if announced is None else announced.uptime_ms
+            started_by = None if uptime_ms is None else now - uptime_ms / 1000
+            self._end(Connected(self.peer, self._peer_flags, chosen, self._peer_creation, announced, started_by))
 
     def _on_bad(self, bad: Bad) -> None:
         self._fail(bad.reason, f"{self._who} sent {bad.detail}. {self._STRANGER}")
@@ -384,7 +394,7 @@ class HandshakeDialer(_Handshake):
         else:
             self._peer_flags, self._peer_creation = expand(message.flags), message.creation
             self._send(wire.answer(self._challenge, self._config.digest(message.challenge)))
-            self._announce()
+            self._announce(now)
             self._state = _State.WAIT_ACK
             self.deadline = now + self._config.setup_time
 
@@ -525,7 +535,7 @@ class HandshakeAcceptor(_Handshake):
         A peer that we refuse gets our announcement too, because its error names our release.
         """
         self._send(self._ack)
-        self._announce()
+        self._announce(now)
         super()._on_announcement(announced, now)
 
     def _on_bad(self, bad: Bad) -> None:

@@ -23,8 +23,8 @@ Differences from the paper, none of which an Erlang node notices:
 - If a GRAFT brings nothing, the other announcers are asked in turn. A connection loses nothing, so an announcer is
   asked again only if it has announced again or reconnected. Nobody else is asked while its answers keep arriving.
 - A new Python neighbour gets the ids of recent broadcasts. While a link is replaced, neither end can announce anything
-  to the other. So a node that is cut off for some seconds misses nothing. The ids go back only to the time when
-  we first heard of the neighbour's run, because its former run may have had the earlier broadcasts.
+  to the other. So a node that is cut off for some seconds misses nothing. The ids go back only to the start
+  of the neighbour's run, because its former run may have had the earlier broadcasts.
 - A client is a leaf. It sends its own broadcasts to one member, and announces all else. So it closes no ring, and no
   link between members is pruned in its favour.
 - Every table is bounded (see ``PlumtreeConfig``).
