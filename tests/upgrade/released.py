@@ -23,7 +23,9 @@ FILES: dict[str, dict[str, str]] = {
     "cluster/global_names/test_global.py": {},
     "cluster/groups/test_groups.py": {},
     "cluster/maps/test_maps.py": {},
-    "cluster/maps/test_maps_kept.py": {},
+    "cluster/maps/test_maps_kept.py": {
+        "test_a_large_map_is_opened_in_steps_which_all_callers_share": "calls an internal method, which has changed",
+    },
     "cluster/node/test_turns.py": {},
     "cluster/process/test_methods.py": {},
     "cluster/pubsub/test_pubsub.py": {},
