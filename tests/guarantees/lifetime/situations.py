@@ -20,7 +20,7 @@ from guarantees.promises import holds
 
 MAX_POINTS = 50  # of an operation at which it is cancelled, and of a stop at which operations begin
 INVITE_RETRIES = (TimeoutError, bp.LockLost, bp.NodeDown)
-FOR_ANY_THREAD = ("send", "cast, entity", "PubSub.broadcast")
+FOR_ANY_THREAD = ("send", "cast, entity", "cast_method", "PubSub.broadcast")
 SETTLE_S = 0.05  # for the signals of a cancelled operation
 CLEANUP_S = 30  # A peer may keep its part of an operation until a timeout.
 
