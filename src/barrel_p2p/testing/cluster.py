@@ -251,7 +251,8 @@ class Cluster(Generic[MemberT]):
         return member
 
     def _make_python(self, name: str, number: int, rng: Random) -> Member:
-        return Member(name, number, HyParView(name, self.config, rng=rng), Plumtree(name, self.scenario.broadcast))
+        plumtree = Plumtree(name, self.scenario.broadcast, has_lossy_links=self.scenario.network.mode == "datagram")
+        return Member(name, number, HyParView(name, self.config, rng=rng), plumtree)
 
     def member_clock(self) -> MemberClock:
         clocks, random = self.scenario.clocks, self.rng.random

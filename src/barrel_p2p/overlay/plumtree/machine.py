@@ -140,11 +140,14 @@ def new_id(rng: Random) -> bytes:
 class Plumtree(TableMachine[Event, Action]):
     """The broadcasts of one node."""
 
-    def __init__(self, name: str, config: PlumtreeConfig, *, is_leaf: bool = False) -> None:
+    def __init__(
+        self, name: str, config: PlumtreeConfig, *, is_leaf: bool = False, has_lossy_links: bool = False
+    ) -> None:
         super().__init__()
         self.name = name
         self.config = config
         self._is_leaf = is_leaf
+        self._has_lossy_links = has_lossy_links  # as with the simulator's datagrams, where a request may get lost
         self._has_joined = False
         self._answered_at: dict[str, float] = {}  # when each neighbour last sent a payload that we may have requested
         self._clients: set[str] = set()  # among the neighbours
@@ -426,7 +429,7 @@ class Plumtree(TableMachine[Event, Action]):
             entry.asked = peer
             self._out.append(Send(peer, Graft(id)))
             self._make_eager(peer)
-            if self._is_neighbour(peer):  # Otherwise there may be no connection.
+            if self._is_neighbour(peer) and not self._has_lossy_links:  # A stranger may have no connection.
                 entry.unanswered[peer] = self._now
         self._graft_after(id, Backoff(self.config.graft_retry_ms / 1000, inf).nth(rounds))
 
