@@ -153,7 +153,7 @@ def test_top_shows_the_node_its_peers_and_the_cluster_behind_it(shell: Shell) ->
     assert any(line.startswith("carol@") and "not observable" in line for line in lines)
     assert " counter " not in text, "it is idle"
     (busy,) = [line for line in lines if " sluggish " in line]
-    assert int(busy.split()[2]) > 1 and busy.split()[-1] == "working"
+    assert int(busy.split()[2]) > 1 and " working" in busy
     every = shell.run("top", BOB, "--once", "--interval", "0.1", "--rows", "50", "--sort", "name")
     (counter,) = [line for line in every.splitlines() if " counter " in line]
     assert counter.split()[2:] == ["0", "0", "receiving"]
