@@ -213,6 +213,7 @@ class Channel:
         else:
             queued = self._note(None, None, self.connection.send(control, message))
         self.sent_messages += 1
+        self.system_messages += 1
         self.sent_system_messages += 1
         return queued
 
@@ -264,7 +265,6 @@ class Channel:
             return
         if self.before_send is not None:
             self.before_send(name)
-        self.system_messages += 1
         if (queued := self.put_system(reg_send(sender, name), ServiceMessage(message), urgency)) > self._busy_above:
             self._busy(None, queued)
         elif not queued:
