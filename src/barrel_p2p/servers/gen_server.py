@@ -11,6 +11,7 @@ from barrel_p2p.process import call as _call
 from barrel_p2p.process import multi_call as _multi_call
 from barrel_p2p.process import requests as _requests
 from barrel_p2p.process.current import runtime_of
+from barrel_p2p.process.middleware import is_of_library
 from barrel_p2p.process.subject import fields_of
 from barrel_p2p.servers.handles import handle_class
 from barrel_p2p.servers.method_calls import lacks_method, name_in, no_such_method
@@ -76,7 +77,7 @@ class GenServer:
         refuse_marks(cls, _NEEDED)
         for name in ("request_id", "cancel_reminder"):  # a mixin may be older than these names, so it wins
             owners = [base for base in cls.__mro__ if name in vars(base)]
-            mixin = next((base for base in owners if not base.__module__.startswith("barrel_p2p.")), None)
+            mixin = next((base for base in owners if not is_of_library(base)), None)
             if mixin is not None and mixin is not owners[0]:
                 setattr(cls, name, vars(mixin)[name])
 

@@ -124,6 +124,11 @@ def register_parts() -> None:
             _unsearched.remove(outer)
 
 
+def find(name: str) -> type | None:
+    """The class that a struct names: a registered one, or else one that the program has imported."""
+    return holders.get(name) or plain_classes.find(name)
+
+
 def _enter(name: Atom, kind: type, dump: Dump, load: Load) -> None:
     names[kind] = name
     written[kind], read[name] = _as_struct(name, kind, dump, load)

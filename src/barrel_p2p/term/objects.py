@@ -125,7 +125,7 @@ def class_of_struct(kind: type, value: Any) -> type | None:
     """
     if type(value) is not dict or not isinstance(name := value.get(STRUCT), str):
         return None
-    named = classes.holders.get(name) or plain_classes.find(name)
+    named = classes.find(name)
     if named is None or not issubclass(named, kind) or not may_create(named):
         return None
     return named

@@ -147,7 +147,7 @@ def _split_if_all_set(value: Struct) -> Parts | None:
 
 
 def _maker_of_class(name: Atom, keys: Keys) -> Maker | None:
-    kind = classes.holders.get(name) or plain_classes.find(name)
+    kind = classes.find(name)
     if kind is None or kind in classes.own_loads:
         return None
     if name not in classes.read:

@@ -223,7 +223,7 @@ def _array(struct: dict[Any, Any]) -> Any:
 
 def _object(name: Atom, struct: dict[Any, Any], state: Reading) -> Any:
     classes.register_parts()
-    kind = classes.holders.get(name) or plain_classes.find(name)
+    kind = classes.find(name)
     if kind is None:
         raise Misfit(
             "this program has no class of that name. Import its module before the node starts. "

@@ -121,7 +121,7 @@ def incoming(struct: dict[Any, Any], exact: bool, keep: bool) -> Any:
     try:
         if name not in classes.read:
             classes.register_parts()
-        kind = classes.holders.get(name) or plain_classes.find(name)
+        kind = classes.find(name)
         if kind is None:
             _tell_missing(name)
             return struct
@@ -144,7 +144,7 @@ def refused(struct: dict[Any, Any], error: BaseException) -> None:
     if reading is not None and reading.was_object(name):
         stored.leave(name, struct, reading, error)
     else:
-        _tell_refusal(name, classes.holders.get(name) or plain_classes.find(name), error)
+        _tell_refusal(name, classes.find(name), error)
 
 
 def _tell_refusal(name: Atom, kind: type | None, error: Exception) -> None:
