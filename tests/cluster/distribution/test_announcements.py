@@ -53,8 +53,9 @@ async def test_the_largest_announcement_passes_in_both_directions(cluster: Clust
 
     billing, orders = [await announcing(cluster, name, largest) for name in ("billing", "orders")]
     await orders.connect(billing.name)
-    assert kernel_of(orders).connections.open[billing.name].announcement.features == largest.features
-    assert kernel_of(billing).connections.open[orders.name].announcement.features == largest.features
+    for node, peer in (orders, billing), (billing, orders):
+        announced = kernel_of(node).connections.open[peer.name].announcement
+        assert announced == replace(largest, uptime_ms=announced.uptime_ms)
 
 
 @pytest.mark.parametrize("connected", [True, False], ids=["channel", "queue"])

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import re
 import xml.etree.ElementTree as ElementTree
 from typing import Any
 
@@ -153,7 +154,7 @@ def test_top_shows_the_node_its_peers_and_the_cluster_behind_it(shell: Shell) ->
     assert any(line.startswith("carol@") and "not observable" in line for line in lines)
     assert " counter " not in text, "it is idle"
     (busy,) = [line for line in lines if " sluggish " in line]
-    assert int(busy.split()[2]) > 1 and " working" in busy
+    assert int(busy.split()[2]) > 1 and re.search(r" working( at \S+:\d+ in sluggish)?$", busy)
     every = shell.run("top", BOB, "--once", "--interval", "0.1", "--rows", "50", "--sort", "name")
     (counter,) = [line for line in every.splitlines() if " counter " in line]
     assert counter.split()[2:] == ["0", "0", "receiving"]
