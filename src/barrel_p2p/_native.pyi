@@ -131,6 +131,26 @@ class Backlog:
     # empties the list, and frees its messages in steps, unless somebody else holds them
     def free(self, messages: list[Any]) -> None: ...
 
+MAX_LOGICAL: Final[int]
+MAX_WALL_MS: Final[int]
+
+def read_stamp(term: object, /) -> int | None: ...
+
+@final
+class EntryCodec:
+    def __new__(
+        cls,
+        entry: type,
+        term_key: Callable[[Any], Hashable],
+        codec: Codec,
+        overhead_bytes: int,
+        in_memory: int,
+        bucket_shift: int,
+    ) -> Self: ...
+    def read(self, pairs: Iterable[tuple[Any, Any]], small_bytes: int, /) -> tuple[list[Any], list[str]]: ...
+    def measure(self, key: object, value: object, small_bytes: int, /) -> tuple[int, int]: ...
+    def digest(self, index: Hashable, node: str | None, stamp: int, /) -> int: ...
+
 # --- QUIC: only net/quic*.py may import these -------------------------------------------------------
 
 @final
@@ -250,26 +270,6 @@ class QuicStream:
     def refuse(self) -> None: ...
 
 # --- TCP: only net/tcp*.py may import these ------------------------------------------------------------
-
-MAX_LOGICAL: Final[int]
-MAX_WALL_MS: Final[int]
-
-def read_stamp(term: object, /) -> int | None: ...
-
-@final
-class EntryCodec:
-    def __new__(
-        cls,
-        entry: type,
-        term_key: Callable[[Any], Hashable],
-        codec: Codec,
-        overhead_bytes: int,
-        in_memory: int,
-        bucket_shift: int,
-    ) -> Self: ...
-    def read(self, pairs: Iterable[tuple[Any, Any]], small_bytes: int, /) -> tuple[list[Any], list[str]]: ...
-    def measure(self, key: object, value: object, small_bytes: int, /) -> tuple[int, int]: ...
-    def digest(self, index: Hashable, node: str | None, stamp: int, /) -> int: ...
 
 @final
 class TcpGate:

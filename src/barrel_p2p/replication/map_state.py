@@ -1,11 +1,11 @@
 """The state of a replicated map on one node: the map, its clock, its version vector, and what it lets in.
 
 It is a ``Replicated``. Its operations are ``Put``, ``Remove`` and ``Prune``. A write can also be done in steps, so that
-it is on disk before anybody sees it: ``prepare`` makes the entry and changes nothing, ``Commit`` takes it in, and
+it is on disk before anybody sees it. ``prepare`` makes the entry and changes nothing. ``Commit`` takes it in, and
 ``Announce`` broadcasts many writes at once.
 
-A tombstone is kept for ``tombstone_ttl_ms`` in any case. After that it is collected as soon as it is stable, which
-means that no value that it would have to remove can still be under way (see ``version_vector``). It is collected at the
+A tombstone is kept for ``tombstone_ttl_ms`` in any case. After that it is collected as soon as it is stable.
+No value that a stable tombstone would remove can still be under way (see ``version_vector``). It is collected at the
 latest after ``HARD_HORIZONS`` times ``tombstone_ttl_ms``, or when the tombstones take more than a quarter of
 the map. Stamps are wall times, so all this is measured by our wall clock.
 
@@ -17,7 +17,7 @@ They begin as a node's claim about its own writes, and that claim could be false
   cover that, without any message.
 - The node starts from an old file, and has written elsewhere since. So its span ends where the file ends until the copy
   has caught up. And the removal of an own value always leaves a tombstone here. A missing value above all collected
-  tombstones was therefore forgotten. The node takes it, and withdraws its claim about earlier runs.
+  tombstones is therefore one that the file lacks. The node takes it, and withdraws its claim about earlier runs.
 - The node has no file, and its clock was set back by more than the margin. As soon as it hears how far others have
   seen its writes, it stamps above that time, and writes again what it has written since its start.
 

@@ -165,7 +165,7 @@ Event = (
 class PeerUp(Struct, frozen=True):
     """``peer`` is a neighbour now: in the active view, or as a leaf.
 
-    ``known_since`` is for ``Plumtree``, whose driver takes it from the record of the peer.
+    ``known_since`` is the earliest time at which the peer is known to have run. The driver of ``Plumtree`` sets it.
     """
 
     peer: str
