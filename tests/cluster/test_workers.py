@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import re
+import select
 import signal
 import subprocess
 import sys
@@ -19,7 +20,10 @@ import pytest
 from harness.paths import ROOT
 from harness.waiting import block_until
 
-pytestmark = pytest.mark.timeout(240)
+#: For the start of one worker. Its imports compute for two seconds, on cores that it shares with other tests.
+START_S = 90
+
+pytestmark = pytest.mark.timeout(8 * START_S)
 
 SHOP = """
 import os
@@ -107,8 +111,17 @@ class Shop:
             hosts.update(self.add())
             return len(hosts) == workers and set(gone).isdisjoint(hosts.values())
 
-        block_until(is_settled, 90)
+        block_until(is_settled, START_S * max(len(gone), 1))  # a reload starts one worker after the other
         return hosts
+
+    def kill_worker(self, pid):
+        """Pause the server meanwhile. If its ping met the dying worker, uvicorn would wait for its whole timeout."""
+        self.server.send_signal(signal.SIGSTOP)
+        self.add()  # gives the worker the time to answer a ping that is under way
+        with open(os.pidfd_open(pid), "rb") as end:
+            os.kill(pid, signal.SIGKILL)
+            select.select([end], [], [])
+        self.server.send_signal(signal.SIGCONT)
 
     def stop(self):
         self.server.terminate()
@@ -130,8 +143,8 @@ def shop(tmp_path):
 
 @pytest.mark.long
 def test_each_user_has_one_cart_while_the_workers_of_uvicorn_die_reload_and_change_in_number(shop):
-    # A new worker must start within the timeout. But uvicorn waits as long if its ping meets a dying worker.
-    words = ("uvicorn", "--port", "0", "--timeout-worker-healthcheck", "20", "--no-access-log", "--workers")
+    # uvicorn abandons a reload if a new worker doesn't start within this timeout.
+    words = ("uvicorn", "--port", "0", "--timeout-worker-healthcheck", str(START_S), "--no-access-log", "--workers")
     shop.start(4, *words, "4")
     first = shop.shop_until(4)
     assert sorted(first) == [f"web-{slot}@127.0.0.1" for slot in range(4)]
@@ -141,7 +154,8 @@ def test_each_user_has_one_cart_while_the_workers_of_uvicorn_die_reload_and_chan
             names = set(re.findall(r'{node="(.*?)"', page.read().decode()))
         assert names == first.keys() & {f"web-{slot}@127.0.0.1"}
 
-    os.kill(victim := first["web-0@127.0.0.1"], signal.SIGKILL)
+    victim = first["web-0@127.0.0.1"]
+    shop.kill_worker(victim)
     healed = shop.shop_until(4, gone=[victim])
     assert healed.keys() == first.keys()
 
