@@ -159,8 +159,10 @@ async def _ask_to_dial(cluster: Cluster, name: Atom, alice: Node) -> None:
 
 async def test_a_call_to_a_dying_node_says_so(alice: Node, bob: Member) -> None:
     adder = await alice.rpc(bob.name, "member", "start_adder", ["adder"])
+    bob.signal(signal.SIGSTOP)  # or the reply could arrive first, while this process waits for a core
     with pytest.raises(CallTimeout):
         await call(adder, "slow", timeout=0.01)
+    bob.signal(signal.SIGCONT)
     with pytest.raises(CallError) as crash:
         await call(adder, "crash", timeout=5)
     assert not isinstance(crash.value, CallTimeout | NodeDown)
