@@ -168,6 +168,17 @@ def _fault(model: Any, attributes: dict[str, Any]) -> str | None:
     return None
 
 
+def refusal_text(error: Any) -> str:
+    """Why a class has refused its fields. The text of a ``ValidationError`` would show values, which may be secrets."""
+    validation_error = getattr(sys.modules.get("pydantic_core"), "ValidationError", None)
+    if type(error) is not validation_error:
+        return repr(error)
+    first = error.errors()[0]
+    if not first["loc"]:
+        return str(first["msg"])
+    return f"its field {first['loc'][0]!r} is invalid: {first['msg']}"
+
+
 def _same(one: Any, other: Any) -> bool:
     try:
         return one is other or bool(one == other)

@@ -149,7 +149,7 @@ def refused(struct: dict[Any, Any], error: BaseException) -> None:
 
 def _tell_refusal(name: Atom, kind: type | None, error: Exception) -> None:
     if versions.is_first(kind or object, type(error)):
-        log.warning("a struct with the name %s stays a dict: %r", name, error)
+        log.warning("a struct with the name %s stays a dict: %s", name, models.refusal_text(error))
 
 
 def _completed(struct: dict[Any, Any], value: Any) -> dict[Any, Any]:

@@ -155,6 +155,16 @@ def test_the_receiver_validates():
         assert type(sent(struct("Elixir.Models.User", **wrong))) is dict
 
 
+def test_the_log_names_a_refused_field_but_not_its_value(caplog):
+    @sendable("Models.Login")
+    class Login(BaseModel):
+        password: str = Field(min_length=10)
+
+    assert type(sent(struct("Elixir.Models.Login", password="hunter2"))) is dict
+    assert "its field 'password' is invalid: String should have at least 10 characters" in caplog.text
+    assert "hunter2" not in caplog.text
+
+
 def test_a_model_that_would_change_is_not_sent():
     @sendable("Models.Price")
     class Price(BaseModel):
