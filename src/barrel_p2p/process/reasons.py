@@ -145,6 +145,13 @@ def is_pythons(file: str) -> bool:
 
 
 def _text(error: BaseException) -> str:
+    if isinstance(error, BaseExceptionGroup):  # Its own text only counts its members.
+        first = error.exceptions[0]
+        return f"{_own_text(error)}: {type(first).__name__}: {_text(first)}"
+    return _own_text(error)
+
+
+def _own_text(error: BaseException) -> str:
     try:
         return str(error)
     except Exception:  # a faulty __str__ must not hide the crash

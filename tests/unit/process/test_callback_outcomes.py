@@ -97,6 +97,15 @@ async def test_a_task_group_that_failed_earlier_hides_no_crash(caplog):
     assert len(errors(caplog)) == 1
 
 
+async def test_the_caller_learns_what_has_failed_in_a_task_group():
+    async def fail_in_a_group():
+        async with asyncio.TaskGroup() as group:
+            group.create_task(giving(OSError("the disk is full"), raises=True)())
+
+    with pytest.raises(CallError, match="OSError: the disk is full"):
+        await call(await Runner.start(), fail_in_a_group)
+
+
 async def test_cancelling_the_task_of_a_busy_server_kills_it_without_a_log(caplog):
     began = asyncio.Event()
 
