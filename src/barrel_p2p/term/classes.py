@@ -49,6 +49,7 @@ holders: Final[dict[str, type]] = {}
 names: Final[dict[type, Atom]] = {}  # under which the registered classes are written
 own_loads: Final[dict[type, Load]] = {}  # of the classes that were registered with one
 integer_names: Final[set[bytes]] = set()  # the names of the registered subclasses of ``int``
+_without_fields: Final[set[type]] = set()  # the classes that were no plain data when they were registered
 _unsearched: Final[list[type]] = []  # registered models, whose fields may name further models
 
 
@@ -89,7 +90,10 @@ def sendable(name: str, *, dump: Dump | None = None, load: Load | None = None) -
         holder = holders.get(atom, kind)
         if (holder.__module__, holder.__qualname__) != (kind.__module__, kind.__qualname__):
             raise ConfigError(f"the name {name!r} belongs to {holder.__module__}.{holder.__qualname__} already")
-        write, create = (dump, load) if dump is not None and load is not None else conversion(kind)
+        if dump is not None and load is not None:
+            write, create = dump, load
+        else:
+            write, create = conversion.__wrapped__(kind)  # not cached, because ``@dataclass`` may change the class next
         if models.is_model(kind):
             model: Any = kind
             if load is None:
@@ -97,6 +101,8 @@ def sendable(name: str, *, dump: Dump | None = None, load: Load | None = None) -
             elif (dump, load) == (model.model_dump, model.model_validate):
                 write, create = models.own_methods(kind)
         _enter(atom, kind, write, create)
+        if not plain_classes.is_data(kind):
+            _without_fields.add(kind)
         if issubclass(kind, int):
             integer_names.add(atom.encode())
         if load is not None:
@@ -127,6 +133,11 @@ def register_parts() -> None:
 def find(name: str) -> type | None:
     """The class that a struct names: a registered one, or else one that the program has imported."""
     return holders.get(name) or plain_classes.find(name)
+
+
+def has_late_fields(kind: type) -> bool:
+    """Whether a class became a dataclass after it was registered. Its structs have its attributes, not its fields."""
+    return kind in _without_fields and dataclasses.is_dataclass(kind)
 
 
 def _enter(name: Atom, kind: type, dump: Dump, load: Load) -> None:

@@ -59,7 +59,7 @@ class Maker(Struct, frozen=True):
 def plans_for(kind: type, exact: bool) -> tuple[Plan, ...]:
     """The plans for a class, which the codec tries in turn. With ``exact``, the reader is a node of this library."""
     try:
-        if kind in classes.own_loads or kind is classes.Member:
+        if _is_unplanned(kind) or kind is classes.Member:
             return ()
         if kind in classes.written:
             plans = _plans_of_class(kind, classes.names[kind])
@@ -111,6 +111,11 @@ def _until_a_misfit(maker: Maker, reading: stored.Reading) -> Maker:
 # --- the program's classes --------------------------------------------------------------------------------------------
 
 
+def _is_unplanned(kind: type) -> bool:
+    """Whether the registration of a class decides about its structs, so that its fields don't."""
+    return kind in classes.own_loads or classes.has_late_fields(kind)
+
+
 @lru_cache(1024)
 def _plans_of_plain_data(kind: Any) -> tuple[Plan, ...]:
     if not plain_classes.is_data(kind) or issubclass(kind, (set, frozenset, *values.WRITERS)):
@@ -148,7 +153,7 @@ def _split_if_all_set(value: Struct) -> Parts | None:
 
 def _maker_of_class(name: Atom, keys: Keys) -> Maker | None:
     kind = classes.find(name)
-    if kind is None or kind in classes.own_loads:
+    if kind is None or _is_unplanned(kind):
         return None
     if name not in classes.read:
         classes.of_plain_data(kind)  # raises if the class must be registered

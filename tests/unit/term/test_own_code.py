@@ -142,3 +142,24 @@ def test_nobody_is_told_to_edit_a_class_of_python_or_of_the_library():
         sent(GenServer.at("shop"))
     with pytest.raises(EncodeError, match=r"has no Erlang form$"):
         sent(threading.Event())
+
+
+CART = """
+@dataclass
+@sendable("Shop.Cart")
+class Cart:
+    items: list
+    def __post_init__(self):
+        self.count = len(self.items)
+"""
+
+
+def test_a_class_that_is_registered_before_it_becomes_a_dataclass_keeps_its_struct(release):
+    cart = release(CART).Cart([7])
+    assert CODEC.encode(cart) == CODEC.encode(struct("Shop.Cart", items=[7], count=1))
+
+
+def test_such_a_class_loads_as_a_dataclass(release):
+    data = CODEC.encode_stored(release(CART).Cart([7]))
+    release(CART + "    tags: list = field(default_factory=list)")
+    assert vars(CODEC.decode_stored(data)) == {"items": [7], "tags": [], "count": 1}
