@@ -213,6 +213,8 @@ def conversion(kind: type) -> tuple[Dump, Load]:
         return dump, load
 
     def load_with_warnings(attributes: dict[str, Any]) -> Any:
+        if plain_classes.is_only_validated(kind):
+            return load(attributes)
         warn_of_unregistered_code(kind)
         return changes.watched(kind, load, attributes)
 

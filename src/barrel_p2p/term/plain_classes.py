@@ -97,6 +97,15 @@ def runs_code(kind: Any) -> bool:
     return hasattr(kind, "__pydantic_fields__") or bool(objection(kind) or tolerated_code(kind))
 
 
+@functools.lru_cache(1024)
+def is_only_validated(kind: type) -> bool:
+    """Whether pydantic converts the fields of a dataclass, and none of the program's code runs.
+
+    Ask only when an object is made, because the class may name one that is defined later.
+    """
+    return hasattr(kind, "__pydantic_fields__") and not objection(kind) and not tolerated_code(kind)
+
+
 def factories(kind: type, within: tuple[type, ...] = ()) -> frozenset[str]:
     """The fields whose default is made by code of the program or of a library."""
     if issubclass(kind, msgspec.Struct):

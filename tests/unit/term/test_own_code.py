@@ -163,3 +163,24 @@ def test_such_a_class_loads_as_a_dataclass(release):
     data = CODEC.encode_stored(release(CART).Cart([7]))
     release(CART + "    tags: list = field(default_factory=list)")
     assert vars(CODEC.decode_stored(data)) == {"items": [7], "tags": [], "count": 1}
+
+
+POST = """
+import pydantic
+@sendable("Shop.Post")
+@pydantic.dataclasses.dataclass
+class Post:
+    tags: list[str]
+"""
+ADDS_A_TAG = """
+    @pydantic.field_validator("tags")
+    def mark(cls, tags):
+        return [*tags, "new"]
+"""
+
+
+@pytest.mark.parametrize(("code", "warnings"), [("", 0), (ADDS_A_TAG, 1)])
+def test_a_conversion_by_pydantic_itself_is_no_change(release, caplog, code, warnings):
+    release(POST + code)
+    assert sent(struct("Shop.Post", tags=[b"tea"])).tags[0] == "tea"
+    assert len(caplog.messages) == warnings
