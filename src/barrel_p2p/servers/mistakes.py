@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from inspect import isasyncgenfunction, iscoroutinefunction, unwrap
+from inspect import isabstract, isasyncgenfunction, iscoroutinefunction, unwrap
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from barrel_p2p.process.middleware import is_of_library
@@ -24,7 +24,7 @@ def new_server(make: Callable[[], Server]) -> Server:
     try:
         return make()
     except TypeError as error:
-        if isinstance(make, type) and _is_from_own_frame(error):
+        if isinstance(make, type) and not isabstract(make) and _is_from_own_frame(error):
             raise TypeError(f"{error}: {USE_INIT}") from None
         raise
 

@@ -1,5 +1,6 @@
 """A mistake in a server gets a message with its remedy, and an observer sees a server that hangs or can't start."""
 
+import abc
 import asyncio
 
 import pytest
@@ -56,6 +57,16 @@ async def test_each_mistake_names_its_remedy(world):
 
     (host,) = await world.cluster(1)
     await host.run(program)
+
+
+async def test_an_abstract_server_gets_no_advice_about_arguments():
+    class Feed(GenServer, abc.ABC):
+        @abc.abstractmethod
+        def fetch(self): ...
+
+    with pytest.raises(TypeError, match="abstract") as refusal:
+        await Feed.start()
+    assert "async def init" not in str(refusal.value)
 
 
 @story
