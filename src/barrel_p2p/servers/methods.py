@@ -18,7 +18,6 @@ from msgspec import Struct
 from barrel_p2p.errors import Refused
 from barrel_p2p.servers.decorated import guarded, with_check
 from barrel_p2p.servers.parameters import Arguments, Parameters, positional_names
-from barrel_p2p.servers.pid_advice import explain_on_pids
 from barrel_p2p.term.annotations import Converter, converter_for
 from barrel_p2p.term.hints import hints_of, signature_of, unaliased
 from barrel_p2p.term.types import Atom
@@ -97,7 +96,6 @@ def method(
         if atomic and cancellable:
             raise TypeError(f"{function.__qualname__} is atomic, so it can't be cancellable")
         setattr(function, _MARK, _Mark(bool(concurrent), streams, bool(atomic), max_concurrency, cancellable))
-        explain_on_pids(function.__name__)
         return function
 
     return mark if function is None else mark(function)

@@ -68,7 +68,7 @@ class Pid:
 
     @property
     def _encoding(self) -> bytes:
-        """``_etf``, computed on first use. A ``__getattr__`` would make all attributes slow."""
+        """``_etf``, computed on first use."""
         try:
             return self._etf
         except AttributeError:
@@ -88,6 +88,13 @@ class Pid:
             yield from ()
             return self
 
+        def __getattr__(self, name):
+            """An attribute for each typed method would be faster, but a pid would then fit the program's protocols."""
+            text = f"a pid has no attribute {name!r}"
+            if not name.startswith("_"):
+                text += f": call a typed method on a handle, as in YourServer.at(pid).{name}(...)"
+            raise AttributeError(text)
+
     def __eq__(self, other: object) -> bool:
         if self is other:
             return True
@@ -103,9 +110,6 @@ class Pid:
 
     def __reduce__(self) -> tuple[Any, ...]:
         return (Pid, (self.node, self.id, self.serial, self.creation))
-
-    def __dir__(self) -> list[str]:
-        return [name for name in dir(Pid) if hasattr(Pid, name)]  # without those of ``servers/pid_advice.py``
 
 
 class _Value:

@@ -2,10 +2,11 @@
 
 import abc
 import asyncio
+from typing import Protocol, runtime_checkable
 
 import pytest
 
-from barrel_p2p import ChildSpec, GenServer, NoProc, Supervisor, cast, cast_method, method, stop, via
+from barrel_p2p import Atom, ChildSpec, GenServer, NoProc, Pid, Supervisor, cast, cast_method, method, stop, via
 from barrel_p2p.observe import health, tables
 from barrel_p2p.observe.crawl import Source, crawl
 from harness.logs import warnings_of
@@ -57,6 +58,15 @@ async def test_each_mistake_names_its_remedy(world):
 
     (host,) = await world.cluster(1)
     await host.run(program)
+
+
+def test_a_pid_fits_no_protocol_of_a_server():
+    @runtime_checkable
+    class HasRates(Protocol):
+        async def today(self): ...
+
+    assert isinstance(Rates.at("rates"), HasRates)
+    assert not isinstance(Pid(Atom("shop@host"), 1, 0, 1), HasRates)
 
 
 async def test_an_abstract_server_gets_no_advice_about_arguments():
