@@ -363,8 +363,10 @@ def _begin_call(
                 remote.send(caller, target, message)
             elif runtime.tracing.capture is not None and kind is GEN_CALL:
                 runtime.send_here(caller, target, runtime.tracing.local(message))
-            else:
-                runtime.send_here(caller, target, Genuine(message) if kind is SYSTEM else message)
+            elif kind is SYSTEM:
+                runtime.send_here(caller, target, Genuine(message))
+            elif caller is None or not fast.send(target, message):
+                runtime.send_here(caller, target, message)
         if timeout is not None:
             monitor.limit = runtime.deadlines.add(waiter, timeout)
     except BaseException as error:
@@ -438,8 +440,10 @@ def is_cast(message: Any) -> bool:
 def _send_cast(runtime: Runtime, to: Any, message: tuple[Any, ...]) -> None:
     if runtime.tracing.capture is not None and runtime.is_local(to):
         message = runtime.tracing.local(message)
+    caller = caller_in(runtime)
     try:
-        runtime.send(caller_in(runtime), to, message)
+        if caller is None or not fast.send(to, message):
+            runtime.send(caller, to, message)
     except NoProc:  # an unknown name is ignored like a dead pid
         pass
     except EncodeError as error:

@@ -89,7 +89,8 @@ class Pid:
             return self
 
         def __getattr__(self, name):
-            """An attribute for each typed method would be faster, but a pid would then fit the program's protocols."""
+            # This slows each attribute on Python 3.11. But with an attribute for each typed method instead, a pid
+            # would pass ``isinstance`` for the program's protocols.
             text = f"a pid has no attribute {name!r}"
             if not name.startswith("_"):
                 text += f": call a typed method on a handle, as in YourServer.at(pid).{name}(...)"
