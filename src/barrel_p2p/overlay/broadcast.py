@@ -55,7 +55,10 @@ class BroadcastDriver(PeerDriver):
     """
 
     def __init__(self, context: ServiceContext, membership: PeerDriver, is_silent: Callable[[str], bool]) -> None:
-        self.machine = Plumtree(context.name, PlumtreeConfig(), is_leaf=context.is_client)
+        self._repaired_tags: set[str] = set()
+        self.machine = Plumtree(
+            context.name, PlumtreeConfig(), is_leaf=context.is_client, merged_tags=self._repaired_tags
+        )
         super().__init__(self.machine, context, PROCESS)
         self._membership = membership
         self._is_silent = is_silent
@@ -66,7 +69,6 @@ class BroadcastDriver(PeerDriver):
         self.urgent_tags: set[str] = set()
         self.trimmers: dict[str, Callable[[Any, Atom], Any]] = {}
         self.known_since: Callable[[Atom], float] = lambda peer: context.now()
-        self._unrepaired_tags: set[str] = set()
         self._answered_tags: set[str] = set()
         self.subscribers: dict[str, Subscribers] = {}
         self.pacer = Pacer(context, self._neighbours)
@@ -112,12 +114,13 @@ class BroadcastDriver(PeerDriver):
         """
         if answers:
             self._answered_tags.add(tag)
-        if not repairs:
-            self._unrepaired_tags.add(tag)
         if handler is None:
             self._handlers.pop(tag, None)
-        else:
-            self._handlers[tag] = handler
+            self._repaired_tags.discard(tag)
+            return
+        self._handlers[tag] = handler
+        if repairs:
+            self._repaired_tags.add(tag)
 
     def gates(self) -> list[Gate]:
         """A gate for each busy channel that broadcasts go over. It also opens when the channel falls silent."""
@@ -202,7 +205,7 @@ class BroadcastDriver(PeerDriver):
 
     def _queues(self, channel: Channel, message: events.Gossip) -> bool:
         """Whether a broadcast waits in a busy channel. In a burst it would leave the cache before it is requested."""
-        if message.tag in self._handlers and message.tag not in self._unrepaired_tags:
+        if message.tag in self._repaired_tags:
             return False
         if channel.connection.queued + message.size <= self._context.options.send_hard_limit // 2:
             return True

@@ -88,6 +88,7 @@ def of_tables(scenario: Scenario, members: int) -> dict[str, int]:
         "plumtree._eager": view.active_size + tree.max_strangers,
         "plumtree._lazy": view.active_size + tree.max_strangers,
         "plumtree._answered_at": view.active_size + tree.max_strangers,
+        "plumtree._known_since": view.active_size + tree.max_strangers,
         "plumtree._missing": tree.max_missing,
         "plumtree._seen": tree.max_ids,
         "plumtree._cached": tree.max_cached,

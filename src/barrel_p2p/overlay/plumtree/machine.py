@@ -24,7 +24,8 @@ Differences from the paper, none of which an Erlang node notices:
   asked again only if it has announced again or reconnected. Nobody else is asked while its answers keep arriving.
 - A new Python neighbour gets the ids of recent broadcasts. While a link is replaced, neither end can announce anything
   to the other. So a node that is cut off for some seconds misses nothing. The ids go back only to the start
-  of the neighbour's run, because its former run may have had the earlier broadcasts.
+  of the neighbour's run, because its former run may have had the earlier broadcasts. For the same reason, a late
+  payload doesn't go to a run that has begun since its first announcement.
 - A client is a leaf. It sends its own broadcasts to one member, and announces all else. So it closes no ring, and no
   link between members is pruned in its favour.
 - Every table is bounded (see ``PlumtreeConfig``).
@@ -41,10 +42,10 @@ until its channel is gone.
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Callable
+from collections.abc import Callable, Collection, Container
 from dataclasses import dataclass, fields
 from heapq import heappop, heappush
-from itertools import islice, takewhile
+from itertools import islice
 from math import exp, inf
 from random import Random
 from typing import Any, ClassVar, Final
@@ -138,24 +139,36 @@ def new_id(rng: Random) -> bytes:
 
 
 class Plumtree(TableMachine[Event, Action]):
-    """The broadcasts of one node."""
+    """The broadcasts of one node.
+
+    Args:
+        merged_tags: Their broadcasts are merged into a state, so a later run of a node may get them again.
+    """
 
     def __init__(
-        self, name: str, config: PlumtreeConfig, *, is_leaf: bool = False, has_lossy_links: bool = False
+        self,
+        name: str,
+        config: PlumtreeConfig,
+        *,
+        is_leaf: bool = False,
+        has_lossy_links: bool = False,
+        merged_tags: Container[str] = (),
     ) -> None:
         super().__init__()
         self.name = name
         self.config = config
         self._is_leaf = is_leaf
         self._has_lossy_links = has_lossy_links  # as with the simulator's datagrams, where a request may get lost
+        self._merged_tags = merged_tags
         self._has_joined = False
+        self._known_since: dict[str, float] = {}  # the start of each neighbour's run, as in ``PeerUp``
         self._answered_at: dict[str, float] = {}  # when each neighbour last sent a payload that we may have requested
         self._clients: set[str] = set()  # among the neighbours
         self._eager: dict[str, Kind] = {}
         self._lazy: dict[str, Kind] = {}
         # A dict takes longer and longer to find its oldest entry, the more of them were deleted.
-        self._seen: OrderedDict[bytes, float] = OrderedDict()  # when it was received, oldest first
-        self._cached: OrderedDict[bytes, Gossip] = OrderedDict()  # likewise
+        self._seen: OrderedDict[bytes, float] = OrderedDict()  # when we first heard of it, in the order of arrival
+        self._cached: OrderedDict[bytes, Gossip] = OrderedDict()  # in the same order
         self._cached_bytes = 0
         self._recent = 0.0  # about how many broadcasts came within a second
         self._received_at = -inf  # when the last one came
@@ -193,6 +206,7 @@ class Plumtree(TableMachine[Event, Action]):
     def _on_peer_up(self, event: PeerUp) -> None:
         self._lazy.pop(event.peer, None)
         self._eager[event.peer] = event.kind
+        self._known_since[event.peer] = event.known_since
         if event.is_client:
             self._clients.add(event.peer)
         if event.kind == "python":
@@ -206,8 +220,8 @@ class Plumtree(TableMachine[Event, Action]):
         since = self._now - self.config.announce_ms / 1000
         if self._has_joined:
             since = max(since, event.known_since)
-        recent = takewhile(lambda id: self._seen[id] >= since, reversed(self._cached))
-        self._out += [Send(event.peer, IHave(id)) for id in islice(recent, self.config.max_announced)]
+        latest = islice(reversed(self._cached), self.config.max_announced)
+        self._out += [Send(event.peer, IHave(id)) for id in latest if self._seen[id] >= since]
 
     def _on_peer_lost(self, event: PeerLost) -> None:
         self._forget_peer(event.peer)
@@ -222,6 +236,7 @@ class Plumtree(TableMachine[Event, Action]):
         self._eager.pop(peer, None)
         self._lazy.pop(peer, None)
         self._answered_at.pop(peer, None)
+        self._known_since.pop(peer, None)
 
     def _is_neighbour(self, peer: str) -> bool:
         return peer in self._eager or peer in self._lazy
@@ -235,6 +250,7 @@ class Plumtree(TableMachine[Event, Action]):
         self._eager.clear()
         self._lazy.clear()
         self._answered_at.clear()
+        self._known_since.clear()
 
     def _on_join_failed(self, event: JoinFailed) -> None:
         pass
@@ -243,7 +259,7 @@ class Plumtree(TableMachine[Event, Action]):
 
     def _on_broadcast_requested(self, event: Gossip) -> None:
         if event.id not in self._seen:
-            self._take(event, None)
+            self._take(event, None, self._now)
 
     def _gossip(self, peer: str, message: Gossip) -> None:
         if self._missing:
@@ -257,7 +273,7 @@ class Plumtree(TableMachine[Event, Action]):
             self._lateness.measured(self._now - entry.since)
             if entry.asked is not None:  # the request was needless, and so is the link that it made eager
                 self._cut(entry.asked)
-        self._take(message, peer)
+        self._take(message, peer, self._now if entry is None else entry.since)
         self._make_eager(peer)
         if entry is not None and self.config.optimize_ms:
             self._optimize(peer, entry)
@@ -286,28 +302,34 @@ class Plumtree(TableMachine[Event, Action]):
         gap, self._since_lot = self._since_lot, 0 if wins else self._since_lot + 1
         return wins and gap >= FLOOD_GAP
 
-    def _take(self, message: Gossip, peer: str | None) -> None:
-        """Deliver a new broadcast and forward it."""
+    def _take(self, message: Gossip, peer: str | None, heard_at: float) -> None:
+        """Deliver a new broadcast and forward it. ``heard_at`` is the time of its first announcement, or now."""
         out = self._out
         if not self._seen:
             out.append(StartTimer("cleanup", self._now + CLEANUP_PERIOD, relaxed=True))
-        self._remember(message)
+        self._remember(message, heard_at)
         out.append(Deliver(message.id, message.tag, message.payload, peer))
         if self._is_flooded(message):
             for other in [other for other, kind in self._lazy.items() if kind == "python"]:
                 self._make_eager(other)
         announcement = IHave(message.id)
+        skipped: Collection[str | None] = (peer,)
+        if heard_at < self._now and message.tag not in self._merged_tags:
+            skipped = (peer, *self._started_after(heard_at))
         if self._is_leaf:
             branches = self._branches_of_leaf(is_origin=peer is None)
-            others = [other for other in self._eager | self._lazy if other != peer]
+            others = [other for other in self._eager | self._lazy if other not in skipped]
             out += [Send(other, message if other in branches else announcement) for other in others]
         else:
             for other in self._eager:
-                if other != peer:
+                if other not in skipped:
                     out.append(Send(other, message))
             for other in self._lazy:
-                if other != peer:
+                if other not in skipped:
                     out.append(Send(other, announcement))
+
+    def _started_after(self, time: float) -> list[str]:
+        return [peer for peer, since in self._known_since.items() if since > time]
 
     def _branches_of_leaf(self, *, is_origin: bool) -> list[str]:
         """The clients that have joined through this one. The origin adds the member that became eager last."""
@@ -349,10 +371,10 @@ class Plumtree(TableMachine[Event, Action]):
             else:
                 self._out.append(Hint(peer))
 
-    def _remember(self, message: Gossip) -> None:
+    def _remember(self, message: Gossip, heard_at: float) -> None:
         self._recent = self._recent * exp(self._received_at - self._now) + 1
         self._received_at = self._now
-        self._seen[message.id] = self._now
+        self._seen[message.id] = heard_at
         if len(self._seen) > self.config.max_ids:
             self._forget_oldest()
         if message.packed is not None:

@@ -314,6 +314,31 @@ def test_a_new_neighbour_gets_the_ids_of_recent_broadcasts() -> None:
     assert node.sent == []
 
 
+def test_a_late_payload_goes_to_no_run_that_has_begun_since_its_announcement() -> None:
+    node = Node("a", lazy=("c",))
+    node.receive("c", IHave(ONE))
+    node.now += 0.1
+    node.tell(PeerUp("restarted", known_since=node.now))
+    node.tell(PeerUp("older", known_since=0))
+    node.fire("graft")
+    node.receive("c", gossip(ONE))
+    assert node.sent == [("a", gossip(ONE)), ("older", gossip(ONE))]
+    node.tell(PeerUp("restarted too", known_since=node.now - 0.1))
+    assert node.sent == []
+
+
+def test_a_late_change_of_a_table_also_goes_to_a_new_run() -> None:
+    """That run may have copied the table from this node before the change arrived."""
+    node = Node()
+    node.machine = Plumtree("me", PlumtreeConfig(), merged_tags={"tag"})
+    node.tell(PeerUp("c"))
+    node.receive("c", IHave(ONE))
+    node.now += 0.1
+    node.tell(PeerUp("restarted", known_since=node.now))
+    node.receive("c", gossip(ONE))
+    assert node.sent == [("restarted", gossip(ONE))]
+
+
 def test_a_link_that_is_much_faster_becomes_eager_and_the_next_copy_prunes_the_slower_one() -> None:
     node = Node("a", lazy=("c",), optimize_ms=200)
     node.receive("c", IHave(ONE))
