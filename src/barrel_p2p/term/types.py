@@ -66,15 +66,6 @@ class Pid:
         self.serial: Final = serial
         self.creation: Final = creation
 
-    @property
-    def _encoding(self) -> bytes:
-        """``_etf``, computed on first use."""
-        try:
-            return self._etf
-        except AttributeError:
-            self._etf = b"X" + atom_etf(self.node) + pack(">III", self.id, self.serial, self.creation)
-            return self._etf
-
     def send(self, message: Any) -> None:
         """Send a message to this process, like ``send(pid, message)``."""
         if send_hook is None:
@@ -91,6 +82,9 @@ class Pid:
         def __getattr__(self, name):
             # This slows each attribute on Python 3.11. But with an attribute for each typed method instead, a pid
             # would pass ``isinstance`` for the program's protocols.
+            if name == "_etf":
+                self._etf = encoding = b"X" + atom_etf(self.node) + pack(">III", self.id, self.serial, self.creation)
+                return encoding
             text = f"a pid has no attribute {name!r}"
             if not name.startswith("_"):
                 text += f": call a typed method on a handle, as in YourServer.at(pid).{name}(...)"
@@ -101,10 +95,10 @@ class Pid:
             return True
         if not isinstance(other, Pid):
             return NotImplemented
-        return self._encoding == other._encoding
+        return self._etf == other._etf
 
     def __hash__(self) -> int:
-        return hash(self._encoding)
+        return hash(self._etf)
 
     def __repr__(self) -> str:
         return f"<{printable(self.node)}.{self.id}.{self.serial}>"

@@ -408,7 +408,7 @@ class _Writer:
                 out += struct.pack(f">I{len(value.ids)}I", value.creation, *value.ids)
             case Pid():
                 try:
-                    out += value._encoding
+                    out += value._etf
                 except (ValueError, struct.error) as error:
                     raise self.fail(f"{type(value).__name__} has no Erlang form: {error}") from None
             case Port():

@@ -92,7 +92,7 @@ impl Classes {
             fun,
             record,
             term_map,
-            encoding_name: PyString::intern(py, "_encoding").unbind(),
+            encoding_name: PyString::intern(py, "_etf").unbind(),
             small: (0u8..=255)
                 .map(|n| n.into_pyobject(py).map(|n| n.into_any().unbind()))
                 .collect::<Result<_, _>>()?,
