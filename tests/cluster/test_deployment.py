@@ -30,6 +30,7 @@ from harness.net.switch import Switch
 from harness.net.wire import Host, do, skip_without_namespaces
 from harness.paths import ROOT
 from harness.volumes import give_to_fs_group
+from harness.waiting import block_until
 
 EXAMPLE = ROOT / "examples" / "deploy"
 COMMAND = json.loads((EXAMPLE / "Dockerfile").read_text().splitlines()[-1].removeprefix("CMD "))
@@ -206,6 +207,16 @@ class StatefulPods(Containers):
         self._server.set_addresses(self._published)
 
 
+class UnpublishedPods(Containers):
+    """The pods of the Deployment, which ask a real name server. The test adds their records."""
+
+    def system_files(self, number: int) -> dict[str, Path]:
+        return super().system_files(number) | {"/etc/resolv.conf": self._directory / "resolv.conf"}
+
+    def start(self, number: int) -> None:
+        self._run(number)
+
+
 @pytest.fixture
 def containers(tmp_path: Path) -> Iterator[Containers]:
     skip_without_namespaces()
@@ -237,6 +248,21 @@ def test_no_call_is_lost_while_containers_are_replaced_and_updated(containers: C
     assert calls.returncode == 0
     assert len(json.loads(answers)) > 1, "several containers answer in the course of time"
     assert containers.init(0) == "the cluster was initialized already\n", "no disk of the first start is left"
+
+
+@pytest.mark.long
+def test_the_first_pod_becomes_ready_although_dns_has_no_record_at_its_start(tmp_path: Path) -> None:
+    skip_without_namespaces()
+    with Switch(2) as switch, ExitStack() as stack:
+        pod, dns = switch.hosts
+        server = stack.enter_context(NameServer(dns, tmp_path, ["log-queries"]))
+        (tmp_path / "resolv.conf").write_text(f"nameserver {dns.address}\n")
+        pods = UnpublishedPods(switch.hosts, tmp_path, stack)
+        pods.start(0)
+        block_until(lambda: "shop is NXDOMAIN" in (tmp_path / "dnsmasq.log").read_text())
+        server.set_addresses({"shop": [pod.address]})
+        pods.wait(0)
+        assert pods.init(0) == "the cluster is initialized\n"
 
 
 @pytest.mark.long
