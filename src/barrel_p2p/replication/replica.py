@@ -37,7 +37,7 @@ Departures from the Erlang library, beside the digests:
 
 - A write has one stamp, here and in the broadcast. Its echo therefore changes nothing.
 - A new neighbour that runs Erlang is sent our state, and also asked for its own. It may have accepted us without an
-  event on its side.
+  event on its side. It then never asks us for a copy of a map, so we send one regularly until it does.
 - A state of nothing but tombstones is sent, too.
 - Every state has anti-entropy, also the registry.
 - Erlang nodes never ask for a copy of the registry or of the candidates. So we send them these copies regularly
@@ -127,6 +127,8 @@ class _Peer(Struct):
     since: float
     vector_merged: float = -inf  # when the peer's version vector was last merged
     has_replica: bool = False  # it has taken part in a round
+    has_sent_copy: bool = False  # only an Erlang node is marked
+    has_asked_for_copy: bool = False
     is_deferred: bool = False  # a round was skipped or ignored, because this replica was filling
 
 
@@ -345,8 +347,16 @@ class Replica(TableMachine[Event, Action]):
             peer = self._rng.choice(members or list(self._peers))
             if not self._compare(peer):
                 self._request_sync(peer)
-                if self._tells_erlang and not self._peers[peer].python:
+                if self._needs_telling(self._peers[peer]):
                     self._send_whole(peer)
+
+    def _needs_telling(self, peer: _Peer) -> bool:
+        """Whether a peer is an Erlang node that won't ask for what it has missed."""
+        if peer.python:
+            return False
+        if self._has_holders:
+            return peer.has_sent_copy and not peer.has_asked_for_copy
+        return self._tells_erlang
 
     def _spread_soon(self) -> None:
         if self._now >= self._spread_at:
@@ -490,15 +500,19 @@ class Replica(TableMachine[Event, Action]):
             self._refuse("unknown_message")
 
     def _copy_requested(self, peer: Atom) -> None:
+        if peer in self._peers:
+            self._peers[peer].has_asked_for_copy = True
         if peer not in self.receivers and not has_ephemeral_name(peer):  # A copy that is under way may be older.
             self.may_know_more = False
         self._send_whole(peer)
 
     def _full_sync(self, peer: Atom, delta: Any) -> None:
         applied = self._state.merge(delta, self._wall_ms)
-        if self._tells_erlang and peer in self._peers and not self._peers[peer].python:
-            # The peer may have written this before it had neighbours. What we write ourselves is merged as well.
-            applied.broadcast = applied.merged.copy()
+        if peer in self._peers and not self._peers[peer].python:
+            self._peers[peer].has_sent_copy = True
+            if self._tells_erlang:
+                # The peer may have written this before it had neighbours. What we write ourselves is merged as well.
+                applied.broadcast = applied.merged.copy()
         applied.broadcast += applied.answers  # the peer may have offered it to others as well
         if peer in self._rounds:
             self._rounds[peer].began = self._now

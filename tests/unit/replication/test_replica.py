@@ -220,6 +220,22 @@ def test_erlang_nodes_are_told_what_they_never_ask_for() -> None:
     assert copies[0] == REQUEST and ("db", A) in copies[1][2]
 
 
+def test_an_erlang_neighbour_with_the_map_is_sent_our_copy_until_it_asks_by_itself() -> None:
+    """It has accepted this node without an event, so its own anti-entropy may know no peer."""
+    one = replica(A, filled(A, (0, 1, A)), has_holders=True)
+    told(one, PeerUp(C, python=False))
+
+    def sent_by_anti_entropy() -> list[str]:
+        return [action.message[0] for action in told(one, TimerFired("anti_entropy")) if isinstance(action, SendTo)]
+
+    assert sent_by_anti_entropy() == ["request_sync"]
+    theirs = broadcast_of(replica(C, MapState(C, NOW)), Put("key", "value"))[2]
+    told(one, DirectReceived(C, (Atom("full_sync"), C, theirs)))
+    assert sent_by_anti_entropy() == ["request_sync", "full_sync"]
+    told(one, DirectReceived(C, (Atom("request_sync"), C)))
+    assert sent_by_anti_entropy() == ["request_sync"]
+
+
 def service(node: Atom) -> Any:
     """A service of ``node``, as the node tells it."""
     return broadcast_of(replica(node, RegistryState(node, NOW)), Register("db", Pid(node, 1, 0, 1)))[2]
