@@ -45,7 +45,7 @@ from collections import OrderedDict
 from collections.abc import Callable, Collection, Container
 from dataclasses import dataclass, fields
 from heapq import heappop, heappush
-from itertools import islice
+from itertools import islice, takewhile
 from math import exp, inf
 from random import Random
 from typing import Any, ClassVar, Final
@@ -167,8 +167,9 @@ class Plumtree(TableMachine[Event, Action]):
         self._eager: dict[str, Kind] = {}
         self._lazy: dict[str, Kind] = {}
         # A dict takes longer and longer to find its oldest entry, the more of them were deleted.
-        self._seen: OrderedDict[bytes, float] = OrderedDict()  # when we first heard of it, in the order of arrival
-        self._cached: OrderedDict[bytes, Gossip] = OrderedDict()  # in the same order
+        self._seen: OrderedDict[bytes, float] = OrderedDict()  # when it was received, oldest first
+        self._cached: OrderedDict[bytes, Gossip] = OrderedDict()  # likewise
+        self._heard_at: dict[bytes, float] = {}  # of the cached broadcasts that were announced before they arrived
         self._cached_bytes = 0
         self._recent = 0.0  # about how many broadcasts came within a second
         self._received_at = -inf  # when the last one came
@@ -218,10 +219,11 @@ class Plumtree(TableMachine[Event, Action]):
     def _announce_recent(self, event: PeerUp) -> None:
         """The first neighbour also gets what this node has broadcast while it was joining. Nobody has had that yet."""
         since = self._now - self.config.announce_ms / 1000
-        if self._has_joined:
-            since = max(since, event.known_since)
-        latest = islice(reversed(self._cached), self.config.max_announced)
-        self._out += [Send(event.peer, IHave(id)) for id in latest if self._seen[id] >= since]
+        started = event.known_since if self._has_joined else -inf
+        recent = takewhile(lambda id: self._seen[id] >= since, reversed(self._cached))
+        for id in islice(recent, self.config.max_announced):
+            if self._heard_at.get(id, self._seen[id]) >= started:
+                self._out.append(Send(event.peer, IHave(id)))
 
     def _on_peer_lost(self, event: PeerLost) -> None:
         self._forget_peer(event.peer)
@@ -374,7 +376,9 @@ class Plumtree(TableMachine[Event, Action]):
     def _remember(self, message: Gossip, heard_at: float) -> None:
         self._recent = self._recent * exp(self._received_at - self._now) + 1
         self._received_at = self._now
-        self._seen[message.id] = heard_at
+        self._seen[message.id] = self._now
+        if heard_at < self._now:
+            self._heard_at[message.id] = heard_at
         if len(self._seen) > self.config.max_ids:
             self._forget_oldest()
         if message.packed is not None:
@@ -391,6 +395,7 @@ class Plumtree(TableMachine[Event, Action]):
 
     def _uncache(self, id: bytes) -> None:
         self._cached_bytes -= self._cached.pop(id).size
+        self._heard_at.pop(id, None)
 
     # --- repair of the tree -------------------------------------------------------------------------------------------
 
