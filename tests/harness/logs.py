@@ -6,7 +6,7 @@ import logging
 
 import pytest
 
-#: A pause of the machine can add this warning to any test, also in a simulated world.
+#: A pause of the machine can add this warning to any test of real nodes.
 BLOCKED_LOOP = "has blocked the event loop"
 
 
@@ -27,6 +27,5 @@ def logged(world, text: str = "", level: int | None = None) -> list[str]:
 
 
 def warnings_of(world, text: str = "") -> list:
-    """The warnings and errors of a simulated world that contain a text, without those about a blocked loop."""
-    lines = [line for line in world.log if line.level >= logging.WARNING and BLOCKED_LOOP not in line.text]
-    return [line for line in lines if text in line.text]
+    """The warnings and errors of a simulated world that contain a text."""
+    return [line for line in world.log if line.level >= logging.WARNING and text in line.text]

@@ -32,6 +32,7 @@ from barrel_p2p.process.process import DEAD, EXITING, RUNNING
 from barrel_p2p.process.reasons import KILLED, NORMAL, UNWINDING, reason_of, ungrouped, user_traceback
 from barrel_p2p.process.stacks import stack_text, waits_for_task_group
 from barrel_p2p.process.subject import BLOCKING_ADVICE, Subject, fields_of
+from barrel_p2p.support.clock import keeps_real_time
 from barrel_p2p.support.reason_text import ReasonText
 from barrel_p2p.support.shown import shown
 
@@ -75,6 +76,8 @@ class Steps:
         raise StopIteration
 
     def blocked(self, seconds: float) -> None:
+        if not keeps_real_time(self.process.runtime.loop):  # A pause of the machine must not change a simulation.
+            return
         function: Any = self.process.handler or self.process.coro
         code = getattr(function, "__code__", None) or getattr(function, "cr_code", None)
         where = "" if code is None else f" ({code.co_filename}:{code.co_firstlineno})"

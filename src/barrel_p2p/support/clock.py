@@ -40,10 +40,14 @@ class LoopClock:
         return self._loop.call_at(when, callback, *args)
 
 
+def keeps_real_time(loop: asyncio.AbstractEventLoop) -> bool:
+    """False for a simulated loop, in whose time computing takes nothing."""
+    return type(loop).time is asyncio.BaseEventLoop.time or type(loop).__module__.startswith("uvloop")
+
+
 def precise_clock(loop: asyncio.AbstractEventLoop) -> Callable[[], float]:
     """A cheap clock for short durations. That of uvloop has only milliseconds. A simulated loop keeps its own."""
-    is_real = type(loop).time is asyncio.BaseEventLoop.time or type(loop).__module__.startswith("uvloop")
-    return time.monotonic if is_real else loop.time
+    return time.monotonic if keeps_real_time(loop) else loop.time
 
 
 class Timers:

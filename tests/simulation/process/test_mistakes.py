@@ -2,6 +2,7 @@
 
 import abc
 import asyncio
+import time
 from typing import Protocol, runtime_checkable
 
 import pytest
@@ -9,7 +10,7 @@ import pytest
 from barrel_p2p import Atom, ChildSpec, GenServer, NoProc, Pid, Supervisor, cast, cast_method, method, stop, via
 from barrel_p2p.observe import health, tables
 from barrel_p2p.observe.crawl import Source, crawl
-from harness.logs import warnings_of
+from harness.logs import BLOCKED_LOOP, logged, warnings_of
 from harness.stories import story
 
 
@@ -113,3 +114,19 @@ async def test_a_child_is_a_problem_while_its_restarts_fail(world, max_backoff):
 
     (host,) = await world.cluster(1)
     await host.run(program)
+
+
+@story
+async def test_real_time_blocks_no_simulated_node(world):
+    class Sleeper(GenServer):
+        @method
+        async def nap(self):
+            time.sleep(0.25)  # noqa: ASYNC251
+
+    async def program():
+        await Sleeper.at(await Sleeper.start()).nap()
+        await asyncio.sleep(1)
+
+    (host,) = await world.cluster(1)
+    await host.run(program)
+    assert not logged(world, BLOCKED_LOOP)
