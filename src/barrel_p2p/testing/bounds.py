@@ -92,7 +92,6 @@ def of_tables(scenario: Scenario, members: int) -> dict[str, int]:
         "plumtree._missing": tree.max_missing,
         "plumtree._seen": tree.max_ids,
         "plumtree._cached": tree.max_cached,
-        "plumtree._heard_at": tree.max_cached,
         "leases._leases": nodes + 1,
         "leases._to_broadcast": nodes + 1,
         "leases._renewed": nodes + 1,

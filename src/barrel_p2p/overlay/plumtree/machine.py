@@ -133,6 +133,11 @@ class _Missing(Struct):
     unanswered: dict[str, float] = field(default_factory=dict)  # the requests under way: to whom, and since when
 
 
+class _Cached(Struct, gc=False):
+    message: Gossip
+    heard_at: float  # the time of its first announcement, or else of its arrival
+
+
 def new_id(rng: Random) -> bytes:
     """Return a unique id for a broadcast. It has 32 bytes, like those of the Erlang library."""
     return rng.randbytes(32)
@@ -168,8 +173,7 @@ class Plumtree(TableMachine[Event, Action]):
         self._lazy: dict[str, Kind] = {}
         # A dict takes longer and longer to find its oldest entry, the more of them were deleted.
         self._seen: OrderedDict[bytes, float] = OrderedDict()  # when it was received, oldest first
-        self._cached: OrderedDict[bytes, Gossip] = OrderedDict()  # likewise
-        self._heard_at: dict[bytes, float] = {}  # of the cached broadcasts that were announced before they arrived
+        self._cached: OrderedDict[bytes, _Cached] = OrderedDict()  # likewise
         self._cached_bytes = 0
         self._recent = 0.0  # about how many broadcasts came within a second
         self._received_at = -inf  # when the last one came
@@ -222,7 +226,7 @@ class Plumtree(TableMachine[Event, Action]):
         started = event.known_since if self._has_joined else -inf
         recent = takewhile(lambda id: self._seen[id] >= since, reversed(self._cached))
         for id in islice(recent, self.config.max_announced):
-            if self._heard_at.get(id, self._seen[id]) >= started:
+            if self._cached[id].heard_at >= started:
                 self._out.append(Send(event.peer, IHave(id)))
 
     def _on_peer_lost(self, event: PeerLost) -> None:
@@ -377,13 +381,11 @@ class Plumtree(TableMachine[Event, Action]):
         self._recent = self._recent * exp(self._received_at - self._now) + 1
         self._received_at = self._now
         self._seen[message.id] = self._now
-        if heard_at < self._now:
-            self._heard_at[message.id] = heard_at
         if len(self._seen) > self.config.max_ids:
             self._forget_oldest()
         if message.packed is not None:
             message = Gossip(message.id, message.tag, None, message.size, message.packed)
-        self._cached[message.id] = message
+        self._cached[message.id] = _Cached(message, heard_at)
         self._cached_bytes += message.size
         while self._cached_bytes > self.config.max_cache_bytes or len(self._cached) > self.config.max_cached:
             self._uncache(next(iter(self._cached)))
@@ -394,8 +396,7 @@ class Plumtree(TableMachine[Event, Action]):
             self._uncache(id)
 
     def _uncache(self, id: bytes) -> None:
-        self._cached_bytes -= self._cached.pop(id).size
-        self._heard_at.pop(id, None)
+        self._cached_bytes -= self._cached.pop(id).message.size
 
     # --- repair of the tree -------------------------------------------------------------------------------------------
 
@@ -425,9 +426,9 @@ class Plumtree(TableMachine[Event, Action]):
         if self._is_leaf:
             self._make_lazy(peer)  # so that it becomes eager last. The member that got the payload may hang
         self._make_eager(peer)
-        gossip = self._cached.get(message.id)
-        if gossip is not None:
-            self._out.append(Send(peer, gossip))
+        cached = self._cached.get(message.id)
+        if cached is not None:
+            self._out.append(Send(peer, cached.message))
         elif message.id in self._seen:
             self._out.append(Missed(peer, "forgotten"))
 
