@@ -102,7 +102,6 @@ def series(host, name):
 
 
 def problems(host):
-    """A blocked loop is measured on the real clock, so in a simulation it shows only a pause of the machine."""
     health = service_of(host.node, EntitiesService).hosts["account"].health
     return {(each.what, each.key.term, each.method): each for each in health.problems()}
 
