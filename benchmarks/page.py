@@ -76,11 +76,15 @@ def text(results: Path = RESULTS) -> str:
         "A figure with a range is a median, with its minimum and maximum. "
         "All programs share one machine. See the [method](../README.md).",
     ]
+    previous: list[str] = []
     for name, (title, table) in sections.items():
         if (path := results / f"{name}.json").exists():
             document = json.loads(path.read_text())
             runs = _runs_of_overload(document) if name == "load" else [document]
-            parts += [f"## {title}", table(document), *dict.fromkeys(map(_conditions, runs))]
+            conditions = list(dict.fromkeys(map(_conditions, runs)))
+            parts += [f"## {title}", table(document)]
+            parts += ["The conditions are those of the table above."] if conditions == previous else conditions
+            previous = conditions
     return "\n\n".join(parts) + "\n"
 
 
