@@ -100,6 +100,26 @@ async def test_an_old_candidate_that_another_erlang_node_has_kept_is_removed(clu
         assert alice.election.leader("job") is None
 
 
+async def test_a_node_returns_to_the_overlay_after_its_only_neighbour_has_stopped(cluster):
+    # No shuffle tells Alice of the Erlang node, as in a young cluster.
+    bob, alice = await cluster.neighbours("bob", "alice", shuffle_period_ms=3_600_000)
+    async with ForeignNode(ERL, cookie=COOKIE) as erl:
+        theirs = erl.library.open_map("limits")
+        await meet(bob, erl)
+        await meet(alice, erl, as_neighbour=False)
+        ours = alice.maps.open("limits")
+        await ours.synced()
+        assert erl.library.neighbours == [bob.name]
+
+        await bob.stop()
+        await until(lambda: erl.library.neighbours == [])
+        ours[1] = 1
+        await until(lambda: erl.library.neighbours == [alice.name])
+        await until(lambda: ERL in alice.members() and theirs.contents() == {1: 1})
+        erl.library.offer("db", erl.pid())
+        await until(lambda: pids(alice, "db"))
+
+
 # --- maps -------------------------------------------------------------------------------------------------------------
 
 

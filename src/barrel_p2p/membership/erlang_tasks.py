@@ -8,24 +8,29 @@ from contextvars import Context
 from typing import Any
 
 from barrel_p2p.distribution.context import ServiceContext
-from barrel_p2p.membership.peer import PeerChanged
+from barrel_p2p.membership.peer import Peer, PeerChanged
 from barrel_p2p.membership.service import Membership
 from barrel_p2p.support.tasks import Tasks, cancel_and_wait
 from barrel_p2p.term.types import Atom
 
 
 class ErlangTasks:
-    """Starts ``work(node)`` when an Erlang node has both a lease and a channel, and cancels it when either ends.
+    """Starts ``work(node)`` when a connected Erlang node meets ``condition``. By default, it must have a lease.
 
-    So a task never spans two runs of its node.
+    The task is cancelled when the channel or the condition ends. So a task never spans two runs of its node.
     """
 
     def __init__(
-        self, context: ServiceContext, membership: Membership, work: Callable[[Atom], Coroutine[Any, Any, None]]
+        self,
+        context: ServiceContext,
+        membership: Membership,
+        work: Callable[[Atom], Coroutine[Any, Any, None]],
+        condition: Callable[[Peer], bool] = lambda peer: peer.runs_erlang,
     ) -> None:
         self._context = context
         self._membership = membership
         self._work = work
+        self._condition = condition
         self._tasks = Tasks(context.runtime.loop)
         self._started: dict[Atom, asyncio.Task[None]] = {}
         membership.watch(self._peer_changed)
@@ -36,7 +41,7 @@ class ErlangTasks:
 
     def _peer_changed(self, change: PeerChanged) -> None:
         node = change.node
-        if change.after.runs_erlang and change.after.is_connected:
+        if change.after.is_connected and self._condition(change.after):
             self._start(node)
         elif node in self._started:
             self._started.pop(node).cancel()

@@ -727,7 +727,7 @@ class Node:
             name: At most 236 characters. It is an atom on the wire.
             state: The state to merge. From now on only the node calls it, one call at a time.
             notify: Gets the list of changes soon after each write and merge.
-            anti_entropy_ms: Time between two comparisons with a neighbour, give or take a quarter. 0 means never.
+            anti_entropy_ms: Time between two comparisons with another copy, give or take a quarter. 0 means never.
 
         Raises:
             ConfigError: The name is invalid, or in use on this node.

@@ -27,6 +27,7 @@ from barrel_p2p.groups.service import GroupsService
 from barrel_p2p.maps.api import Maps
 from barrel_p2p.maps.service import MapsService
 from barrel_p2p.membership.erlang_channels import ErlangChannels
+from barrel_p2p.membership.erlang_invitations import ErlangInvitations
 from barrel_p2p.membership.joining.file import was_used
 from barrel_p2p.membership.joining.service import JoiningService
 from barrel_p2p.membership.service import Membership
@@ -115,6 +116,8 @@ async def assemble(
     replication = add(Replication(kernel, overlay, clock))
     membership = add(Membership(kernel, overlay, replication))
     add(ErlangChannels(kernel, membership))
+    if not kernel.is_client:
+        add(ErlangInvitations(kernel, overlay, membership))
     joining = add(JoiningService(kernel, overlay, membership, has_run=has_run))
     member_names = MemberNames(kernel, name_server, replication, membership, joining)
     global_ = add(GlobalService(kernel, name_server, member_names))

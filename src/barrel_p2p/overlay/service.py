@@ -117,6 +117,11 @@ class Overlay(PeerDriver, PeerListener, NodeService):
         """Make a node of another cluster a neighbour."""
         self.tell(events.LinkRequested(peer))
 
+    def invite(self, peer: Atom) -> None:
+        """Offer this node as a neighbour to a connected Erlang member that is isolated."""
+        self._has_membership(peer)
+        self.tell(events.PeerIsolated(peer))
+
     def address_of(self, peer: Atom) -> Address | None:
         """Where a connected peer listens, if that is known. Over TCP, epmd knows."""
         channel = self._connections.up(peer)

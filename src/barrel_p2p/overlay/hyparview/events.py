@@ -90,6 +90,12 @@ class LinkRequested(Struct, frozen=True):
     peer: str
 
 
+class PeerIsolated(Struct, frozen=True):
+    """``peer`` is a connected Erlang member that has lost its way to our overlay, and won't look for a new one."""
+
+    peer: str
+
+
 class PeerConnected(Struct, frozen=True):
     """There is a channel to ``peer``, whoever opened it. This comes before any message on the channel."""
 
@@ -156,7 +162,7 @@ class LeaveRequested(Struct, frozen=True):
 
 Event = (
     Started | JoinRequested | ContactsFound | PeerConnected | ConnectFailed | PeerLost | MessageReceived | TrafficSeen
-    | PathChanged | PeerLeft | PeerReturned | LinkRequested | TimerFired | LeaveRequested
+    | PathChanged | PeerLeft | PeerReturned | PeerIsolated | LinkRequested | TimerFired | LeaveRequested
 )  # fmt: skip
 
 # --- notifications ----------------------------------------------------------------------------------------------------

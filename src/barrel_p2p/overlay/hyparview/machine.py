@@ -65,6 +65,8 @@ So we never give it a reason to, and don't rely on its views. Comments and tests
     gets as many names in return.
 11. It takes a client for a member. So a client asks for a place only if it finds no Python member, and never sends
     JOIN. If its contact is full, the link stays one-sided: an Erlang node sends its broadcasts to anybody who asks.
+12. It can't replace its last neighbour. So ask an isolated Erlang node as if its walk had ended here. Any member can
+    pretend to be isolated, and gains no more by that than by a walk.
 """
 
 from __future__ import annotations
@@ -90,6 +92,7 @@ from barrel_p2p.overlay.hyparview.events import (
     Notify,
     PathChanged,
     PeerConnected,
+    PeerIsolated,
     PeerLeft,
     PeerLost,
     PeerReturned,
@@ -246,6 +249,10 @@ class HyParView(Links):
 
     def _on_peer_returned(self, event: PeerReturned) -> None:
         self._passive.returned(event.peer)
+
+    def _on_peer_isolated(self, event: PeerIsolated) -> None:
+        if self._running and not self._is_linked(event.peer):
+            self._accept(event.peer)  # rule 12
 
     def _on_traffic_seen(self, event: TrafficSeen) -> None:
         peer = event.peer

@@ -13,6 +13,7 @@ from barrel_p2p.overlay.hyparview.events import (
     Neighbor,
     NeighborReply,
     PeerDown,
+    PeerIsolated,
     PeerLingers,
     PeerUp,
     Release,
@@ -385,3 +386,36 @@ def test_11_a_client_asks_an_erlang_member_only_after_its_last_python_neighbour(
     assert node.sent("e") == []
     node.lost("p")
     assert node.sent("e") == [LOW]
+
+
+# --- 12. isolated nodes -----------------------------------------------------------------------------------------------
+
+
+def test_12_a_full_node_makes_room_for_an_isolated_node_only_when_that_accepts(node: Node) -> None:
+    node.neighbor(*FIVE)
+    node.connected("x", "erlang")
+    node.tell(PeerIsolated(full("x")))
+    assert node.sent("x") == [Neighbor(high=False)]
+    node.no("x")
+    assert set(node.active) == set(FIVE)
+
+    node.tell(PeerIsolated(full("x")))
+    node.yes("x")
+    assert "x" in node.active and len(node.active) == 5
+
+
+def test_12_members_that_pretend_to_be_isolated_get_only_two_places(node: Node) -> None:
+    node.neighbor(*FIVE)
+    node.later(60)
+    for peer in "vwxyz":
+        node.connected(peer, "erlang")
+        node.tell(PeerIsolated(full(peer)))
+        node.yes(peer)
+    assert len(set(node.active) & set(FIVE)) >= 3
+
+
+def test_12_a_node_that_has_left_invites_nobody(node: Node) -> None:
+    node.connected("x", "erlang")
+    node.tell(LeaveRequested())
+    node.tell(PeerIsolated(full("x")))
+    assert node.actions == []
