@@ -19,6 +19,7 @@ from barrel_p2p._native import Waiter, has_container_subclass, holds_only
 from barrel_p2p.errors import DecodeError, EncodeError, Refused
 from barrel_p2p.support.once_log import OnceLog
 from barrel_p2p.term.codec import Codec, is_term
+from barrel_p2p.term.maps import TermMap
 from barrel_p2p.term.refusals import with_class
 from barrel_p2p.term.stored import decode_without_objects
 from barrel_p2p.term.types import Atom
@@ -36,6 +37,7 @@ class Isolation:
         """Without a kind, it doesn't warn. A copy that is only sent on needs no objects, whose code would run twice."""
         self._codec = codec
         self._decode = codec.decode if builds_objects else partial(decode_without_objects, codec)
+        self._builds_objects = builds_objects
         self._kind = kind
         self._once = OnceLog(log)
 
@@ -55,27 +57,33 @@ class Isolation:
                 self._once.warning(text, self._kind, error)
             return value
         try:
-            return _with_classes(value, copy)
+            return self._with_classes(value, copy)
         except RecursionError:  # the codec takes deeper values than Python does
             return copy
 
-
-def _with_classes(value: Any, copy: Any) -> Any:
-    """Give the parts of a copy the classes of the original's named tuples and ``defaultdict``."""
-    if not has_container_subclass(value):
-        return copy
-    plain = type(copy)
-    if plain not in (tuple, list, dict) or not isinstance(value, plain) or len(value) != len(copy):
-        return copy
-    if plain is dict:
+    def _with_classes(self, value: Any, copy: Any) -> Any:
+        """Give the parts of a copy the classes of the original's named tuples and ``defaultdict``."""
+        if not has_container_subclass(value):
+            return copy
+        plain = type(copy)
+        if plain is TermMap and isinstance(value, dict) and not self._builds_objects:
+            # Its keys have stayed structs, which no dict can hold. The originals serve, because a key doesn't change.
+            return _with_factory(value, {key: self.copy(part) for key, part in value.items()})
+        if plain not in (tuple, list, dict) or not isinstance(value, plain) or len(value) != len(copy):
+            return copy
+        if plain is dict:
+            if not holds_only(copy, _LEAVES):
+                copy = copy | {key: self._with_classes(part, copy[key]) for key, part in value.items() if key in copy}
+                keys = {key: key for key in value}
+                copy = {self._with_classes(keys.get(key), key): part for key, part in copy.items()}
+            return _with_factory(value, copy)
         if not holds_only(copy, _LEAVES):
-            copy = copy | {key: _with_classes(part, copy[key]) for key, part in value.items() if key in copy}
-            keys = {key: key for key in value}
-            copy = {_with_classes(keys.get(key), key): part for key, part in copy.items()}
-        return defaultdict(value.default_factory, copy) if type(value) is defaultdict else copy
-    if not holds_only(copy, _LEAVES):
-        copy = plain(map(_with_classes, value, copy))
-    return value._make(copy) if plain is tuple and hasattr(value, "_make") else copy
+            copy = plain(map(self._with_classes, value, copy))
+        return value._make(copy) if plain is tuple and hasattr(value, "_make") else copy
+
+
+def _with_factory(value: dict[Any, Any], copy: dict[Any, Any]) -> dict[Any, Any]:
+    return defaultdict(value.default_factory, copy) if type(value) is defaultdict else copy
 
 
 class CopyingWaiter(Struct, eq=False):

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import inspect
+from collections import defaultdict, namedtuple
 from collections.abc import Callable
 from dataclasses import dataclass
-from enum import StrEnum
+from enum import Enum, StrEnum
 from typing import Any
 
 import pytest
@@ -221,3 +222,40 @@ async def test_a_message_of_a_thread_arrives_like_one_of_the_event_loop(cluster)
         expected = await arrived.get()
         await asyncio.to_thread(cast, to, message, node=alice)
         assert await arrived.get() == expected
+
+
+class Shelf(Enum):
+    TOP = 1
+
+
+@dataclass(frozen=True)
+class Aisle:
+    number: int
+
+
+Stock = namedtuple("Stock", "items")
+
+
+@pytest.mark.parametrize("key", ["top", Shelf.TOP, Aisle(1), (Aisle(1), Shelf.TOP)], ids=str)
+async def test_a_local_entity_gets_the_same_classes_from_a_thread_as_from_the_loop(cluster, key):
+    received = asyncio.Queue()
+
+    class Store(Entity):
+        kind = "store"
+
+        async def handle_cast(self, request):
+            received.put_nowait(request)
+
+    def cast_and_change():
+        stocks = defaultdict(list, {key: Stock(["tea"])})
+        cast(entity("store", 1), stocks)
+        stocks[key].items.clear()
+
+    alice = await cluster.node("alice")
+    alice.entities.register(Store)
+    cast_and_change()
+    await asyncio.to_thread(cast_and_change)
+    for _ in range(2):
+        stocks = await received.get()
+        assert stocks[key].items == ["tea"]
+        assert stocks["missing"] == []
