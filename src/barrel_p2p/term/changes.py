@@ -10,9 +10,11 @@ import logging
 from collections.abc import Callable
 from typing import Any, Final
 
+from barrel_p2p._native import Codec
+from barrel_p2p.errors import EncodeError
 from barrel_p2p.term import plain_classes
 from barrel_p2p.term.texts import text_if_valid
-from barrel_p2p.term.versions import is_first
+from barrel_p2p.term.versions import is_first, was_told
 
 log = logging.getLogger("barrel_p2p.term")
 
@@ -28,7 +30,9 @@ def watched(kind: type, load: Callable[[dict[str, Any]], Any], attributes: dict[
     value = load(attributes)
     for name, part in arrived.items():
         held = getattr(value, name, part)
-        if held is not part and _differs(held, part) and is_first(kind, ("changes", name)):
+        if held is part or was_told(kind, ("changes", name)):
+            continue
+        if _differs(held, part) and is_first(kind, ("changes", name)):
             text = (
                 "%s has changed its field %r while it was received or loaded. "
                 "Its __post_init__ or __init__ runs each time, so make that code keep a value that it is given"
@@ -41,6 +45,15 @@ def _differs(held: Any, arrived: Any) -> bool:
     if isinstance(held, str):
         arrived = text_if_valid(arrived)
     try:
-        return bool(held != arrived)
+        return bool(held != arrived) and not _is_copy(held, arrived)
     except Exception:  # arrays of numpy have no answer
+        return False
+
+
+def _is_copy(held: Any, arrived: Any) -> bool:
+    """An object without ``__eq__`` differs from its own copy, but has the same encoding."""
+    codec = Codec()
+    try:
+        return codec.encode(held) == codec.encode(arrived)
+    except EncodeError:
         return False

@@ -124,6 +124,10 @@ def is_first(kind: type, topic: object) -> bool:
     return is_new
 
 
+def was_told(kind: type, topic: object) -> bool:
+    return topic in _told(kind)
+
+
 @functools.lru_cache(1024)
 def _told(kind: type) -> set[object]:
     return set()

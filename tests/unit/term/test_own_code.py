@@ -50,6 +50,33 @@ def test_one_warning_names_a_field_that_its_class_changes(release, caplog, trave
     assert "secret" not in caplog.text
 
 
+WITHOUT_EQUALITY = """
+@sendable("Shop.Money")
+class Money:
+    def __init__(self, cents):
+        self.cents = cents
+
+@sendable("Shop.Bill")
+@dataclass
+class Bill:
+    prices: list
+    def __post_init__(self):
+        self.prices = [Money(min(price.cents, 100)) for price in self.prices]
+"""
+
+
+@pytest.mark.parametrize("travel", [sent, saved])
+def test_a_copy_of_an_object_without_equality_is_no_change(release, caplog, travel):
+    shop = release(WITHOUT_EQUALITY)
+    bill = shop.Bill([shop.Money(1)])
+    assert travel(bill).prices[0].cents == 1
+    assert "has changed" not in caplog.text
+
+    bill.prices[0].cents = 101
+    travel(bill)
+    assert "shop:Bill has changed its field 'prices'" in caplog.text
+
+
 OWN_INIT = """
 @dataclass
 class Price:
