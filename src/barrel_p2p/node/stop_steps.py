@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from enum import Enum, auto
-from functools import cached_property, partial
+from functools import cached_property
 from itertools import chain
 from typing import Final
 
@@ -20,6 +20,7 @@ from barrel_p2p.node.services import Services
 from barrel_p2p.node.stop_deadline import Step, StopDeadline, extra_for_calls
 from barrel_p2p.node.task_processes import TaskProcesses
 from barrel_p2p.node.withdrawal import Withdrawal
+from barrel_p2p.overlay.service import Overlay
 from barrel_p2p.pubsub.service import PubSubService
 from barrel_p2p.streams.service import Streams
 
@@ -44,7 +45,6 @@ class StopSteps:
         self._services = services
         entities = services[EntitiesService]
         reminders = services[RemindersService]
-        flush = partial(last_messages.flush, kernel, services[Membership])
         self._steps = {
             Phase.DRAIN: [
                 Step("the wait for new workers", self._await_new_workers, at_least_s=0, whom=self._new_workers),
@@ -63,7 +63,7 @@ class StopSteps:
             Phase.PROCESSES: [Step("its processes", self._end_processes, at_least_s=4, limits_itself=True)],
             Phase.CLOSE: [
                 Step("blocks of locks", services[Locks].drain, at_least_s=1),
-                Step("its last messages", flush, at_least_s=CLOSING_S, limits_itself=True),
+                Step("its last messages", self._send_last_messages, at_least_s=CLOSING_S, limits_itself=True),
             ],
         }
 
@@ -95,3 +95,7 @@ class StopSteps:
         [step] = self._steps[Phase.PROCESSES]
         left_s = self._deadline.left(self._reserve_after(step))
         await self._kernel.runtime.stop(timeout=min(PROCESSES_S, left_s / 2))
+
+    async def _send_last_messages(self) -> None:
+        self._services[Overlay].broadcasts.hand_over()
+        await last_messages.flush(self._kernel, self._services[Membership])

@@ -77,6 +77,11 @@ class BroadcastDriver(PeerDriver):
         self.pacer.flush()
         super().stop()
 
+    def hand_over(self) -> None:
+        """Send the broadcasts that neighbours would request only after this node has stopped."""
+        self.pacer.flush()
+        self.tell(events.Stopping())
+
     def publish(self, tag: Atom, payload: Any) -> None:
         """Broadcast a term that nobody changes any more. It leaves at once, behind those that wait."""
         self.pacer.flush()

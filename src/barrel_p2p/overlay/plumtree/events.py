@@ -59,7 +59,13 @@ class MessageReceived(Struct, frozen=True):
     message: Message
 
 
-Event = PeerUp | PeerDown | PeerLingers | JoinFailed | Left | PeerLost | Gossip | MessageReceived | TimerFired
+class Stopping(Struct, frozen=True):
+    """This node is about to close its channels, and will answer no more requests."""
+
+
+Event = (
+    PeerUp | PeerDown | PeerLingers | JoinFailed | Left | PeerLost | Gossip | MessageReceived | Stopping | TimerFired
+)
 """A ``Gossip`` is a broadcast of this node, with a ``new_id``. It reaches every node, this one included."""
 
 # --- actions ----------------------------------------------------------------------------------------------------------

@@ -26,12 +26,14 @@ Differences from the paper, none of which an Erlang node notices:
   to the other. So a node that is cut off for some seconds misses nothing. The ids go back only to the start
   of the neighbour's run, because its former run may have had the earlier broadcasts. For the same reason, a late
   payload doesn't go to a run that has begun since its first announcement.
+- The origin of a broadcast sends the payload to a member even if all are lazy. It may stop before anybody asks.
 - A client is a leaf. It sends its own broadcasts to one member, and announces all else. So it closes no ring, and no
   link between members is pruned in its favour.
 - Every table is bounded (see ``PlumtreeConfig``).
 
 Erlang neighbours: an Erlang node that accepts our NEIGHBOR doesn't tell its own broadcast, which would send us nothing.
-A GRAFT for an id that nobody has makes it send, and requests nothing else.
+A GRAFT for an id that nobody has makes it send, and requests nothing else. It requests a missing payload only from the
+first announcer, and only once. So a node that stops sends it the payloads that it has just announced.
 
 Strangers: a message can come from a peer outside the active view. We may have dropped the peer just now, or it is an
 Erlang node that took us into its view without telling us. Its broadcasts are delivered, but it doesn't become a branch,
@@ -67,6 +69,7 @@ from barrel_p2p.overlay.plumtree.events import (
     Missed,
     Prune,
     Send,
+    Stopping,
 )
 from barrel_p2p.overlay.plumtree.lateness import Lateness
 from barrel_p2p.support.backoff import Backoff
@@ -222,12 +225,16 @@ class Plumtree(TableMachine[Event, Action]):
 
     def _announce_recent(self, event: PeerUp) -> None:
         """The first neighbour also gets what this node has broadcast while it was joining. Nobody has had that yet."""
-        since = self._now - self.config.announce_ms / 1000
         started = event.known_since if self._has_joined else -inf
+        for cached in self._latest(self.config.announce_ms):
+            if cached.heard_at >= started:
+                self._out.append(Send(event.peer, IHave(cached.message.id)))
+
+    def _latest(self, age_ms: int) -> list[_Cached]:
+        """Up to ``max_announced`` broadcasts that have arrived within this time, the newest first."""
+        since = self._now - age_ms / 1000
         recent = takewhile(lambda id: self._seen[id] >= since, reversed(self._cached))
-        for id in islice(recent, self.config.max_announced):
-            if self._cached[id].heard_at >= started:
-                self._out.append(Send(event.peer, IHave(id)))
+        return [self._cached[id] for id in islice(recent, self.config.max_announced)]
 
     def _on_peer_lost(self, event: PeerLost) -> None:
         self._forget_peer(event.peer)
@@ -264,8 +271,27 @@ class Plumtree(TableMachine[Event, Action]):
     # --- broadcasts ---------------------------------------------------------------------------------------------------
 
     def _on_broadcast_requested(self, event: Gossip) -> None:
-        if event.id not in self._seen:
-            self._take(event, None, self._now)
+        if event.id in self._seen:
+            return
+        if not self._is_leaf and event.tag not in self._merged_tags:
+            self._ensure_branch()
+        self._take(event, None, self._now)
+
+    def _ensure_branch(self) -> None:
+        """The only eager member may have left since the last broadcast."""
+        if not self._clients.issuperset(self._eager):
+            return
+        members = [peer for peer in self._lazy if peer not in self._clients]
+        if members:
+            self._make_eager(members[-1])
+
+    def _on_stopping(self, event: Stopping) -> None:
+        peers = [peer for peer, kind in self._lazy.items() if kind == "erlang"]
+        for cached in self._latest(2 * self.config.graft_ms):  # the peer's wait, and as much for the way
+            if cached.message.tag in self._merged_tags:
+                continue
+            too_young = self._started_after(cached.heard_at)
+            self._out += [Send(peer, cached.message) for peer in peers if peer not in too_young]
 
     def _gossip(self, peer: str, message: Gossip) -> None:
         if self._missing:

@@ -22,6 +22,7 @@ from barrel_p2p.overlay.plumtree.events import (
     MessageReceived,
     Prune,
     Send,
+    Stopping,
 )
 from barrel_p2p.overlay.plumtree.lateness import Lateness
 from barrel_p2p.overlay.plumtree.machine import NO_ID, Plumtree, PlumtreeConfig, new_id
@@ -86,6 +87,23 @@ def test_eager_peers_get_the_payload_and_lazy_peers_the_id() -> None:
         Send("b", gossip(ONE)),
         Send("c", IHave(ONE)),
     ]
+
+
+def test_an_origin_without_an_eager_member_sends_the_payload_to_one_lazy_member() -> None:
+    node = Node(lazy=("a", "b"))
+    node.tell(PeerUp("client", "python", is_client=True))
+    node.tell(gossip(ONE))
+    assert dict(node.sent) == {"a": IHave(ONE), "b": gossip(ONE), "client": gossip(ONE)}
+
+
+@pytest.mark.parametrize(("kind", "sent"), [("erlang", [("b", gossip(TWO))]), ("python", [])])
+def test_a_node_that_stops_sends_what_an_erlang_peer_would_request_too_late(kind, sent) -> None:
+    node = Node("a", lazy=("b",), kind=kind)
+    node.receive("a", gossip(ONE))
+    node.now += 3
+    node.receive("a", gossip(TWO))
+    node.tell(Stopping())
+    assert node.sent == sent
 
 
 def test_a_broadcast_is_forwarded_but_not_sent_back() -> None:
