@@ -80,6 +80,7 @@ class Library:
         acceptors: The process that gets the byte streams of each tag.
         received: The bytes of each accepted byte stream, by tag, in the order in which the acceptor got them.
         beats: Whether it renews its lease.
+        refuses: The peers for which it has no room, and how often each has asked.
         work: Who leads, and which reminders fired here.
     """
 
@@ -91,6 +92,7 @@ class Library:
         self._timers: dict[Any, asyncio.TimerHandle] = {}
         self._member = False
         self.beats = True
+        self.refuses: dict[Atom, int] = {}
         self._membership = ErlangMembership(node.name, Random(0))
         self._broadcast = ErlangBroadcast(node.name)
         self._registry = ErlangReplica(node.name)
@@ -259,6 +261,13 @@ class Library:
     def neighbours(self) -> list[str]:
         return self._membership.active
 
+    def broadcasts(self, tag: str) -> list[Any]:
+        return [gossip.payload for gossip in self._broadcast.received.values() if gossip.tag == tag]
+
+    def prune(self, peer: Atom) -> None:
+        """As after a broadcast that has come twice."""
+        self._send(peer, PLUMTREE, self._gossip.encode(broadcast.Prune()))
+
     def services(self) -> list[tuple[Any, Atom]]:
         """The name and the node of each service that this node knows."""
         return [key for key, _ in self._registry.live()]
@@ -306,7 +315,7 @@ class Library:
 
     def _receive(self, peer: Atom, name: Atom, message: Any) -> None:
         if name == BRIDGE:
-            self._tell_membership(membership.MessageReceived(peer, self._names.decode(message, peer)))
+            self._receive_membership(peer, self._names.decode(message, peer))
         elif name == PLUMTREE:
             self._tell_broadcast(broadcast.MessageReceived(peer, self._gossip.decode(message, peer)))
         elif message[1][0] == "full_sync":
@@ -318,6 +327,13 @@ class Library:
             self._send(peer, name, (REPLICA, (Atom("full_sync"), self._node.name, self._offered.snapshot())))
         elif name in work.NAMES and (copy := self.work.copy(name)) is not None:
             self._send(peer, name, (REPLICA, (Atom("full_sync"), self._node.name, copy)))
+
+    def _receive_membership(self, peer: Atom, message: Any) -> None:
+        if peer in self.refuses and isinstance(message, membership.Neighbor):
+            self.refuses[peer] += 1
+            self._send(peer, BRIDGE, self._names.encode(membership.NeighborReply(False)))
+        else:
+            self._tell_membership(membership.MessageReceived(peer, message))
 
     def _tell_membership(self, event: Any) -> None:
         for action in self._membership.handle(event, now=asyncio.get_running_loop().time()):

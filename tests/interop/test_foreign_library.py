@@ -122,6 +122,7 @@ async def test_an_erlang_node_that_is_no_neighbour_hears_of_earlier_services(clu
     async with ForeignNode(ERL, cookie=COOKIE) as erl:
         erl.library.join()
         await connect(alice, erl)
+        erl.library.refuses[alice.name] = 0
         erl.library.tell_members(alice.name)
         await until(lambda: erl.library.services() == [("early", alice.name)])
         assert alice.active_view() == []

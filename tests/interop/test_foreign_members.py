@@ -18,6 +18,8 @@ async def meet(alice, erl, *, as_neighbour=True):
     if as_neighbour:
         await alice.join(erl.name)
         await until(lambda: alice.name in erl.library.neighbours)
+    else:
+        erl.library.refuses[alice.name] = 0
     erl.library.tell_members(alice.name)
     await until(lambda: erl.name in alice.members())
 
@@ -100,6 +102,16 @@ async def test_an_old_candidate_that_another_erlang_node_has_kept_is_removed(clu
         assert alice.election.leader("job") is None
 
 
+async def test_a_member_with_room_becomes_a_neighbour_without_a_shuffle(cluster, monkeypatch):
+    monkeypatch.setattr("harness.overlay.erlang_overlay.SHUFFLE_PERIOD", 3600)
+    bob, alice = await cluster.neighbours("bob", "alice", shuffle_period_ms=3_600_000)
+    async with ForeignNode(ERL, cookie=COOKIE) as erl:
+        await meet(bob, erl)
+        await connect(alice, erl)
+        await until(lambda: ERL in alice.active_view())
+        assert set(erl.library.neighbours) == {alice.name, bob.name}
+
+
 async def test_a_node_returns_to_the_overlay_after_its_only_neighbour_has_stopped(cluster):
     # No shuffle tells Alice of the Erlang node, as in a young cluster.
     bob, alice = await cluster.neighbours("bob", "alice", shuffle_period_ms=3_600_000)
@@ -109,6 +121,8 @@ async def test_a_node_returns_to_the_overlay_after_its_only_neighbour_has_stoppe
         await meet(alice, erl, as_neighbour=False)
         ours = alice.maps.open("limits")
         await ours.synced()
+        await until(lambda: erl.library.refuses[alice.name])
+        erl.library.refuses.clear()
         assert erl.library.neighbours == [bob.name]
 
         await bob.stop()
@@ -118,6 +132,19 @@ async def test_a_node_returns_to_the_overlay_after_its_only_neighbour_has_stoppe
         await until(lambda: ERL in alice.members() and theirs.contents() == {1: 1})
         erl.library.offer("db", erl.pid())
         await until(lambda: pids(alice, "db"))
+
+
+async def test_a_lazy_node_gets_the_last_broadcast_of_a_neighbour_that_stops(cluster):
+    _, alice = await cluster.neighbours("bob", "alice", shuffle_period_ms=3_600_000)
+    async with ForeignNode(ERL, cookie=COOKIE) as erl:
+        erl.library.open_map("any")  # so that it answers the ping of a stop
+        erl.library.beats = False  # a heartbeat would make the link eager again
+        await meet(alice, erl)
+        erl.library.prune(alice.name)
+        await until(lambda: ERL in alice.gossip.lazy)
+        alice.gossip.broadcast("news", 1)
+        await alice.stop()
+        await until(lambda: erl.library.broadcasts("news") == [1])
 
 
 # --- maps -------------------------------------------------------------------------------------------------------------

@@ -1,8 +1,10 @@
-"""Brings isolated nodes of the Erlang library back into the overlay.
+"""Keeps nodes of the Erlang library in the overlay.
 
-Such a node can't replace its last neighbour, so the restart of one Python node can cut it off for good. Its heartbeats
-travel through the overlay, and each member has a channel to it. So it is isolated if it answers without a lease. That
-also holds for several Erlang nodes that have only each other as neighbours.
+Such a node can't replace a neighbour, so a rolling restart of the Python nodes could cut it off for good. Each member
+has a channel to it, and offers it a free place at once. A shuffle would bring its name too late for the next restart.
+
+The node can still lose all its neighbours. Its heartbeats travel through the overlay, so it is isolated if it answers
+without a lease. That also holds for several Erlang nodes that have only each other. Then a member makes room for it.
 """
 
 from __future__ import annotations
@@ -28,16 +30,21 @@ RETRY: Final = Backoff(NEIGHBOR_TIMEOUT, MAX_BACKOFF)  # The node may have no fr
 
 
 class ErlangInvitations(NodeService):
-    """Offers this member as a neighbour to each connected Erlang node whose lease has ended, until it has a new one."""
+    """Offers this member as a neighbour to the connected Erlang members."""
 
     def __init__(self, context: ServiceContext, overlay: Overlay, membership: Membership) -> None:
         self._context = context
         self._overlay = overlay
         self._table = membership.table
-        self._tasks = ErlangTasks(context, membership, self._keep_inviting, _has_lost_lease)
+        self._offers = ErlangTasks(context, membership, self._offer)
+        self._invitations = ErlangTasks(context, membership, self._keep_inviting, _has_lost_lease)
 
     async def stop(self) -> None:
-        await self._tasks.stop()
+        await self._offers.stop()
+        await self._invitations.stop()
+
+    async def _offer(self, node: Atom) -> None:
+        self._overlay.offer_free_place(node)
 
     async def _keep_inviting(self, node: Atom) -> None:
         delay = 0.0

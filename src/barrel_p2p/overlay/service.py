@@ -117,8 +117,13 @@ class Overlay(PeerDriver, PeerListener, NodeService):
         """Make a node of another cluster a neighbour."""
         self.tell(events.LinkRequested(peer))
 
+    def offer_free_place(self, peer: Atom) -> None:
+        """Ask a connected Erlang member to be a neighbour, if this node has room."""
+        self._has_membership(peer)
+        self.tell(events.TrafficSeen(peer))
+
     def invite(self, peer: Atom) -> None:
-        """Offer this node as a neighbour to a connected Erlang member that is isolated."""
+        """Ask a connected Erlang member that is isolated, even if this node is full."""
         self._has_membership(peer)
         self.tell(events.PeerIsolated(peer))
 

@@ -151,7 +151,7 @@ class MessageReceived(Struct, frozen=True):
 
 
 class TrafficSeen(Struct, frozen=True):
-    """A broadcast came from ``peer``, which is not in our active view. We may be in its active view."""
+    """A broadcast or a heartbeat came from ``peer``. We may be in its active view, or it may have room for us."""
 
     peer: str
 
