@@ -230,11 +230,12 @@ class Plumtree(TableMachine[Event, Action]):
             if cached.heard_at >= started:
                 self._out.append(Send(event.peer, IHave(cached.message.id)))
 
-    def _latest(self, age_ms: int) -> list[_Cached]:
+    def _latest(self, age_ms: int, *, except_tags: Container[str] = ()) -> list[_Cached]:
         """Up to ``max_announced`` broadcasts that have arrived within this time, the newest first."""
         since = self._now - age_ms / 1000
-        recent = takewhile(lambda id: self._seen[id] >= since, reversed(self._cached))
-        return [self._cached[id] for id in islice(recent, self.config.max_announced)]
+        recent = takewhile(lambda cached: self._seen[cached.message.id] >= since, reversed(self._cached.values()))
+        wanted = (cached for cached in recent if cached.message.tag not in except_tags)
+        return list(islice(wanted, self.config.max_announced))
 
     def _on_peer_lost(self, event: PeerLost) -> None:
         self._forget_peer(event.peer)
@@ -287,9 +288,8 @@ class Plumtree(TableMachine[Event, Action]):
 
     def _on_stopping(self, event: Stopping) -> None:
         peers = [peer for peer, kind in self._lazy.items() if kind == "erlang"]
-        for cached in self._latest(2 * self.config.graft_ms):  # the peer's wait, and as much for the way
-            if cached.message.tag in self._merged_tags:
-                continue
+        age_ms = 2 * self.config.graft_ms  # the peer's wait, and as much for the way
+        for cached in self._latest(age_ms, except_tags=self._merged_tags):
             too_young = self._started_after(cached.heard_at)
             self._out += [Send(peer, cached.message) for peer in peers if peer not in too_young]
 

@@ -37,7 +37,7 @@ class Node:
     """The broadcasts of one node. Time passes in ``fire`` only."""
 
     def __init__(self, *eager: str, lazy: tuple[str, ...] = (), kind: Kind = "python", **settings: Any) -> None:
-        self.machine = Plumtree("me", PlumtreeConfig(**settings))
+        self.machine = Plumtree("me", PlumtreeConfig(**settings), merged_tags={"map"})
         self.now = 100.0
         self.timers: dict[str, float] = {}
         self.actions: list[Action] = []
@@ -104,6 +104,15 @@ def test_a_node_that_stops_sends_what_an_erlang_peer_would_request_too_late(kind
     node.receive("a", gossip(TWO))
     node.tell(Stopping())
     assert node.sent == sent
+
+
+def test_a_busy_map_does_not_displace_the_last_broadcast_of_a_program() -> None:
+    node = Node("a", lazy=("b",), kind="erlang")
+    node.tell(gossip(ONE))
+    for number in range(node.machine.config.max_announced):
+        node.receive("a", Gossip(b"%32d" % number, "map", b"delta", 10))
+    node.tell(Stopping())
+    assert node.sent == [("b", gossip(ONE))]
 
 
 def test_a_broadcast_is_forwarded_but_not_sent_back() -> None:
