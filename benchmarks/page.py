@@ -74,17 +74,20 @@ def text(results: Path = RESULTS) -> str:
         "# Results",
         "`python -m benchmarks page` writes this page from the JSON files beside it. "
         "A figure with a range is a median, with its minimum and maximum. "
-        "All programs share one machine. See the [method](../README.md).",
+        "All programs share one machine. See the [method](../README.md) and the [conditions](#conditions).",
     ]
-    previous: list[str] = []
+    all_runs: list[Document] = []
     for name, (title, table) in sections.items():
-        if (path := results / f"{name}.json").exists():
-            document = json.loads(path.read_text())
-            runs = _runs_of_overload(document) if name == "load" else [document]
-            conditions = list(dict.fromkeys(map(_conditions, runs)))
-            parts += [f"## {title}", table(document)]
-            parts += ["The conditions are those of the table above."] if conditions == previous else conditions
-            previous = conditions
+        path = results / f"{name}.json"
+        if not path.exists():
+            continue
+        document = json.loads(path.read_text())
+        runs = _runs_of_overload(document) if name == "load" else [document]
+        parts += [f"## {title}", table(document)]
+        for run in runs:
+            parts += _gaps(run)
+        all_runs += runs
+    parts += ["## Conditions", *_conditions(all_runs)]
     return "\n\n".join(parts) + "\n"
 
 
@@ -260,16 +263,31 @@ def _by_system(
     return markdown([corner, *(systems[system] for system in columns)], [line for line in lines if any(line[1:])])
 
 
-def _conditions(document: Document) -> str:
-    machine, disk = document["machine"], f", {document['file_system']}" if "file_system" in document else ""
-    versions = {name: version for name, version in document["versions"].items() if not name.startswith("ours_plain")}
-    lines = [
-        f"`{document['command']}` at commit {document['commit']}. {machine['cpu']}, {machine['cores']} cores, "
-        f"{machine['memory_gib']} GiB{disk}, {machine['kernel']}. {named(versions)}."
-    ]
-    lines += [f"Left out: {system}: {why}" for system, why in document.get("left_out", {}).items()]
-    lines += [f"FAILED: {failure.splitlines()[0]}" for failure in document.get("failures", [])]
-    return "\n\n".join(lines)
+def _gaps(run: Document) -> list[str]:
+    left_out = [f"Left out: {system}: {why}" for system, why in run.get("left_out", {}).items()]
+    failures = [f"FAILED: {failure.splitlines()[0]}" for failure in run.get("failures", [])]
+    return left_out + failures
+
+
+def _conditions(runs: list[Document]) -> list[str]:
+    """Each machine, with a table of its runs."""
+    by_machine: dict[str, list[Document]] = {}
+    for run in runs:
+        machine = "{cpu}, {cores} cores, {memory_gib} GiB, {kernel}:".format_map(run["machine"])
+        by_machine.setdefault(machine, []).append(run)
+    return [f"{machine}\n\n{_table_of_runs(its_runs)}" for machine, its_runs in by_machine.items()]
+
+
+def _table_of_runs(runs: list[Document]) -> str:
+    """A command that has written several tables gets one line."""
+    software: dict[tuple[str, str], dict[str, str]] = {}
+    for run in runs:
+        versions = software.setdefault((run["command"], run["commit"]), {})
+        versions |= {name: version for name, version in run["versions"].items() if not name.startswith("ours_plain")}
+        if "file_system" in run:
+            versions["file system"] = run["file_system"]
+    lines = [[f"`{command}`", commit, named(versions)] for (command, commit), versions in software.items()]
+    return markdown(["command", "commit", "software"], lines)
 
 
 if __name__ == "__main__":

@@ -25,6 +25,14 @@ def test_the_page_of_results_is_made_from_their_json() -> None:
     assert made.stdout == (BENCHMARKS / "results" / "README.md").read_text(), "run: python -m benchmarks page"
 
 
+def test_the_page_of_results_has_each_machine_and_command_once() -> None:
+    results = BENCHMARKS / "results"
+    page = (results / "README.md").read_text()
+    run = json.loads((results / "jumbo.json").read_text())  # its command writes two tables
+    assert page.count(f"`{run['command']}`") == 1
+    assert page.count("{cpu}, {cores} cores, {memory_gib} GiB, {kernel}".format_map(run["machine"])) == 1
+
+
 def test_the_documentation_names_every_row_and_system() -> None:
     text = (BENCHMARKS / "README.md").read_text()
     names = "from benchmarks.messages import plan, run; print(*plan.ROWS, *{system.name for system in run.known()})"
