@@ -33,7 +33,8 @@ Differences from the paper, none of which an Erlang node notices:
 
 Erlang neighbours: an Erlang node that accepts our NEIGHBOR doesn't tell its own broadcast, which would send us nothing.
 A GRAFT for an id that nobody has makes it send, and requests nothing else. It requests a missing payload only from the
-first announcer, and only once. So a node that stops sends it the payloads that it has just announced.
+first announcer, and only once. So a node that stops sends it the payloads that it has just announced, up to
+``HAND_OVER_BYTES``.
 
 Strangers: a message can come from a peer outside the active view. We may have dropped the peer just now, or it is an
 Erlang node that took us into its view without telling us. Its broadcasts are delivered, but it doesn't become a branch,
@@ -80,6 +81,7 @@ CLEANUP_PERIOD: Final = 10.0  # seconds; in a minute, a busy cluster makes enoug
 NO_ID: Final = b"barrel_p2p: graft the link alone"  # nobody has it, so a GRAFT for it only makes a link eager
 FLOOD_GAP: Final = 20  # the fewest broadcasts between two floods. A flood has a redundancy of 3, so they add under 0.15
 FLOOD_BYTES: Final = 16 << 10  # A larger broadcast is never flooded.
+HAND_OVER_BYTES: Final = 128 << 10  # A stop waits for these payloads, which are mostly duplicates: 0.2 s at 5 Mbit/s.
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -289,7 +291,11 @@ class Plumtree(TableMachine[Event, Action]):
     def _on_stopping(self, event: Stopping) -> None:
         peers = [peer for peer, kind in self._lazy.items() if kind == "erlang"]
         age_ms = 2 * self.config.graft_ms  # the peer's wait, and as much for the way
+        bytes_left = HAND_OVER_BYTES
         for cached in self._latest(age_ms, except_tags=self._merged_tags):
+            if cached.message.size > bytes_left:
+                continue
+            bytes_left -= cached.message.size
             too_young = self._started_after(cached.heard_at)
             self._out += [Send(peer, cached.message) for peer in peers if peer not in too_young]
 

@@ -25,7 +25,7 @@ from barrel_p2p.overlay.plumtree.events import (
     Stopping,
 )
 from barrel_p2p.overlay.plumtree.lateness import Lateness
-from barrel_p2p.overlay.plumtree.machine import NO_ID, Plumtree, PlumtreeConfig, new_id
+from barrel_p2p.overlay.plumtree.machine import HAND_OVER_BYTES, NO_ID, Plumtree, PlumtreeConfig, new_id
 from barrel_p2p.overlay.plumtree.wire import PlumtreeWire
 from barrel_p2p.support.machine import StartTimer, TimerFired
 from barrel_p2p.term.types import Atom
@@ -113,6 +113,17 @@ def test_a_busy_map_does_not_displace_the_last_broadcast_of_a_program() -> None:
         node.receive("a", Gossip(b"%32d" % number, "map", b"delta", 10))
     node.tell(Stopping())
     assert node.sent == [("b", gossip(ONE))]
+
+
+@pytest.mark.parametrize("size", [10_000, 100_000, 1_000_000])
+def test_large_broadcasts_neither_delay_a_stop_nor_displace_a_small_one(size) -> None:
+    node = Node("a", lazy=("b",), kind="erlang")
+    node.tell(gossip(ONE))
+    for number in range(30):
+        node.receive("a", gossip(b"%32d" % number, size))
+    node.tell(Stopping())
+    assert sum(message.size for _, message in node.sent) <= HAND_OVER_BYTES
+    assert ("b", gossip(ONE)) in node.sent
 
 
 def test_a_broadcast_is_forwarded_but_not_sent_back() -> None:
