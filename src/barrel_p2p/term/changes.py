@@ -51,9 +51,9 @@ def _differs(held: Any, arrived: Any) -> bool:
 
 
 def _is_copy(held: Any, arrived: Any) -> bool:
-    """An object without ``__eq__`` differs from its own copy, but has the same encoding."""
+    """An object without ``__eq__`` differs from its own copy, but has the same canonical encoding."""
     codec = Codec()
     try:
-        return codec.encode(held) == codec.encode(arrived)
+        return codec.canonical(held) == codec.canonical(arrived)
     except EncodeError:
         return False

@@ -77,6 +77,13 @@ def test_a_copy_of_an_object_without_equality_is_no_change(release, caplog, trav
     assert "shop:Bill has changed its field 'prices'" in caplog.text
 
 
+def test_the_order_within_a_copied_set_is_no_change(release, caplog):
+    shop = release(WITHOUT_EQUALITY + "        self.prices = set(self.prices)")
+    bill = shop.Bill({shop.Money(cents) for cents in range(50)})
+    assert len(sent(bill).prices) == 50
+    assert "has changed" not in caplog.text
+
+
 OWN_INIT = """
 @dataclass
 class Price:
