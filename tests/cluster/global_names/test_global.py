@@ -155,10 +155,12 @@ async def test_a_node_that_dies_with_the_lock_blocks_nobody(cluster: Cluster) ->
     assert await alice.global_.register_name("mine", self_pid(), timeout=20)
 
 
-async def test_a_stopped_node_costs_time_and_no_more(cluster: Cluster) -> None:
+async def test_a_stopped_node_costs_time_and_no_more(cluster: Cluster, caplog: pytest.LogCaptureFixture) -> None:
+    caplog.set_level("DEBUG", "barrel_p2p")  # A lost connection also ends the wait, and the log tells why it was lost.
     alice, member = await cluster.node("alice"), await cluster.member("bob")
     await alice.connect(member.name)
     await alice.global_.sync()
+    assert alice.global_.nodes() == [member.name]
     member.signal(signal.SIGSTOP)
     with pytest.raises(CallTimeout, match=f"{member.name} (does not answer|holds the lock)"):
         await alice.global_.register_name("mine", self_pid(), timeout=2)
