@@ -16,6 +16,8 @@ from typing import Any
 #: The bytes of a term, equal for two values exactly if Erlang sees the same term. A ``str`` and its bytes differ.
 #: ``term.codec`` puts the real function here, because the codec needs this module.
 exact_key: Callable[[Any], bytes] = bytes
+#: The same under ``none_atom="nil"``, where ``None`` and the atom ``undefined`` are two terms.
+exact_key_with_nil: Callable[[Any], bytes] = bytes
 
 
 class TermMap(Mapping[Any, Any]):
@@ -32,23 +34,36 @@ class TermMap(Mapping[Any, Any]):
         ValueError: two keys are the same Erlang term, or a key is none.
     """
 
-    __slots__ = ("_entries",)
+    __slots__ = ("_entries", "_exact_key")
 
     def __init__(self, pairs: Iterable[tuple[Any, Any]] | Mapping[Any, Any] = ()) -> None:
         self._entries: dict[bytes, tuple[Any, Any]] = {}
+        self._exact_key = exact_key
         self._add(pairs.items() if isinstance(pairs, Mapping) else pairs)
 
     def _add(self, pairs: Iterable[tuple[Any, Any]]) -> None:
         """The codec fills a new map in parts, so that other threads can run in between."""
         for key, value in pairs:
-            exact = exact_key(key)
-            if exact in self._entries:
+            exact = self._exact_key(key)
+            if exact not in self._entries:
+                self._entries[exact] = (key, value)
+                continue
+            other, _ = self._entries[exact]
+            if exact_key_with_nil(key) == exact_key_with_nil(other):
                 raise ValueError(f"duplicate key {key!r:.80}")
-            self._entries[exact] = (key, value)
+            self._read_none_as_nil()
+            self._add([(key, value)])
+
+    def _read_none_as_nil(self) -> None:
+        """A map doesn't know its node's ``none_atom``, until it gets both ``None`` and ``undefined``."""
+        pairs = self._entries.values()
+        self._entries = {}
+        self._exact_key = exact_key_with_nil
+        self._add(pairs)
 
     def __getitem__(self, key: Any) -> Any:
         try:
-            return self._entries[exact_key(key)][1]
+            return self._entries[self._exact_key(key)][1]
         except (KeyError, ValueError):  # the second one means that no map can have this key
             raise KeyError(key) from None
 

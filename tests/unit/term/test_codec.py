@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import enum
 from collections import OrderedDict, namedtuple
+from itertools import permutations
 from typing import Any
 
 import pytest
@@ -267,3 +268,16 @@ def test_an_ordered_dict_keeps_its_order_after_move_to_end():
     recent = OrderedDict(tea=1, milk=2)
     recent.move_to_end("tea")
     assert list(decode(encode(recent))) == ["milk", "tea"]
+
+
+@pytest.mark.parametrize("keys", list(permutations([None, Atom("undefined"), []])), ids=str)
+def test_nil_and_undefined_are_two_keys_of_any_map_from_elixir(keys):
+    codec = Codec(none_atom="nil")
+    sent = TermMap((Atom("nil") if key is None else key, number) for number, key in enumerate(keys))
+    received = codec.decode(codec.encode(sent))
+    assert [received[key] for key in keys] == [0, 1, 2]
+    assert codec.encode(received) == codec.encode(sent)
+    with pytest.raises(EncodeError):
+        Codec().encode(received)
+    with pytest.raises(ValueError, match="duplicate key"):
+        TermMap([*received.items(), (Atom("nil"), 3)])
