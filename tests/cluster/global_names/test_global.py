@@ -28,6 +28,7 @@ from barrel_p2p import (
     stop,
     whereis,
 )
+from barrel_p2p.global_names.events import Received
 from barrel_p2p.global_names.machine import GlobalNames
 from harness.cluster import Cluster
 from harness.internals import runtime_of
@@ -299,3 +300,14 @@ async def test_a_wrong_resolve_is_told_the_choices(cluster: Cluster) -> None:
     with pytest.raises(ValueError, match=r"random_exit_name.*not 'oldest'"):
         await alice.global_.re_register_name("x", self_pid(), "oldest")
     assert await alice.global_.register_name("x", self_pid())
+
+
+@pytest.mark.parametrize("carrier", ["inet_tcp"], indirect=True)
+async def test_a_node_that_is_asked_to_disconnect_first_writes_what_it_has_queued(cluster: Cluster) -> None:
+    """Its own report of a lost connection may be among that."""
+    alice, bob = await pair(cluster)
+    runtime = runtime_of(alice)
+    runtime.send(None, Atom("global_name_server"), Received(bob.name, (Atom("remove_connection"), bob.name)))
+    runtime.send(None, self_pid(), "report")
+    assert await receive(timeout=5) == "report"
+    await until(lambda: alice.nodes() == [])
