@@ -64,6 +64,8 @@ async def test_a_thread_that_no_process_started_names_its_node(in_debug_mode: No
 
 
 async def test_a_thread_casts_and_replies(in_debug_mode: None) -> None:
+    jobs = []
+
     class Slow(GenServer):
         async def init(self) -> None:
             self.total = 0
@@ -72,13 +74,14 @@ async def test_a_thread_casts_and_replies(in_debug_mode: None) -> None:
             self.total += request
 
         async def handle_call(self, request: Any, from_: Any) -> Any:
-            self.work = asyncio.create_task(asyncio.to_thread(reply, from_, self.total))
+            jobs.append(asyncio.create_task(asyncio.to_thread(reply, from_, self.total)))
             return NOREPLY
 
     server = await Slow.start()
     await asyncio.to_thread(cast, server, 5)
     await asyncio.sleep(0)  # Python 3.14 may return from a quick thread without a turn of the event loop
     assert await call(server, "total") == 5
+    await asyncio.gather(*jobs)  # The reply can arrive before its thread has returned.
 
 
 @pytest.mark.parametrize(
