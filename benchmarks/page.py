@@ -219,14 +219,18 @@ def durable(document: Document) -> str:
 
 def overload(document: Document) -> str:
     headings = ["store", "keys", "calling nodes", "capacity, calls per second", "failed calls below the capacity"]
-    headings += ["load of the rush, times the capacity", "goodput in the rush"]
+    headings += ["load of the rush, times the capacity before it", "goodput in the rush"]
     lines = []
     for name, part in document.items():
         store, keys, nodes = name.split("-")
         light, rush = part["rows"]
         figures = [show(part["capacity_s"]), str(light["failed"]), f"{rush['offered']:.1f}", f"{rush['goodput']:.0%}"]
         lines.append([STORES[store], KEYS[keys], nodes, *figures])
-    about = "Goodput is the rate of successful calls, as a share of the capacity. Hosts and database share one core."
+    about = (
+        "Goodput is the rate of successful calls, as a share of the capacity. "
+        "The capacity is the best rate at any load, so it can be higher than the one measured before the rush. "
+        "Hosts and database share one core."
+    )
     return f"{markdown(headings, lines)}\n\n{about}"
 
 
