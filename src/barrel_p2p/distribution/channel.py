@@ -247,10 +247,10 @@ class Channel:
             self.connection.push()
 
     def send_held(self) -> None:
-        """Let the messages that a service holds back leave now, because the channel is about to be given up."""
+        """Send what a service holds back and what this turn of the loop has queued. Closing would drop both."""
         if self.before_send is not None:
             self.before_send(None)
-            self.connection.push()
+        self.connection.push()
 
     def understands(self, feature: Feature) -> bool:
         """Whether the peer has a feature. The answer holds for as long as this channel lives."""

@@ -335,20 +335,13 @@ class GlobalDriver(Driver, PeerListener):
                 if node not in self._connecting:
                     self._connecting[node] = start_task(self._connect(node), self._runtime.loop)
             case events.Disconnect(node):
-                self._disconnect(node)
+                self._kernel.connections.disconnect(node)
             case events.Done(operation, value):
                 set_result(operation, value)
             case events.NameChanged():
                 self._changed(action)
             case events.Log(level, text):
                 log.log(level, "%s", text)
-
-    def _disconnect(self, node: Atom) -> None:
-        """Closing drops what was queued in this turn of the loop, which may be the report of a lost connection."""
-        channel = self._kernel.find_channel(node)
-        if channel is not None:
-            channel.connection.push()
-        self._kernel.connections.disconnect(node)
 
     def _in_reach(self, node: Atom) -> bool:
         """Whether the node is connected, or the machine has it connected.

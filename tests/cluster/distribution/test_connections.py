@@ -8,7 +8,7 @@ import signal
 
 import pytest
 
-from barrel_p2p import ConfigError, Node, NodeDown, NotConnected, call, receive, self_pid, send
+from barrel_p2p import ConfigError, Node, NodeDown, NotConnected, call, receive, self_pid, send, spawn
 from barrel_p2p.distribution.connect import kept_peers
 from barrel_p2p.distribution.connect.establish import LAST_WORDS_SECONDS
 from barrel_p2p.testing import LocalCluster
@@ -33,6 +33,22 @@ async def test_nodes_connect_ping_disconnect(alice: Node, bob: Member) -> None:
     for address in ("127.0.0.1:9100", ("127.0.0.1", "9100"), ("127.0.0.1", 0)):
         with pytest.raises(ConfigError, match="must be a pair such as"):
             await alice.connect("nobody@127.0.0.1", address)  # type: ignore[arg-type]
+
+
+@pytest.mark.parametrize("carrier", ["inet_tcp"], indirect=True)
+async def test_disconnect_first_writes_what_was_just_sent(cluster, carrier):
+    received = []
+
+    async def listen():
+        received.append(await receive())
+
+    bob = await cluster.node("bob")
+    receiver = spawn(listen)
+    alice = await cluster.node("alice")
+    await alice.connect(bob.name, bob.listen_address)
+    send(receiver, "bye")
+    alice.disconnect(bob.name)
+    await until(lambda: received == ["bye"])
 
 
 async def test_monitor_nodes_tells_of_every_change(alice: Node, bob: Member) -> None:

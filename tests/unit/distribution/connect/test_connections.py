@@ -47,6 +47,8 @@ class FakeConnection:
 
     def limit_sends(self, user: Any, service: Any) -> None: ...
 
+    def push(self) -> None: ...
+
     def close(self, code: int, reason: str) -> None:
         self.closed = reason
 
