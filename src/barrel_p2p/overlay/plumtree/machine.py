@@ -45,7 +45,7 @@ until its channel is gone.
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Callable, Collection, Container
+from collections.abc import Callable, Collection, Container, Iterator
 from dataclasses import dataclass, fields
 from heapq import heappop, heappush
 from itertools import islice, takewhile
@@ -228,16 +228,14 @@ class Plumtree(TableMachine[Event, Action]):
     def _announce_recent(self, event: PeerUp) -> None:
         """The first neighbour also gets what this node has broadcast while it was joining. Nobody has had that yet."""
         started = event.known_since if self._has_joined else -inf
-        for cached in self._latest(self.config.announce_ms):
+        for cached in islice(self._latest(self.config.announce_ms), self.config.max_announced):
             if cached.heard_at >= started:
                 self._out.append(Send(event.peer, IHave(cached.message.id)))
 
-    def _latest(self, age_ms: int, *, except_tags: Container[str] = ()) -> list[_Cached]:
-        """Up to ``max_announced`` broadcasts that have arrived within this time, the newest first."""
+    def _latest(self, age_ms: int) -> Iterator[_Cached]:
+        """The broadcasts that have arrived within this time, the newest first."""
         since = self._now - age_ms / 1000
-        recent = takewhile(lambda cached: self._seen[cached.message.id] >= since, reversed(self._cached.values()))
-        wanted = (cached for cached in recent if cached.message.tag not in except_tags)
-        return list(islice(wanted, self.config.max_announced))
+        return takewhile(lambda cached: self._seen[cached.message.id] >= since, reversed(self._cached.values()))
 
     def _on_peer_lost(self, event: PeerLost) -> None:
         self._forget_peer(event.peer)
@@ -290,14 +288,20 @@ class Plumtree(TableMachine[Event, Action]):
 
     def _on_stopping(self, event: Stopping) -> None:
         peers = [peer for peer, kind in self._lazy.items() if kind == "erlang"]
-        age_ms = 2 * self.config.graft_ms  # the peer's wait, and as much for the way
-        bytes_left = HAND_OVER_BYTES
-        for cached in self._latest(age_ms, except_tags=self._merged_tags):
-            if cached.message.size > bytes_left:
-                continue
-            bytes_left -= cached.message.size
+        if not peers:
+            return
+        for cached in islice(self._to_hand_over(), self.config.max_announced):
             too_young = self._started_after(cached.heard_at)
             self._out += [Send(peer, cached.message) for peer in peers if peer not in too_young]
+
+    def _to_hand_over(self) -> Iterator[_Cached]:
+        """The broadcasts that a lazy peer may still request, as far as they fit into ``HAND_OVER_BYTES``."""
+        age_ms = 2 * self.config.graft_ms  # the peer's wait, and as much for the way
+        bytes_left = HAND_OVER_BYTES
+        for cached in self._latest(age_ms):
+            if cached.message.tag not in self._merged_tags and cached.message.size <= bytes_left:
+                bytes_left -= cached.message.size
+                yield cached
 
     def _gossip(self, peer: str, message: Gossip) -> None:
         if self._missing:

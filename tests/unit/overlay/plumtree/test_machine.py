@@ -115,11 +115,11 @@ def test_a_busy_map_does_not_displace_the_last_broadcast_of_a_program() -> None:
     assert node.sent == [("b", gossip(ONE))]
 
 
-@pytest.mark.parametrize("size", [10_000, 100_000, 1_000_000])
-def test_large_broadcasts_neither_delay_a_stop_nor_displace_a_small_one(size) -> None:
+@pytest.mark.parametrize(("count", "size"), [(30, 10_000), (30, 100_000), (30, 1_000_000), (100, 200_000)])
+def test_large_broadcasts_neither_delay_a_stop_nor_displace_a_small_one(count, size) -> None:
     node = Node("a", lazy=("b",), kind="erlang")
     node.tell(gossip(ONE))
-    for number in range(30):
+    for number in range(count):
         node.receive("a", gossip(b"%32d" % number, size))
     node.tell(Stopping())
     assert sum(message.size for _, message in node.sent) <= HAND_OVER_BYTES
