@@ -6,6 +6,8 @@ import time
 import pytest
 
 from barrel_p2p import Atom, receive
+from barrel_p2p.membership import erlang_invitations
+from barrel_p2p.support.backoff import Backoff
 from foreign import ForeignNode
 from harness.cluster import COOKIE
 from harness.distribution.beside_foreign import ERL, connect
@@ -132,6 +134,20 @@ async def test_a_node_returns_to_the_overlay_after_its_only_neighbour_has_stoppe
         await until(lambda: ERL in alice.members() and theirs.contents() == {1: 1})
         erl.library.offer("db", erl.pid())
         await until(lambda: pids(alice, "db"))
+
+
+async def test_an_isolated_node_that_refuses_is_invited_again(cluster, monkeypatch):
+    monkeypatch.setattr(erlang_invitations, "RETRY", Backoff(0.05, 0.05))
+    bob, alice = await cluster.neighbours("bob", "alice", shuffle_period_ms=3_600_000)
+    async with ForeignNode(ERL, cookie=COOKIE) as erl:
+        erl.library.open_map("any")  # so that it answers the ping of a stop
+        await meet(bob, erl)
+        await meet(alice, erl, as_neighbour=False)
+
+        await bob.stop()
+        await until(lambda: erl.library.refuses[alice.name] >= 10)
+        erl.library.refuses.clear()
+        await until(lambda: erl.library.neighbours == [alice.name])
 
 
 async def test_a_lazy_node_gets_the_last_broadcast_of_a_neighbour_that_stops(cluster):
