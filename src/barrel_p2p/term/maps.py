@@ -44,7 +44,11 @@ class TermMap(Mapping[Any, Any]):
     def _add(self, pairs: Iterable[tuple[Any, Any]]) -> None:
         """The codec fills a new map in parts, so that other threads can run in between."""
         for key, value in pairs:
-            exact = self._exact_key(key)
+            try:
+                exact = self._exact_key(key)
+            except ValueError:  # the key may itself be a map or a set with both None and undefined
+                exact = exact_key_with_nil(key)
+                self._read_none_as_nil()
             if exact not in self._entries:
                 self._entries[exact] = (key, value)
                 continue

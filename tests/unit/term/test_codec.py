@@ -281,3 +281,12 @@ def test_nil_and_undefined_are_two_keys_of_any_map_from_elixir(keys):
         Codec().encode(received)
     with pytest.raises(ValueError, match="duplicate key"):
         TermMap([*received.items(), (Atom("nil"), 3)])
+
+
+@pytest.mark.parametrize("collect", [dict.fromkeys, frozenset])
+def test_nil_and_undefined_differ_inside_a_key(collect):
+    codec = Codec(none_atom="nil")
+    sent = TermMap([([Atom("nil")], 1), (collect([Atom("nil"), Atom("undefined")]), 2)])
+    received = codec.decode(codec.encode(sent))
+    assert received[[None]] == 1
+    assert received[collect([None, Atom("undefined")])] == 2
