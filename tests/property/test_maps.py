@@ -22,6 +22,13 @@ def copy(node):
     return node.maps.open("m", persist=True, tombstone_ttl_ms=TTL_S * 1000)
 
 
+async def check_convergence(copies, values):
+    await asyncio.sleep(120)  # some rounds of anti-entropy
+    for one in copies:
+        assert [one.get(key) for key in KEYS] == values
+    assert len({one._state.root() for one in copies}) == 1
+
+
 async def story(world):
     rng, last, written = world.rng, [None] * len(KEYS), 0
 
@@ -47,13 +54,14 @@ async def story(world):
         crash(world, 2, at=PARTED - 60, restart=200),  # they come back after the partition
     )
     await reunited(world)
-    await asyncio.sleep(120)  # some rounds of anti-entropy
     copies = [copy(host.node) for host in hosts]
-    for one in copies:
-        assert [one.get(key) for key in KEYS] == last
-    assert len({one._state.root() for one in copies}) == 1
+    await check_convergence(copies, last)
     assert written > 300
-    assert min(one.statistics().tombstones for one in copies) < last.count(None), "else nothing could have come back"
+    assert None in last, "else nothing could come back"
+
+    # Nodes have restarted, so a tombstone may stay until the hard horizon.
+    await world.until(lambda: not any(one.statistics().tombstones for one in copies), within=HARD_HORIZONS * TTL_S)
+    await check_convergence(copies, last)
 
 
 @pytest.mark.long
