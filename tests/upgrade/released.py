@@ -23,23 +23,20 @@ FILES: dict[str, dict[str, str]] = {
     "cluster/global_names/test_global.py": {},
     "cluster/groups/test_groups.py": {},
     "cluster/maps/test_maps.py": {},
-    "cluster/maps/test_maps_kept.py": {
-        "test_a_large_map_is_opened_in_steps_which_all_callers_share": "calls an internal method, which has changed",
-    },
+    "cluster/maps/test_maps_kept.py": {},
     "cluster/node/test_turns.py": {},
+    "cluster/process/test_exiting_names.py": {},
     "cluster/process/test_methods.py": {},
     "cluster/pubsub/test_pubsub.py": {},
     "cluster/registry/test_calls_by_name.py": {},
     "cluster/registry/test_pools.py": {},
     "cluster/registry/test_registry.py": {},
     "cluster/streams/test_streams.py": {},
+    "guarantees/test_threads.py": {},
     "simulation/atomic/test_atomic_calls.py": {},
     "simulation/atomic/test_atomic_rules.py": {},
     "simulation/atomic/test_outbox.py": {},
-    "simulation/cluster/test_locks.py": {
-        "test_finished_names_leave_room_for_new_ones": "patches an internal constant, which has moved",
-        "test_a_holder_forgets_a_voter_that_has_died_during_its_turn": "reads an internal table, which is gone",
-    },
+    "simulation/cluster/test_locks.py": {},
     "simulation/entities/test_call_meaning.py": {},
     "simulation/entities/test_drain.py": {},
     "simulation/entities/test_entity_examples.py": {},
@@ -55,19 +52,18 @@ FILES: dict[str, dict[str, str]] = {
     "simulation/process/test_backoff.py": {},
     "simulation/process/test_bad_requests.py": {},
     "simulation/process/test_cancellation.py": {},
+    "simulation/process/test_cleanup.py": {},
     "simulation/process/test_dynamic_supervisor.py": {},
     "simulation/process/test_early_ends.py": {},
+    "simulation/process/test_lifespan.py": {},
     "simulation/process/test_many_nodes.py": {},
+    "simulation/process/test_middleware.py": {},
     "simulation/process/test_names_at_exit.py": {},
+    "simulation/process/test_typed_casts.py": {},
     "simulation/pubsub/test_pubsub.py": {},
     "simulation/storage/test_saved_states.py": {},
     "unit/process/test_gen_server.py": {},
-    "unit/process/test_methods.py": {
-        f"test_a_wrong_request_is_refused_and_the_server_lives_on[{place}-request_14-": (
-            "expects a wrong result: the value of an argument, which may be a secret, in the text of a refusal"
-        )
-        for place in ("same node", "other node")
-    },
+    "unit/process/test_methods.py": {},
     "unit/process/test_supervisor.py": {},
 }
 
