@@ -15,7 +15,7 @@ def count(start):
 
 
 class Counter(GenServer):
-    @method(concurrent=True, max_concurrency=os.cpu_count())
+    @method(max_concurrency=os.cpu_count() or 1)
     async def primes_from(self, start: int) -> int:
         return await barrel_p2p.offload(count, start)
 

@@ -1,4 +1,4 @@
-"""Erlang and Elixir call entities and use topics, with the lines of the documentation."""
+"""Erlang and Elixir call pools and entities and use topics, with the lines of the documentation."""
 
 from __future__ import annotations
 
@@ -9,7 +9,20 @@ from typing import Any
 
 import pytest
 
-from barrel_p2p import Atom, ConfigError, Entity, Node, Refused, RemoteError, method, processes, receive, self_pid
+from barrel_p2p import (
+    Atom,
+    ConfigError,
+    Entity,
+    GenServer,
+    Node,
+    Refused,
+    RemoteError,
+    method,
+    processes,
+    receive,
+    self_pid,
+    via,
+)
 from barrel_p2p.pubsub import exported
 from barrel_p2p.testing import LocalCluster
 from harness.erlang.beside_erlang import PY, python_node
@@ -44,25 +57,35 @@ class Cart(Entity):
         await asyncio.Event().wait()
 
 
+class Prices(GenServer):
+    @method
+    async def quote(self, item: str) -> int:
+        return {"tea": 4}[item]
+
+
 def documented(language: str) -> list[str]:
-    """The lines that call an entity, subscribe and publish."""
+    """The lines that call a pool and an entity, subscribe and publish."""
     blocks = re.findall(rf"```{language}\n(.*?)```", PAGE, re.DOTALL)
     return next(block for block in blocks if "barrel_p2p_entity" in block).splitlines()
 
 
 @pytest.mark.parametrize("language", ["erlang", "elixir"])
 async def test_the_documented_lines_work_once_the_node_allows_them(epmd: Epmd, tmp_path: Path, language: str) -> None:
-    add, subscribe, publish = documented(language)
+    quote, add, subscribe, publish = documented(language)
     with (Elixir if language == "elixir" else Erlang)(epmd, "erl") as other:
         run = other.run if isinstance(other, Elixir) else other.ask
         async with python_node(epmd, tmp_path) as node:
             node.entities.register(Cart)
             node.pubsub.subscribe("orders")
+            await Prices.start(name=via("pool", "prices"))
+            assert re.match(r"\{error,<<.*call node.pools.export\('prices'\)", await run(quote))
             assert re.match(r"\{error,<<.*call node.entities.export\('cart'\)", await run(add))
             assert "node.pubsub.export('prices', subscribe=True)" in await run(subscribe)
             assert "node.pubsub.export('orders', publish=True)" in await run(publish)
             assert node.entities.running("cart") == []
 
+            node.pools.export("prices")
+            assert await run(quote) == "4"
             node.entities.export(Cart)
             node.pubsub.export("prices", subscribe=True)
             node.pubsub.export("orders", publish=True)

@@ -213,7 +213,8 @@ async def test_all_that_can_be_called_before_anything_is_exported(epmd: Epmd, tm
             "barrel_p2p:lookup",
             "barrel_p2p_service_proxy:relay",
             "gen_server:cast",
-            # These refuse each kind and topic that the program has not exported.
+            # These refuse each pool, kind and topic that the program has not exported.
+            "barrel_p2p_pool:call",
             "barrel_p2p_entity:call",
             "barrel_p2p_pubsub:publish",
             "barrel_p2p_pubsub:subscribe",

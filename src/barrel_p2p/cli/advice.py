@@ -6,6 +6,7 @@ says what happened, so the advice does not repeat it. Texts can contain the plac
 
 from __future__ import annotations
 
+import re
 from typing import Any
 
 from msgspec import Struct
@@ -85,7 +86,7 @@ TABLE: dict[str, Advice] = {
         THERE + ": our key is not pinned there, and it has a cluster_secret, is in strict mode or has no room for pins",
         "If our key is pinned there under another name, pass that name with --as. "
         "If the cluster has a secret, add --cluster-secret-file. Otherwise, its operator stops the node, pins our key "
-        "and starts it again, or calls node.keys.pin in the running node:",
+        "and starts it again:",
         ("barrel keys pin {own_name} {own_key} --data-dir ITS_DATA_DIR",),
     ),
     "pins_full": Advice(
@@ -275,3 +276,13 @@ def advise(reason: str, *, code: int = 0, waiting_for: str = "", over_tcp: bool 
     known |= {name: str(value) for name, value in values.items()}
     whose, what, *commands = (text.format_map(known) for text in (found.whose, found.what, *found.commands))
     return Advice(found.step, whose, what, tuple(commands))
+
+
+def with_commands(message: str) -> str:
+    """Rewrite an error of the library for the user of a command, who has no ``node.keys`` to call."""
+    return re.sub(r"node\.keys\.(pin|unpin)\((?:'([^']+)')?[^)]*\)", _command_for, message)
+
+
+def _command_for(call: re.Match[str]) -> str:
+    action, node = call.groups("NODE")
+    return f"`barrel keys pin {node} KEY`" if action == "pin" else f"`barrel keys unpin {node}`"

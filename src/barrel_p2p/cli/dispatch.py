@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import argparse
 import asyncio
-import re
 import sys
 from collections.abc import Callable, Iterator, Mapping
 from importlib import import_module
 
 from barrel_p2p import Atom, AuthError, BarrelError, ConfigError, HandshakeError, NodeDown, NotConnected
+from barrel_p2p.cli.advice import with_commands
 from barrel_p2p.cli.arguments import Parser
 from barrel_p2p.cli.exits import FAILED, NOT_CONNECTED, OK, USAGE, Usage
 from barrel_p2p.node.config import nearest
@@ -36,7 +36,7 @@ def run(words: list[str], modules: Mapping[str, str], *, imported: Callable[[], 
     except (Usage, ConfigError) as error:
         return _complain(error, USAGE)
     except (NotConnected, AuthError, HandshakeError, NodeDown) as error:
-        text = re.sub(r"node\.keys\.unpin\('(\S+)'\)", r"`barrel keys unpin \1`", str(error))
+        text = with_commands(str(error))
         return _complain("\n".join([text, *_hints(error, arguments)]), NOT_CONNECTED)
     except BarrelError as error:
         return _complain(error, FAILED)

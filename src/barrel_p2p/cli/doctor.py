@@ -8,7 +8,7 @@ from typing import Any
 
 from barrel_p2p import AuthError, ConfigError, HandshakeError, NotConnected, PeerInfo
 from barrel_p2p.auth.fingerprint import fingerprint
-from barrel_p2p.cli.advice import Advice, advise
+from barrel_p2p.cli.advice import Advice, advise, with_commands
 from barrel_p2p.cli.arguments import Parser
 from barrel_p2p.cli.checklist import Checklist
 from barrel_p2p.cli.client import Client, client, client_parser
@@ -160,7 +160,7 @@ class Examination:
         notes = [
             f"{word:<10} {fingerprint(key)}" for word in ("pinned", "presented") if (key := error.details.get(word))
         ]
-        self.list.failed(advice.step, str(error), advice, notes)
+        self.list.failed(advice.step, with_commands(str(error)), advice, notes)
 
     def _refused_handshake(self, error: HandshakeError) -> None:
         details = error.details

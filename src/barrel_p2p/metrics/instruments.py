@@ -140,6 +140,7 @@ LONGEST_MAILBOX = _gauge("process.mailbox.longest", "{message}", "Messages in th
 RESTARTS = _counter("supervisor.restarts", "{restart}", "Restarts of children", "supervisor")
 POOL_INSTANCES = _gauge("pool.instances", "{process}", "Instances of a pool that this node calls or serves", "service")
 POOL_ABANDONED = _counter("pool.abandoned", "{call}", "Handlers that returned after their callers had left", "service")
+POOL_RETRIES = _counter("pool.retries", "{call}", "Idempotent calls sent again after a node was lost", "service")
 POOL_STUCK = _gauge("pool.stuck", "{call}", "Handlers that still run 30 s after their callers have left", "service")
 SERVICE_INSTANCES = _gauge("service.instances", "{process}", "Instances in the cluster that this node knows", "service")
 SERVICE_CALLS = _counter(

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, contextmanager
+from functools import cached_property, partial
 from pathlib import Path
 from types import ModuleType, TracebackType
 from typing import TYPE_CHECKING, Any, Final, Unpack
@@ -48,6 +49,8 @@ from barrel_p2p.node.task_processes import TaskProcesses
 from barrel_p2p.options import Address, Options
 from barrel_p2p.overlay.api import Gossip
 from barrel_p2p.overlay.service import Overlay
+from barrel_p2p.pools.api import Pools
+from barrel_p2p.pools.exported import ExportedPools
 from barrel_p2p.process.current import caller_in, current_process, runtime_of
 from barrel_p2p.process.guard import refuse_in_worker
 from barrel_p2p.process.middleware import Middleware, check_factory
@@ -348,6 +351,11 @@ class Node:
         """Groups of processes on any nodes, shared with OTP's ``pg``: ``join``, ``members``, ``monitor``, ..."""
         return self._service(Groups)
 
+    @cached_property  # Unlike a property, it lets a program keep an attribute `pools` of its own.
+    def pools(self) -> Pools:
+        """Pools for callers in Erlang and Elixir: ``export``."""
+        return Pools(partial(self._service, ExportedPools))
+
     @property
     def pubsub(self) -> PubSub:
         """Messages for the subscribers of a topic on every node: ``subscribe``, ``broadcast``, ``phoenix``, ..."""
@@ -428,6 +436,15 @@ class Node:
         its servers of pools must be offered. It stays ready if the others die.
         """
         return self._serves and not self._holds and self._service(JoiningService).ready and self._services.are_ready()
+
+    def _unready_reasons(self) -> list[str]:
+        """Why a node that isn't ``ready`` is so."""
+        if not self._serves:
+            return ["it has not started, or it stops"]
+        reasons = self._services.unready_reasons()
+        if self._holds:
+            reasons.append("its program holds its readiness")
+        return reasons
 
     @contextmanager
     def hold_readiness(self) -> Iterator[None]:

@@ -41,6 +41,7 @@ from barrel_p2p.node.recent import RecentEvents
 from barrel_p2p.node.withdrawal import Withdrawal
 from barrel_p2p.options import Address
 from barrel_p2p.overlay.service import Overlay
+from barrel_p2p.pools.exported import ExportedPools
 from barrel_p2p.pools.service import PoolsService
 from barrel_p2p.pubsub.api import PubSub
 from barrel_p2p.pubsub.service import PubSubService
@@ -126,6 +127,7 @@ async def assemble(
     registry = add(RegistryService(kernel, overlay, replication, membership))
     add(Registry(kernel, registry, add(global_.api)))
     pools = add(PoolsService(kernel, membership, registry, joining, maps))
+    add(ExportedPools(kernel))
     groups = add(GroupsService(kernel, replication, membership))
     add(Withdrawal(kernel, [registry, groups], pools.serving))
     pubsub = add(PubSubService(kernel, overlay, membership))

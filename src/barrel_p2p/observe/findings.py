@@ -89,8 +89,7 @@ def problems_of(node: Node, metrics: Mapping[str, Metric]) -> list[dict[Atom, An
 def _of_the_node(node: Node, metrics: Mapping[str, Metric]) -> Iterator[Finding]:
     name = str(node.name)
     if not node.ready:
-        reasons = node._services.unready_reasons() or ["it stops, or its program holds its readiness"]
-        yield from (Finding("unready", name, reason) for reason in reasons)
+        yield from (Finding("unready", name, reason) for reason in node._unready_reasons())
     for kind, store in node._service(EmbeddedStore).kinds.items():
         if store.repair.is_behind():
             yield Finding("behind", name, "it catches up with the other replicas", kind)

@@ -9,6 +9,7 @@ wire        the messages for that
 serving     answers them for the servers of this node
 offers      offers those servers when they can serve
 service     the resolver of the address
+exported    makes the calls of Erlang and Elixir
 
 ``servers/pooled.py`` runs such a server.
 """

@@ -114,9 +114,14 @@ class Offers:
         return not self._reserved
 
     def unready_reasons(self) -> list[str]:
-        """Joining and maps give their own reasons."""
-        starting = [each.name for each in self._reserved.values() if not each.has_started]
-        return [f"the init of its server for the pool {shown(name, 80)} has not returned" for name in starting]
+        reasons = []
+        for reservation in self._reserved.values():
+            server = f"its server for the pool {shown(reservation.name, 80)}"
+            if not reservation.has_started:
+                reasons.append(f"the init of {server} has not returned")
+            elif self._joining.ready and self._maps.is_ready():  # Otherwise these give their own reasons.
+                reasons.append(f"{server} waits for a map to catch up")
+        return reasons
 
     def stop(self) -> None:
         self._tasks.cancel()

@@ -102,11 +102,12 @@ class _OfProgram(Resolver):
 class ServerName:
     """A name in a registry. ``global_`` and ``via`` create it."""
 
-    __slots__ = ("name", "registry")
+    __slots__ = ("is_idempotent", "name", "registry")
 
-    def __init__(self, registry: Any, name: Any) -> None:
+    def __init__(self, registry: Any, name: Any, is_idempotent: bool = False) -> None:
         self.registry = registry
         self.name = name
+        self.is_idempotent = is_idempotent  # A request to this address may be handled twice.
 
     def resolver(self, runtime: Runtime) -> Resolver:
         """The registry of this name.

@@ -15,6 +15,7 @@ from barrel_p2p.errors import CallError, CallTimeout, NodeDown, NoProc
 from barrel_p2p.metrics.instruments import (
     POOL_ABANDONED,
     POOL_INSTANCES,
+    POOL_RETRIES,
     SERVICE_CALLS,
     SERVICE_FAILURES,
     SERVICE_INSTANCES,
@@ -67,8 +68,9 @@ class Meters:
             self.names[label] = name
             for reason in get_args(Reason):  # Prometheus sees no increase in a series that begins with 1.
                 self._telemetry.count(SERVICE_FAILURES, label, reason, by=0)
-        if budget == "pool":
+        if budget == "pool" and label not in self._pools:
             self._pools[label] = None
+            self._telemetry.count(POOL_RETRIES, label, by=0)
         return label
 
     def attach(self, name: Any, pid: Pid) -> None:
@@ -97,6 +99,9 @@ class Meters:
         label = self.track(name, budget)
         self._telemetry.count(SERVICE_FAILURES, label, reason)
         self._runtime.incidents.add("rejected" if reason == "no_instance" else "calls fail", label, str(error))
+
+    def call_retried(self, name: Any) -> None:
+        self._telemetry.count(POOL_RETRIES, self.track(name, "pool"))
 
     def call_cancelled(self, call: NamedCall, budget: Budget) -> None:
         """The call of a stream is also cancelled when its reader has read enough, so only the reader can count it."""

@@ -9,6 +9,7 @@ from typing import Any, ClassVar, NoReturn, ParamSpec
 
 from barrel_p2p.process.call import GEN_CALL, address_text, call_one_way, gen_call
 from barrel_p2p.process.current import runtime_anywhere, runtime_of
+from barrel_p2p.process.names import ServerName
 from barrel_p2p.servers.methods import Method, methods_of
 from barrel_p2p.servers.streamed import Stream
 
@@ -100,8 +101,16 @@ def _caller(method: Method) -> Callable[..., Any]:
             reply = await gen_call(GEN_CALL, to, name + arguments if arguments else name[0], timeout, runtime_of(node))
         return reply if method.rebuild is None else method.rebuild(reply)
 
+    async def idempotent_call(self: Handle, /, *arguments: Any, **keywords: Any) -> Any:
+        to, timeout, node = self._target
+        if type(to) is ServerName:
+            to = ServerName(to.registry, to.name, is_idempotent=True)
+        return await call(Handle(to, node, timeout), *arguments, **keywords)
+
     def stream(self: Handle, /, *arguments: Any, **keywords: Any) -> AsyncIterator[Any]:
         to, timeout, node = self._target
         return Stream(to, method.request(arguments, keywords), timeout, node, method.rebuild)
 
-    return stream if method.streams else call
+    if method.streams:
+        return stream
+    return idempotent_call if method.idempotent else call

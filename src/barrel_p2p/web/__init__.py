@@ -35,6 +35,6 @@ def app(node: Node, *, hosts: Sequence[str] = ()) -> App:
             ``localhost`` are always allowed. This keeps other websites from reading the page by DNS rebinding.
 
     Raises:
-        ConfigError: The extra ``dashboard`` is not installed. Only the page itself needs Plotly.
+        ConfigError: Starlette is not installed. Only the page itself needs the rest of the extra ``dashboard``.
     """
     return make_app(Source.within(node), [hosts] if isinstance(hosts, str) else hosts, node)

@@ -12,7 +12,6 @@ from pathlib import Path
 from typing import Any, Final
 from urllib.parse import urlsplit
 
-from jinja2 import Environment, FileSystemLoader
 from starlette.applications import Starlette
 from starlette.datastructures import Headers, MutableHeaders
 from starlette.middleware import Middleware
@@ -30,7 +29,8 @@ from barrel_p2p.web.view import view
 from barrel_p2p.web.watch import Watch
 
 PAGE: Final = Path(__file__).parent / "page"
-PROBES: Final = ("/healthz", "/readyz")  # they tell nothing about the cluster, and probes use any host name
+PROBES: Final = ("/healthz", "/readyz")  # Probes use any host name.
+IS_KNOWN_HOST: Final = "barrel_p2p.is_known_host"  # a key in the scope of a request
 HEADERS: Final = {
     # Plotly sets styles on its elements.
     "Content-Security-Policy": "default-src 'none'; script-src 'self'; style-src 'self' 'unsafe-inline'; "
@@ -58,6 +58,8 @@ def site(source: Source, hosts: Sequence[str], node: Node | None) -> Starlette:
 
 
 def _of_the_page(source: Source) -> list[Route | Mount]:
+    from jinja2 import Environment, FileSystemLoader  # here, because probes and metrics work without it
+
     plotly = str(files("plotly") / "package_data")
     watch = Watch(source)
     templates = Environment(loader=FileSystemLoader(PAGE), autoescape=True, trim_blocks=True, lstrip_blocks=True)
@@ -85,7 +87,10 @@ def _of_the_node(node: Node) -> list[Route]:
     async def readyz(request: Request) -> Response:
         if node.ready:
             return PlainTextResponse("ready\n")
-        return PlainTextResponse(f"{node.name} has not joined its cluster, or stops\n", 503)
+        text = f"{node.name} is not ready"
+        if request.scope[IS_KNOWN_HOST]:  # The reasons name nodes, pools and maps.
+            text += ": " + "; ".join(node._unready_reasons())
+        return PlainTextResponse(f"{text}\n", 503)
 
     async def metrics(request: Request) -> Response:
         return Response(prometheus_text(node), headers={"Content-Type": CONTENT_TYPE})
@@ -115,7 +120,8 @@ class Guard:
             await send(message)
 
         host = _host(Headers(scope=scope).get("host", ""))
-        if host in self._hosts or is_ip(host) or scope["path"].endswith(PROBES):
+        scope[IS_KNOWN_HOST] = host in self._hosts or is_ip(host)
+        if scope[IS_KNOWN_HOST] or scope["path"].endswith(PROBES):
             await self._app(scope, receive, send_with_headers)
         else:
             text = f"unknown DNS name {host!r}: allow it with web.app(node, hosts=[...]), or use the IP address\n"

@@ -12,7 +12,20 @@ from typing import Any
 
 import pytest
 
-from barrel_p2p import Atom, ConfigError, Node, call, client, entity, export_observer, receive, send, spawn
+from barrel_p2p import (
+    Atom,
+    ConfigError,
+    GenServer,
+    Node,
+    call,
+    client,
+    entity,
+    export_observer,
+    receive,
+    send,
+    spawn,
+    via,
+)
 from barrel_p2p.cli.top_view import View
 from barrel_p2p.node.recent import RecentEvents
 from barrel_p2p.observe.crawl import Source, crawl
@@ -138,6 +151,26 @@ async def test_a_node_that_does_not_run_is_not_ready(tmp_path: Path) -> None:
         assert (await get(site, "/readyz")).status == 503
 
 
+async def test_readyz_gives_its_reasons_but_not_to_other_websites(alice: Node) -> None:
+    loaded = asyncio.Event()
+
+    class Model(GenServer):
+        async def init(self):
+            await loaded.wait()
+
+    site = app(alice)
+    start = asyncio.create_task(Model.start(name=via("pool", "embeddings"), node=alice))
+    await until(lambda: not alice.ready)
+    unready = f"{alice.name} is not ready"
+    reason = "the init of its server for the pool 'embeddings' has not returned"
+    assert (await get(site, "/readyz")).text == f"{unready}: {reason}\n"
+    assert (await get(site, "/readyz", host="evil.example")).text == f"{unready}\n"
+    loaded.set()
+    await start
+    with alice.hold_readiness():
+        assert (await get(site, "/readyz")).text == f"{unready}: its program holds its readiness\n"
+
+
 async def test_other_websites_can_t_read_it_through_a_name_of_their_own(alice: Node) -> None:
     site = app(alice, hosts=["ops.example.com"])
     for host in ("localhost", "127.0.0.1:80", "[::1]:8000", "10.0.0.7", "OPS.example.com"):
@@ -196,16 +229,19 @@ async def test_browsers_share_the_looks_and_without_browsers_nothing_is_asked(al
     assert (await get(site, "/metrics")).status == 404, "the node of the command is nobody's business"
 
 
-async def test_only_the_page_needs_plotly(cluster, monkeypatch):
-    monkeypatch.setitem(sys.modules, "plotly", None)
+@pytest.mark.parametrize("package", ["plotly", "jinja2"])
+async def test_only_the_page_needs_more_than_starlette(cluster, monkeypatch, package):
+    monkeypatch.delitem(sys.modules, "barrel_p2p.web.site", raising=False)
+    monkeypatch.setitem(sys.modules, package, None)
     site = app(await cluster.node("alice"))
+    assert (await get(site, "/readyz")).status == 200
     assert (await get(site, "/metrics")).status == 200
     assert "needs its extra" in (await get(site, "/")).text
 
 
 def test_without_the_extra_the_error_says_what_to_install(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delitem(sys.modules, "barrel_p2p.web.site", raising=False)
-    monkeypatch.setitem(sys.modules, "jinja2", None)
+    monkeypatch.setitem(sys.modules, "starlette.applications", None)
     with pytest.raises(ConfigError, match="pip install jinja2 plotly starlette uvicorn"):
         app(Node("a@127.0.0.1"))
 

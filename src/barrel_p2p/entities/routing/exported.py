@@ -8,15 +8,14 @@ from __future__ import annotations
 from typing import Any, Final
 
 from barrel_p2p.distribution.context import ServiceContext
+from barrel_p2p.distribution.remote.timeouts import DEFAULT_TIMEOUT_MS, seconds_of
 from barrel_p2p.errors import Refused
 from barrel_p2p.process.call import call
 from barrel_p2p.process.names import entity
 from barrel_p2p.support.shown import shown
 from barrel_p2p.term.texts import text_if_valid
-from barrel_p2p.term.types import Atom
 
 MODULE: Final = "barrel_p2p_entity"
-TIMEOUT_MS: Final = 5_000  # that of gen_server:call
 
 
 class ExportedKinds:
@@ -28,18 +27,13 @@ class ExportedKinds:
     def add(self, kind: str) -> None:
         self._kinds.add(kind)
 
-    async def _call(self, kind: Any, key: Any, request: Any, timeout_ms: Any = TIMEOUT_MS) -> Any:
+    async def _call(self, kind: Any, key: Any, request: Any, timeout_ms: Any = DEFAULT_TIMEOUT_MS) -> Any:
         kind = text_if_valid(kind)
         if not isinstance(kind, str):
             raise Refused(f"the kind of an entity is an atom or a binary, not {shown(kind, 100)}")
         if kind not in self._kinds:
             name = shown(str(kind), 100)
             raise Refused(f"{self._name} doesn't export the kind {name}: call node.entities.export({name}) there")
-        if isinstance(timeout_ms, Atom) and timeout_ms == "infinity":
-            timeout = None
-        elif type(timeout_ms) is int and 0 <= timeout_ms < 1 << 32:
-            timeout = timeout_ms / 1000
-        else:
-            raise Refused(f"the timeout is a number of milliseconds or infinity, not {shown(timeout_ms, 100)}")
+        timeout = seconds_of(timeout_ms)
         # An entity must get the same key, whichever language starts it.
         return await call(entity(str(kind), text_if_valid(key)), request, timeout)
