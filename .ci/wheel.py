@@ -24,7 +24,8 @@ ROOT = Path(__file__).parents[1]
 DIST = ROOT / "dist"
 MAX_MB = 5  # a build with debug symbols has more
 ARM_GLIBC = Path("/usr/aarch64-linux-gnu")  # of Debian's package libc6-arm64-cross
-LINK = re.compile(r'(\]\(|src=")(?!https?:|#)')
+LINK = re.compile(r"\]\((?!https?:|#)")
+IMAGE = re.compile(r'(!\[[^]]*\]\(|src=")(?!https?:)')
 #: The legacy mangling, and v0, which is the default since Rust 1.97. Each has a hash of the build's options.
 QUINN_SYMBOL = re.compile(r"_ZN11quinn_proto\w+E\b|_R\w*11quinn_proto\w+")
 
@@ -57,7 +58,7 @@ def main() -> None:
     for old in [*DIST.glob("*.whl"), *DIST.glob("*.tar.gz")]:  # an image or an upload takes all that it finds there
         old.unlink()
     for machine in machines:
-        made = make_source_archive() if machine == "source" else make_wheel(machine, home)
+        made = make_source_archive(home) if machine == "source" else make_wheel(machine, home)
         print(f"dist/{made.name}")
 
 
@@ -69,10 +70,12 @@ def chosen(names: str) -> list[str]:
     return machines
 
 
-def make_source_archive() -> Path:
+def make_source_archive(home: str) -> Path:
     with tempfile.TemporaryDirectory() as directory:
         run("maturin", "sdist", "--out", directory)
         (archive,) = Path(directory).iterdir()
+        if home:
+            complete_source(archive, home)
         with tarfile.open(archive) as content:
             check_binaries(content.getnames(), expected=[])
         return Path(shutil.copy(archive, DIST))
@@ -150,13 +153,29 @@ def complete(wheel: Path, home: str) -> None:
         run("wheel", "pack", "--dest-dir", str(wheel.parent), str(content))
 
 
+def complete_source(archive: Path, home: str) -> None:
+    """Do the same for a source archive, which has the README twice, and no documentation to link to."""
+    with tempfile.TemporaryDirectory() as directory:
+        run("tar", "--extract", "--file", str(archive), "--directory", directory)
+        (content,) = Path(directory).iterdir()
+        metadata = content / "PKG-INFO"
+        metadata.write_text(published(metadata.read_text(), home))
+        readme = content / "README.md"
+        readme.write_text(with_absolute_links(readme.read_text(), home))
+        run("tar", "--create", "--gzip", "--file", str(archive), "--directory", directory, content.name)
+
+
 def published(metadata: str, home: str) -> str:
     """The metadata of the package, with absolute links."""
     head, _, readme = metadata.partition("\n\n")
     pages = {"Repository": "", "Documentation": "/blob/HEAD/docs/index.md", "Changelog": "/blob/HEAD/CHANGELOG.md"}
     urls = "".join(f"\nProject-URL: {name}, {home}{path}" for name, path in pages.items())
-    kinds = {"](": "blob", 'src="': "raw"}
-    return f"{head}{urls}\n\n" + LINK.sub(lambda found: f"{found[1]}{home}/{kinds[found[1]]}/HEAD/", readme)
+    return f"{head}{urls}\n\n{with_absolute_links(readme, home)}"
+
+
+def with_absolute_links(readme: str, home: str) -> str:
+    readme = IMAGE.sub(rf"\g<0>{home}/raw/HEAD/", readme)
+    return LINK.sub(rf"\g<0>{home}/blob/HEAD/", readme)
 
 
 def try_out(wheel: Path) -> None:

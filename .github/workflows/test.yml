@@ -45,6 +45,7 @@ jobs:
         with:
           python-version: ${{ matrix.python }}
       - run: cp .github/rust-toolchain.toml . && rustup toolchain install
-      - run: python -m pip install --constraint .ci/constraints.txt --editable ".[dev]"
+      - run: python -m pip install "pip>=25.1"  # for --group
+      - run: python -m pip install --constraint .ci/constraints.txt --editable ".[dev]" --group companions
       - run: python examples/demo/demo.py
       - run: python -m pytest -m portable

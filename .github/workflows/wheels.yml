@@ -63,6 +63,7 @@ jobs:
         with:
           name: dist-ubuntu-24.04
           path: dist
-      - run: python -m pip install --constraint .ci/constraints.txt "$(echo dist/*${{ matrix.wheel }}*.whl)[dev]"
+      - run: python -m pip install "pip>=25.1"  # for --group
+      - run: python -m pip install --constraint .ci/constraints.txt "$(echo dist/*${{ matrix.wheel }}*.whl)[dev]" --group companions
       - run: python examples/demo/demo.py
       - run: python -m pytest -m portable

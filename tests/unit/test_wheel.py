@@ -6,7 +6,9 @@ import re
 import runpy
 import subprocess
 import sys
+import tarfile
 import zipfile
+from importlib.metadata import distribution
 from pathlib import Path
 
 import pytest
@@ -69,3 +71,22 @@ def test_the_extension_gathers_no_entropy_from_jitter() -> None:
 )
 def test_the_symbols_of_a_profile_are_found_in_both_manglings(symbol: str) -> None:
     assert SCRIPT["QUINN_SYMBOL"].findall(f"Counters:\n  {symbol}:\n  _ZN4core3fmt5write17h0123E:\n") == [symbol]
+
+
+def test_the_source_archive_has_what_a_build_needs_and_no_relative_link(tmp_path: Path, monkeypatch) -> None:
+    make = SCRIPT["make_source_archive"]
+    monkeypatch.setitem(make.__globals__, "DIST", tmp_path)
+    with tarfile.open(make(HOME)) as archive:
+        files = {name.partition("/")[2]: name for name in archive.getnames()}
+        assert {".ci/train.py", ".cargo/config.toml", "THIRD-PARTY-NOTICES"} <= files.keys()
+        for name in ("PKG-INFO", "README.md"):
+            page = archive.extractfile(files[name]).read().decode()
+            assert "](docs/" not in page
+            assert f"]({HOME}/raw/HEAD/docs/images/views.svg)" in page
+
+
+def test_the_package_has_a_notice_for_each_crate() -> None:
+    crates = runpy.run_path(str(ROOT / ".ci" / "notices.py"))["crates"]()
+    notices = distribution("barrel-p2p").read_text("licenses/THIRD-PARTY-NOTICES")
+    assert any(crate.startswith("aws-lc-sys ") for crate in crates)
+    assert crates == set(re.findall(r"^Crate: (\S+ \S+)", notices, re.MULTILINE)), "run `make notices`"
