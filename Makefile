@@ -5,10 +5,12 @@ VENV   := .venv
 BIN    := $(VENV)/bin
 RUST   := $(shell find rust/src -name '*.rs') rust/build.rs rust/Cargo.toml rust/Cargo.lock
 LOCK   := .ci/constraints.txt
-PIP    := $(BIN)/python -m pip install --quiet --disable-pip-version-check
+PIP    := $(BIN)/python -m pip install --quiet --disable-pip-version-check --no-compile
+BESIDE := --no-print-directory --jobs=3  # for downloads and compilers, which can overlap. `MAKEFLAGS=` lets cargo use all cores.
 
 # How each stage starts pytest. The markers are in pyproject.toml.
 PYTEST               := $(BIN)/python -m pytest
+PYTEST_QUICK         := $(PYTEST) -m "not slow"
 PYTEST_SLOW_PATH     := TEST_FAST_PATH=off $(PYTEST) -m slow_path
 PYTEST_NEWEST_ERLANG := .ci/newest erlang -m newest_erlang
 PYTEST_NEWEST_PYTHON := .ci/newest python -m newest_python -k "not postgres"
@@ -24,23 +26,34 @@ help:
 
 ##@ For everybody
 
-setup: $(VENV)/.built  ## Make .venv and build the extension into it
-
-demo: setup  ## Twelve nodes on this machine, step by step (under 30 s once built)
+demo: extension  ## Twelve nodes on this machine, step by step (under 30 s once built)
 	@$(BIN)/python examples/demo/demo.py
 
-check: setup  ## Run this before each commit: linters, quick tests, and whether each stage of CI can start (some two minutes)
-	@.ci/run lint test-quick collect
+test: extension  ## The quick tests of Python and Rust, and each feature on real nodes (ONLY=pools: all tests of one feature)
+ifdef ONLY
+	@$(MAKE) $(BESIDE) setup erlang-if-root
+	$(PYTEST) --only $(ONLY) $(call workers,3)
+	@echo "Left out: other features, and tests that lack a program. \`make test-all\` runs them."
+else
+	@$(MAKE) $(BESIDE) test-rust $(VENV)/.compiled erlang-if-root
+	$(PYTEST_QUICK) $(call workers,3)
+	@echo "Left out: the slow tests, and those that need Elixir, PostgreSQL or another program. \`make test-all\` runs them."
+endif
 
-test: test-rust programs $(VENV)/.compiled  ## The tests of Python and Rust, without the long ones (many of them wait, so six at a time: WORKERS=6)
-	$(PYTEST) -m "not long" $(call workers,6)
+embeddings: extension $(VENV)/.embeddings  ## Serve a real model: a FastAPI front and two workers (ELIXIR=1 PORT=8000)
+	@$(BIN)/python examples/embeddings/run.py $(if $(ELIXIR),--elixir) $(if $(PORT),--port $(PORT))
+
+setup: extension $(VENV)/.packages  ## Make .venv, with the extension and all tools of development
+
+check: setup  ## Run this before each commit: linters, quick tests, and whether each stage of CI can start (some three minutes)
+	@.ci/run lint test-quick collect
 
 lint: lint-python lint-rust  ## ruff, mypy --strict, stubtest, rustfmt, clippy
 
 format: setup  ## Format Python and Rust
 	$(BIN)/ruff check --fix . ; $(BIN)/ruff format . ; cargo fmt --manifest-path rust/Cargo.toml ; cargo fmt --manifest-path rust/fuzz/Cargo.toml
 
-docs: $(VENV)/.docs  ## Build the documentation into site/, warnings are errors (`.venv/bin/zensical serve` shows it)
+docs: $(VENV)/.packages $(VENV)/.docs  ## Build the documentation into site/, warnings are errors (`.venv/bin/zensical serve` shows it)
 	@# Only Zensical's own files: its --clean would also remove the releases and tools in .cache
 	@rm -f .cache/[0-9]* .cache/autorefs.json .cache/mkdocstrings.json .cache/objects.inv
 	$(BIN)/zensical build --strict
@@ -53,10 +66,10 @@ help-all:  ## List all targets: more tests, simulations, benchmarks and releases
 
 ##@ More tests
 
-test-all: test test-long  ## `make test`, and then the long simulations and chaos runs
+test-all: test test-slow  ## `make test`, and then the slow tests. As root, it installs their programs
 
-test-quick: setup  ## The tests of `make check`
-	@$(PYTEST) -m "quick and not slow" $(call workers,3)
+test-quick: setup  ## Only the Python tests of `make test`
+	@$(PYTEST_QUICK) $(call workers,3)
 
 test-slow-path: setup programs  ## The tests of processes and calls with the fast path off, so that its twins in Python do all the work
 	@$(PYTEST_SLOW_PATH) $(call workers,6)
@@ -77,8 +90,8 @@ test-windows: setup erlang  ## Under Wine: the demo, the portable tests, and clu
 	.ci/wine python -m pytest -m portable -rsfE
 	.ci/wine run $(PYTEST) -m wine
 
-test-as-user: setup programs  ## The Python tests of `make test` for a user without root, on the system's own Python (root only)
-	.ci/as-user /usr/bin/python3 -m "not long" $(call workers,6)
+test-as-user: setup programs  ## The Python tests of `make test-all` for a user without root, on the system's own Python (root only)
+	.ci/as-user /usr/bin/python3 $(call workers,6)
 
 test-tools: setup programs  ## The slow tests of the benchmark's programs and of the models. Run them when you change these
 	@$(PYTEST) -m tools $(call workers,3)
@@ -171,7 +184,7 @@ bench-hosts: optimized bench-rivals  ## Only the table between machines, with it
 bench-one-core: optimized bench-rivals  ## The table of loopback on one core, to see what a slow machine does to the ratios
 	$(BIN)/python -m benchmarks messages --one-core
 
-bench-quick: setup erlang  ## A short run beside the rivals that are installed, compared with the committed results as ratios
+bench-quick: optimized erlang  ## A short run beside the rivals that are installed, compared with the committed results as ratios
 	$(BIN)/python -m benchmarks messages --quick
 
 bench-pool: optimized bench-rivals  ## Calls to a pool of three workers beside gRPC and NATS, also under load (some seven minutes)
@@ -183,7 +196,7 @@ bench-payloads: optimized erlang $(VENV)/.rivals  ## Calls with records beside p
 bench-tables: optimized newest  ## Maps, the registry and broadcasts on three hosts, beside Mnesia and pg (some five minutes)
 	$(BIN)/python -m benchmarks tables
 
-bench-paths: setup erlang  ## Slow and lossy paths, beside TCP with CUBIC and with BBR (root only, some fifteen minutes)
+bench-paths: optimized erlang  ## Slow and lossy paths, beside TCP with CUBIC and with BBR (root only, some fifteen minutes)
 	$(BIN)/python -m benchmarks paths
 
 bench-durable: optimized postgres restate  ## Durable calls beside replicated PostgreSQL and Restate (under three minutes)
@@ -192,10 +205,10 @@ bench-durable: optimized postgres restate  ## Durable calls beside replicated Po
 bench-channels: optimized bench-rivals  ## group_send of Django Channels beside channels_redis (some 90 seconds)
 	$(BIN)/python -m benchmarks group_send
 
-bench-handover: setup  ## One of three hosts stops with 40,000 live entities, under light load (some two minutes)
+bench-handover: optimized  ## One of three hosts stops with 40,000 live entities, under light load (some two minutes)
 	$(BIN)/python -m benchmarks handover
 
-bench-load: setup postgres  ## Three hosts at three times their capacity (some ten minutes; ONLY=embedded-new-1 takes one)
+bench-load: optimized postgres  ## Three hosts at three times their capacity (some ten minutes; ONLY=embedded-new-1 takes one)
 	$(BIN)/python -m benchmarks load $(if $(ONLY),--only $(ONLY))
 
 ##@ A release
@@ -206,12 +219,16 @@ release-check:  ## All checks of a release (root only, some hours)
 	$(MAKE) workloads SEEDS=50
 	for seed in 1 2 3 4 5; do $(MAKE) chaos-entities SEED=$$seed || exit; done
 	$(MAKE) optimized
-	for loop in asyncio uvloop; do TEST_LOOP=$$loop $(MAKE) test || exit; done
+	for loop in asyncio uvloop; do TEST_LOOP=$$loop $(MAKE) test test-slow-real-time || exit; done
 
 lock: setup  ## Lock the versions of the development tools, after a change of pyproject.toml (UPGRADE=1 takes the newest)
 	@$(PIP) uv
 	$(BIN)/uv pip compile --quiet --universal --python-version 3.11 --no-annotate --custom-compile-command "make lock" \
-	    $(addprefix --extra ,dev docs mutate wheel) --group companions $(if $(UPGRADE),--upgrade) --output-file $(LOCK) pyproject.toml
+	    $(addprefix --extra ,dev docs mutate wheel) --group companions --group embeddings $(if $(UPGRADE),--upgrade) --output-file $(LOCK) pyproject.toml
+
+notices:  ## Collect the licenses of the crates for the wheels, after a change of rust/Cargo.lock
+	cargo install --quiet --locked --debug --root .cache/tools cargo-bundle-licenses
+	$(PYTHON) .ci/notices.py .cache/tools/bin/cargo-bundle-licenses
 
 audit: setup  ## Known vulnerabilities of the Rust and Python packages, from the databases of RustSec and PyPI
 	@command -v cargo-audit >/dev/null || cargo install --locked cargo-audit
@@ -239,19 +256,19 @@ lint-rust: setup
 	@# clippy links nothing, so it is spared the build of libFuzzer
 	CUSTOM_LIBFUZZER_PATH=/dev/null cargo clippy --locked --release --manifest-path rust/fuzz/Cargo.toml --target-dir rust/target -- -D warnings
 
-test-rust: setup
-	cargo test --profile quick --locked --quiet --manifest-path rust/Cargo.toml
+test-rust: extension
+	MAKEFLAGS= cargo test --profile quick --locked --quiet --manifest-path rust/Cargo.toml
 
-build-rust-tests: setup
+build-rust-tests: extension
 	cargo test --profile quick --locked --quiet --manifest-path rust/Cargo.toml --no-run
 
-test-long: test-long-cpu-bound test-long-real-time
+test-slow: test-slow-cpu-bound test-slow-real-time
 
-test-long-cpu-bound: setup programs
-	$(PYTEST) -m "cpu_bound and long" $(call workers,auto)
+test-slow-cpu-bound: setup programs
+	$(PYTEST) -m "cpu_bound and slow" $(call workers,auto)
 
-test-long-real-time: setup programs
-	$(PYTEST) -m "long and not cpu_bound" $(call workers,6)
+test-slow-real-time: setup programs
+	$(PYTEST) -m "slow and not cpu_bound" $(call workers,6)
 
 test-newest-erlang: setup newest
 	$(PYTEST_NEWEST_ERLANG) $(call workers,4)
@@ -269,26 +286,40 @@ newest:
 releases: setup
 	@$(BIN)/python tests/upgrade/releases.py
 
-c-libraries:  # the longest part of the build, which needs no Python package
-	@cargo build --profile quick --locked --quiet --manifest-path rust/Cargo.toml -p aws-lc-sys -p libsqlite3-sys
+extension:
+	@.ci/check-tools "$(PYTHON)"
+	@$(MAKE) $(BESIDE) --silent $(VENV)/.built
 
-$(VENV)/.packages: pyproject.toml $(LOCK)
+$(VENV)/.created:
 	@.ci/check-tools "$(PYTHON)"
 	@$(BIN)/python -c "import tomllib" 2> /dev/null || rm -rf $(VENV)  # one of an older Python would keep that Python
-	@echo "making $(VENV) and installing the Python packages into it"
+	@echo "making $(VENV)"
 	@$(PYTHON) -m venv $(VENV)
-	@$(BIN)/python .ci/requirements.py dependencies dev companions > $(VENV)/requirements.txt
+	@touch $@
+
+$(VENV)/.core: pyproject.toml $(LOCK) | $(VENV)/.created
+	@$(BIN)/python .ci/requirements.py build dependencies > $(VENV)/core.txt
+	@$(PIP) -c $(LOCK) -r $(VENV)/core.txt
+	@touch $@
+
+$(VENV)/.packages: $(VENV)/.core
+	@echo "installing the tools of development into $(VENV)"
+	@$(BIN)/python .ci/requirements.py dependencies dev companions embeddings > $(VENV)/requirements.txt
 	@$(PIP) -c $(LOCK) -r $(VENV)/requirements.txt
-	@touch $@
+	@touch $@ $(VENV)/.test $(VENV)/.embeddings
 
-$(VENV)/.built: $(RUST) | $(VENV)/.packages
-	@echo "building the Rust extension (two to four minutes the first time)"
+rust/target/.c-libraries:  # They need no Python package, so they compile while pip works.
+	@echo "building the Rust extension (one to three minutes the first time)"
+	@MAKEFLAGS= cargo build --profile quick --locked --manifest-path rust/Cargo.toml -p aws-lc-sys -p libsqlite3-sys
+	@mkdir -p $(@D) && touch $@
+
+$(VENV)/.built: $(RUST) THIRD-PARTY-NOTICES | $(VENV)/.core rust/target/.c-libraries
 	@rm -f $(VENV)/.optimized
-	@$(BIN)/maturin develop --profile quick --locked > $(VENV)/build.log 2>&1 || { cat $(VENV)/build.log; exit 1; }
+	@MAKEFLAGS= $(BIN)/maturin develop --profile quick --locked
 	@touch $@
 
-$(VENV)/.compiled: | setup  # else all workers would compile the same tests at the same time
-	@$(PYTEST) $(COLLECT)
+$(VENV)/.compiled: | $(VENV)/.test  # else all workers would compile the same tests at the same time
+	@$(PYTEST_QUICK) $(COLLECT)
 	@touch $@
 
 $(VENV)/.optimized: $(VENV)/.packages $(RUST) .ci/train.py
@@ -301,14 +332,17 @@ $(VENV)/.optimized: $(VENV)/.packages $(RUST) .ci/train.py
 erlang:
 	@.ci/install-programs Erlang Elixir iproute2
 
+erlang-if-root:
+	@[ "$$(id -u)" -ne 0 ] || .ci/install-programs Erlang || true
+
 postgres:
 	@.ci/install-programs PostgreSQL PgBouncer
 
 programs:  # only root can install them; the tests that lack one are skipped, and counted at the end
 	@[ "$$(id -u)" -ne 0 ] || .ci/install-programs || true
 
-$(VENV)/.docs $(VENV)/.mutate $(VENV)/.wheel: $(VENV)/.%: pyproject.toml $(VENV)/.packages
-	@echo "installing the tools for \`make $*\` into $(VENV)"
+$(addprefix $(VENV)/.,docs embeddings mutate test wheel): $(VENV)/.%: $(VENV)/.core
+	@echo "installing the packages for \`make $*\` into $(VENV)"
 	@$(BIN)/python .ci/requirements.py $* > $(VENV)/$*.txt
 	@$(PIP) -c $(LOCK) -r $(VENV)/$*.txt
 	@touch $@

@@ -28,7 +28,7 @@ from hypothesis import HealthCheck, Phase, settings
 
 from barrel_p2p.support.log_limit import LIMIT
 from barrel_p2p.testing.memory import directory_in_memory
-from harness import async_tests, cpu_timeout, needs, pauses, slow_path, stages
+from harness import async_tests, cpu_timeout, needs, pauses, slow_path, stages, tiers
 from harness.async_tests import async_fixture
 from harness.cluster import Cluster, new_cluster
 from harness.erlang.nodes import Epmd
@@ -59,6 +59,10 @@ if (memory := directory_in_memory()) and not os.statvfs(memory).f_flag & os.ST_N
 
 # The schedulers of Erlang nodes spin before they sleep, which takes the cores from other tests.
 os.environ["ERL_AFLAGS"] = "+sbwt none +sbwtdcpu none +sbwtdio none"
+
+
+def pytest_addoption(pluginmanager: pytest.PytestPluginManager) -> None:
+    pluginmanager.register(tiers)  # It has options of its own.
 
 
 def pytest_configure(config: pytest.Config) -> None:

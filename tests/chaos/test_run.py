@@ -11,8 +11,9 @@ from chaos.run import run
 from harness.net.slow_link import Shape
 from harness.net.wire import skip_without_namespaces
 
+pytestmark = pytest.mark.slow
 
-@pytest.mark.long
+
 def test_nodes_keep_their_promises_whatever_breaks(tmp_path: Path) -> None:
     """This seed draws six kinds of faults: kill, restart, new address, clock jump, one-way cut and bridge."""
     plan = [

@@ -81,7 +81,7 @@ def test_each_benchmark_has_its_own_help(name: str) -> None:
     assert text.startswith("usage: ") and "NAME --help" not in text
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_each_load_is_offered_and_a_rate_that_was_not_kept_is_marked(tmp_path: Path) -> None:
     part = measured("load", "--tiny", "--only", "embedded-hot-1", into=tmp_path / "load.json")["embedded-hot-1"]
     assert part["capacity_s"] > 0 and part["rows"][1]["goodput"] <= 1
@@ -111,6 +111,7 @@ def test_each_payload_is_measured_beside_pickle(tmp_path: Path) -> None:
     assert counts["operation_us", "ours"] == 13
 
 
+@pytest.mark.slow
 def test_a_pool_is_measured_with_one_caller_and_with_fifty(tmp_path: Path) -> None:
     figures = measured("pool", "--seconds", "0.05", "--rounds", "1", into=tmp_path / "pool.json")
     assert [row["figure"] for row in figures["load"] if row["system"] == "pool"] == ["p99", "goodput"]

@@ -21,6 +21,8 @@ from cluster.node.test_slots import Counter
 from harness.async_tests import async_fixture
 from harness.waiting import LIMIT, until
 
+pytestmark = pytest.mark.slow
+
 END = {"type": "end"}
 
 
@@ -297,7 +299,6 @@ def test_a_send_after_the_end_of_the_main_thread_warns(tmp_path):
     assert done.stderr.startswith("a message to room is lost")
 
 
-@pytest.mark.long
 async def test_a_reader_in_many_groups_loses_nothing(layers, monkeypatch):
     monkeypatch.setattr("barrel_p2p.contrib.inboxes.STUCK_S", LIMIT)  # for a pause of the machine
     (layer,) = await layers(1)

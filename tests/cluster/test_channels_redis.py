@@ -17,7 +17,7 @@ from barrel_p2p.contrib.channels import ChannelLayer
 from harness import needs
 from harness.waiting import block_until, until
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 
 @pytest.fixture

@@ -224,7 +224,7 @@ def containers(tmp_path: Path) -> Iterator[Containers]:
         yield Containers(switch.hosts, tmp_path, stack)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_no_call_is_lost_while_containers_are_replaced_and_updated(containers: Containers) -> None:
     caller, spare = 4, 3
     for number in range(3):
@@ -250,7 +250,7 @@ def test_no_call_is_lost_while_containers_are_replaced_and_updated(containers: C
     assert containers.init(0) == "the cluster was initialized already\n", "no disk of the first start is left"
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_the_first_pod_becomes_ready_although_dns_has_no_record_at_its_start(tmp_path: Path) -> None:
     skip_without_namespaces()
     with Switch(2) as switch, ExitStack() as stack:
@@ -265,7 +265,7 @@ def test_the_first_pod_becomes_ready_although_dns_has_no_record_at_its_start(tmp
         assert pods.init(0) == "the cluster is initialized\n"
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("prefix", ["10.99.0.", "fd99::"], ids=["IPv4", "IPv6 only"])
 def test_the_pods_of_a_stateful_set_keep_their_volumes_and_lose_no_call(tmp_path: Path, prefix: str) -> None:
     skip_without_namespaces()
@@ -298,6 +298,7 @@ def test_the_pods_of_a_stateful_set_keep_their_volumes_and_lose_no_call(tmp_path
         assert pods.program(3, "barrel", "ping", name, HOME=home, XDG_DATA_HOME=home).wait(100) == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("hosts", "host"),
     [

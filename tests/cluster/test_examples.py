@@ -24,6 +24,8 @@ from harness.cli.shell import BARREL
 from harness.paths import ROOT
 from harness.waiting import block_until
 
+pytestmark = pytest.mark.slow
+
 Start = Callable[..., subprocess.Popen[str]]
 
 
@@ -58,7 +60,6 @@ def quoted(page: str, program: Path) -> bool:
     return f"```python\n# {program.name}\n{program.read_text()}```" in (ROOT / "docs" / "how-to" / page).read_text()
 
 
-@pytest.mark.long
 def test_the_web_server_survives_the_death_of_the_node_that_it_calls(tmp_path: Path, start: Start) -> None:
     for program in (ROOT / "examples" / "web").glob("*.py"):
         shutil.copy(program, tmp_path)
@@ -98,7 +99,6 @@ def test_the_web_server_survives_the_death_of_the_node_that_it_calls(tmp_path: P
     block_until(lambda: visits(reloading) < 0)
 
 
-@pytest.mark.long
 def test_no_job_is_lost_with_a_node(tmp_path: Path, start: Start) -> None:
     primes = ROOT / "examples" / "pool" / "primes.py"
     shutil.copy(primes, tmp_path)
@@ -114,7 +114,6 @@ def test_no_job_is_lost_with_a_node(tmp_path: Path, start: Start) -> None:
     assert program.wait() == 0
 
 
-@pytest.mark.long
 def test_django_calls_an_entity_from_forked_workers(tmp_path: Path, start: Start) -> None:
     example = ROOT / "examples" / "django"
     for program in example.glob("*.py"):
@@ -145,7 +144,6 @@ def test_django_calls_an_entity_from_forked_workers(tmp_path: Path, start: Start
     assert clients() == 0  # each worker has stopped its node
 
 
-@pytest.mark.long
 def test_orders_stay_exact_when_their_caller_and_a_host_are_killed_together(tmp_path: Path, start: Start) -> None:
     for program in (ROOT / "examples" / "orders").glob("*.py"):
         shutil.copy(program, tmp_path)

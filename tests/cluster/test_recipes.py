@@ -29,6 +29,7 @@ ELSEWHERE = [
     ("how-to/observe.md", "def metrics_of"),  # test_workers.py
     ("how-to/observe.md", "around_calls"),  # test_other_libraries.py
     ("reference/gen_server.md", "class Mailer"),
+    ("how-to/serve-a-model.md", ""),  # test_embeddings.py
     ("how-to/test-a-cluster.md", "# test_"),  # testing/test_pytest_plugin.py
     ("how-to/web.md", "# web.py"),  # test_examples.py
     ("how-to/web.md", "# shop.py"),
@@ -91,6 +92,7 @@ async def test_a_transfer_moves_money_once() -> None:
         assert [await account.ref(key, timeout=LIMIT).deposit(0) for key in ("ann", "ben")] == [-5, 5]
 
 
+@pytest.mark.slow
 async def test_a_cart_expires_and_a_report_is_written_within_a_day() -> None:
     cart, reports = (await run(block("reference/reminders.md", "class Cart")))["Cart"], asyncio.Queue()
     async with LocalCluster(1) as cluster:
@@ -104,6 +106,7 @@ async def test_a_cart_expires_and_a_report_is_written_within_a_day() -> None:
         assert not reports.empty()
 
 
+@pytest.mark.slow
 async def test_a_worker_hosts_carts_and_a_handler_calls_them() -> None:
     from fastapi import FastAPI
 
@@ -125,7 +128,7 @@ async def test_the_handler_of_a_cart_answers_503_without_its_store(world) -> Non
     assert await host.run(handler["add_to_cart"], "ben", "jam") == 503
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_carts_are_kept_in_postgres() -> None:
     cart, code = await cart_class(), block("how-to/postgres.md", "store=")
     with Postgres() as server:
@@ -237,7 +240,7 @@ assert os.listdir("data")
 }
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("name", SCRIPTS)
 def test_script(name: str) -> None:
     Path("images.py").write_text("def resize(*arguments): return arguments")

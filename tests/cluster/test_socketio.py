@@ -17,6 +17,8 @@ from barrel_p2p import ConfigError
 from barrel_p2p.contrib.socketio import Manager
 from harness.waiting import block_until
 
+pytestmark = pytest.mark.slow
+
 OPTIONS = '"web-{slot}@127.0.0.1", slots=4, cookie="secret"'
 SERVER = f"""
 import socketio
@@ -62,7 +64,6 @@ class Browser:
         return head, json.loads(body)
 
 
-@pytest.mark.long
 def test_rooms_and_acknowledgements_cross_workers_and_ctrl_c_is_quiet(tmp_path):
     (tmp_path / "server.py").write_text(SERVER)
     logs = [tmp_path / f"{name}.log" for name in ("one", "two")]

@@ -89,6 +89,7 @@ async def test_threads_share_one_node_that_starts_at_the_first_use(options: dict
     await asyncio.to_thread(program)
 
 
+@pytest.mark.slow
 async def test_casts_keep_their_order_and_wait_for_a_congested_channel(options: dict[str, Any]) -> None:
     def program() -> None:
         with barrel_p2p.sync.client(send_high_water=1 << 16, send_hard_limit=1 << 20, **options) as cluster:
@@ -196,6 +197,7 @@ cluster.cast(DESK, before)
 """
 
 
+@pytest.mark.slow
 async def test_each_forked_worker_has_its_own_node_and_its_exit_loses_no_cast(
     options: dict[str, Any], tmp_path: Path
 ) -> None:
@@ -229,6 +231,7 @@ cluster.cast(DESK, "before the exit")
 """
 
 
+@pytest.mark.slow
 async def test_greenlets_of_gevent_call_at_once_and_see_no_event_loop(options: dict[str, Any]) -> None:
     words = [sys.executable, "-c", GEVENT, options["cookie"], options["discovery_dir"]]
     done = await asyncio.to_thread(subprocess.run, words, capture_output=True, text=True, timeout=60)

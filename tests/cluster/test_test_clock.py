@@ -14,7 +14,7 @@ from barrel_p2p.testing import LocalCluster, calendar
 HOUR = 3600
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_a_day_runs_in_order(caplog):
     events, hours, starts = [], [], []
 
@@ -58,6 +58,7 @@ async def test_a_day_runs_in_order(caplog):
         assert events[-9:] == [24, 24.25, 24.5, 25, 25.25, 25.5, 26, 26.25, 26.5]
 
 
+@pytest.mark.slow
 async def test_time_goes_on_beside_a_handler_that_hangs_or_fails(monkeypatch, caplog):
     monkeypatch.setattr(calendar, "PATIENCE_S", 1.0)
     runs = []
@@ -91,7 +92,7 @@ async def test_time_goes_on_beside_a_handler_that_hangs_or_fails(monkeypatch, ca
     assert "advance goes on while a handler still runs" in caplog.text
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_the_clock_waits_for_a_failover():
     runs = []
 
@@ -120,6 +121,7 @@ async def test_the_clock_waits_for_a_failover():
         assert set(runs) == set(range(12))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_date_frozen", [False, True])
 async def test_the_real_time_of_handlers_and_concurrent_methods_does_not_count(is_date_frozen, monkeypatch):
     if is_date_frozen:

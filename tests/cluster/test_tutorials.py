@@ -68,7 +68,7 @@ class Prompt:
         block_until(answers, 60)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_first_cluster(tmp_path: Path) -> None:
     """Types each command and each line of the page."""
     (program,) = blocks("first-cluster.md", "python")
@@ -111,7 +111,7 @@ async def voters():
 """
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_the_web_service_keeps_its_cart_when_its_node_is_killed(tmp_path: Path) -> None:
     """Follows the commands of the page, but on free ports."""
     (program,) = blocks("web-service.md", "python")

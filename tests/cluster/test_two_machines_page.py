@@ -17,6 +17,8 @@ from harness.net.wire import Host
 from harness.paths import ROOT
 from harness.waiting import block_until
 
+pytestmark = pytest.mark.slow
+
 PAGE = (ROOT / "docs/tutorials/two-machines.md").read_text().replace("10.0.0.", "10.99.0.")
 FILES = dict(re.findall(r"^```(?:python|toml)\n# (\S+)\n(.*?)^```", PAGE, re.MULTILINE | re.DOTALL))
 PATH = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
@@ -64,7 +66,6 @@ class Machine:
         return sum(map(float, counts))
 
 
-@pytest.mark.long
 def test_the_archive_takes_uploads_obeys_its_flag_and_outlasts_an_outage(tmp_path: Path) -> None:
     with Switch(2) as switch, ExitStack() as stack:
         first, second = (Machine(host, tmp_path / host.address) for host in switch.hosts)

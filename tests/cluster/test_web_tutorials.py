@@ -85,7 +85,7 @@ def test_an_example_is_short(name: str, most: int) -> None:
     assert 0 < len(lines) <= most
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_an_agent_streams_through_an_update_and_wakes_after_a_restart(programs: Programs) -> None:
     def start(*names: str) -> dict[str, str]:
         for name in names:
@@ -137,7 +137,7 @@ def test_an_agent_streams_through_an_update_and_wakes_after_a_restart(programs: 
     block_until(lambda: status(urls["one"])["history"][-2:] == ["You said: bye ", "Is there anything else?"], 90)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_the_chat_goes_on_in_a_browser_while_the_node_of_its_room_is_killed(programs: Programs) -> None:
     chromium = needs.program("chromium")
     from playwright.sync_api import expect, sync_playwright
@@ -179,7 +179,7 @@ def test_the_chat_goes_on_in_a_browser_while_the_node_of_its_room_is_killed(prog
         expect(ann.locator("#online")).to_have_text("ann")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_two_browsers_talk_through_channels_while_a_third_worker_is_killed(programs: Programs) -> None:
     chromium = needs.program("chromium")
     from playwright.sync_api import expect, sync_playwright
@@ -215,7 +215,7 @@ def test_two_browsers_talk_through_channels_while_a_third_worker_is_killed(progr
             assert all(line.startswith("INFO:") for line in programs.log(name)[before:].splitlines())
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_fleet_scales_and_restarts_without_a_failed_request_and_shows_its_sickness(programs: Programs) -> None:
     from playwright.sync_api import expect, sync_playwright
 

@@ -23,7 +23,7 @@ from harness.waiting import block_until
 #: For the start of one worker. Its imports compute for two seconds, on cores that it shares with other tests.
 START_S = 90
 
-pytestmark = pytest.mark.timeout(8 * START_S)
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(8 * START_S)]
 
 SHOP = """
 import os
@@ -141,7 +141,6 @@ def shop(tmp_path):
     print(shop.log())
 
 
-@pytest.mark.long
 def test_each_user_has_one_cart_while_the_workers_of_uvicorn_die_reload_and_change_in_number(shop):
     # uvicorn abandons a reload if a new worker doesn't start within this timeout.
     words = ("uvicorn", "--port", "0", "--timeout-worker-healthcheck", str(START_S), "--no-access-log", "--workers")
@@ -170,7 +169,6 @@ def test_each_user_has_one_cart_while_the_workers_of_uvicorn_die_reload_and_chan
         shop.shop_until(workers)
 
 
-@pytest.mark.long
 def test_gunicorn_reloads_with_fewer_workers_than_slots(shop):
     """It stops the old workers at once. With a single one, no other host could keep the states meanwhile."""
     shop.start(4, "gunicorn", "--bind", "127.0.0.1:0", "--worker-class", "asgi", "--preload")

@@ -10,6 +10,8 @@ from guarantees.hosts import each, until
 from guarantees.promises import holds, promise
 from harness.names import many
 
+pytestmark = pytest.mark.slow
+
 NAMES = many(17)
 CONTESTED = [("contested", name) for name in NAMES[:3]]  # several nodes stand for these at the same time
 
@@ -65,7 +67,6 @@ async def never_two_leaders(hosts, names):
     assert not doubles, "two nodes led at once"
 
 
-@pytest.mark.long
 @promise("election", "first-leader", "one-leader", "tokens", "handover", "failover")
 @pytest.mark.machines(4)
 async def test_each_way_to_end_a_leader_without_a_quorum(site):
@@ -99,7 +100,6 @@ async def test_a_node_whose_contact_is_down_leads_for_itself(site):
     await leads(alone)
 
 
-@pytest.mark.long
 @promise(
     "election",
     "first-leader-quorum",
@@ -141,7 +141,6 @@ async def test_each_way_to_end_a_leader_with_a_quorum(site):
     holds(not as_slow_as_a_kill, "a successor waited for the lease of a leader that had resigned, ended or stopped")
 
 
-@pytest.mark.long
 @promise("election", "partition-quorum")
 @pytest.mark.machines(3)
 async def test_a_client_does_not_help_a_minority_to_a_leader(site):
@@ -155,7 +154,6 @@ async def test_a_client_does_not_help_a_minority_to_a_leader(site):
     holds(not await doubly_led(hosts, ["feed reader"]), "both sides have a leader")
 
 
-@pytest.mark.long
 @promise("election", "tokens-quorum", "tokens")
 @pytest.mark.machines(3)
 async def test_tokens_grow_when_the_clocks_are_corrected(site):

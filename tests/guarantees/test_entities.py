@@ -20,6 +20,8 @@ from harness.names import STATES, many
 from harness.stories import story
 from harness.waiting import within
 
+pytestmark = pytest.mark.slow
+
 KEYS = many(34)
 FEW_KEYS = KEYS[:8]
 
@@ -62,7 +64,6 @@ async def read(caller, keys=KEYS):
     return states
 
 
-@pytest.mark.long
 @promise("entities", "one-process", "at-most-once", "order", "changing-pid", "speed")
 @pytest.mark.machines(4)
 async def test_entities_move_under_load_while_a_host_joins_and_another_stops(site):
@@ -129,7 +130,6 @@ async def test_calls_and_saves_when_processes_and_a_host_are_killed(site):
     ]
 
 
-@pytest.mark.long
 @promise("entities", "one-history")
 @pytest.mark.machines(3)
 async def test_a_host_with_a_blocked_event_loop_forks_no_history(site, tmp_path):
@@ -160,7 +160,6 @@ async def test_a_host_with_a_blocked_event_loop_forks_no_history(site, tmp_path)
     holds(not forks, f"two processes saved and answered for {forks} of {len(keys)} keys")
 
 
-@pytest.mark.long
 @promise("entities", "one-process")
 @promise("election", "one-leader")
 async def test_a_large_message_on_a_slow_link_doubles_no_entity_and_no_leader(site):
@@ -211,7 +210,6 @@ async def out_of_reach(caller, *missing):
     await until(all_say_so)
 
 
-@pytest.mark.long
 @promise("entities", "durable-saves")
 @pytest.mark.machines(3)
 async def test_the_contact_node_may_die_and_restart(site):
@@ -235,7 +233,6 @@ async def test_the_contact_node_may_die_and_restart(site):
     await nothing_is_lost(others[0], acknowledged)
 
 
-@pytest.mark.long
 @promise("entities", "durable-saves", "unknown-is-not-empty")
 @pytest.mark.machines(3)
 async def test_the_host_that_stopped_first_starts_first_and_waits_for_the_last(site):
@@ -252,7 +249,6 @@ async def test_the_host_that_stopped_first_starts_first_and_waits_for_the_last(s
     assert await read(first) == [[host.name for host in hosts]] * len(KEYS)
 
 
-@pytest.mark.long
 @promise("entities", "unknown-is-not-empty", "lost-disks")
 @pytest.mark.machines(3)
 async def test_a_host_waits_for_two_lost_disks_until_an_operator_forgets_them(site):
@@ -274,7 +270,6 @@ async def test_a_host_waits_for_two_lost_disks_until_an_operator_forgets_them(si
     await add(survivor, "after")
 
 
-@pytest.mark.long
 @promise("entities", "rolling-update")
 @pytest.mark.machines(5)
 async def test_all_hosts_are_replaced_by_hosts_with_empty_disks_under_load(site):
@@ -337,7 +332,6 @@ async def test_no_call_crosses_a_broken_path(site):
     assert await read(near) == [["before"]] * len(KEYS)
 
 
-@pytest.mark.long
 @promise("entities", "broken-path")
 @pytest.mark.machines(3)
 async def test_entities_leave_the_ends_of_a_broken_path_over_tcp(site):

@@ -23,7 +23,7 @@ from guarantees.promises import holds, promise
 from harness.logs import BLOCKED_LOOP
 from harness.waiting import until
 
-pytestmark = pytest.mark.newest_python
+pytestmark = [pytest.mark.slow, pytest.mark.newest_python]
 
 #: Each sequence has a cluster of its own, whose host stops gracefully during the last way.
 SEQUENCES = [["return", "again", "refuse", "slow", "hang"], ["group", "crash", "exit", "catch"]]

@@ -89,6 +89,7 @@ async def check_complaints(bench):
     holds(not bench.complaints(), "\n".join(bench.complaints()))
 
 
+@pytest.mark.slow
 @promise("node", "tasks", "turns", "waits-end", "no-effect", "ended-process", "cancellation")
 @pytest.mark.cpu_bound
 @rows(SIMULATED)
@@ -97,7 +98,7 @@ def test_simulated_nodes(operation, caplog):
     World().play(lambda world: partitioned_cluster(operation, Bench(world, caplog)))
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("scenario", [healthy_cluster, partitioned_cluster])
 @rows(REAL)
 async def test_real_nodes(operation, scenario, caplog):
@@ -110,13 +111,13 @@ def postgres():
         yield server
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @rows(WITH_POSTGRES)
 async def test_real_nodes_with_postgres(operation, postgres, caplog):
     await healthy_cluster(operation, Bench(None, caplog, entity_store=postgres.new_schema()))
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_a_wait_for_a_database_that_is_down_ends_with_the_node(cluster, caplog):
     with Postgres() as server:
         node = await cluster.node("alice", entity_store=server.new_schema())
@@ -168,6 +169,7 @@ async def test_a_map_of_a_stopped_node_does_not_wait_for_its_cluster(world):
         await host.run(clean_up)
 
 
+@pytest.mark.slow
 async def test_operations_refuse_other_threads(caplog):
     bench = Bench(None, caplog)
     async with bench.running(("entities", "backup")):
@@ -204,7 +206,6 @@ def public_coroutines():
         yield from (f"{title}.{name}" for name, one in members.items() if name[0] != "_" and may_wait(one))
 
 
-@pytest.mark.quick
 def test_each_public_coroutine_has_a_row():
     public = {name for name in public_coroutines() if not re.fullmatch(CALLBACKS, name)}
     with_rows = {operation.name.partition(",")[0] for operation in OPERATIONS}

@@ -12,6 +12,8 @@ from guarantees.program import contents, open_map, put, remove
 from guarantees.promises import promise
 from harness.names import STATES, many, nth
 
+pytestmark = pytest.mark.slow
+
 KEYS = many(340)
 HOUR_S = 3600
 on_disk = partial(open_map, persist=True)

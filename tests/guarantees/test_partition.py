@@ -12,11 +12,12 @@ from guarantees.promises import promise
 from guarantees.test_election import doubly_led, grow, leads, never_two_leaders
 from harness.names import STATES, many
 
+pytestmark = pytest.mark.slow
+
 NAMES = many(17)
 VOTED = [("voted", name) for name in NAMES[:4]]
 
 
-@pytest.mark.long
 @promise("election", "partition", "partition-quorum", "tokens", "token-after-partition")
 @promise("placement", "changing-owner")
 @promise("reminders", "split-cluster")

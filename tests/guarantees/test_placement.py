@@ -14,10 +14,11 @@ from guarantees.promises import promise
 from harness.names import many
 from harness.paths import VECTORS
 
+pytestmark = pytest.mark.slow
+
 KEYS = many(500)
 
 
-@pytest.mark.long
 @promise("placement", "same-owner", "minimal-moves", "changing-owner")
 @pytest.mark.machines(4)
 async def test_keys_move_only_to_a_node_that_comes_and_from_a_node_that_goes(site):

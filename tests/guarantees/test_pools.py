@@ -13,6 +13,7 @@ from harness.pools import POOL, Worker, failures, fleet, pid_on, series, traffic
 from harness.stories import story
 
 
+@pytest.mark.slow
 @promise("pools", "fewest-open-calls")
 @story
 async def test_a_call_goes_to_the_instance_with_the_fewest_open_calls_and_streams(world):
@@ -29,6 +30,7 @@ async def test_a_call_goes_to_the_instance_with_the_fewest_open_calls_and_stream
     assert others == {host.name for host in workers} - {streaming}
 
 
+@pytest.mark.slow
 @promise("pools", "last-choice")
 @pytest.mark.parametrize("fault", ["handler", "loop", "link"])
 @story
@@ -127,6 +129,7 @@ async def test_a_server_is_offered_after_its_init_its_join_and_its_maps(world):
     assert await seed.run(call, POOL, "flag") is True
 
 
+@pytest.mark.slow
 @promise("pools", "expired-calls")
 @pytest.mark.parametrize("is_local", [False, True])
 @story
@@ -162,6 +165,7 @@ async def test_an_exception_fails_only_its_own_call(world, is_local):
     assert await bystander == worker.name and pid_on(worker) == pid
 
 
+@pytest.mark.slow
 @promise("pools", "rolling-update")
 @story
 async def test_a_rolling_restart_with_a_slow_init_loses_no_call(world):
@@ -182,6 +186,7 @@ async def test_a_rolling_restart_with_a_slow_init_loses_no_call(world):
     assert not await failures(await calls) and len(log) == 8 * 35
 
 
+@pytest.mark.slow
 @promise("pools", "calls-move")
 @pytest.mark.parametrize("name", ["alone", "limited"])
 @story
@@ -194,6 +199,7 @@ async def test_added_workers_share_a_backlog(world, name):
     assert len(shares) == 3 and min(shares.values()) >= 17 and len(log) == 60
 
 
+@pytest.mark.slow
 @promise("pools", "late-calls")
 @pytest.mark.parametrize("name", ["alone", "limited"])
 @story
@@ -210,6 +216,7 @@ async def test_an_overloaded_pool_answers_at_its_capacity(world, name):
     assert not await failures(patient)
 
 
+@pytest.mark.slow
 @promise("pools", "failures")
 @story
 async def test_an_instance_that_fails_at_once_gets_few_calls_until_it_recovers(world):
@@ -226,6 +233,7 @@ async def test_an_instance_that_fails_at_once_gets_few_calls_until_it_recovers(w
     assert (await asyncio.gather(*(caller.run(call, POOL, 0.1) for _ in range(30)))).count(caller.name) == 10
 
 
+@pytest.mark.slow
 @promise("pools", "failures")
 @story
 async def test_the_batch_after_a_timeout_uses_all_instances(world):

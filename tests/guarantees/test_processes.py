@@ -10,8 +10,9 @@ from guarantees import program
 from guarantees.hosts import until
 from guarantees.promises import promise
 
+pytestmark = pytest.mark.slow
 
-@pytest.mark.long
+
 @promise("what-it-is", "order", "at-most-once", "backpressure")
 async def test_a_sender_waits_for_a_slow_receiver_and_keeps_its_order(site):
     sizes = [0, 300_000, 40, 1_500, 70_000] * 400  # 150 MB

@@ -6,12 +6,8 @@ import importlib
 from collections import Counter
 from pathlib import Path
 
-import pytest
-
 from guarantees.promises import documented, items_of
 from harness.pages import anchors
-
-pytestmark = pytest.mark.quick
 
 #: Warnings, advice and definitions. No behaviour of the library could contradict them.
 NO_PROMISE = {

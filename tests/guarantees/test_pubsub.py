@@ -12,6 +12,8 @@ from guarantees.program import hear_topic, publish
 from guarantees.promises import promise
 from harness.names import STATES, TEXTS
 
+pytestmark = pytest.mark.slow
+
 
 async def subscribed(*hosts):
     await each(hosts, hear_topic)

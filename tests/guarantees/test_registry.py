@@ -26,6 +26,7 @@ def all_see(hosts, *pids):
     return all({service.pid for service in host.node.registry.lookup("mail")} == set(pids) for host in hosts)
 
 
+@pytest.mark.slow
 @promise("registry", "reaches-all")
 @story
 async def test_a_name_reaches_distant_nodes_and_later_ones(world):
@@ -72,6 +73,7 @@ async def test_a_service_that_has_ended_does_not_stay_for_a_lease(world, end):
     await world.until(lambda: all_see(hosts), within=4)
 
 
+@pytest.mark.slow
 @promise("registry", "partition")
 @story
 async def test_each_side_of_a_partition_has_its_own_services_until_the_sides_merge(world):

@@ -13,6 +13,8 @@ from guarantees.promises import holds, promise
 from harness.names import STATES, many
 from harness.waiting import within
 
+pytestmark = pytest.mark.slow
+
 KEYS = many(51)
 
 
@@ -24,7 +26,6 @@ async def all_fire(hosts, keys):
     await until(lambda: fired(*hosts).keys() >= set(keys), 60)
 
 
-@pytest.mark.long
 @promise("reminders", "exactly-once", "concurrent-writers")
 @promise("reminder-subscribers", "no-listener", "unfinished-work")
 @pytest.mark.machines(4)
@@ -56,7 +57,6 @@ async def test_each_reminder_fires_once_while_a_node_joins(site):
         assert owner == deaf.name or key in fired(*(host for host in listeners if host.name == owner))
 
 
-@pytest.mark.long
 @promise("reminders", "at-least-once", "lateness")
 @promise("reminder-subscribers", "no-listener")
 @pytest.mark.machines(3)
@@ -80,7 +80,6 @@ async def test_reminders_outlive_their_owner_and_then_the_whole_cluster(site):
     await all_fire([*survivors, *hosts], after)
 
 
-@pytest.mark.long
 @promise("reminders", "at-least-once", "lateness")
 async def test_the_only_node_that_has_a_reminder_is_killed_and_comes_back_alone(site):
     writer = await site.start(1)
@@ -123,7 +122,6 @@ async def test_the_documented_recipe_finishes_all_work_across_a_graceful_stop(si
     await comes_to_hold(lambda: set(staying.firsts("done")) == set(KEYS), 10, "some jobs were never done")
 
 
-@pytest.mark.long
 @promise("reminders", "exactly-once", "concurrent-writers", "no-old-reminders")
 @pytest.mark.machines(3)
 async def test_a_seed_that_was_stopped_repeats_nothing(site):

@@ -8,8 +8,9 @@ from guarantees import program
 from guarantees.hosts import each, together, until
 from guarantees.promises import holds, promise
 
+pytestmark = pytest.mark.slow
 
-@pytest.mark.long
+
 @promise("reminders", "no-missed-run", "failures")
 @pytest.mark.machines(3)
 async def test_a_job_of_every_second_misses_no_run_through_a_kill_and_a_rolling_restart(site):
@@ -41,7 +42,6 @@ async def test_a_job_of_every_second_misses_no_run_through_a_kill_and_a_rolling_
     assert any("the database is away" in line[2] for host in site.started for line in host.heard["log"])
 
 
-@pytest.mark.long
 @promise("reminders", "finished-work", "no-stealing")
 async def test_each_service_gets_its_own_reminders_also_after_it_died_during_the_work(site):
     mail, billing = hosts = await site.cluster(2)

@@ -10,7 +10,7 @@ from guarantees import program
 from guarantees.hosts import until
 from guarantees.promises import promise
 
-pytestmark = [pytest.mark.long, pytest.mark.machines(3)]
+pytestmark = [pytest.mark.slow, pytest.mark.machines(3)]
 
 COUNT = 20_000  # of 500 bytes: many windows
 

@@ -184,7 +184,7 @@ async def test_over_quic(rule):
         await checking
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @story
 async def test_between_distant_nodes(world, monkeypatch):
     simulated_streams.install(monkeypatch)

@@ -63,6 +63,7 @@ def then_clear(pass_on):
     rows[0].clear()
 
 
+@pytest.mark.slow
 @promise("processes", "threads")
 @pytest.mark.parametrize("run", [in_loop, in_thread])
 async def test_a_later_change_reaches_no_receiver(run):

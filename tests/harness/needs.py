@@ -31,8 +31,13 @@ PROGRAMS = {
 }
 
 
+#: The programs that tests have asked for. ``tiers.py`` empties it after each test.
+used: set[str] = set()
+
+
 def program(name: str) -> str:
     """The path of a program of ``.ci/programs``. The test ends here if the program is missing."""
+    used.add(PROGRAMS[name][0])
     return _find(name) or lacking(PROGRAMS[name][0])
 
 

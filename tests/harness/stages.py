@@ -15,9 +15,8 @@ TESTS = Path(__file__).parents[1]
 
 #: The folders whose tests all have the marker. ``pyproject.toml`` says what each marker means.
 FOLDERS = {
-    "quick": ["unit"],
     "slow_path": ["unit/process"],
-    "long": [],
+    "slow": [],
     "newest_erlang": [],
     "newest_python": [f"{kind}/{part}" for kind in ("unit", "cluster") for part in ("process", "entities", "node")],
     "portable": [
@@ -34,6 +33,7 @@ EXCEPTIONS = {
     TESTS / "cluster" / "node" / "test_web_server_stop.py": "newest_python",  # that Python has no FastAPI or uvicorn
     TESTS / "cluster" / "entities" / "test_rolling_update.py": "portable",  # the harness of tests/upgrade needs Unix
 }
+SLOW_FILE = re.compile(rb"^pytestmark = .*mark\.slow\b", re.MULTILINE)
 
 
 @cache
@@ -49,13 +49,15 @@ def pytest_configure() -> None:
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
-    """Don't import the files of other stages. That is slow, and the newest Python lacks their packages."""
+    """Don't import the files of other stages. That is slow, and a stage may lack their packages."""
     selection = re.fullmatch(r"(\w+)( and (not )?\w+)*", config.getoption("markexpr"))
     stage = selection[1] if selection else None
     if collection_path == TESTS / "upgrade" and stage != "upgrade":  # these tests build old releases
         return True
     if collection_path == TESTS / "windows" and stage != "wine":
         return True
+    if config.getoption("markexpr") == "not slow" and collection_path.match("test_*.py"):
+        return True if SLOW_FILE.search(collection_path.read_bytes()) else None
     if stage not in FOLDERS or not collection_path.is_relative_to(TESTS):  # pytest also asks about .venv and .cache
         return None
     files = collection_path.rglob("test_*.py") if collection_path.is_dir() else [collection_path]

@@ -58,6 +58,7 @@ async def test_erl_call_reads_a_text_as_a_binary(py: Node, epmd: Epmd) -> None:
     assert await erl_call(epmd, "-a", "shop texts []") == "{#Bin<116,101,97>, [#{name => #Bin<195,169>}], undefined}"
 
 
+@pytest.mark.slow
 async def test_an_exit_of_a_called_function_is_logged_as_text(
     py: Node, epmd: Epmd, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -71,6 +72,7 @@ async def test_erl_call_hears_of_a_missing_function(py: Node, epmd: Epmd) -> Non
     assert (await erl_call(epmd, "-a", "shop nothing []")).startswith("{badrpc, {'EXIT', {undef")
 
 
+@pytest.mark.slow
 async def test_an_erlang_node_gets_a_name(py: Node, epmd: Epmd) -> None:
     with Erlang(epmd, "undefined") as erlang:
         assert await erlang.ask(f"net_kernel:connect_node('{PY}'), erpc:call('{PY}', shop, add, [1, 2]).") == "3"
@@ -140,6 +142,7 @@ async def test_a_peer_gets_no_signal_that_it_has_no_form_for(py: Node) -> None:
     assert {(down[1], down[4]) for down in downs} == {(ref, "noconnection") for ref in refs}
 
 
+@pytest.mark.slow
 async def test_signals_that_waited_for_the_connection_get_the_older_forms(epmd: Epmd, tmp_path: Path) -> None:
     got: asyncio.Queue[tuple[Any, ...]] = asyncio.Queue()
 

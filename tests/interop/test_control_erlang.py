@@ -17,7 +17,7 @@ from harness.erlang.nodes import Epmd, Erlang
 from harness.internals import kernel_of, runtime_of
 from harness.process.processes import nothing_more
 
-pytestmark = pytest.mark.newest_erlang
+pytestmark = [pytest.mark.slow, pytest.mark.newest_erlang]
 
 
 def record(node: Node) -> list[Any]:

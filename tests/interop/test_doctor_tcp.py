@@ -49,6 +49,7 @@ def doctor(shell: Shell, *words: str) -> tuple[list[str], str]:
 # --- what works -------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_ping_and_call(erlang: Erlang, shell: Shell) -> None:
     assert shell.run("ping", ERL).startswith(f"pong from {ERL}")
     assert shell.run("call", ERL, "lists", "reverse", "[1, 2, 300]") == "[300, 2, 1]\n"
@@ -67,6 +68,7 @@ def test_all_is_well(erlang: Erlang, shell: Shell) -> None:
     assert re.search(r"epmd +127\.0\.0\.1:\d+ knows erl: it listens on port \d+$", text, re.MULTILINE)
 
 
+@pytest.mark.slow
 def test_hidden_and_short_names(epmd: Epmd, shell: Shell) -> None:
     with Erlang(epmd, "lurker", "-hidden") as hidden:
         assert "an Erlang node, hidden" in shell.run("doctor", hidden.name)
@@ -110,6 +112,7 @@ def test_a_port_where_nobody_listens(shell: Shell) -> None:
 # --- refusals of a stock node -----------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_another_cookie(erlang: Erlang, shell: Shell) -> None:
     steps, text = doctor(shell, ERL, "--cookie", "wrong")
     assert steps == ["cookie"] and ".erlang.cookie" in text and "not reached: round trip" in text
@@ -123,6 +126,7 @@ def test_the_port_of_another_node(erlang: Erlang, shell: Shell) -> None:
     assert f"barrel doctor {ERL} --proto-dist inet_tcp" in text
 
 
+@pytest.mark.slow
 def test_a_name_that_is_not_allowed_there(epmd: Epmd, shell: Shell) -> None:
     with Erlang(epmd, "choosy") as choosy:
         assert choosy.eval("net_kernel:allow(['someone@127.0.0.1']).") == "ok"
@@ -136,6 +140,7 @@ def test_a_name_in_use(erlang: Erlang, shell: Shell) -> None:
     assert "epmd on this machine already knows a node erl; choose another name" in text
 
 
+@pytest.mark.slow
 def test_a_node_that_is_stopped(epmd: Epmd, shell: Shell) -> None:
     with Erlang(epmd, "frozen") as frozen:
         frozen.signal(signal.SIGSTOP)
@@ -143,6 +148,7 @@ def test_a_node_that_is_stopped(epmd: Epmd, shell: Shell) -> None:
         assert steps == ["name"] and "silent for 0.5 s" in text
 
 
+@pytest.mark.slow
 def test_a_node_that_speaks_tls(epmd: Epmd, shell: Shell) -> None:
     with Erlang(epmd, "secret", "-proto_dist", "inet_tls") as secret:
         steps, text = doctor(shell, secret.name)
@@ -186,12 +192,14 @@ def test_an_old_handshake(shell: Shell) -> None:
     assert steps == ["flags"] and "OTP 25 or newer is needed" in text
 
 
+@pytest.mark.slow
 def test_both_dial_at_once_and_the_other_connection_never_comes(shell: Shell) -> None:
     shell.environ |= {"BARREL_SETUP_TIMEOUT_MS": "1000"}
     steps, text = visit(shell, framed(b"snok"))
     assert steps == ["transport"] and "never comes" in text
 
 
+@pytest.mark.slow
 def test_who_is_still_connected_there_says_that_the_old_connection_is_dead(shell: Shell) -> None:
     """Status ``alive``: we know better, and go on; here up to a wrong cookie."""
     steps, _ = visit(shell, framed(b"salive"), framed(wire.challenge(DEFAULT, 9, 5, BOB)), framed(b"a" + bytes(16)))

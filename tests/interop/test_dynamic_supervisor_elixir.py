@@ -9,7 +9,7 @@ from barrel_p2p import IGNORE, Atom, DynamicSupervisor, GenServer, Pid, StartErr
 from harness.erlang.beside_erlang import python_node
 from harness.erlang.elixir import Elixir
 
-pytestmark = pytest.mark.newest_erlang
+pytestmark = [pytest.mark.slow, pytest.mark.newest_erlang]
 
 OK = Atom("ok")
 PERMANENT = Atom("permanent")

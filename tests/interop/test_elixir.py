@@ -41,7 +41,7 @@ from harness.internals import runtime_of
 from harness.paths import ROOT
 from harness.process.processes import nothing_more
 
-pytestmark = pytest.mark.newest_erlang
+pytestmark = [pytest.mark.slow, pytest.mark.newest_erlang]
 
 
 @sendable("Shop.Order")

@@ -31,7 +31,7 @@ from harness.erlang.nodes import Epmd, Erlang
 from harness.paths import ROOT
 from harness.waiting import until
 
-pytestmark = pytest.mark.newest_erlang
+pytestmark = [pytest.mark.slow, pytest.mark.newest_erlang]
 
 PAGE = (ROOT / "docs" / "how-to" / "erlang-cluster.md").read_text()
 

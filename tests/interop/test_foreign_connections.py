@@ -122,6 +122,7 @@ async def test_a_peer_that_takes_us_for_connected_is_told_that_the_old_link_is_d
         await connect(alice, erl)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("dialer", ["alice", "erl"])
 async def test_a_peer_that_dropped_the_link_in_silence_is_down_within_the_tick_time(
     tmp_path: Path, dialer: str

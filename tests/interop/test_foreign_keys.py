@@ -13,6 +13,7 @@ from harness.distribution.beside_foreign import COOKIE, ERL
 pytestmark = pytest.mark.asyncio_loop
 
 
+@pytest.mark.slow
 async def test_its_channel_stays_up_when_we_change_our_key_and_it_is_told_nothing(alice: Node) -> None:
     async with ForeignNode(ERL, cookie=COOKIE) as erl:
         alice.monitor_nodes()
@@ -45,6 +46,7 @@ async def test_it_lets_a_new_key_in_that_it_has_not_pinned(alice: Node) -> None:
         assert not erl.failures
 
 
+@pytest.mark.slow
 async def test_its_own_new_key_is_refused_until_it_is_pinned_by_hand(alice: Node) -> None:
     async with ForeignNode(ERL, cookie=COOKIE) as old:
         await alice.connect(ERL, await old.listen())

@@ -36,6 +36,7 @@ async def messages_flow(erl: ForeignNode, channel: Link) -> None:
 # --- channels ---------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 async def test_an_unused_channel_stays_open(cluster: Cluster) -> None:
     """An Erlang node would not dial again, so its next message would be lost."""
 
@@ -50,6 +51,7 @@ async def test_an_unused_channel_stays_open(cluster: Cluster) -> None:
         await messages_flow(erl, channel)
 
 
+@pytest.mark.slow
 async def test_a_channel_outlives_the_age_at_which_an_erlang_node_disconnects(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -63,6 +65,7 @@ async def test_a_channel_outlives_the_age_at_which_an_erlang_node_disconnects(
         assert channel.broken == []
 
 
+@pytest.mark.slow
 async def test_a_node_that_returns_dials_the_erlang_nodes(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
     """They were connected with its former life, so they would not dial it."""
     monkeypatch.setattr(options, "MIN_ACTIVE_SIZE", 1)
@@ -116,6 +119,7 @@ async def test_a_stream_can_be_opened_as_soon_as_there_is_a_connection(cluster: 
 # --- services ---------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 async def test_an_erlang_node_that_is_no_neighbour_hears_of_earlier_services(cluster: Cluster) -> None:
     alice = await cluster.node("alice")
     alice.registry.register("early")
@@ -128,6 +132,7 @@ async def test_an_erlang_node_that_is_no_neighbour_hears_of_earlier_services(clu
         assert alice.active_view() == []
 
 
+@pytest.mark.slow
 async def test_the_services_of_a_killed_node_leave_the_registry_of_erlang_nodes(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -156,6 +161,7 @@ async def test_the_services_of_a_killed_node_leave_the_registry_of_erlang_nodes(
 # --- work with one home -----------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 async def test_an_erlang_node_and_ours_take_over_the_work_of_a_killed_node(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -194,6 +200,7 @@ async def test_an_erlang_node_and_ours_take_over_the_work_of_a_killed_node(
         await until(lambda: work.leader("job") == alice.name)
 
 
+@pytest.mark.slow
 async def test_an_erlang_node_fires_no_reminder_of_a_function(cluster: Cluster) -> None:
     """The function stays busy until the Erlang node has fired ordinary reminders that were due later."""
     alice = await cluster.node("alice")
@@ -220,6 +227,7 @@ async def test_an_erlang_node_fires_no_reminder_of_a_function(cluster: Cluster) 
         assert mails and sorted(work.fired) == others and sorted(began) == mails
 
 
+@pytest.mark.slow
 async def test_erlang_nodes_that_are_no_neighbours_follow_each_other_while_they_live(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -240,7 +248,7 @@ async def test_erlang_nodes_that_are_no_neighbours_follow_each_other_while_they_
         await until(lambda: erl.library.work.leader("job") == alice.name)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_an_erlang_node_is_chosen_only_while_it_has_a_lease_and_loses_no_entry(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -267,6 +275,7 @@ async def test_an_erlang_node_is_chosen_only_while_it_has_a_lease_and_loses_no_e
         await until(lambda: chosen() == (ERL2, [("db", ERL2)]))
 
 
+@pytest.mark.slow
 async def test_clients_of_a_full_erlang_node_displace_nobody_and_hear_its_broadcasts(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

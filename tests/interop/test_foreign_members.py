@@ -37,6 +37,7 @@ def pids(node, name):
 # --- restarts ---------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 async def test_a_restarted_node_does_not_revive_its_leader_even_for_a_moment(cluster, monkeypatch):
     monkeypatch.setattr("barrel_p2p.membership.erlang_leases.TTL_MS", 3000)
     alice = await cluster.node("alice", lease_ms=1000)
@@ -55,6 +56,7 @@ async def test_a_restarted_node_does_not_revive_its_leader_even_for_a_moment(clu
         assert alice.election.fence("job") == fence
 
 
+@pytest.mark.slow
 async def test_a_restart_within_the_lease_ends_the_old_entries_and_no_others(cluster):
     alice = await cluster.node("alice")
     async with ForeignNode(ERL, cookie=COOKIE) as erl:
@@ -76,6 +78,7 @@ async def test_a_restart_within_the_lease_ends_the_old_entries_and_no_others(clu
         await until(lambda: alice.election.leader("job") is None and erl.library.work.leader("job") is None)
 
 
+@pytest.mark.slow
 async def test_a_node_that_only_reconnects_keeps_its_entries(cluster):
     alice = await cluster.node("alice")
     async with ForeignNode(ERL, cookie=COOKIE) as erl:
@@ -90,6 +93,7 @@ async def test_a_node_that_only_reconnects_keeps_its_entries(cluster):
         assert alice.election.leader("job") == pid and erl.library.work.leader("job") == ERL
 
 
+@pytest.mark.slow
 async def test_an_old_candidate_that_another_erlang_node_has_kept_is_removed(cluster, monkeypatch):
     monkeypatch.setattr("barrel_p2p.membership.erlang_leases.TTL_MS", 60_000)  # only neighbours get heartbeats
     alice = await cluster.node("alice")
@@ -104,6 +108,7 @@ async def test_an_old_candidate_that_another_erlang_node_has_kept_is_removed(clu
         assert alice.election.leader("job") is None
 
 
+@pytest.mark.slow
 async def test_a_member_with_room_becomes_a_neighbour_without_a_shuffle(cluster, monkeypatch):
     monkeypatch.setattr("harness.overlay.erlang_overlay.SHUFFLE_PERIOD", 3600)
     bob, alice = await cluster.neighbours("bob", "alice", shuffle_period_ms=3_600_000)
@@ -114,6 +119,7 @@ async def test_a_member_with_room_becomes_a_neighbour_without_a_shuffle(cluster,
         assert set(erl.library.neighbours) == {alice.name, bob.name}
 
 
+@pytest.mark.slow
 async def test_a_node_returns_to_the_overlay_after_its_only_neighbour_has_stopped(cluster):
     # No shuffle tells Alice of the Erlang node, as in a young cluster.
     bob, alice = await cluster.neighbours("bob", "alice", shuffle_period_ms=3_600_000)
@@ -136,6 +142,7 @@ async def test_a_node_returns_to_the_overlay_after_its_only_neighbour_has_stoppe
         await until(lambda: pids(alice, "db"))
 
 
+@pytest.mark.slow
 async def test_an_isolated_node_that_refuses_is_invited_again(cluster, monkeypatch):
     monkeypatch.setattr(erlang_invitations, "RETRY", Backoff(0.05, 0.05))
     bob, alice = await cluster.neighbours("bob", "alice", shuffle_period_ms=3_600_000)
@@ -166,6 +173,7 @@ async def test_a_lazy_node_gets_the_last_broadcast_of_a_neighbour_that_stops(clu
 # --- maps -------------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("keys", "size", "walks"), [(3000, 10, 1), (30, 100_000, 2)])
 async def test_a_copy_takes_few_messages(cluster, keys, size, walks):
     alice = await cluster.node("alice")
@@ -179,6 +187,7 @@ async def test_a_copy_takes_few_messages(cluster, keys, size, walks):
         assert users.contents() == contents and users.walks == walks
 
 
+@pytest.mark.slow
 async def test_synced_waits_for_a_slow_copy_but_not_for_an_empty_or_absent_one(cluster):
     alice = await cluster.node("alice")
     async with ForeignNode(ERL, cookie=COOKIE) as erl:

@@ -37,6 +37,7 @@ SPAWN_REQUEST, SPAWN_REPLY, UNLINK_ID, UNLINK_ID_ACK, LINK = 29, 31, 35, 36, 1
 # --- what an Erlang node needs ----------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 async def test_large_messages_to_it_leave_in_fragments(tmp_path: Path) -> None:
     """Its reader copies an unfinished frame with every packet; a megabyte in one frame takes it a second."""
 

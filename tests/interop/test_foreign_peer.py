@@ -22,7 +22,7 @@ PAYLOAD_EXIT, PAYLOAD_MONITOR_P_EXIT, ALIAS_SEND = 24, 28, 33
 DIRECTIONS = pytest.mark.parametrize("dialer", ["alice", "erl"])
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @DIRECTIONS
 @pytest.mark.parametrize("flags", [ERLANG_FLAGS, ERLANG_FLAGS & ~FRAGMENTS])
 async def test_messages_both_ways_small_and_large(tmp_path: Path, dialer: str, flags: int) -> None:
@@ -51,6 +51,7 @@ async def test_a_peer_with_short_packets_gets_one_mib_at_a_time(
         assert 0.9 < peer.queued_bytes / (1 << 20) < 1.1
 
 
+@pytest.mark.slow
 @DIRECTIONS
 async def test_order_holds_within_a_pair_over_sixteen_streams(tmp_path: Path, dialer: str) -> None:
     async with beside_foreign(tmp_path, dialer) as (_, erl, channel):

@@ -110,7 +110,7 @@ async def test_a_young_stream_of_ours_is_not_cut_off_before_it_carried_a_byte(tm
         await asyncio.sleep(0.1)  # all its frames would be here by now; ``broken`` says if one was amiss
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_ten_thousand_streams_without_a_tag_cost_bounded_memory_and_are_counted(tmp_path: Path) -> None:
     async with beside_foreign(tmp_path) as (alice, erl, channel):
         alice.streams.register_acceptor("echo", echo_stream)
@@ -140,6 +140,7 @@ async def test_ten_thousand_streams_without_a_tag_cost_bounded_memory_and_are_co
         assert await channel.wire.read_exactly(stream, 5, 5.0) == b"still"
 
 
+@pytest.mark.slow
 async def test_a_peer_that_stops_and_resets_at_random_moments_costs_its_streams_only(tmp_path: Path) -> None:
     async with beside_foreign(tmp_path) as (alice, erl, channel):
         ends: asyncio.Queue[str] = asyncio.Queue()

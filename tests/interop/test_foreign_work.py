@@ -16,7 +16,7 @@ from foreign import ForeignNode, Link
 from harness.distribution.beside_foreign import ALICE, ERL, beside_foreign
 from harness.waiting import until
 
-pytestmark = pytest.mark.asyncio_loop
+pytestmark = [pytest.mark.slow, pytest.mark.asyncio_loop]
 
 REG_SEND = 6
 MEMBERS, LEADERS = Atom("barrel_p2p_members_replica"), Atom("barrel_p2p_leader_replica")

@@ -16,6 +16,8 @@ from harness.internals import runtime_of
 from harness.process.processes import idle
 from harness.waiting import until
 
+pytestmark = pytest.mark.slow
+
 NAMES = "xyzuvw"
 
 
@@ -42,7 +44,6 @@ async def act(rng: random.Random, who: Node | Erlang, other: str) -> None:
         await who.ask(f"spawn(fun() -> global:register_name({name}, {ECHO}) end).")
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("seed", [1, 2])
 async def test_a_mixed_cluster_agrees_whatever_happened(tmp_path: Path, seed: int) -> None:
     rng = random.Random(seed)

@@ -34,7 +34,7 @@ from harness.erlang.nodes import Epmd
 from harness.process.processes import Adder, idle
 from harness.waiting import until
 
-pytestmark = pytest.mark.newest_erlang
+pytestmark = [pytest.mark.slow, pytest.mark.newest_erlang]
 
 SERVER = Atom("global_name_server")
 X = Atom("x")
@@ -164,7 +164,6 @@ ERLANG_METHODS = {
 }
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("method", list(ERLANG_METHODS))
 @pytest.mark.parametrize("name", ["aaa", "zzz"])
 async def test_a_clash_is_resolved_as_said_at_the_registration(net: Net, name: str, method: Any) -> None:

@@ -13,7 +13,7 @@ from harness.erlang.erlang_net import until_erlang
 from harness.erlang.nodes import Epmd, Erlang
 from harness.waiting import until
 
-pytestmark = pytest.mark.newest_erlang
+pytestmark = [pytest.mark.slow, pytest.mark.newest_erlang]
 
 START = "{ok, Scope} = pg:start(pg), Scope =:= whereis(pg)."
 ECHO = "spawn(fun L() -> receive {From, M} -> From ! {echo, M}, L(); stop -> ok end end)"
@@ -116,7 +116,6 @@ async def test_otp_29_gets_no_legacy_message(node: Node, erlang: Erlang, dialer:
     assert await erlang.ask(kinds) == "[{discover,3},{local_data,4},{update,3}]"
 
 
-@pytest.mark.long
 async def test_members_that_are_left_out_are_logged_once(
     node: Node, erlang: Erlang, caplog: pytest.LogCaptureFixture
 ) -> None:

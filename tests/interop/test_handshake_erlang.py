@@ -132,6 +132,7 @@ def test_we_notice_that_another_node_answers(erlang: Erlang) -> None:
     assert isinstance(event, Failed) and event.reason == "name_mismatch" and "erlang@127.0.0.1" in event.message
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("cookie", [COOKIE, "wrong"])
 def test_erlang_dials_us(epmd: Epmd, cookie: str) -> None:
     with ExitStack() as stack:

@@ -112,6 +112,7 @@ async def test_links_and_monitors_of_one_peer_are_bounded(
         assert runtime_of(alice).count_links_and_monitors(EVE) == 1000
 
 
+@pytest.mark.slow
 async def test_a_death_that_overflows_a_channel_is_told_no_further(
     epmd: Epmd, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -130,6 +131,7 @@ async def test_a_death_that_overflows_a_channel_is_told_no_further(
     assert caplog.text.count("could not signal the end of a process to another node") == 1
 
 
+@pytest.mark.slow
 async def test_who_asks_and_never_reads_the_answers_loses_its_channel(
     epmd: Epmd, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -147,6 +149,7 @@ async def test_who_asks_and_never_reads_the_answers_loses_its_channel(
     assert "more than send_hard_limit" in caplog.text and "internal error" not in caplog.text
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("way", [Op.SEND_SENDER, Op.SEND_SENDER_TT, Op.REG_SEND_TT, Op.ALIAS_SEND, Op.ALIAS_SEND_TT])
 async def test_a_bounded_mailbox_holds_up_its_senders_whatever_they_send_by(
     epmd: Epmd, tmp_path: Path, way: Op, monkeypatch
@@ -354,6 +357,7 @@ async def test_the_services_of_a_node_answer_nobody_but_the_node_that_asks(epmd:
         assert await dialled.names() == []
 
 
+@pytest.mark.slow
 async def test_a_server_that_is_made_to_answer_strangers_keeps_nobody_from_connecting(
     epmd: Epmd, tmp_path: Path
 ) -> None:
@@ -524,6 +528,7 @@ async def test_block_calls_that_wait_have_a_budget_of_bytes(
         assert served == 10, "the others were refused"
 
 
+@pytest.mark.slow
 async def test_requests_that_wait_for_a_slow_terminal_have_a_budget_of_bytes(
     epmd: Epmd, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -559,6 +564,7 @@ class Deaf(GenServer):
     """Logs each message, because it expects none."""
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("to", ["logger_proxy", "deaf"])
 async def test_a_member_can_not_fill_the_log(
     epmd: Epmd, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, to: str
@@ -583,6 +589,7 @@ async def test_a_member_can_not_fill_the_log(
 # --- what a message holds ---------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 async def test_a_message_whose_keys_collide_stops_nobody(epmd: Epmd, tmp_path: Path) -> None:
     """In a dict, these integers would keep the event loop busy for more than a minute."""
 
@@ -599,6 +606,7 @@ async def test_a_message_whose_keys_collide_stops_nobody(epmd: Epmd, tmp_path: P
         assert EVE in alice.nodes()
 
 
+@pytest.mark.slow
 async def test_a_message_that_swells_in_memory_costs_its_sender_the_connection(
     epmd: Epmd, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -28,7 +28,7 @@ from harness.erlang.beside_erlang import PY, beside_erlang, shell_of
 from harness.erlang.nodes import Epmd, Erlang
 from harness.internals import runtime_of
 
-pytestmark = pytest.mark.newest_erlang
+pytestmark = [pytest.mark.slow, pytest.mark.newest_erlang]
 
 #: Requests of Erlang's ``io`` to the Python node, what they return there and what they print here.
 REQUESTS = [

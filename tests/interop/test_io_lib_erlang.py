@@ -17,7 +17,7 @@ from harness.erlang.beside_erlang import beside_erlang
 from harness.erlang.nodes import Epmd, Erlang
 from harness.term.terms import many_terms
 
-pytestmark = pytest.mark.newest_erlang
+pytestmark = [pytest.mark.slow, pytest.mark.newest_erlang]
 
 FORMATS: list[tuple[str, list[Any]]] = [
     ("plain", []),

@@ -23,6 +23,8 @@ from harness.internals import runtime_of
 from harness.net.quic_peers import CONTROL, pair
 from harness.waiting import until
 
+pytestmark = pytest.mark.slow
+
 SIZE = 60 << 20
 LEFT = 40 << 20
 
@@ -118,7 +120,6 @@ OVER_TCP = [a_large_answer_over_tcp, a_large_message, a_large_list]
 CASES = [a_compressed_term, a_large_answer, a_large_message_over_quic, *OVER_TCP]
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("case", CASES)
 def test_little_memory_costs_a_message_and_not_the_node(epmd: Epmd, tmp_path: Path, case: object) -> None:
     name = case.__name__  # type: ignore[attr-defined]

@@ -33,6 +33,8 @@ from harness.erlang.nodes import Epmd
 from harness.process.processes import idle
 from harness.waiting import until
 
+pytestmark = pytest.mark.slow
+
 COOKIE = "malicious cookie"
 EVE = Atom("eve@127.0.0.1")
 TERMS = 6000
@@ -92,7 +94,6 @@ async def drain(eve: ForeignNode, ears: Eve) -> None:
         ears.hear(*await eve.recv_message())
 
 
-@pytest.mark.long
 def test_a_node_lives_through_thousands_of_terms_of_a_malicious_member(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -111,7 +112,6 @@ def test_a_node_lives_through_thousands_of_terms_of_a_malicious_member(
     assert not [record for record in caplog.records if record.levelno >= logging.ERROR], caplog.text[-4000:]
 
 
-@pytest.mark.long
 def test_a_node_over_tcp_does_so_with_a_node_of_its_own_kind(
     epmd: Epmd, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:

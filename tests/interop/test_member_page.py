@@ -7,8 +7,12 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 from harness.erlang.nodes import Epmd, Erlang
 from harness.paths import ROOT
+
+pytestmark = pytest.mark.slow
 
 PAGE = (ROOT / "docs/how-to/erlang-cluster.md").read_text()
 

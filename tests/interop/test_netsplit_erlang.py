@@ -20,6 +20,8 @@ from harness.erlang.nodes import COOKIE, Epmd, Erlang
 from harness.net.wire import Host, Wire
 from harness.python import Python
 
+pytestmark = pytest.mark.slow
+
 #: What a side must hear of the death of the connection, and how often.
 BROKEN = sorted(["nodedown", "EXIT noconnection", "worker EXIT noconnection", *["DOWN noconnection"] * 3])
 PATIENCE = 30.0  # seconds; with the default tick time, a node would notice a split only later
@@ -271,7 +273,6 @@ CLUSTERS = {"tcp": over_tcp, "quic": over_quic}
 # --- longer than the tick time ----------------------------------------------------------------------------------------
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(("carrier", "dialer"), [("tcp", 0), ("tcp", 1), ("quic", 1)])
 def test_both_sides_hear_of_a_split_once_and_find_each_other_after_it(
     wire: Wire, stack: ExitStack, tmp_path: Path, carrier: str, dialer: int
@@ -300,7 +301,6 @@ def test_both_sides_hear_of_a_split_once_and_find_each_other_after_it(
     assert pair.heard(1.0) == [[], []]
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(("carrier", "mute"), [("tcp", "left"), ("tcp", "right"), ("quic", "left")])
 def test_a_wire_that_is_cut_one_way_is_cut(
     wire: Wire, stack: ExitStack, tmp_path: Path, carrier: str, mute: str
@@ -321,7 +321,6 @@ def test_a_wire_that_is_cut_one_way_is_cut(
 # --- shorter than the tick time ---------------------------------------------------------------------------------------
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("carrier", ["tcp", "quic"])
 def test_a_short_split_loses_nothing_and_tells_nobody(
     wire: Wire, stack: ExitStack, tmp_path: Path, carrier: str

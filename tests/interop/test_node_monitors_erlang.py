@@ -12,7 +12,7 @@ from harness.erlang.beside_erlang import PY, beside_erlang
 from harness.erlang.nodes import Epmd, Erlang
 from harness.waiting import until
 
-pytestmark = pytest.mark.newest_erlang
+pytestmark = [pytest.mark.slow, pytest.mark.newest_erlang]
 
 ON = "net_kernel:monitor_nodes(true, #{node_type => all, nodedown_reason => true})."
 NO_MESH = ("-connect_all", "false")  # else ``global`` would connect and disconnect the three nodes as well

@@ -12,7 +12,7 @@ from barrel_p2p.tracing import propagate
 from harness.erlang.beside_erlang import PY, beside_erlang
 from harness.erlang.nodes import Epmd, Erlang
 
-pytestmark = pytest.mark.newest_erlang
+pytestmark = [pytest.mark.slow, pytest.mark.newest_erlang]
 
 
 async def test_an_erlang_node_reads_a_snapshot(node: Node, erlang: Erlang) -> None:

@@ -9,7 +9,7 @@ from harness.samples import seeds
 from interop.oracle.judging import Judge
 from interop.oracle.sides import both_sides, otp_release
 
-pytestmark = [pytest.mark.newest_erlang, pytest.mark.long]
+pytestmark = [pytest.mark.newest_erlang, pytest.mark.slow]
 
 OLDEST_OTP = 29
 SEEDS = seeds(40)

@@ -10,7 +10,7 @@ from barrel_p2p import EncodeError, GenServer, NativeRecord, Node, call
 from harness.erlang.beside_erlang import PY
 from harness.erlang.nodes import Erlang
 
-pytestmark = pytest.mark.newest_erlang
+pytestmark = [pytest.mark.slow, pytest.mark.newest_erlang]
 
 POINT = NativeRecord("shop", "point", {"x": 1, "y": [b"a"]})
 

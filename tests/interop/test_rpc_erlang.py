@@ -27,7 +27,7 @@ from harness.costs import LoopClock
 from harness.erlang.beside_erlang import PY, beside_erlang
 from harness.erlang.nodes import Epmd, Erlang
 
-pytestmark = pytest.mark.newest_erlang
+pytestmark = [pytest.mark.slow, pytest.mark.newest_erlang]
 
 CATCH = "(fun() -> try {ok, %s} catch C:R -> {C, R} end end)()."
 

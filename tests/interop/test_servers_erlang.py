@@ -57,6 +57,7 @@ pytestmark = [pytest.mark.slow_path, pytest.mark.newest_erlang]
 # --- OTP's servers, called from Python --------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 async def test_a_gen_server_over_there(node: Node, erlang: Erlang) -> None:
     await load(erlang, "counter")
     await erlang.ask("counter:start(10).")
@@ -101,6 +102,7 @@ async def test_a_gen_server_over_there(node: Node, erlang: Erlang) -> None:
     await nothing_more()
 
 
+@pytest.mark.slow
 async def test_a_gen_server_over_there_is_an_instance_of_a_pool_and_answers_probes(node: Node, erlang: Erlang) -> None:
     await load(erlang, "counter")
     await erlang.ask("counter:start(10).")
@@ -113,6 +115,7 @@ async def test_a_gen_server_over_there_is_an_instance_of_a_pool_and_answers_prob
     assert await call(POOL, Atom("inc")) == 12, "a probe would crash any of its handlers"
 
 
+@pytest.mark.slow
 async def test_an_exception_in_a_pooled_server_fails_one_call_from_over_there(node: Node, erlang: Erlang) -> None:
     pid = await Worker.start(node, [], name=POOL)
     with pytest.raises(RemoteError, match="ValueError"):
@@ -120,6 +123,7 @@ async def test_an_exception_in_a_pooled_server_fails_one_call_from_over_there(no
     assert await node.rpc(erlang.name, "gen_server", "call", [pid, 0]) == node.name
 
 
+@pytest.mark.slow
 async def test_a_caller_over_there_frees_a_limited_method_when_it_times_out(node: Node, erlang: Erlang) -> None:
     class Limited(GenServer):
         running = 0
@@ -142,6 +146,7 @@ async def test_a_caller_over_there_frees_a_limited_method_when_it_times_out(node
     assert await asyncio.gather(*(work(0.02, 30_000) for _ in range(3))) == [1, 1, 1]
 
 
+@pytest.mark.slow
 async def test_one_request_to_many_nodes_over_there(node: Node, erlang: Erlang, epmd: Epmd) -> None:
     with Erlang(epmd, "slow") as slow, Erlang(epmd, "nameless") as nameless, Erlang(epmd, "dead") as dead:
         for each in (erlang, slow, dead):
@@ -188,6 +193,7 @@ async def test_one_request_to_many_nodes_over_there(node: Node, erlang: Erlang, 
         assert not runtime_of(node).aliases
 
 
+@pytest.mark.slow
 async def test_the_node_dies_during_a_call(node: Node, erlang: Erlang) -> None:
     await load(erlang, "counter")
     await erlang.ask("counter:start(10).")
@@ -202,6 +208,7 @@ async def test_the_node_dies_during_a_call(node: Node, erlang: Erlang) -> None:
         await call(counter, Atom("inc"))
 
 
+@pytest.mark.slow
 async def test_a_gen_statem_over_there(node: Node, erlang: Erlang) -> None:
     await load(erlang, "door")
     await erlang.ask("door:start().")
@@ -223,6 +230,7 @@ async def test_a_gen_statem_over_there(node: Node, erlang: Erlang) -> None:
     await stop(door, "shutdown")
 
 
+@pytest.mark.slow
 async def test_a_name_in_a_registry_over_there(node: Node, erlang: Erlang) -> None:
     await load(erlang, "counter")
     await erlang.ask("{ok, C} = counter:start(1), global:register_name({shop, 1}, C).")
@@ -282,6 +290,7 @@ CAUGHT = "(fun() -> try {ok, %s} catch Class:Why -> {Class, Why} end end)()."
 ADDER = f"{{adder, '{PY}'}}"
 
 
+@pytest.mark.slow
 async def test_a_python_server_is_called(node: Node, erlang: Erlang) -> None:
     await Adder.start(40, name="adder")
     assert await erlang.ask(f"gen_server:call({ADDER}, {{add, 2}}).") == "42"
@@ -311,6 +320,7 @@ async def test_a_python_server_is_called(node: Node, erlang: Erlang) -> None:
     )
 
 
+@pytest.mark.smoke("methods", "erlang-cluster")
 async def test_marked_methods_are_called(node: Node, erlang: Erlang) -> None:
     class Basket(GenServer):
         text = ""
@@ -331,6 +341,7 @@ async def test_marked_methods_are_called(node: Node, erlang: Erlang) -> None:
     assert await erlang.ask(f"gen_server:call({ADDER}, show).") == '<<"tea">>'
 
 
+@pytest.mark.slow
 async def test_a_gen_server_gets_keyword_arguments_by_position(node: Node, erlang: Erlang) -> None:
     class Counter(GenServer):
         @method
@@ -349,6 +360,7 @@ async def test_a_gen_server_gets_keyword_arguments_by_position(node: Node, erlan
     assert await Counter.at(address).stop(reply=7) == 7
 
 
+@pytest.mark.slow
 async def test_a_proxy_stands_for_an_erlang_server(node: Node, erlang: Erlang, epmd: Epmd, tmp_path: Path) -> None:
     serve = "F = fun F() -> receive {'$gen_call', From, N} -> gen_server:reply(From, 7 div N), F() end end"
     assert await erlang.ask(f"{serve}, S = spawn(F), {{test, '{PY}'}} ! S, ok.") == "ok"
@@ -363,6 +375,7 @@ async def test_a_proxy_stands_for_an_erlang_server(node: Node, erlang: Erlang, e
             await call(proxy, 0, node=third)
 
 
+@pytest.mark.slow
 async def test_a_python_server_is_one_of_many(node: Node, erlang: Erlang, epmd: Epmd, tmp_path: Path) -> None:
     """What Erlang's own ``multi_call``, ``abcast`` and ``send_request`` see of servers that answer, are slow, not there
     or dead."""
@@ -401,6 +414,7 @@ async def test_a_python_server_is_one_of_many(node: Node, erlang: Erlang, epmd: 
         assert await erlang.ask("receive Late -> Late after 300 -> none end.") == "none"
 
 
+@pytest.mark.slow
 async def test_an_answer_without_a_form_is_a_crash_of_the_server(node: Node, erlang: Erlang) -> None:
     ends: list[Any] = []
 
@@ -417,6 +431,7 @@ async def test_an_answer_without_a_form_is_a_crash_of_the_server(node: Node, erl
     assert [end[0][:2] for end in ends] == [("exception", "EncodeError")]
 
 
+@pytest.mark.slow
 async def test_calls_with_a_from_that_makes_no_sense(node: Node, erlang: Erlang) -> None:
     pid = await Adder.start(1, name="adder")
     for sender in ("{a, b}", "{1, 2}", "a", "[]", "{self(), 1}", "{self(), [alias|x]}", "{self(), [[alias|1]|2]}"):
@@ -427,6 +442,7 @@ async def test_calls_with_a_from_that_makes_no_sense(node: Node, erlang: Erlang)
     assert is_alive(pid)
 
 
+@pytest.mark.slow
 async def test_sys_is_refused_unless_the_node_may_ask(node: Node, erlang: Erlang) -> None:
     pid = await Adder.start(7, name="adder")
     asked = await erlang.ask(CAUGHT % f"sys:get_state({ADDER})")
@@ -438,6 +454,7 @@ async def test_sys_is_refused_unless_the_node_may_ask(node: Node, erlang: Erlang
     assert not is_alive(pid)
 
 
+@pytest.mark.slow
 async def test_sys_asks_a_python_server(epmd: Epmd, tmp_path: Path) -> None:
     async with beside_erlang(epmd, tmp_path, admin_nodes=("erl@*",)) as (_, erlang):
         pid = await Adder.start(7, name="adder")
@@ -463,6 +480,7 @@ async def test_sys_asks_a_python_server(epmd: Epmd, tmp_path: Path) -> None:
         assert (await receive(timeout=5))[:2] == ("DOWN", ref)
 
 
+@pytest.mark.slow
 async def test_a_python_server_is_linked_monitored_and_stopped(node: Node, erlang: Erlang) -> None:
     async def start_adder(n: int) -> Any:
         return await Adder.start(n)
@@ -494,6 +512,7 @@ async def test_a_python_server_is_linked_monitored_and_stopped(node: Node, erlan
     assert await receive(timeout=5) == ("DOWN", ref, "process", other, "collapsed")
 
 
+@pytest.mark.smoke("processes")
 async def test_a_python_process_linked_with_an_otp_server(node: Node, erlang: Erlang) -> None:
     await load(erlang, "counter")
     process_flag("trap_exit", True)

@@ -54,6 +54,7 @@ async def down(ref: Any) -> Any:
 # --- Erlang asks a Python supervisor ----------------------------------------------------------------------------------
 
 
+@pytest.mark.smoke("supervisor")
 async def test_a_python_supervisor_is_asked_from_erlang(epmd: Epmd, tmp_path: Path) -> None:
     async with beside_erlang(epmd, tmp_path, admin_nodes=("erl@*",)) as (_, erlang):
         process_flag("trap_exit", True)
@@ -102,6 +103,7 @@ async def test_a_python_supervisor_is_asked_from_erlang(epmd: Epmd, tmp_path: Pa
 # --- an Erlang supervisor with Python children ------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 async def test_what_a_python_supervisor_tells_of_its_children(epmd: Epmd, tmp_path: Path) -> None:
     class Kind(Enum):
         PLAIN = 1
@@ -126,6 +128,7 @@ async def test_what_a_python_supervisor_tells_of_its_children(epmd: Epmd, tmp_pa
         assert [child[0] for child in await Supervisor.which_children("sup")] == [Kind.PLAIN, "two", "one"]
 
 
+@pytest.mark.slow
 async def test_an_erlang_supervisor_restarts_python_processes(node: Node, erlang: Erlang) -> None:
     started: list[Any] = []
     ended: list[Any] = []
@@ -192,6 +195,7 @@ async def test_an_erlang_supervisor_restarts_python_processes(node: Node, erlang
     await nothing_more()
 
 
+@pytest.mark.slow
 async def test_the_death_of_an_erlang_supervisor_reaches_its_python_child(node: Node, erlang: Erlang) -> None:
     async def work() -> None:
         send("test", (Atom("works"), self_pid()))
@@ -227,6 +231,7 @@ class Far:
         return pid
 
 
+@pytest.mark.slow
 async def test_a_python_supervisor_restarts_erlang_processes(node: Node, erlang: Erlang) -> None:
     Far.node, Far.name = node, erlang.name
     await load(erlang, "counter")
@@ -264,6 +269,7 @@ async def test_a_python_supervisor_restarts_erlang_processes(node: Node, erlang:
     assert await erlang.ask("whereis(counter).") == "undefined"
 
 
+@pytest.mark.slow
 async def test_the_loss_of_the_erlang_node_restarts_its_children_until_the_supervisor_gives_up(
     node: Node, erlang: Erlang
 ) -> None:

@@ -34,7 +34,7 @@ from harness.erlang.beside_erlang import PY, beside_erlang
 from harness.erlang.nodes import Epmd, Erlang
 from harness.process.processes import Adder, nothing_more
 
-pytestmark = pytest.mark.newest_erlang
+pytestmark = [pytest.mark.slow, pytest.mark.newest_erlang]
 
 NOCONNECTION = Atom("noconnection")
 

@@ -203,6 +203,7 @@ async def test_who_is_asked_whether_the_channel_is_dead_and_stalls_leaves_it(epm
         first.close()
 
 
+@pytest.mark.slow
 async def test_bytes_cut_at_every_boundary_make_the_same_channel(py: Node) -> None:
     py.monitor_nodes()
     named = wire.name(config(COOKIE).flags & ~Flags.PYTHON, 5, NAME)
@@ -300,6 +301,7 @@ async def test_a_name_that_is_connected_is_asked_and_replaced_only_with_the_cook
     thief.close()
 
 
+@pytest.mark.slow
 async def test_a_peer_that_reads_nothing_holds_its_senders_not_the_memory(py: Node) -> None:
     peer = await Peer.connect(py)
     assert isinstance(await peer.shake(py, config(COOKIE)), Connected)

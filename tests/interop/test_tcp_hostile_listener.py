@@ -107,6 +107,7 @@ async def test_a_wrong_cookie_is_found_by_us_too(py: Node) -> None:
     assert isinstance(error, HandshakeError) and error.reason == "bad_cookie"
 
 
+@pytest.mark.slow
 async def test_nok_without_the_connection_it_promises_is_given_up(py: Node) -> None:
     error = await refusal(py, writes(framed(b"snok")))
     assert isinstance(error, NotConnected) and "never comes" in str(error)
@@ -163,6 +164,7 @@ async def test_a_listener_that_drips_gains_no_time(py: Node, drop: bytes) -> Non
 # --- cuts, and broken channels ----------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 async def test_bytes_cut_at_every_boundary_make_the_same_channel(epmd: Epmd, tmp_path: Path) -> None:
     """The handshake byte by byte, and the first message glued to its end."""
 

@@ -70,7 +70,7 @@ def erlang() -> Iterator[Erlang]:
         yield erlang
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @settings(examples(500), phases=[Phase.generate, Phase.shrink])
 @given(terms())
 def test_random_terms_survive_the_way_through_erlang(erlang: Erlang, term: Any) -> None:
@@ -91,6 +91,7 @@ def test_random_terms_survive_the_way_through_erlang(erlang: Erlang, term: Any) 
     assert codec.decode(erlang.ask(codec.encode((Atom("same"), term, back))))[1] is True
 
 
+@pytest.mark.slow
 @settings(max_examples=100)
 @given(terms_with_structs())
 def test_any_term_that_erlang_sends_comes_back_equal(erlang: Erlang, term: Any) -> None:
@@ -118,6 +119,7 @@ def test_erlang_sees_the_same_order_of_bytes_as_we_do(erlang: Erlang) -> None:
         assert reply.endswith(data[1:]), term
 
 
+@pytest.mark.slow
 def test_what_we_refuse_erlang_refuses_too(erlang: Erlang) -> None:
     codec = Codec()
     bad = [

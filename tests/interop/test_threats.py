@@ -109,6 +109,7 @@ async def test_who_stole_the_key_of_the_certificate_sits_in_between_until_it_is_
         await alice.connect(bob.name, relay.address)
 
 
+@pytest.mark.slow
 async def test_an_attacker_on_the_path_gains_nothing_by_a_change_of_keys(stack: AsyncExitStack, tmp_path: Path) -> None:
     """The endorsement passes through its hands; it is of no use without the new key."""
 
@@ -166,6 +167,7 @@ async def test_a_list_of_nodes_without_keys_does_not_give_away_a_pinned_name(
     await until(lambda: alice.nodes() == [probe.name])
 
 
+@pytest.mark.slow
 async def test_a_member_that_invents_names_pushes_out_no_pin(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -291,7 +293,7 @@ async def test_a_member_can_speak_for_nobody_else_and_stays_away_longer_each_tim
     assert await alice.ping(bob.name)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_a_member_that_sends_a_million_new_atoms_harms_nobody(stack: AsyncExitStack, tmp_path: Path) -> None:
     """The atoms that were met are only a cache: her channel goes on, and others have their own new atoms."""
 
@@ -316,6 +318,7 @@ async def test_a_member_that_sends_a_million_new_atoms_harms_nobody(stack: Async
     assert set(alice.nodes()) == {bob.name, EVE}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fault", ["forge_signature", "forge_digest"])
 async def test_an_address_whose_handshakes_fail_runs_out_of_budget_and_members_there_do_not(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, fault: str

@@ -62,6 +62,7 @@ async def refusals(node: Node, erlang: Erlang, caplog: pytest.LogCaptureFixture)
     return str(dialled.value), next(line for line in caplog.messages if "refused a connection" in line)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("dialer", ["python", "erlang"])
 @pytest.mark.parametrize("version", ["1.2", "1.3"])
 async def test_messages_of_all_sizes_pass(
@@ -105,6 +106,7 @@ async def test_a_bad_certificate_is_refused_in_both_directions(
         assert said in dialling and said in dialled
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("version", ["1.2", "1.3"])
 async def test_a_dialer_without_a_certificate_is_refused(
     epmd: Epmd, tmp_path: Path, ca: Authority, secure: Erlang, caplog: pytest.LogCaptureFixture, version: str
@@ -115,6 +117,7 @@ async def test_a_dialer_without_a_certificate_is_refused(
         await until(lambda: "showed no certificate" in caplog.text)
 
 
+@pytest.mark.slow
 async def test_a_plain_python_node_names_tls(
     epmd: Epmd, tmp_path: Path, ca: Authority, secure: Erlang, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -123,6 +126,7 @@ async def test_a_plain_python_node_names_tls(
         assert all("speaks TLS (inet_tls)" in text for text in await refusals(node, secure, caplog))
 
 
+@pytest.mark.slow
 async def test_a_plain_erlang_node_is_named(
     epmd: Epmd, tmp_path: Path, ca: Authority, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -131,6 +135,7 @@ async def test_a_plain_erlang_node_is_named(
             assert all("Most likely it uses inet_tcp" in text for text in await refusals(node, plain, caplog))
 
 
+@pytest.mark.slow
 async def test_the_doctor_connects(epmd: Epmd, tmp_path: Path, ca: Authority, secure: Erlang) -> None:
     await configure(secure, ca.issue())
     with Shell(tmp_path) as shell:
@@ -140,6 +145,7 @@ async def test_the_doctor_connects(epmd: Epmd, tmp_path: Path, ca: Authority, se
     assert "carrier inet_tls" in text and "no encryption" not in text
 
 
+@pytest.mark.slow
 async def test_the_documented_setup_makes_a_full_member(epmd: Epmd, tmp_path: Path) -> None:
     section = PAGE.partition("## Encrypt with TLS")[2]
     commands, conf = (re.findall(rf"```{kind}\n(.*?)```", section, re.DOTALL)[0] for kind in ("sh", "erlang"))
@@ -163,6 +169,7 @@ async def test_the_documented_setup_makes_a_full_member(epmd: Epmd, tmp_path: Pa
             await node.connect(erlang.name)
 
 
+@pytest.mark.slow
 async def test_erlang_calls_an_entity_and_uses_a_topic(
     epmd: Epmd, tmp_path: Path, ca: Authority, secure: Erlang
 ) -> None:

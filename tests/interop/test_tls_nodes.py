@@ -122,6 +122,7 @@ async def test_a_dialer_without_a_certificate_gets_no_status(epmd: Epmd, tmp_pat
             assert await reader.read() == b""
 
 
+@pytest.mark.slow
 async def test_unfinished_tls_handshakes_have_places_and_a_deadline(epmd: Epmd, tmp_path: Path, ca: Authority) -> None:
     async with tcp_node(epmd, tmp_path, max_unauthenticated=2, setup_timeout_ms=1000, **ca.issue()) as node:
         carrier = kernel_of(node).carrier
@@ -135,6 +136,7 @@ async def test_unfinished_tls_handshakes_have_places_and_a_deadline(epmd: Epmd, 
         assert carrier.strangers() == 0 and sum(carrier.turned_away().values()) > 0
 
 
+@pytest.mark.slow
 async def test_a_sender_waits_for_a_peer_that_does_not_read(epmd: Epmd, tmp_path: Path, ca: Authority) -> None:
     block, count, sent = os.urandom(100_000), 400, 0
 

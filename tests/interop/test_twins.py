@@ -27,7 +27,7 @@ from barrel_p2p.term import io_lib
 from harness.erlang.beside_erlang import PY, beside_erlang, load
 from harness.erlang.nodes import Epmd, Erlang
 
-pytestmark = pytest.mark.newest_erlang
+pytestmark = [pytest.mark.slow, pytest.mark.newest_erlang]
 
 
 class Twin(GenServer):
@@ -163,7 +163,6 @@ SHUTDOWNS = [
 ]
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(("auto", "specs", "ends"), SHUTDOWNS)
 async def test_a_supervisor_and_its_twin_shut_down(
     node: Node, erlang: Erlang, auto: str, specs: Any, ends: Any

@@ -16,6 +16,8 @@ from harness.erlang.beside_erlang import PY, beside_erlang, load
 from harness.erlang.nodes import Epmd, Erlang
 from harness.term.terms import as_erlang_has_it, many_terms
 
+pytestmark = pytest.mark.slow
+
 MESSAGES = 1_000_000
 
 
@@ -49,7 +51,6 @@ async def flood_erlang(erlang: Erlang) -> None:
     spawn(flood)
 
 
-@pytest.mark.long
 async def test_a_million_messages_each_way_at_once_and_in_order(node: Node, erlang: Erlang) -> None:
     await load(erlang, "volume")
     await flood_erlang(erlang)
@@ -58,7 +59,6 @@ async def test_a_million_messages_each_way_at_once_and_in_order(node: Node, erla
     assert others == [("sink", "ok")]
 
 
-@pytest.mark.long
 async def test_ten_thousand_terms_of_every_type_come_back_exactly_equal(epmd: Epmd, tmp_path: Path) -> None:
     """``exact_key`` tells 1 from 1.0 from true, 0.0 from -0.0, an atom from a binary, at any depth."""
     codec = Codec()

@@ -15,7 +15,7 @@ GROWN = "OLD=1 NEW=7 EPOCHS=2 AT_ONCE=2"
 MOVED = "OLD=7 NEW=12 EPOCHS=2 AT_ONCE=2"
 THREE_TAKES = "OLD=7 NEW=3 EPOCHS=3 AT_ONCE=1"
 
-pytestmark = pytest.mark.timeout(600)
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 
 
 def search(directory: Path, model: str, macros: str) -> str:

@@ -78,7 +78,7 @@ def announcements(draw: st.DrawFn) -> Announcement:
     return Announcement(release, oldest, draw(st.integers(oldest, 5)), draw(st.frozensets(st.text(max_size=20))))
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @given(st.none() | announcements(), st.none() | announcements(), st.sampled_from(Framing), st.integers(1, 300))
 def test_nodes_connect_exactly_if_they_share_a_version(
     alices: Announcement | None, bobs: Announcement | None, framing: Framing, chunk: int
@@ -185,7 +185,7 @@ JSON = st.recursive(
 BENT = st.dictionaries(st.sampled_from([*GOOD, "other"]), JSON, max_size=2).map(lambda bent: message(GOOD | bent))
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @everywhere
 @given(BENT | st.binary(max_size=60).map(message) | st.binary(max_size=60), st.integers(1, 200))
 def test_no_announcement_makes_a_machine_raise(role: str, framing: Framing, data: bytes, chunk: int) -> None:

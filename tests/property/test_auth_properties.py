@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from itertools import pairwise
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -61,6 +62,7 @@ def cuts(data: bytes, points: list[int]) -> list[bytes]:
     return [data[a:b] for a, b in pairwise(edges)]
 
 
+@pytest.mark.slow
 @given(st.lists(st.integers(0, 10_000), max_size=20), st.binary(max_size=50))
 def test_no_cut_changes_what_an_acceptor_sees(points: list[int], tail: bytes) -> None:
     bob = acceptor(config(BOB, BOB_KEYS), check_pin=pinned({ALICE: ALICE_KEYS}))
@@ -70,6 +72,7 @@ def test_no_cut_changes_what_an_acceptor_sees(points: list[int], tail: bytes) ->
     assert bob.data_to_send() == GOOD["to alice"]
 
 
+@pytest.mark.slow
 @given(st.lists(st.integers(0, 10_000), max_size=20), st.binary(max_size=50))
 def test_no_cut_changes_what_a_dialer_sees(points: list[int], tail: bytes) -> None:
     alice = dialer(config(ALICE, ALICE_KEYS), check_pin=pinned({BOB: BOB_KEYS}))
@@ -79,6 +82,7 @@ def test_no_cut_changes_what_a_dialer_sees(points: list[int], tail: bytes) -> No
     assert alice.data_to_send() == GOOD["to bob"]
 
 
+@pytest.mark.slow
 def test_no_changed_byte_ends_with_both_sides_content() -> None:
     """Every byte of both directions, once: at least one side notices, and nobody raises."""
     for direction, size in ((d, len(data)) for d, data in GOOD.items()):
@@ -96,6 +100,7 @@ def test_no_changed_byte_ends_with_both_sides_content() -> None:
             assert reasons != ("ok", "ok"), (direction, position)
 
 
+@pytest.mark.slow
 def test_no_changed_byte_of_a_proof_gets_past_the_one_who_asked_for_it() -> None:
     """HELLO and RESPONSE are what an identity stands on: change them, and the reader of them says no."""
     hello_end = 2 + 36 + len(ALICE)
@@ -109,6 +114,7 @@ def test_no_changed_byte_of_a_proof_gets_past_the_one_who_asked_for_it() -> None
             assert not any(isinstance(event, Authenticated) for event in events_of(bob)), (position, bit)
 
 
+@pytest.mark.slow
 @given(st.lists(st.one_of(st.binary(max_size=200), WELL_FORMED.map(encode)), max_size=8))
 def test_no_bytes_raise_or_get_in(pieces: list[bytes]) -> None:
     bob = acceptor(config(BOB, BOB_KEYS))
@@ -134,6 +140,7 @@ def test_frames_survive_the_wire(frame: Hello | Challenge | Response | Ok | Fail
     assert decode(encode(frame)[2:]) == frame
 
 
+@pytest.mark.slow
 @given(st.sampled_from(["tofu", "strict"]), st.booleans(), st.booleans(), st.integers(-90_000, 90_000))
 def test_roles_in_all_moods_end_together(mode: str, known: bool, right: bool, skew: int) -> None:
     """Both sides end, neither hangs: with success on both, or with a reason on the one that refused."""

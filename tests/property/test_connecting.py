@@ -18,6 +18,8 @@ from hypothesis import strategies as st
 from harness.distribution.dialers import World
 from harness.samples import examples
 
+pytestmark = pytest.mark.slow
+
 #: By itself, hypothesis prefers schedules that are too short for two connections to meet.
 schedules = st.binary(min_size=120, max_size=300) | st.binary(max_size=60)
 
@@ -51,49 +53,42 @@ def play(kind: str, schedule: bytes) -> World:
     return world
 
 
-@pytest.mark.long
 @examples(500)
 @given(schedules)
 def test_two_nodes_agree_on_one_connection(schedule: bytes) -> None:
     play("two", schedule)
 
 
-@pytest.mark.long
 @examples(500)
 @given(schedules)
 def test_three_nodes_agree_on_one_connection_each(schedule: bytes) -> None:
     play("three", schedule)
 
 
-@pytest.mark.long
 @examples(300)
 @given(schedules)
 def test_what_a_node_does_at_once_is_bounded(schedule: bytes) -> None:
     play("crowd", schedule)
 
 
-@pytest.mark.long
 @examples(400)
 @given(st.sampled_from(["small Erlang", "great Erlang"]), schedules)
 def test_an_erlang_node_never_reads_nok_and_agrees_too(kind: str, schedule: bytes) -> None:
     play(kind, schedule)
 
 
-@pytest.mark.long
 @examples(400)
 @given(schedules)
 def test_without_losses_the_first_connection_stays_and_every_message_arrives(schedule: bytes) -> None:
     play("peace", schedule)
 
 
-@pytest.mark.long
 @examples(500)
 @given(st.sampled_from(["two over TCP", "three over TCP", "peace over TCP"]), schedules)
 def test_where_peers_are_asked_they_agree_too(kind: str, schedule: bytes) -> None:
     play(kind, schedule)
 
 
-@pytest.mark.long
 @examples(500)
 @given(st.sampled_from(["strangers", "strangers in a crowd", "strangers over TCP"]), schedules)
 def test_who_does_not_know_the_cookie_breaks_no_channel(kind: str, schedule: bytes) -> None:

@@ -91,7 +91,7 @@ messages = st.lists(st.one_of(terms().map(as_received), st.just(NO_MESSAGE)), ma
 )
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize(("fragments", "atom_cache"), FORMS)
 @settings(max_examples=60, deadline=None, suppress_health_check=[HealthCheck.too_slow])
 @given(sent=messages, cuts=st.lists(st.floats(0, 1), max_size=8))
@@ -115,6 +115,7 @@ def test_large_messages_with_many_atoms_between_small_ones(fragments: bool, atom
         assert len(bytes_of(sent[2:] * 2, fragments, True)) < 1.6 * len(bytes_of(sent[2:], fragments, True))
 
 
+@pytest.mark.slow
 @examples(300)
 @given(data=st.binary(max_size=200), form=st.sampled_from(FORMS))
 def test_no_bytes_do_harm(data: bytes, form: tuple[bool, bool]) -> None:
@@ -123,6 +124,7 @@ def test_no_bytes_do_harm(data: bytes, form: tuple[bool, bool]) -> None:
         assert end is None or end[0] == "protocol"
 
 
+@pytest.mark.slow
 @examples(200)
 @given(place=st.floats(0, 1), bit=st.integers(0, 7))
 def test_a_flipped_bit_gives_other_messages_or_an_end(place: float, bit: int) -> None:

@@ -5,6 +5,8 @@ from __future__ import annotations
 from random import Random
 from typing import Any
 
+import pytest
+
 from barrel_p2p.entities.hosting import events
 from barrel_p2p.entities.hosting.machine import Host
 from barrel_p2p.entities.keys import Key
@@ -13,6 +15,8 @@ from barrel_p2p.entities.wire import FAILED, FOUND, GONE, OVERLOADED, STALLED, P
 from barrel_p2p.support.machine import TimerFired
 from barrel_p2p.term.types import Atom, Pid
 from harness.term.terms import many_terms
+
+pytestmark = pytest.mark.slow
 
 ALICE, MALLORY = Atom("alice@sim"), Atom("mallory@sim")
 

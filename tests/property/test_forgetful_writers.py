@@ -16,6 +16,8 @@ from harness.replication.contents import pairs_of
 from harness.replication.replicas import World
 from harness.samples import seeds
 
+pytestmark = pytest.mark.slow
+
 HOUR_MS = 3_600_000
 
 
@@ -61,7 +63,6 @@ class Restarts(World):
         self.drain()
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("nodes", [2, 3, 5])
 @pytest.mark.parametrize("seed", seeds(5, for_release=15))
 def test_what_a_forgetful_node_writes_stays_although_its_clock_went_back(seed: int, nodes: int) -> None:

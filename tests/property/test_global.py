@@ -131,20 +131,21 @@ def tell(story: str, seed: int) -> None:
         raise
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @examples(150)
 @given(seeds)
 def test_nodes_that_join_agree_on_every_name(seed: int) -> None:
     tell("a_cluster_forms", seed)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @examples(150)
 @given(seeds)
 def test_nodes_that_lose_each_other_form_partitions_that_agree(seed: int) -> None:
     tell("links_are_cut", seed)
 
 
+@pytest.mark.slow
 @pytest.mark.xfail(strict=True, raises=AssertionError, reason="a known limit, see docs/internals/design.md")
 @pytest.mark.parametrize("seed", [13289, 16930754], ids=["it has left the reporter", "it is just joining"])
 def test_a_node_that_misses_the_report_of_a_loss_chooses_a_side(seed: int) -> None:
@@ -164,7 +165,7 @@ def test_a_lie_to_each_node_does_not_dissolve_the_cluster() -> None:
     assert min(len(world.members[other].peers) for other in others) == len(others) - 2
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @examples(150)
 @given(seeds)
 @example(3758539)  # a node dies after it took a name away on all nodes but the stalled one
@@ -172,13 +173,14 @@ def test_the_dead_and_the_stalled_hold_nobody_up_for_good(seed: int) -> None:
     tell("nodes_die_and_stall", seed)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @examples(150)
 @given(seeds)
 def test_without_a_mesh_neighbours_agree(seed: int) -> None:
     tell("a_bounded_overlay", seed)
 
 
+@pytest.mark.slow
 @examples(150)
 @given(seeds)
 def test_two_nodes_do_not_cancel_each_others_sessions_for_ever(seed: int) -> None:

@@ -46,7 +46,7 @@ class Program:
             self.fewest = min(self.fewest, *self.heard.values())
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", seeds(3, for_release=10))
 def test_all_nodes_agree_on_the_members_and_every_monitor_has_heard_how_it_came(seed: int) -> None:
     world = World(seed, network=LOSSY)
@@ -258,6 +258,7 @@ class Pair:
         self.erlang.change(self.rng.choice("xy"), pid, self.rng.choice([1, -1]))
 
 
+@pytest.mark.slow
 def test_otp_never_crashes_and_both_know_all_members() -> None:
     for seed in range(500):
         pair = Pair(seed)

@@ -27,6 +27,7 @@ def acceptors_bytes(framing: Framing, status: str) -> bytes:
     return b"".join(framed(framing, message) for message in messages)
 
 
+@pytest.mark.slow
 @given(
     st.sampled_from(Framing),
     st.sampled_from(STATUSES),
@@ -56,6 +57,7 @@ def test_no_changed_bit_of_a_proof_connects(framing: Framing, status: str) -> No
             assert [type(event) for event in events_of(alice)] == [Failed]
 
 
+@pytest.mark.slow
 @given(
     st.sampled_from(Framing),
     st.lists(
@@ -90,6 +92,7 @@ def test_no_bytes_raise_or_connect(framing: Framing, pieces: list[bytes], frame:
         assert ends <= 1
 
 
+@pytest.mark.slow
 @given(
     st.sampled_from(Framing),
     st.sampled_from(STATUSES),

@@ -8,6 +8,7 @@ from __future__ import annotations
 import json
 from typing import Any
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -79,6 +80,7 @@ TERMS = corpus("etf") + corpus("overlay") + corpus("crdt")
 CODEC = Codec(max_bytes=1 << 20)
 
 
+@pytest.mark.slow
 @given(bent(TERMS))
 def test_terms_are_read_or_refused_and_what_was_read_can_be_written(data: bytes) -> None:
     try:
@@ -88,6 +90,7 @@ def test_terms_are_read_or_refused_and_what_was_read_can_be_written(data: bytes)
     CODEC.encode(term)
 
 
+@pytest.mark.slow
 @given(bent(corpus("overlay") + corpus("crdt")))
 def test_messages_of_the_overlay_are_taken_or_dropped(data: bytes) -> None:
     try:
@@ -103,6 +106,7 @@ def test_messages_of_the_overlay_are_taken_or_dropped(data: bytes) -> None:
         read_entries(part, Rules(), WALL)
 
 
+@pytest.mark.slow
 @given(st.lists(bent(corpus("auth")), max_size=4), st.booleans())
 def test_frames_of_the_key_exchange_let_nobody_in(bodies: list[bytes], framed: bool) -> None:
     for machine in (acceptor(config(BOB, BOB_KEYS)), dialer(config(ALICE, ALICE_KEYS))):
@@ -113,6 +117,7 @@ def test_frames_of_the_key_exchange_let_nobody_in(bodies: list[bytes], framed: b
         assert not any(isinstance(event, Authenticated) for event in events_of(machine))
 
 
+@pytest.mark.slow
 @given(bent([encode_chain(chain(*K[:n])) for n in (2, 3, 5)]))
 def test_a_bent_chain_leads_nowhere_new(data: bytes) -> None:
     try:
@@ -125,6 +130,7 @@ def test_a_bent_chain_leads_nowhere_new(data: bytes) -> None:
         assert not isinstance(way, tuple) or way == good[: len(way)], "only what the keys really said"
 
 
+@pytest.mark.slow
 @given(st.integers(0, 10_000), st.integers(0, 7), st.sampled_from(["to bob", "to alice"]))
 def test_an_exchange_with_new_keys_and_a_changed_bit_does_not_end_well(at: int, bit: int, where: str) -> None:
     passed = {"to bob": 0, "to alice": 0}

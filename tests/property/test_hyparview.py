@@ -46,6 +46,8 @@ from barrel_p2p.overlay.hyparview.machine import HyParView
 from barrel_p2p.support.machine import StartTimer, StopTimer, TimerFired
 from harness.samples import examples
 
+pytestmark = pytest.mark.slow
+
 ME = "me@host"
 PEERS = [f"{letter}@host" for letter in "abcdefghij"]
 CONFIG = MembershipOptions(active_size=3, passive_size=5, max_fail_count=3, contact_nodes=("a@host", ME))
@@ -189,7 +191,6 @@ class World:
         assert len(self.dials) <= 2 * CONFIG.active_size + len(PEERS)
 
 
-@pytest.mark.long
 @examples(500)
 @given(st.integers(0, 1000), st.sampled_from([0, 5, 10]), steps)
 def test_the_invariants_of_one_node_hold(seed: int, erlang: int, steps: list[tuple[Any, float]]) -> None:

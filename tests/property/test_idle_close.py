@@ -135,7 +135,7 @@ def play(steps: list[tuple[object, ...]]) -> World:
     return world
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @examples(500)
 @given(st.lists(step, max_size=60))
 def test_no_message_is_lost_and_all_arrive_in_order(steps: list[tuple[object, ...]]) -> None:

@@ -12,6 +12,8 @@ from barrel_p2p import Atom
 from barrel_p2p.replication.map_state import HARD_HORIZONS
 from harness.crashes import crash, lossy_world, reunited, running, split, start_all
 
+pytestmark = pytest.mark.slow
+
 SEEDS = int(os.environ.get("TEST_SEEDS", "2"))
 KEYS = [*range(12), 1.0, True, "k", Atom("k"), (1, [2.0])]
 TTL_S = 60
@@ -64,7 +66,6 @@ async def story(world):
     await check_convergence(copies, last)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("seed", range(SEEDS))
 def test_a_map_outlives_ten_minutes_of_partition(seed):
     lossy_world(seed, loss=0.02).play(story)

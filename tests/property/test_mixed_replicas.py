@@ -14,6 +14,8 @@ from harness.replication.contents import pairs_of
 from harness.replication.erlang_replica import ErlangReplica
 from harness.replication.replicas import World, encoded
 
+pytestmark = pytest.mark.slow
+
 ERLANG = Atom("n0@h")
 KEYS: list[Any] = [NAMES["cyrillic"], Atom(NAMES["cyrillic"]), NAMES["large"], (1, [2.5])]
 
@@ -58,7 +60,6 @@ class Mixed(World):
         self.heal()
 
 
-@pytest.mark.long
 def test_mixed_replicas_agree() -> None:
     for seed in range(400):
         mixed = Mixed(seed)

@@ -16,6 +16,8 @@ from barrel_p2p.term.keys import term_key
 from barrel_p2p.term.types import Atom
 from harness.samples import examples
 
+pytestmark = pytest.mark.slow
+
 nodes = st.sampled_from([Atom("a@h"), Atom("b@h"), Atom("é@h")])
 stamps = st.integers(1, 6)
 keys = st.sampled_from([1, 1.0, True, Atom("k"), b"k", [1], (1, [2.0])])
@@ -46,14 +48,12 @@ def whole(entry: Entry) -> tuple[Any, ...]:
 same_key = entries(key=Atom("k"))
 
 
-@pytest.mark.long
 @examples(1000)
 @given(same_key, same_key)
 def test_it_commutes(a: Entry, b: Entry) -> None:
     assert whole(join(a, b)) == whole(join(b, a))
 
 
-@pytest.mark.long
 @examples(1000)
 @given(same_key, same_key, same_key)
 def test_it_associates(a: Entry, b: Entry, c: Entry) -> None:
@@ -73,7 +73,6 @@ def test_it_may_be_repeated(a: Entry, b: Entry) -> None:
 batches = st.lists(st.lists(entries(), max_size=6), max_size=6)
 
 
-@pytest.mark.long
 @examples(300)
 @given(batches, st.randoms(use_true_random=False))
 def test_maps_that_got_the_same_are_equal(parts: list[list[Entry]], rng: Any) -> None:
@@ -92,7 +91,6 @@ def test_maps_that_got_the_same_are_equal(parts: list[list[Entry]], rng: Any) ->
         assert theirs is not None and winner(theirs) == winner(entry)
 
 
-@pytest.mark.long
 @examples(300)
 @given(batches)
 def test_a_delta_of_the_changes_brings_another_map_up_to_date(parts: list[list[Entry]]) -> None:
@@ -140,7 +138,6 @@ def _hashable(term: Any) -> bool:
     return True
 
 
-@pytest.mark.long
 @examples(300)
 @given(st.dictionaries(words | st.integers() | st.text(), entryish, max_size=5) | terms)
 def test_reading_never_raises_and_counts_everything(term: Any) -> None:

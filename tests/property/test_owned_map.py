@@ -1,5 +1,6 @@
 """Whatever happens to a node during the review of its entries, users end up with the entries of its living run."""
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from pytest import MonkeyPatch
@@ -8,6 +9,8 @@ from barrel_p2p.membership import owned_map
 from barrel_p2p.membership.lease_table import NodeAlive, NodeDead, NodeRestarted
 from barrel_p2p.membership.owned_map import KEEP_DEAD_MS, OwnedMap, Reap
 from barrel_p2p.term.types import Atom, Pid
+
+pytestmark = pytest.mark.slow
 
 HERE, OWNER = Atom("here@h"), Atom("owner@h")
 SLICE = 2

@@ -25,6 +25,7 @@ def sent(message):
     return CODEC.decode(CODEC.encode(message))
 
 
+@pytest.mark.slow
 @given(st.lists(st.tuples(batches, st.booleans())))
 def test_a_receiver_gets_what_was_packed_also_after_it_has_missed_messages(steps):
     sender = HeartbeatTable()
@@ -39,6 +40,7 @@ def test_a_receiver_gets_what_was_packed_also_after_it_has_missed_messages(steps
         is_in_step = is_neighbour
 
 
+@pytest.mark.slow
 @given(st.lists(messages))
 def test_any_term_gives_heartbeats_or_is_malformed(stream):
     receiver = HeartbeatTable()

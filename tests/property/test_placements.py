@@ -20,6 +20,8 @@ from hypothesis import strategies as st
 from barrel_p2p import NOREPLY, Atom, CallError, Entity, Refused, Stop, call, cast, entity, method
 from barrel_p2p.testing.world import World
 
+pytestmark = pytest.mark.slow
+
 T = TypeVar("T")
 
 
@@ -169,7 +171,6 @@ async def history_of(node, key, script):
     return seen
 
 
-@pytest.mark.long
 @settings(max_examples=15)
 @given(st.lists(st.lists(steps, min_size=1, max_size=6), min_size=5, max_size=10))
 def test_the_same_calls_have_the_same_outcomes_in_both_placements(scripts):

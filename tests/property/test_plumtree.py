@@ -24,6 +24,8 @@ from barrel_p2p.overlay.plumtree.machine import Plumtree, PlumtreeConfig
 from barrel_p2p.support.machine import StartTimer, TimerFired
 from harness.samples import examples
 
+pytestmark = pytest.mark.slow
+
 PEERS = [*"abcdef"]
 CONFIG = PlumtreeConfig(
     max_cached=4, max_cache_bytes=50, max_missing=8, max_announcers=2, max_strangers=2, max_grafts=3
@@ -46,7 +48,6 @@ events = st.one_of(
 )
 
 
-@pytest.mark.long
 @examples(500)
 @given(st.lists(st.tuples(events, st.sampled_from([0.0, 0.3, 5.0])), max_size=80))
 def test_the_invariants_of_one_node_hold(steps: list[tuple[Any, float]]) -> None:
@@ -169,7 +170,6 @@ graphs = st.builds(
 )
 
 
-@pytest.mark.long
 @examples(300)
 @given(graphs, st.lists(st.integers(0, 11), min_size=2, max_size=5))
 def test_after_one_broadcast_the_eager_links_are_a_tree_for_every_sender(graph: Graph, origins: list[int]) -> None:
@@ -184,7 +184,6 @@ def test_after_one_broadcast_the_eager_links_are_a_tree_for_every_sender(graph: 
         assert all((b, a) in branches for a, b in branches)
 
 
-@pytest.mark.long
 @examples(300)
 @given(graphs, st.data())
 def test_the_next_broadcast_repairs_a_tree_that_lost_links(graph: Graph, data: Any) -> None:

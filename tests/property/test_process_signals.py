@@ -22,7 +22,7 @@ from barrel_p2p.process.runtime import Runtime
 from harness.process.processes import check_empty
 from harness.samples import examples
 
-pytestmark = pytest.mark.slow_path
+pytestmark = [pytest.mark.slow, pytest.mark.slow_path]
 
 EXIT, DOWN, PROCESS = Atom("EXIT"), Atom("DOWN"), Atom("process")
 
@@ -210,7 +210,6 @@ operations = st.one_of(
 )
 
 
-@pytest.mark.long
 @examples(300)
 @given(traps=st.lists(st.booleans(), min_size=4, max_size=4), schedule=st.lists(operations, min_size=5, max_size=60))
 def test_every_link_and_monitor_fires_exactly_once_and_order_is_kept(traps: list[bool], schedule: list[Any]) -> None:

@@ -23,7 +23,7 @@ NAMES = [LABELS["japanese"], LABELS["module"], LABELS["uuid"]]
 LEASE = 1000
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", seeds(7, for_release=20))
 def test_after_splits_deaths_and_returns_all_nodes_know_what_is_offered_and_nothing_else(seed: int) -> None:
     world = World(seed, network=LOSSY)
@@ -154,6 +154,7 @@ def look_up(seed: int, nodes: int = 30, silent: int = 0, lossy: int = 0) -> tupl
     return found, asks
 
 
+@pytest.mark.slow
 def test_a_search_ends_once_and_mostly_finds_what_is_near() -> None:
     hits = 0
     for seed in range(200):
@@ -163,6 +164,7 @@ def test_a_search_ends_once_and_mostly_finds_what_is_near() -> None:
     assert hits > 190
 
 
+@pytest.mark.slow
 def test_a_search_ends_whoever_is_silent_and_whatever_is_lost() -> None:
     hits = 0
     for seed in range(200):

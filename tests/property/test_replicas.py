@@ -15,6 +15,8 @@ import pytest
 from harness.replication.replicas import World
 from harness.samples import seeds
 
+pytestmark = pytest.mark.slow
+
 KINDS: dict[str, dict[str, Any]] = {
     "two": {"nodes": 2, "steps": 200},
     "three": {"nodes": 3, "steps": 200},
@@ -37,7 +39,6 @@ def play(kind: str, seed: int) -> World:
     return world
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("kind", KINDS)
 def test_replicas_converge_to_what_was_written_last(kind: str) -> None:
     collected = 0

@@ -5,6 +5,7 @@ from __future__ import annotations
 from contextlib import closing
 from typing import Any
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -12,6 +13,8 @@ from barrel_p2p.storage.embedded import versions
 from barrel_p2p.storage.embedded.orders import Doubt, Order
 from barrel_p2p.storage.embedded.wire import Check, Promise, Row, Write
 from harness.storage.table import Table
+
+pytestmark = pytest.mark.slow
 
 KEYS = st.sampled_from([b"\x07ann", b"\x07bob"])
 SMALL = st.integers(1, 3)

@@ -15,7 +15,7 @@ from harness.term.reference_codec import ReferenceCodec
 from harness.term.terms import exact_key, terms
 
 # the strategy is recursive, and hypothesis wonders at the length of its repr
-pytestmark = pytest.mark.filterwarnings("ignore:Generating overly large repr")
+pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore:Generating overly large repr")]
 
 CASES = examples(400)
 
@@ -39,7 +39,6 @@ def both_read_the_same(data: bytes) -> None:
         assert native == reference, data.hex()
 
 
-@pytest.mark.long
 @CASES
 @given(terms())
 def test_both_write_the_same_bytes_and_read_them_back(term: Any) -> None:
@@ -70,14 +69,12 @@ small_bytes = st.sampled_from(
 )
 
 
-@pytest.mark.long
 @CASES
 @given(st.lists(st.one_of(tagged, small_bytes, st.binary(max_size=3)), max_size=30).map(b"".join))
 def test_bytes_that_look_like_terms(data: bytes) -> None:
     both_read_the_same(b"\x83" + data)
 
 
-@pytest.mark.long
 @CASES
 @given(terms(), st.lists(st.tuples(st.integers(0, 10_000), st.integers(0, 255)), max_size=4), st.integers(0, 50))
 def test_terms_with_a_few_bytes_changed(term: Any, changes: list[tuple[int, int]], cut: int) -> None:

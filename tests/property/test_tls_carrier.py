@@ -30,6 +30,8 @@ from harness.internals import kernel_of
 from harness.net.authority import Authority
 from harness.waiting import until
 
+pytestmark = pytest.mark.slow
+
 FLAGS = DEFAULT & ~Flags.PYTHON | Flags.DIST_HDR_ATOM_CACHE  # The peer announces nothing, as an Erlang node.
 MESSAGES = [b"tea", b"x" * 40_000, b"milk"]  # the second one takes three records
 STEPS = 7  # a peer writes at most twice for TLS, twice for the distribution, and once for each message
@@ -168,7 +170,6 @@ async def meet(node: Node, context: ssl.SSLContext, name: Atom, damage: Damage) 
         await TlsPeer(await accepted.get(), context, name, damage).run()
 
 
-@pytest.mark.long
 @pytest.mark.hypothesis
 @pytest.mark.parametrize("dials", [True, False], ids=["peer dials", "node dials"])
 @pytest.mark.parametrize("version", [ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3], ids=["1.2", "1.3"])

@@ -31,6 +31,8 @@ from harness.names import nth
 from harness.samples import seeds
 from harness.timeline import Timeline
 
+pytestmark = pytest.mark.slow
+
 NAMES = [Atom(f"n{number}@h") for number in range(5)]
 QUORUM = 3
 LEASE_S = 10.0
@@ -149,7 +151,6 @@ class World(Timeline):
         self.tokens.append(fence)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("seed", seeds(17, for_release=50))
 def test_never_two_leaders_and_tokens_grow(seed: int) -> None:
     world = World(seed)

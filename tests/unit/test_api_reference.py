@@ -14,6 +14,8 @@ from barrel_p2p import Node, metrics, storage, testing, tracing, web
 from barrel_p2p.testing import LocalCluster
 from harness.paths import ROOT
 
+pytestmark = pytest.mark.slow
+
 SHOWN = re.findall(r"^::: ([\w.]+)$", "".join(page.read_text() for page in ROOT.glob("docs/api/*.md")), re.MULTILINE)
 
 

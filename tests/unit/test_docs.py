@@ -24,14 +24,13 @@ SNIPPETS = [
     pytest.param(
         match[1],
         id=f"{page.relative_to(ROOT)}:{match.string[: match.start()].count(chr(10)) + 2}",
-        marks=[pytest.mark.portable] if page == ROOT / "README.md" else [],
+        marks=[pytest.mark.portable, pytest.mark.smoke] if page == ROOT / "README.md" else [pytest.mark.slow],
     )
     for page in PAGES
     for match in BLOCK.finditer(page.read_text("utf-8"))
 ]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("code", SNIPPETS)
 def test_snippet(code: str, tmp_path: Path) -> None:
     if ">>> " in code:
@@ -83,6 +82,7 @@ def test_examples_that_start_a_node_beyond_loopback_set_a_secret() -> None:
     assert not public, public
 
 
+@pytest.mark.slow
 def test_the_tests_that_security_claims_rest_on_exist() -> None:
     text = (ROOT / "CONTRIBUTING.md").read_text().split("### The tests behind security claims")[1].split("\n## ")[0]
     tests = "".join(path.read_text() for path in ROOT.glob("tests/**/test_*.py"))

@@ -34,6 +34,7 @@ async def connect(erl: ForeignNode, peer: ForeignNode) -> tuple[Link, Link]:
     return dialing, await peer.accepted()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("flags", [ERLANG_FLAGS, ERLANG_FLAGS & ~FRAGMENTS])
 async def test_two_of_them_talk_both_ways(flags: int) -> None:
     async with two(flags=flags) as (erl, peer):

@@ -33,6 +33,7 @@ def test_a_name_that_does_not_exist_is_an_error() -> None:
         exec("from barrel_p2p import Nodes")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("program", "heavy"),
     [
@@ -54,6 +55,7 @@ def test_what_a_program_does_not_use_is_not_loaded(program: str, heavy: set[str]
     assert loaded & heavy == set()
 
 
+@pytest.mark.slow
 def test_a_command_hides_its_imports_from_the_collector_and_reads_no_source() -> None:
     """Both make it start sooner. Only ``--help`` needs the source, which describes the options."""
     code = (

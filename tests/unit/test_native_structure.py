@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import re
 
+import pytest
+
 from harness.paths import ROOT
 
 SOURCES = ROOT / "rust" / "src"
@@ -22,6 +24,7 @@ def folders_with(pattern: str) -> set[str]:
     return {path.relative_to(SOURCES).parts[0] for path in files}
 
 
+@pytest.mark.slow
 def test_only_the_platform_module_knows_the_operating_system() -> None:
     for pattern in SYSTEM:
         assert folders_with(pattern) == {"platform"}, pattern

@@ -35,6 +35,7 @@ def test_what_fits_is_shown_as_repr_does(value: Any) -> None:
     assert shown(value) == repr(value) == str(Shown(value))
 
 
+@pytest.mark.slow
 @given(terms())
 def test_any_term_is_shown_within_the_limit(term: Any) -> None:
     assert len(shown(term, 40)) <= 40
@@ -61,6 +62,7 @@ def test_what_can_not_be_shown_does_not_raise() -> None:
     assert shown((Broken(), 1)) == "(<Broken that can't be shown>, 1)"
 
 
+@pytest.mark.slow
 def test_the_cost_is_that_of_the_limit() -> None:
     deep: Any = []
     for _ in range(100_000):

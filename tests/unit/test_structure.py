@@ -8,6 +8,8 @@ from collections.abc import Iterator
 from functools import cache
 from pathlib import Path
 
+import pytest
+
 from barrel_p2p.support import platform
 from harness.paths import ROOT
 
@@ -82,6 +84,7 @@ def room_of(path: Path, house: Path = PACKAGE) -> str:
     return path.relative_to(house).parts[0].removesuffix(".py")
 
 
+@pytest.mark.slow
 def test_imports_point_down() -> None:
     upward = []
     for path in sorted(PACKAGE.rglob("*.py")):
@@ -128,6 +131,7 @@ def test_imports_point_down_among_the_rooms_of_entities() -> None:
     assert not upward, "\n".join(upward)
 
 
+@pytest.mark.slow
 def test_no_file_imports_in_a_circle() -> None:
     for types in (False, True):
         graph = {
@@ -159,6 +163,7 @@ def statements(path: Path) -> list[str]:
     return [line.strip() for line in re.sub(r'(?s)""".*?"""', "", ast.unparse(ast.parse(path.read_text()))).split("\n")]
 
 
+@pytest.mark.slow
 def test_services_get_time_and_randomness_from_their_context() -> None:
     files = [path for folder in SERVICES.split() for path in (PACKAGE / folder).rglob("*.py")]
     files.remove(PACKAGE / "streams" / "stream.py")  # sends files of the user, which a thread reads
@@ -175,11 +180,13 @@ def found_in_the_library(pattern: str, *, but: str) -> list[str]:
     return [f"{path.name}: {line}" for path in files for line in statements(path) if re.search(pattern, line)]
 
 
+@pytest.mark.slow
 def test_no_task_comes_from_the_factory_of_the_program() -> None:
     found = found_in_the_library(r"\b(create_task|ensure_future)\(", but="support/tasks.py")
     assert not found, f"it may be an eager one; use start_task of support/tasks.py: {found}"
 
 
+@pytest.mark.slow
 def test_only_one_file_reads_the_annotations_of_the_program() -> None:
     pattern = r"\b(signature|from_callable|getfullargspec|get_annotations|get_type_hints)\(|\.__annotations__\b"
     of_our_own_code = ("settings.py:", "machine.py:")
@@ -201,6 +208,7 @@ KNOWS_THE_SYSTEM = re.compile(
 )
 
 
+@pytest.mark.slow
 def test_only_one_folder_knows_the_operating_system() -> None:
     lines = [(path, line) for path in PACKAGE.rglob("*.py") for line in statements(path)]
     found = [(path, line) for path, line in lines if KNOWS_THE_SYSTEM.search(line)]

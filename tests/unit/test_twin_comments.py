@@ -6,7 +6,11 @@ import ast
 import re
 from pathlib import Path
 
+import pytest
+
 from barrel_p2p.support import fast
+
+pytestmark = pytest.mark.slow
 
 ROOT = Path(__file__).parents[2]
 IN_PYTHON = re.compile(r"# Twin in Rust: `(\w+)` in rust/src/py/fast/(\w+\.rs)")

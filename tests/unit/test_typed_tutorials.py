@@ -8,7 +8,7 @@ import pytest
 
 from harness.paths import ROOT
 
-pytestmark = [pytest.mark.slow, pytest.mark.long, pytest.mark.cpu_bound]
+pytestmark = [pytest.mark.slow, pytest.mark.cpu_bound]
 
 
 def test_mypy_accepts_each_program(tmp_path):

@@ -6,6 +6,7 @@ The builds are kept in ``.cache/releases``, or in the directory that ``TEST_RELE
 from __future__ import annotations
 
 import fcntl
+import json
 import os
 import shutil
 import subprocess
@@ -92,6 +93,9 @@ def _wheel(release: Release, scratch: Path) -> Path:
         shutil.copytree(compiled, scratch / "target" / "quick")
     crate = f"profile.{profile}.package.{manifest['package']['name']}"
     settings = [f"{crate}.opt-level=0", f"{crate}.debug=false", "profile.dev.debug=false", "build.incremental=false"]
+    if profile == "quick":  # With the release's own settings, cargo would compile those dependencies again.
+        today = tomllib.loads((ROOT / "rust" / "Cargo.toml").read_text())
+        settings += _flattened("profile.quick", today["profile"]["quick"])
     _run(
         Path(sysconfig.get_path("scripts")) / "maturin",
         *("build", "--locked", "--profile", profile, "--interpreter", sys.executable),
@@ -101,6 +105,13 @@ def _wheel(release: Release, scratch: Path) -> Path:
     )
     (wheel,) = scratch.glob("*.whl")
     return wheel
+
+
+def _flattened(key: str, value: object) -> list[str]:
+    """A table of TOML as arguments of cargo's ``--config``."""
+    if not isinstance(value, dict):
+        return [f"{key}={json.dumps(value)}"]
+    return [setting for name, inner in value.items() for setting in _flattened(f"{key}.{name}", inner)]
 
 
 def _install(release: Release, wheel: Path) -> None:

@@ -10,7 +10,7 @@ from workloads import program
 from workloads.checker import Costs
 from workloads.simulated import Workload, do, members, seeds
 
-pytestmark = pytest.mark.cpu_bound
+pytestmark = [pytest.mark.slow, pytest.mark.cpu_bound]
 
 
 class SlowOrders(GenServer):

@@ -10,7 +10,7 @@ from workloads import jobs
 from workloads.checker import Costs
 from workloads.real import beside_everyday_work
 
-pytestmark = [pytest.mark.long, pytest.mark.machines(3)]
+pytestmark = [pytest.mark.slow, pytest.mark.machines(3)]
 
 
 async def test_workers_run_blocking_jobs(site):

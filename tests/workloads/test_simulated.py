@@ -9,8 +9,8 @@ from workloads import program
 from workloads.checker import Costs
 from workloads.simulated import Workload, do, members, seeds
 
-pytestmark = pytest.mark.cpu_bound
-LONG = pytest.mark.long
+pytestmark = [pytest.mark.slow, pytest.mark.cpu_bound]
+SLOW = pytest.mark.slow
 
 #: Each returns the length of a job, and of the pause after it.
 RHYTHMS = {
@@ -38,10 +38,10 @@ async def work(world, host, rhythm):
         *(pytest.param(4, rhythm, Costs(kb_per_s=6, connections=3), id=f"4 {rhythm}") for rhythm in RHYTHMS),
         # A handshake times out with two warnings if the pauses of both nodes fall into one of its steps.
         pytest.param(
-            20, "now and then", Costs(40, 19, changed_neighbours=20, log_lines=6), id="20 now and then", marks=LONG
+            20, "now and then", Costs(40, 19, changed_neighbours=20, log_lines=6), id="20 now and then", marks=SLOW
         ),
         # Most neighbours are often silent here, so nodes look for others.
-        pytest.param(12, "random", Costs(30, 11, changed_neighbours=60, log_lines=30), id="12 random", marks=LONG),
+        pytest.param(12, "random", Costs(30, 11, changed_neighbours=60, log_lines=30), id="12 random", marks=SLOW),
     ],
 )
 def test_workers_whose_loops_block(seed, size, rhythm, budget):
@@ -68,7 +68,6 @@ def test_workers_whose_loops_block(seed, size, rhythm, budget):
 
 
 @seeds
-@pytest.mark.long
 def test_a_hundred_clients_call_subscribe_and_are_replaced(seed):
     async def story(world):
         servers, contacts = await members(world, 3, program.serve)
@@ -96,7 +95,6 @@ def test_a_hundred_clients_call_subscribe_and_are_replaced(seed):
 
 
 @seeds
-@pytest.mark.long
 def test_pods_are_replaced_under_new_names(seed):
     async def story(world):
         servers, contacts = await members(world, 3)

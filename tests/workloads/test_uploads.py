@@ -7,7 +7,7 @@ from workloads import uploads
 from workloads.checker import Costs
 from workloads.real import beside_everyday_work
 
-pytestmark = [pytest.mark.long, pytest.mark.machines(2)]
+pytestmark = [pytest.mark.slow, pytest.mark.machines(2)]
 
 FILES = 100
 SIZE = 10_000_000

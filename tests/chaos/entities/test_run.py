@@ -22,7 +22,7 @@ def test_a_seed_always_draws_the_same() -> None:
     assert list(islice(draw(7, "embedded"), 40)) == list(islice(draw(7, "embedded"), 40))
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.timeout(400)  # seven starts of a host, on a machine that may be busy
 def test_no_append_is_lost_when_the_contact_node_restarts_and_all_hosts_are_killed(tmp_path: Path) -> None:
     """Every run ends with a kill of all hosts. A busy machine delays recoveries, so they aren't judged here."""

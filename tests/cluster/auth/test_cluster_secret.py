@@ -31,6 +31,7 @@ async def test_a_replaced_container_comes_back_with_an_empty_disk(cluster: Clust
     assert len(keys) == 1
 
 
+@pytest.mark.smoke("connections")
 @pytest.mark.parametrize("options", [{}, {"cluster_secret": NEW}], ids=["no secret", "another secret"])
 async def test_only_those_who_know_the_secret_are_members(cluster: Cluster, options: dict[str, Any]) -> None:
     member, stranger = await cluster.node("db", cluster_secret=OLD), await cluster.node("shop", **options)
@@ -49,6 +50,7 @@ async def test_a_node_outside_the_secret_can_be_pinned(cluster: Cluster) -> None
     assert member.keys.pins == {guest.name: guest.keys.public_key}
 
 
+@pytest.mark.slow
 async def test_the_secret_changes_while_all_nodes_serve(cluster: Cluster) -> None:
     """First all nodes accept the new secret, then they use it, then they forget the old one."""
 
@@ -62,6 +64,7 @@ async def test_the_secret_changes_while_all_nodes_serve(cluster: Cluster) -> Non
         await peer.stop()
 
 
+@pytest.mark.slow
 async def test_a_cluster_with_pins_gets_a_secret_node_by_node(cluster: Cluster) -> None:
     db, shop = await cluster.node("db"), await cluster.node("shop")
     await shop.connect(db.name, db.listen_address)

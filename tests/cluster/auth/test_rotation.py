@@ -50,6 +50,7 @@ async def source(name: Atom, targets: list[Any], stop: asyncio.Event, sent: Coun
         await asyncio.sleep(0.002)
 
 
+@pytest.mark.slow
 async def test_every_node_of_a_cluster_under_load_changes_key_and_certificate(tmp_path: Path) -> None:
     async with new_cluster(tmp_path) as cluster, AsyncExitStack() as stack:
         nodes = [await started(cluster, stack, name) for name in NAMES]
@@ -263,6 +264,7 @@ async def test_the_secret_of_stateless_resets_outlives_a_change(
     assert len(used) == 3 and len(set(used)) == 1
 
 
+@pytest.mark.slow
 async def test_keys_that_change_in_the_middle_of_a_handshake_break_nothing(cluster: Cluster) -> None:
     async with AsyncExitStack() as stack:
         alice, bob = [await started(cluster, stack, name) for name in ("alice", "bob")]

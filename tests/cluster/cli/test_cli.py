@@ -42,6 +42,7 @@ async def crash(node): raise RuntimeError("bad day")
 # --- start, ping, call ------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_a_node_starts_says_who_it_is_answers_and_stops(shell: Shell) -> None:
     lines = shell.start(BOB)
     assert lines[BOB].startswith("is up") and lines["key"].startswith("SHA256:") and "(new)" in lines["key"]
@@ -56,11 +57,13 @@ def test_a_node_starts_says_who_it_is_answers_and_stops(shell: Shell) -> None:
     assert not list((shell.directory / "data" / "discovery").iterdir())
 
 
+@pytest.mark.slow
 def test_a_key_from_the_cluster_secret_is_not_called_new(shell: Shell) -> None:
     shell.run("cookie", "secret")
     assert "(new)" not in shell.start(BOB, "--cluster-secret-file", "secret")["key"]
 
 
+@pytest.mark.slow
 def test_call_prints_results_and_explains_errors(shell: Shell) -> None:
     shell.start(BOB, "--app", "shop:serve")
     assert shell.run("call", BOB, "math", "sqrt", "2") == "1.4142135623730951\n"
@@ -78,7 +81,7 @@ def test_call_prints_results_and_explains_errors(shell: Shell) -> None:
     assert """write '"apples"'""" in shell.run("call", BOB, "shop", "price", "apples", "3", status=2)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_commands_that_run_at_once_have_names_of_their_own(shell: Shell) -> None:
     shell.start(BOB)
     started = [
@@ -91,6 +94,7 @@ def test_commands_that_run_at_once_have_names_of_their_own(shell: Shell) -> None
         process.stdout.close()
 
 
+@pytest.mark.slow
 def test_the_status_of_the_app_is_the_status_of_the_command(shell: Shell) -> None:
     shell.run("start", BOB, "--app", "shop:seven", status=7)
     done = subprocess.run(
@@ -101,6 +105,7 @@ def test_the_status_of_the_app_is_the_status_of_the_command(shell: Shell) -> Non
     assert "no module 'nope'" in shell.run("start", BOB, "--app", "nope:main", status=2)
 
 
+@pytest.mark.slow
 def test_an_app_that_blocks_is_named_with_its_own_file(shell: Shell) -> None:
     (shell.directory / "slow.py").write_text(
         "import asyncio, time\nasync def main(node):\n"
@@ -119,6 +124,7 @@ def test_json_logs_are_one_object_a_line(shell: Shell) -> None:
 # --- sim --------------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_sim_lists_and_runs_scenarios(shell: Shell) -> None:
     assert "chaos " in shell.run("sim", "--list")
     text = shell.run("sim", "join", "--nodes", "30", "--seed", "5")
@@ -129,6 +135,7 @@ def test_sim_lists_and_runs_scenarios(shell: Shell) -> None:
     assert report["nodes"] == 20 and report["phases"]["end"]["component"] == 1.0
 
 
+@pytest.mark.slow
 def test_sim_says_what_is_wrong(shell: Shell) -> None:
     assert "nope is no scenario" in shell.run("sim", "nope", status=2)
     assert "at least 1" in shell.run("sim", "join", "--nodes", "0", status=2)
@@ -146,6 +153,7 @@ def test_sim_says_what_is_wrong(shell: Shell) -> None:
 # --- configuration ----------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_options_come_from_file_environment_and_arguments_in_that_order(shell: Shell) -> None:
     (shell.directory / "node.toml").write_text(f'name = "{BOB}"\ndata_dir = "from-file"\ncookie = "from file"\n')
     shell.environ |= {"BARREL_CONFIG": "node.toml"}
@@ -159,6 +167,7 @@ def test_options_come_from_file_environment_and_arguments_in_that_order(shell: S
     assert shell.start("--data-dir", "from-argument")["data"] == "from-argument"
 
 
+@pytest.mark.slow
 def test_a_wrong_option_is_named_with_its_place(shell: Shell) -> None:
     file = shell.directory / "node.toml"
     file.write_text('cooky = "x"\n')
@@ -179,6 +188,7 @@ def test_a_wrong_option_is_named_with_its_place(shell: Shell) -> None:
 # --- doctor -----------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_doctor_finds_all_well(shell: Shell) -> None:
     lines = shell.start(BOB)
     text = shell.run("doctor", BOB)
@@ -187,6 +197,7 @@ def test_doctor_finds_all_well(shell: Shell) -> None:
     assert "as pinned" in shell.run("doctor", BOB)
 
 
+@pytest.mark.slow
 def test_doctor_where_nobody_listens(shell: Shell) -> None:
     text = shell.run("doctor", BOB, "--peers", f"{BOB}=127.0.0.1:9", status=3)
     assert failed(text) == ["transport"] and "not reached: key" in text
@@ -200,12 +211,14 @@ def test_doctor_with_an_unknown_host(shell: Shell) -> None:
     assert failed(text) == ["address"] and "does not resolve" in " ".join(text.split())
 
 
+@pytest.mark.slow
 def test_doctor_at_the_address_of_another_node(shell: Shell) -> None:
     address = shell.start("carol@127.0.0.1")["address"].removesuffix(" (UDP)")
     text = shell.run("doctor", BOB, "--peers", f"{BOB}={address}", status=3)
     assert failed(text) == ["name"] and "it belongs to carol@127.0.0.1" in text
 
 
+@pytest.mark.slow
 def test_doctor_with_another_cookie(shell: Shell) -> None:
     shell.start(BOB)
     text = shell.run("doctor", BOB, "--cookie", "wrong", status=3)
@@ -214,6 +227,7 @@ def test_doctor_with_another_cookie(shell: Shell) -> None:
     assert shell.run("keys", "list") == ""
 
 
+@pytest.mark.slow
 def test_doctor_where_the_key_has_changed(shell: Shell) -> None:
     old = shell.start(BOB)["key"].removesuffix(" (new)")
     shell.run("ping", BOB)
@@ -233,6 +247,7 @@ def test_doctor_where_the_key_has_changed(shell: Shell) -> None:
     shell.run("doctor", BOB)
 
 
+@pytest.mark.slow
 def test_an_admin_removes_a_pin_from_a_running_node(shell: Shell) -> None:
     unpin = ("keys", "unpin", "eve@127.0.0.1", "--on", BOB)
     shell.start(BOB, "--admin-nodes", "ops@127.0.0.1")
@@ -245,6 +260,7 @@ def test_an_admin_removes_a_pin_from_a_running_node(shell: Shell) -> None:
     shell.run("ping", BOB, "--as", "eve@127.0.0.1")
 
 
+@pytest.mark.slow
 def test_doctor_where_our_own_key_has_changed(shell: Shell) -> None:
     shell.start(BOB)
     shell.run("ping", BOB, "--as", "ops@127.0.0.1")
@@ -253,7 +269,7 @@ def test_doctor_where_our_own_key_has_changed(shell: Shell) -> None:
     assert failed(text) == ["key"] and "barrel keys unpin ops@127.0.0.1 --data-dir" in text
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_doctor_in_strict_mode_on_either_side(shell: Shell) -> None:
     shell.start(BOB)
     text = shell.run("doctor", BOB, "--trust-mode", "strict", status=3)
@@ -277,12 +293,14 @@ def test_doctor_in_strict_mode_on_either_side(shell: Shell) -> None:
     shell.run("doctor", BOB)
 
 
+@pytest.mark.slow
 def test_doctor_with_a_clock_an_hour_off(shell: Shell) -> None:
     shell.start(BOB, command=BARREL_IN_AN_HOUR)
     text = shell.run("doctor", BOB, status=3)
     assert failed(text) == ["clock"] and "3600" in text
 
 
+@pytest.mark.slow
 def test_doctor_under_a_name_in_use(shell: Shell) -> None:
     alice = "alice@127.0.0.1"
     (shell.directory / "meet.py").write_text(
@@ -300,6 +318,7 @@ def test_doctor_under_a_name_in_use(shell: Shell) -> None:
 # --- keys that change -------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_a_stopped_node_gets_a_new_key_and_certificate_and_is_known_again(shell: Shell) -> None:
     data = ("--data-dir", f"data/{BOB}")
     old = shell.start(BOB)["key"].split()[0]
@@ -316,6 +335,7 @@ def test_a_stopped_node_gets_a_new_key_and_certificate_and_is_known_again(shell:
     assert new in shell.run("keys", "list") and old not in shell.run("keys", "list")
 
 
+@pytest.mark.slow
 def test_a_key_can_be_read_aloud_and_carried_to_another_node(shell: Shell) -> None:
     shell.start(BOB)
     assert shell.stop() == 0

@@ -12,6 +12,8 @@ from harness.cli.shell import BARREL, Shell
 from harness.cli.terminal import Terminal
 from harness.storage.postgres import Postgres
 
+pytestmark = pytest.mark.slow
+
 BOB, EVE, OPS = "bob@127.0.0.1", "eve@127.0.0.1", "ops@127.0.0.1"
 APP = """
 import asyncio
@@ -56,7 +58,6 @@ def add(shell: Shell, node: str, key: str, item: str) -> str:
     return shell.run("call", node, "shop", "add", key, item, "--timeout", "50")
 
 
-@pytest.mark.long
 def test_states_move_to_postgres_and_back(shell: Shell) -> None:
     start(shell, BOB)
     for key in ('"ann"', "(:eu, 7)"):
@@ -85,7 +86,6 @@ def test_states_move_to_postgres_and_back(shell: Shell) -> None:
     assert add(shell, BOB, '"ann"', "3") == "[1, 2, 3]\n"
 
 
-@pytest.mark.long
 def test_people_and_pipes_each_get_their_output(shell: Shell) -> None:
     def piped(command: str, *words: str, data: bytes = b"") -> bytes:
         line = [*BARREL, "entities", command, BOB, "cart", *words, "--as", OPS]

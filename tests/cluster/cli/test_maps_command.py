@@ -34,6 +34,7 @@ async def fleet(cluster, tmp_path):
     yield Fleet(gateway, flags, tmp_path)
 
 
+@pytest.mark.slow
 async def test_a_member_has_each_change_when_the_command_returns(fleet):
     for value, expected in (("true", True), ("(:a, 2)", (Atom("a"), 2)), ("null", None)):
         await fleet.run("put", "flags", '"dark"', value)
@@ -53,6 +54,7 @@ async def test_a_refused_value_fails_the_command(fleet, value):
     assert fleet.flags["dark"] is True
 
 
+@pytest.mark.slow
 async def test_what_does_not_exist_is_an_error_and_not_empty(fleet):
     for words in (("show", "falgs"), ("put", "falgs", "1", "2"), ("delete", "falgs", "1")):
         assert "no member that answers has the map falgs" in await fleet.run(*words, status=1)
@@ -64,6 +66,7 @@ async def test_what_does_not_exist_is_an_error_and_not_empty(fleet):
     assert "the same in JSON" in await fleet.run("show", "flags", "--json", status=1)
 
 
+@pytest.mark.slow
 async def test_a_pipe_gets_only_the_data_and_stored_text_controls_no_terminal(fleet):
     fleet.flags["\x1b[2J"] = "\x9b31m\u202e"
     shell = fleet.shell

@@ -69,6 +69,7 @@ async def test_a_handshake_does_not_outlive_the_pin_that_admitted_it(cluster, mo
     assert "was removed during its handshake" in caplog.text
 
 
+@pytest.mark.slow
 def test_a_command_trusts_a_new_key_only_in_the_directory_of_the_running_node(tmp_path):
     bob = "bob@127.0.0.1"
     with Shell(tmp_path) as shell:

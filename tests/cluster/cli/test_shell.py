@@ -18,6 +18,8 @@ from harness.internals import service_of
 from harness.paths import ROOT
 from harness.waiting import until
 
+pytestmark = pytest.mark.slow
+
 BOB = "bob@127.0.0.1"
 WITHOUT_IPYTHON = [
     sys.executable,
@@ -51,7 +53,6 @@ def test_a_call_to_a_server(shell: Shell) -> None:
     assert "takes one request" in shell.run("call", BOB, "--server", "visits", "1", "2", status=2)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(("command", "prompt"), PROMPTS)
 def test_the_prompt_awaits_and_knows_the_cluster(command: list[str], prompt: str, shell: Shell) -> None:
     environ = shell.environ | {"IPYTHONDIR": str(shell.directory)}

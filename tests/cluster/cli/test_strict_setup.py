@@ -26,6 +26,7 @@ def keys(tmp_path, capsys, monkeypatch):
     return run
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
 async def test_three_new_nodes_trust_each_other(cluster, keys, tmp_path, encoding):
     names = ["alice", "bob", "carol"]
@@ -50,6 +51,7 @@ def test_a_bad_file_pins_nothing_and_a_pin_names_its_store(keys, tmp_path):
     assert not keys("list", *alice)
 
 
+@pytest.mark.slow
 def test_an_operator_exports_one_key_and_is_warned_of_the_others(keys, tmp_path):
     shell = Shell(tmp_path)
     own = shell.run("keys", "export", "ops@127.0.0.1")
@@ -69,6 +71,7 @@ async def test_a_second_command_under_one_name_is_told_that_the_name_is_in_use(c
     assert f"the name {first.name} is in use" in told and "distribution flag" not in told
 
 
+@pytest.mark.slow
 async def test_a_refused_member_is_a_problem_until_it_connects_and_logs_the_refusal_once(cluster, caplog):
     seed = await cluster.node("seed")
     gateway = await cluster.node("gateway", trust_mode="strict")
@@ -95,6 +98,7 @@ async def test_a_refused_member_is_a_problem_until_it_connects_and_logs_the_refu
     assert sum(line.startswith("a connection from") for line in lines) == 1
 
 
+@pytest.mark.slow
 async def test_a_refused_command_is_told_of_as_and_of_a_doctor_command_that_runs(cluster, tmp_path):
     shop = await cluster.node("shop", cookie="secret", trust_mode="strict")
     options = ("--discovery-dir", str(shop.options.discovery_dir))

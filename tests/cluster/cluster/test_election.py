@@ -20,7 +20,7 @@ REPORT = "nightly report"
 LIMIT = 40.0  # seconds; a takeover takes a lease of 3 s and some broadcasts, on a busy machine longer
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_after_kill_9_of_the_leader_another_one_takes_over(tmp_path: Path) -> None:
     async with new_cluster(tmp_path, limit=240) as cluster:
         alice = await cluster.node("alice", lease_ms=3000)
@@ -58,6 +58,7 @@ def _leads(node: Node, leaders: dict[str, Atom]) -> bool:
     return all((pid := node.election.leader(name)) is not None and pid.node == at for name, at in leaders.items())
 
 
+@pytest.mark.smoke("election")
 async def test_a_candidate_leads_by_priority_until_it_resigns_or_dies(cluster: Cluster) -> None:
     alice, bob = await cluster.neighbours("alice", "bob")
     election = bob.election
@@ -85,6 +86,7 @@ async def test_a_candidate_leads_by_priority_until_it_resigns_or_dies(cluster: C
         await receive(timeout=0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("quorum", [None, 2])
 @pytest.mark.parametrize("how", ["is killed", "resigns"])
 async def test_another_candidate_takes_over_under_any_name(tmp_path: Path, how: str, quorum: int | None) -> None:

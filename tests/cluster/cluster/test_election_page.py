@@ -29,6 +29,7 @@ def url():
         yield server.new_schema()
 
 
+@pytest.mark.slow
 async def test_the_database_takes_the_tokens_of_a_leader_and_rejects_its_predecessor(url, cluster):
     working, stored = set(), []
 
@@ -63,6 +64,7 @@ async def test_the_database_takes_the_tokens_of_a_leader_and_rejects_its_predece
         assert await database.fetchval("SELECT position FROM feed") == 7
 
 
+@pytest.mark.slow
 @story
 async def test_a_leader_whose_work_raises_gives_way(world):
     fences = []
@@ -98,6 +100,7 @@ async def test_the_loop_ends_with_its_node_as_a_plain_task_too(world, size):
     assert task.result() is None
 
 
+@pytest.mark.slow
 async def test_a_stop_of_the_node_ends_holders_and_waiters_that_are_no_processes(cluster):
     node = await cluster.node("alice", lease_ms=1000)
     entered = asyncio.Event()

@@ -29,6 +29,7 @@ def key_of(node: Node, owner: str) -> Any:
     return next(key for key in many(1000) if node.placement.place(key) == owner)
 
 
+@pytest.mark.slow
 async def test_reminders_fire_where_a_process_listens(tmp_path: Path) -> None:
     """The owner of the second key has no such process."""
 
@@ -56,6 +57,7 @@ async def test_reminders_fire_where_a_process_listens(tmp_path: Path) -> None:
             await receive(timeout=0)
 
 
+@pytest.mark.slow
 async def test_of_two_writes_in_a_row_on_different_nodes_the_second_wins(cluster: Cluster) -> None:
     """Without the overlay, neither node hears of the other's write. Only the clocks order them."""
 
@@ -74,6 +76,7 @@ def _reminders(node: Node) -> list[object]:
     return keys_of(service_behind(node.reminders).copy._state.map)
 
 
+@pytest.mark.slow
 async def test_a_reminder_outlives_its_owner_and_the_whole_cluster(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -30,6 +30,7 @@ async def flood(to: object, count: int, payload: bytes) -> None:
         await asyncio.sleep(0)
 
 
+@pytest.mark.slow
 async def test_a_slow_process_holds_its_senders_on_another_node(tmp_path: Path) -> None:
     async with new_cluster(tmp_path) as cluster:
         alice = await cluster.node("alice")
@@ -61,6 +62,7 @@ async def test_a_slow_process_holds_its_senders_on_another_node(tmp_path: Path) 
         assert before_there > 0 and sender is not None
 
 
+@pytest.mark.slow
 async def test_a_slow_loop_holds_the_senders_too(tmp_path: Path) -> None:
     async with new_cluster(tmp_path) as cluster:
         alice = await cluster.node("alice")

@@ -64,12 +64,13 @@ async def test_monitor_nodes_tells_of_every_change(alice: Node, bob: Member) -> 
     alice.monitor_nodes(False)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_nodes_that_join_a_busy_contact_wait_for_their_turn() -> None:
     async with LocalCluster(12, max_unauthenticated=2) as cluster:
         assert len(cluster.nodes[0].nodes()) > 0
 
 
+@pytest.mark.slow
 async def test_both_dial_at_once_and_end_with_one_connection(cluster: Cluster) -> None:
     nodes = [Node(f"n{i}@127.0.0.1", **cluster.options(f"n{i}")) for i in range(4)]
     for node in nodes:
@@ -88,6 +89,7 @@ async def test_both_dial_at_once_and_end_with_one_connection(cluster: Cluster) -
             await node.stop()
 
 
+@pytest.mark.slow
 async def test_a_connection_that_gives_way_is_no_failed_handshake(
     cluster: Cluster, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -220,7 +222,7 @@ async def test_several_nodes_live_in_one_program(cluster: Cluster) -> None:
         assert a.options.cookie == COOKIE
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.usefixtures("carrier")
 async def test_nodes_that_dial_each_other_again_and_again_are_not_refused(cluster: Cluster) -> None:
     """One of the two connections gives way each time. That is no failed handshake, of which an address has 256."""

@@ -115,6 +115,7 @@ async def test_our_death_reaches_the_other_node(alice: Node, bob: Member) -> Non
     assert await receive(timeout=5) == ("trapped", ("EXIT", child, ("bye", 1)))
 
 
+@pytest.mark.slow
 async def test_kill_minus_nine_fires_everything_once_within_a_second(cluster: Cluster, alice: Node) -> None:
     process_flag("trap_exit", True)
     alice.monitor_nodes()
@@ -177,6 +178,7 @@ async def test_a_call_to_a_dying_node_says_so(alice: Node, bob: Member) -> None:
     await nothing_more(0.1)
 
 
+@pytest.mark.slow
 async def test_a_silent_host_is_down_after_the_tick_time_and_a_slow_one_never(cluster: Cluster) -> None:
     alice = await cluster.node("alice", net_ticktime_ms=3000)
     bob = await cluster.member("bob", net_ticktime_ms=3000)
@@ -192,6 +194,7 @@ async def test_a_silent_host_is_down_after_the_tick_time_and_a_slow_one_never(cl
     assert alice.nodes() == []
 
 
+@pytest.mark.slow
 async def test_a_blocked_loop_is_not_a_dead_node(tmp_path: Path) -> None:
     async with new_cluster(tmp_path) as cluster:
         alice = await cluster.node("alice", net_ticktime_ms=4000)

@@ -194,7 +194,7 @@ class World:
         return type(value).__name__
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_both_paths_leave_the_same_state(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seed: int) -> None:
     def states(directory: Path) -> list[dict[str, Any]]:
@@ -236,7 +236,7 @@ async def short_process(bob: Node, echo: Pid, server: Pid) -> None:
     await asyncio.sleep(0)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("work", "twins"),
     [

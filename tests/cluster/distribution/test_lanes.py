@@ -94,6 +94,7 @@ async def test_an_urgent_message_to_a_process_ends_the_connection(cluster):
     assert channel.close_kind == "protocol"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("connected", [True, False], ids=["channel", "queue"])
 async def test_other_processes_pass_a_large_message_but_its_sender_does_not(cluster, connected):
     async def sink():
@@ -119,6 +120,7 @@ async def test_other_processes_pass_a_large_message_but_its_sender_does_not(clus
     await until(lambda: send(to, "again") or kernel_of(alice).channel(bob.name).passing is None)
 
 
+@pytest.mark.slow
 async def test_a_call_and_its_answer_pass_large_messages_but_a_ping_does_not(cluster):
     async def sink():
         got.append(len(await receive()))
@@ -138,6 +140,7 @@ async def test_a_call_and_its_answer_pass_large_messages_but_a_ping_does_not(clu
     assert got == [len(LARGE)] * 2
 
 
+@pytest.mark.slow
 async def test_each_sender_keeps_its_order_up_to_its_end(cluster):
     async def sender(seed):
         await receive()

@@ -218,6 +218,7 @@ def channel_of(ways):
     return kernel_of(ways.here).connections.open[ways.there.name]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("lower", ["here", "there"])
 async def test_the_lower_max_message_holds_for_both_nodes(cluster, lower):
     options = {"here": {}, "there": {}} | {lower: {"max_message": LOW}}
@@ -231,7 +232,7 @@ async def test_the_lower_max_message_holds_for_both_nodes(cluster, lower):
     assert channel_of(ways) is channel
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_shared_values_have_their_own_limits_whatever_max_message_is(cluster):
     ways = await ways_between(cluster, {"max_message": LOW}, {"max_message": LOW})
     channel = channel_of(ways)
@@ -243,6 +244,7 @@ async def test_shared_values_have_their_own_limits_whatever_max_message_is(clust
     assert channel_of(ways) is channel
 
 
+@pytest.mark.slow
 async def test_the_deepest_value_arrives(cluster):
     ways = await ways_between(cluster, {}, {})
     channel = channel_of(ways)
@@ -252,6 +254,7 @@ async def test_the_deepest_value_arrives(cluster):
     assert channel_of(ways) is channel
 
 
+@pytest.mark.slow
 async def test_a_term_that_the_decoder_would_refuse_is_refused_by_its_sender(cluster):
     ways = await ways_between(cluster, {}, {})
     channel = channel_of(ways)
@@ -264,6 +267,7 @@ async def test_a_term_that_the_decoder_would_refuse_is_refused_by_its_sender(clu
     assert channel_of(ways) is channel
 
 
+@pytest.mark.slow
 async def test_a_value_above_the_usual_limit_needs_room_on_each_connected_node(cluster):
     ways = await ways_between(cluster, {}, {"max_message": LOW})
     here, there = (node.maps.open("films", max_value_bytes=1 << 30) for node in (ways.here, ways.there))
@@ -324,6 +328,7 @@ async def test_max_message_holds_before_the_connection_is_up(cluster):
         send(("me", "there@127.0.0.1"), bytes(LOW))
 
 
+@pytest.mark.slow
 async def test_one_message_above_send_hard_limit_keeps_the_connection(cluster):
     ways = await ways_between(cluster, {"send_high_water": LOW, "send_hard_limit": 4 * LOW}, {})
     channel = channel_of(ways)
@@ -332,6 +337,7 @@ async def test_one_message_above_send_hard_limit_keeps_the_connection(cluster):
     assert channel_of(ways) is channel
 
 
+@pytest.mark.slow
 async def test_one_link_or_monitor_too_many_fires_at_once(cluster, monkeypatch):
     ways = await ways_between(cluster, {}, {})
     channel = channel_of(ways)

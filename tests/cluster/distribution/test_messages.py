@@ -92,7 +92,7 @@ async def test_what_is_sent_while_the_channel_is_made_arrives_in_order(cluster: 
     assert alice.nodes() == [bob.name]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_a_million_messages_arrive_complete_and_in_order(tmp_path: Path) -> None:
     async def flood(to: object, count: int) -> None:
         for i in range(count):

@@ -3,7 +3,11 @@
 import asyncio
 import socket
 
+import pytest
+
 from harness.waiting import until
+
+pytestmark = pytest.mark.slow
 
 
 async def test_a_dial_follows_a_node_that_restarts_elsewhere(cluster):

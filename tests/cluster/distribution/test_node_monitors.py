@@ -60,6 +60,7 @@ async def reason_after(alice: Node, number: signal.Signals, cluster: Cluster, **
     return str(info["nodedown_reason"])
 
 
+@pytest.mark.slow
 async def test_why_a_node_went(cluster: Cluster) -> None:
     alice = await cluster.node("alice", net_ticktime_ms=2000)
     alice.monitor_nodes(nodedown_reason=True)

@@ -66,6 +66,7 @@ async def test_what_somebody_has_to_mend_is_a_warning_where_it_was_dialled(
     }
 
 
+@pytest.mark.slow
 async def test_another_key_for_a_pinned_name_is_refused(cluster: Cluster, caplog: pytest.LogCaptureFixture) -> None:
     alice = await cluster.node("alice")
     bob = await cluster.member("bob")

@@ -87,6 +87,7 @@ async def test_only_the_node_of_the_server_can_give_a_short_answer_and_only_once
     assert await receive(timeout=LIMIT) == ("DOWN", watch, "process", server, "killed")
 
 
+@pytest.mark.slow
 async def test_answered_calls_neither_keep_a_channel_open_nor_leave_anything_behind(cluster: Cluster) -> None:
     idle = {"dist_gc_sweep_period_ms": 100, "dist_gc_min_age_ms": 300}
     _, bob = await cluster.neighbours("carol", "bob", **idle)  # only members of an overlay close channels

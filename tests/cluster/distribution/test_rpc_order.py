@@ -6,6 +6,8 @@ import pytest
 
 from barrel_p2p import GenServer, call, cast, entity
 
+pytestmark = pytest.mark.slow
+
 LONG = 3_000_000  # bytes; the signals of other processes pass such a message
 
 

@@ -84,6 +84,7 @@ async def test_the_event_loop_turns_between_costly_messages_of_one_peer(cluster:
     assert received == list(range(60))
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("fixed_slices")
 async def test_the_event_loop_turns_while_a_large_delta_is_merged(cluster: Cluster) -> None:
     """Messages behind the delta wait until it is merged. Then the peer is read again."""
@@ -156,6 +157,7 @@ async def test_busy_processes_do_not_starve_the_peers(monkeypatch: pytest.Monkey
     assert spent.count(0.001) == 10
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("fixed_slices")
 async def test_the_event_loop_turns_while_thousands_of_nodes_appear_and_vanish(cluster: Cluster, alice: Node) -> None:
     bob = await cluster.node("bob")
@@ -195,7 +197,7 @@ def no_forced_switch() -> Iterator[None]:
     sys.setswitchinterval(before)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.usefixtures("no_forced_switch")
 @pytest.mark.parametrize(("module", "function"), [(io_lib, "_directive"), (maps, "exact_key")])
 async def test_the_event_loop_turns_while_a_thread_works_for_a_peer(

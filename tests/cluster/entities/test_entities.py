@@ -54,6 +54,7 @@ async def hosts(cluster: Cluster, *names: str, **options: Any) -> list[Node]:
     return nodes
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("carrier")
 async def test_entities_move_with_their_state_when_nodes_come_and_go(cluster: Cluster) -> None:
     alice, bob, guest = await cluster.neighbours("alice", "bob", "guest")
@@ -82,6 +83,7 @@ async def test_entities_move_with_their_state_when_nodes_come_and_go(cluster: Cl
         assert lines == [nth(number, STATES), "second", "third", "fourth"]
 
 
+@pytest.mark.slow
 async def test_casts_keep_their_order_while_the_entity_moves(cluster: Cluster) -> None:
     alice, bob, guest = await cluster.neighbours("alice", "bob", "guest")
     alice.entities.register(KIND, Lines)
@@ -106,6 +108,7 @@ async def test_casts_keep_their_order_while_the_entity_moves(cluster: Cluster) -
         assert await call(entity(KIND, key), "lines", node=guest) == [str(number) for number in range(sent)]
 
 
+@pytest.mark.smoke("entities", "kill")
 @pytest.mark.usefixtures("closed_ports")
 async def test_what_was_saved_survives_kill_9_and_a_key_that_always_runs_is_back(cluster: Cluster) -> None:
     (alice,) = await hosts(cluster, "alice", always=("main",))
@@ -221,6 +224,7 @@ async def test_a_call_that_reaches_nobody_says_so(alice: Node) -> None:
     assert self_pid().node == alice.name
 
 
+@pytest.mark.slow
 async def test_entities_with_a_quorum_begin_when_enough_hosts_are_there(
     cluster: Cluster, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -239,6 +243,7 @@ async def test_entities_with_a_quorum_begin_when_enough_hosts_are_there(
     await until(lambda: "with quorum=2, and this node with quorum=None" in caplog.text)
 
 
+@pytest.mark.slow
 async def test_a_live_entity_gives_the_collector_less_than_twice_the_objects_of_a_server(cluster):
     class Plain(GenServer):
         pass

@@ -8,6 +8,8 @@ from barrel_p2p.storage.postgres import PostgresStore
 from harness.storage.postgres import USER, Postgres
 from harness.waiting import until
 
+pytestmark = pytest.mark.slow
+
 
 class Cart(GenServer):
     async def init(self, key, state=None):

@@ -14,6 +14,7 @@ from harness.cluster import new_cluster
 from harness.storage.postgres import USER, Postgres
 
 
+@pytest.mark.slow
 async def test_a_reminder_in_postgres_wakes_its_entity_on_a_new_host(tmp_path: Path) -> None:
     woken: asyncio.Queue[tuple[str, str, str, list[str]]] = asyncio.Queue()
 
@@ -47,6 +48,7 @@ async def test_a_reminder_in_postgres_wakes_its_entity_on_a_new_host(tmp_path: P
                     assert await woken.get() == (node.name, "ann", "expire", ["tea"])
 
 
+@pytest.mark.slow
 async def test_postgres_finds_due_records_by_an_index_that_it_makes_later(caplog) -> None:
     keys = [bytes((number % 4,)) + b"%04d" % number + bytes(600 * (number % 2)) for number in range(1200)]
     found = []

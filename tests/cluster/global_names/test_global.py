@@ -64,6 +64,7 @@ async def test_a_name_registered_on_one_node_is_known_on_the_other(cluster: Clus
         send(global_("me"), "hello")
 
 
+@pytest.mark.slow
 async def test_names_are_any_terms_and_must_be_terms(cluster: Cluster) -> None:
     alice, bob = await pair(cluster)
     pids = {}
@@ -145,6 +146,7 @@ async def test_the_names_of_a_killed_node_vanish(cluster: Cluster) -> None:
     assert await alice.global_.register_name("of_bob", self_pid(), timeout=5)
 
 
+@pytest.mark.slow
 async def test_a_node_that_dies_with_the_lock_blocks_nobody(cluster: Cluster) -> None:
     alice, member = await cluster.node("alice"), await cluster.member("bob")
     await alice.connect(member.name)
@@ -156,6 +158,7 @@ async def test_a_node_that_dies_with_the_lock_blocks_nobody(cluster: Cluster) ->
     assert await alice.global_.register_name("mine", self_pid(), timeout=20)
 
 
+@pytest.mark.slow
 async def test_a_stopped_node_costs_time_and_no_more(cluster: Cluster, caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level("DEBUG", "barrel_p2p")  # A lost connection also ends the wait, and the log tells why it was lost.
     alice, member = await cluster.node("alice"), await cluster.member("bob")
@@ -194,6 +197,7 @@ async def test_users_who_wait_are_told_when_the_node_stops(cluster: Cluster) -> 
         await alice.global_.register_name("mine", self_pid())
 
 
+@pytest.mark.slow
 async def test_who_uses_no_global_names_pays_nothing_for_them(cluster: Cluster) -> None:
     alice, bob, carol = [await cluster.node(name) for name in ("alice", "bob", "carol")]
     await alice.connect(bob.name)
@@ -208,6 +212,7 @@ async def test_who_uses_no_global_names_pays_nothing_for_them(cluster: Cluster) 
     await until(lambda: bob.global_.whereis_name("early") is not None)
 
 
+@pytest.mark.slow
 async def test_without_a_mesh_a_name_is_known_to_the_neighbours(cluster: Cluster) -> None:
     left, middle, right = [await cluster.node(name) for name in ("left", "middle", "right")]
     for end in (left, right):
@@ -281,6 +286,7 @@ async def test_an_error_in_one_message_does_not_end_the_service(
     assert await bob.global_.register_name(NAMES["pair"], self_pid())
 
 
+@pytest.mark.slow
 async def test_the_first_use_of_global_names_waits_for_those_of_other_nodes(cluster: Cluster) -> None:
     """Nodes of this library exchange no names before somebody uses them."""
 

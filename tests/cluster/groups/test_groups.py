@@ -51,6 +51,7 @@ async def test_members_of_all_nodes_come_and_go(cluster: Cluster) -> None:
     await until(lambda: alice.groups.which() == [])
 
 
+@pytest.mark.slow
 async def test_a_process_leaves_groups_of_any_name_one_by_one_or_by_its_death(cluster: Cluster) -> None:
     alice, bob = await cluster.neighbours("alice", "bob")
     groups, member = list(NAMES.values()), spawn(idle, node=alice)
@@ -89,6 +90,7 @@ async def test_wrong_arguments_say_what_is_wrong(cluster: Cluster) -> None:
     assert bob.groups.which() == []
 
 
+@pytest.mark.slow
 async def test_the_members_of_a_killed_node_leave_for_good(cluster: Cluster) -> None:
     alice, bob = await cluster.neighbours("alice", "bob", lease_ms=2000)
     victim = await cluster.member("victim", lease_ms=2000, contact_nodes=[alice.name])

@@ -106,6 +106,7 @@ def large_rows():
     return {first_id(key): value(key, content) for key, content in map(order, range(LARGE))}
 
 
+@pytest.mark.slow
 async def test_keys_of_each_type_are_kept_and_stay_away_once_removed(tmp_path):
     path = write_file(tmp_path, [(row, value(key, number)) for number, (key, row) in enumerate(FIRST_IDS)])
 
@@ -154,6 +155,7 @@ async def test_a_file_of_the_present_layout_is_not_migrated(tmp_path, caplog):
     assert rows_of(path) == rows and "migrating" not in caplog.text
 
 
+@pytest.mark.slow
 async def test_a_damaged_row_goes_and_a_row_that_is_too_large_for_this_node_stays(cluster, tmp_path):
     contents = {"whole": "tea", "damaged": "coffee", "large": bytes(5_000_000)}
     path = write_file(tmp_path, [(first_id(key), value(key, content)) for key, content in contents.items()])
@@ -206,7 +208,7 @@ def kill_in_migration(directory: Path, log_bytes: int) -> bool:
         assert child.exitcode < 0
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_a_migration_survives_kill_9(tmp_path):
     before = large_rows()
     path = write_file(tmp_path, before.items())
@@ -222,7 +224,7 @@ async def test_a_migration_survives_kill_9(tmp_path):
         assert dict(await alice.maps.aopen("orders", persist=True)) == dict(map(order, range(LARGE)))
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.unix("it fills the disk with RLIMIT_FSIZE")
 async def test_a_migration_that_is_given_up_or_finds_no_room_changes_nothing(tmp_path):
     before = large_rows()

@@ -30,6 +30,7 @@ def equal(maps: list[ReplicatedMap]) -> bool:
     return all(sorted(one.items(), key=repr) == first for one in maps[1:])
 
 
+@pytest.mark.smoke("maps")
 async def test_what_one_node_writes_all_read(cluster: Cluster) -> None:
     maps = [node.maps.open(NAME) for node in await cluster.neighbours("alice", "bob", "carol")]
     alice, bob, carol = maps
@@ -133,6 +134,7 @@ async def test_subscribers_are_told_of_every_change(cluster: Cluster) -> None:
         await receive(timeout=0.05)
 
 
+@pytest.mark.slow
 async def test_the_last_of_two_writers_wins_everywhere(cluster: Cluster) -> None:
     maps = [node.maps.open(NAME) for node in await cluster.neighbours("alice", "bob", "carol")]
     for round_ in range(50):
@@ -145,7 +147,7 @@ async def test_the_last_of_two_writers_wins_everywhere(cluster: Cluster) -> None
     assert maps[0].get("contested") in (None, (49, 0), (49, 1), (49, 2))
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_a_late_joiner_gets_all_there_is(cluster: Cluster) -> None:
     alice, bob = await cluster.neighbours("alice", "bob")
     m = alice.maps.open(NAME)
@@ -161,6 +163,7 @@ async def test_a_late_joiner_gets_all_there_is(cluster: Cluster) -> None:
     assert dict(m) == dict(late) == dict(later)
 
 
+@pytest.mark.slow
 async def test_a_node_that_was_away_is_equal_after_one_round(cluster: Cluster) -> None:
     """It missed puts, removals and overwrites while it was no neighbour, and wrote itself meanwhile."""
 
@@ -287,6 +290,7 @@ async def test_maps_open_close_and_open_again(cluster: Cluster) -> None:
     await until(lambda: again[KEY] == 2)
 
 
+@pytest.mark.slow
 async def test_the_keys_of_a_dead_node_are_pruned_if_wanted(cluster: Cluster) -> None:
     alice = await cluster.node("alice", lease_ms=2000)
     bob = await cluster.member("bob", contact_nodes=[alice.name], lease_ms=2000)
@@ -394,7 +398,7 @@ async def test_hostile_deltas_are_refused_entry_by_entry(cluster: Cluster) -> No
     m["still"] = "here"
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_a_sync_of_too_many_entries_is_bounded(cluster: Cluster) -> None:
     """The node takes what it has room for, counts the rest, and goes on."""
 
@@ -417,6 +421,7 @@ async def test_a_sync_of_too_many_entries_is_bounded(cluster: Cluster) -> None:
     del m[6]
 
 
+@pytest.mark.slow
 async def test_members_in_other_programs_share_the_map(cluster: Cluster) -> None:
     alice = await cluster.node("alice")
     m = alice.maps.open(NAME)

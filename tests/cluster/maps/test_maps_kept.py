@@ -41,6 +41,7 @@ def told(written: int) -> Iterator[dict[int, int]]:
             content[key] = number
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("closed_ports")
 async def test_acknowledged_writes_survive_kill_9(tmp_path: Path) -> None:
     """A member writes without end and reports each write that returned. It is killed in the middle, and started again
@@ -79,6 +80,7 @@ async def test_acknowledged_writes_survive_kill_9(tmp_path: Path) -> None:
         assert len(items) == size and items in (content for _, content in zip(range(5000), told(written), strict=False))
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("closed_ports")
 async def test_a_whole_cluster_that_is_killed_in_mid_write_has_it_all_again(tmp_path: Path) -> None:
     """Three members put without end; all are killed at once, some before they have told anybody, and started again."""
@@ -198,6 +200,7 @@ def rows_of(path: Path) -> int:
         return int(count)
 
 
+@pytest.mark.slow
 async def test_the_file_grows_with_the_keys_and_not_with_the_writes(tmp_path: Path, alice: Node) -> None:
     m = alice.maps.open("m", persist=True, tombstone_ttl_ms=1)
     path = tmp_path / "alice" / "maps" / "m.db"
@@ -211,6 +214,7 @@ async def test_the_file_grows_with_the_keys_and_not_with_the_writes(tmp_path: Pa
     assert rows_of(path) == 0, "collected tombstones are deleted"
 
 
+@pytest.mark.slow
 @pytest.mark.unix("it freezes a node with SIGSTOP")
 async def test_pruned_keys_are_gone_from_the_disk_and_may_come_back(cluster: Cluster, tmp_path: Path) -> None:
     alice = await cluster.node("alice", net_ticktime_ms=2000)
@@ -253,6 +257,7 @@ async def test_a_put_that_the_disk_refuses_has_not_happened(cluster: Cluster) ->
     assert dict(alice.maps.open("m", persist=True)) == {"k": 3}
 
 
+@pytest.mark.slow
 @pytest.mark.unix("it fills the disk with RLIMIT_FSIZE")
 async def test_many_keys_are_written_at_once_and_tried_again_if_the_disk_refuses_them(cluster: Cluster) -> None:
     many = {number: f"value {number}" for number in range(2500)}
@@ -312,6 +317,7 @@ def damage(path: Path, how: str) -> None:
     path.write_bytes(data)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("how", ["no database", "pages of zeros", "one bit", "cut short"])
 async def test_a_damaged_file_is_made_good_by_the_peers(
     cluster: Cluster, how: str, tmp_path: Path, caplog: pytest.LogCaptureFixture
@@ -360,6 +366,7 @@ async def test_a_file_that_breaks_under_way_is_written_anew(
     assert dict(alice.maps.open("m", persist=True)) == everything and len(everything) == 500
 
 
+@pytest.mark.slow
 async def test_a_large_map_is_opened_in_steps_which_all_callers_share(cluster: Cluster) -> None:
     content = {number: -number for number in range(5 * map_disk.ROWS_AT_ONCE)}
 

@@ -26,6 +26,7 @@ def pod(tmp_path):
         yield lambda name, **options: Node(name, data_dir=tmp_path / name, **usual | options)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("_", range(int(os.environ.get("TEST_COLD_STARTS", "2"))))
 async def test_six_nodes_are_one_cluster_before_any_is_ready(pod, monkeypatch, _):
     monkeypatch.setattr(machine, "GRACE", 60.0)  # a busy machine must not make a contact look dead
@@ -94,6 +95,7 @@ async def test_an_upgraded_seed_finds_the_node_of_a_pin_before_it_is_ready(pod, 
             assert seed.members() == NAMES[:2]
 
 
+@pytest.mark.slow
 async def test_an_upgraded_seed_waits_for_a_member_whose_port_it_does_not_know(pod, tmp_path):
     async with pod(NAMES[1], listen_port=0, base_backoff_ms=300_000) as member:
         await upgrade_seed(pod, tmp_path, member)
@@ -105,6 +107,7 @@ async def test_an_upgraded_seed_waits_for_a_member_whose_port_it_does_not_know(p
             assert seed.members() == NAMES[:2]
 
 
+@pytest.mark.slow
 async def test_an_upgraded_seed_whose_members_are_gone_waits_only_once(pod, tmp_path):
     async with pod(NAMES[1]) as member:
         await upgrade_seed(pod, tmp_path, member)
@@ -117,6 +120,7 @@ async def test_an_upgraded_seed_whose_members_are_gone_waits_only_once(pod, tmp_
         assert seed.ready
 
 
+@pytest.mark.slow
 async def test_a_pin_of_this_release_is_no_former_member(pod, tmp_path):
     async with pod(NAMES[1]) as other:
         TrustStore(tmp_path / NAMES[2] / "keys").pin(other.name, other.keys.public_key)  # before the first start

@@ -29,6 +29,7 @@ def handshakes(node: Node) -> Any:
     return {labels: count for labels, count in series(node, "dist.handshakes").items() if count}
 
 
+@pytest.mark.smoke("observe")
 async def test_a_conversation_is_measured_on_both_sides_and_stays_counted_when_it_ends(
     cluster: Cluster, carrier: str
 ) -> None:
@@ -129,6 +130,7 @@ async def test_mailboxes_and_a_busy_channel_show(cluster: Cluster) -> None:
     assert series(node, "channel.busy_time")[member.name,] == busy
 
 
+@pytest.mark.slow
 async def test_a_blocked_event_loop_shows_in_its_lag(cluster: Cluster) -> None:
     node = await cluster.node("alice")
     time.sleep(2.5)  # noqa: ASYNC251 - the fault of a user
@@ -190,6 +192,7 @@ async def test_a_reader_in_its_own_thread_sees_all_nodes_of_the_program(cluster:
     await asyncio.to_thread(meters.shutdown)
 
 
+@pytest.mark.slow
 async def test_a_reader_does_not_wait_for_long_when_the_loop_is_blocked_or_gone(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -7,11 +7,15 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+import pytest
+
 from harness.net.slow_link import Shape
 from harness.net.switch import Switch
 from harness.net.wire import skip_without_namespaces
 from harness.python import Python
 from harness.waiting import block_until
+
+pytestmark = pytest.mark.slow
 
 LONG = Shape(delay=0.2)  # so long that the pauses of a busy machine do not look like a queue
 PREPARE = """

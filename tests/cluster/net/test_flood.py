@@ -13,6 +13,8 @@ import pytest
 from barrel_p2p import Node, receive, register, self_pid, send
 from harness.internals import kernel_of, runtime_of
 
+pytestmark = pytest.mark.slow
+
 GENERATOR = Path(__file__).parents[2] / "foreign" / "flood.py"
 RATE, SECONDS = 3_000, 2.0
 
@@ -28,7 +30,6 @@ async def echo() -> None:
         send(who, number)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("then", ["nothing", "stall", "hang-up"])
 async def test_peers_live_on_and_strangers_get_in(tmp_path: Path, then: str) -> None:
     async def comes_in(alice: Node, number: int) -> None:

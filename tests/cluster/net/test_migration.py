@@ -41,6 +41,7 @@ async def two(cluster: Cluster, **options: Any) -> tuple[Node, Node]:
     return alice, bob
 
 
+@pytest.mark.smoke("migration")
 async def test_the_dialer_moves_to_another_port_and_both_sides_see_it(cluster: Cluster) -> None:
     alice, bob = await two(cluster)
     carol = await cluster.member("carol")
@@ -59,6 +60,7 @@ async def test_the_dialer_moves_to_another_port_and_both_sides_see_it(cluster: C
     assert bob.nodes() == [alice.name]
 
 
+@pytest.mark.slow
 async def test_the_side_that_was_dialed_asks_the_other_one_to_move(cluster: Cluster) -> None:
     alice, bob = await two(cluster)
     before = alice.path_stats(BOB)
@@ -168,6 +170,7 @@ async def test_a_peer_can_keep_us_busy_with_moves_of_its_own_connection_only(clu
 EXAMPLE = ROOT / "examples" / "relay"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("program", "number"), [("swap.py", 0), ("watchdog.py", 1)])
 def test_the_relay_examples_print_what_they_promise(program: str, number: int) -> None:
     promised = re.findall(r"^```text\n(.*?)^```", (EXAMPLE / "README.md").read_text(), re.MULTILINE | re.DOTALL)
@@ -176,6 +179,7 @@ def test_the_relay_examples_print_what_they_promise(program: str, number: int) -
     assert "Traceback" not in done.stderr
 
 
+@pytest.mark.slow
 async def test_links_monitors_messages_and_streams_ride_through_a_hundred_moves(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

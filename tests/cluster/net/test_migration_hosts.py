@@ -4,8 +4,12 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import pytest
+
 from harness.net.wire import Wire
 from harness.python import Python
+
+pytestmark = pytest.mark.slow
 
 COOKIE = "test cookie"
 MOVED = "10.99.0.7"

@@ -14,6 +14,8 @@ from harness.net.name_server import NameServer, with_files
 from harness.net.switch import Switch
 from harness.net.wire import skip_without_namespaces
 
+pytestmark = pytest.mark.slow
+
 ZONE = "prod.example.test"
 ADDRESS = "10.99.0.1"
 RECORDS = [

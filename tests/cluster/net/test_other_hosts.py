@@ -14,6 +14,8 @@ from barrel_p2p.support.platform.machine import LINUX
 from harness.net.wire import Host, Wire
 from harness.python import Python
 
+pytestmark = pytest.mark.slow
+
 FORGER = """
 import socket, struct, sys, time
 
@@ -82,7 +84,6 @@ def test_forged_reports_end_no_living_connection(tmp_path: Path) -> None:
         assert "nodedown" in left.eval("await receive(timeout=5)")
 
 
-@pytest.mark.long
 @pytest.mark.skipif(not LINUX, reason="only Linux reports new addresses")
 @pytest.mark.parametrize("dialer", ["left", "right"])
 def test_a_host_gets_another_address_and_nothing_is_lost(tmp_path: Path, dialer: str) -> None:

@@ -164,6 +164,7 @@ started.wait()
 """
 
 
+@pytest.mark.slow
 def test_a_node_connects_and_reads_heavy_messages_after_the_main_thread_has_ended(tmp_path):
     assert output_of(AFTER_THE_MAIN_THREAD, tmp_path) == "20000"
 
@@ -210,6 +211,7 @@ started.wait()
 """
 
 
+@pytest.mark.slow
 def test_a_node_reads_saves_and_prints_after_the_main_thread_has_ended(tmp_path, capfd):
     assert output_of(FILES_AFTER_THE_MAIN_THREAD, tmp_path) == "saved and stopped"
     assert "shutdown" not in capfd.readouterr().err
@@ -249,6 +251,7 @@ print("exits")
 """
 
 
+@pytest.mark.slow
 def test_a_program_exits_while_daemon_threads_run_python_below_the_extension(tmp_path):
     assert output_of(EXIT, tmp_path) == "exits"
 
@@ -272,6 +275,7 @@ asyncio.run(main(story))
 """
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
 def test_a_refusal_costs_about_max_message(tmp_path, carrier):
     cyclic, repeated = map(int, output_of(ENDLESS, tmp_path, max_message=32 << 20, **carrier).split())
@@ -300,5 +304,6 @@ asyncio.run(main(story))
 """
 
 
+@pytest.mark.slow
 def test_the_node_of_a_forked_child_sends_ticks(tmp_path, epmd):
     assert output_of(FORK, tmp_path, proto_dist="inet_tcp", epmd_port=epmd.port, net_ticktime_ms=8000) == "ticks"

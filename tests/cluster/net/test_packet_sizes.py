@@ -13,6 +13,8 @@ from harness.net.wire import Host, do, skip_without_namespaces
 from harness.python import Python
 from harness.waiting import block_until
 
+pytestmark = pytest.mark.slow
+
 JUMBO = 9000
 ETHERNET = 1500
 PREPARE = """

@@ -14,6 +14,8 @@ from harness.net.wire import Host
 from harness.python import Python
 from harness.waiting import block_until
 
+pytestmark = pytest.mark.slow
+
 PREPARE = """
 import os, time
 
@@ -92,7 +94,6 @@ def packet_size(node: Python) -> int:
     return int(node.eval("node.path_stats(peer).mtu"))
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("mtu", [1280, 1420])
 def test_all_calls_are_answered_across_a_narrow_link(
     router: Router, tmp_path: Path, capfd: pytest.CaptureFixture[str], mtu: int
@@ -105,7 +106,6 @@ def test_all_calls_are_answered_across_a_narrow_link(
         assert all(1200 <= packet_size(node) <= mtu - HEADERS[router.version] for node in nodes)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("size", [1400, 1 << 20], ids=["one packet", "bulk"])
 def test_a_path_narrows_while_it_is_in_use(
     router: Router, tmp_path: Path, capfd: pytest.CaptureFixture[str], size: int
@@ -120,7 +120,6 @@ def test_a_path_narrows_while_it_is_in_use(
         all_answer(nodes, 300, 20)
 
 
-@pytest.mark.long
 def test_a_path_narrows_while_the_event_loop_is_blocked(
     router: Router, tmp_path: Path, capfd: pytest.CaptureFixture[str]
 ) -> None:
@@ -140,7 +139,6 @@ def test_a_path_narrows_while_the_event_loop_is_blocked(
         all_answer((dialer, listener), 30, 20)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("how", ["prohibit", "unreachable"])
 def test_calls_outlast_a_router_that_refuses_for_a_while(
     router: Router, tmp_path: Path, capfd: pytest.CaptureFixture[str], how: str
@@ -154,7 +152,6 @@ def test_calls_outlast_a_router_that_refuses_for_a_while(
         assert [node.answer() for node in nodes] == ["100", "100"]
 
 
-@pytest.mark.long
 def test_no_kind_of_report_ends_a_socket_or_costs_a_packet(
     router: Router, tmp_path: Path, capfd: pytest.CaptureFixture[str]
 ) -> None:

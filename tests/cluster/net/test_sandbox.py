@@ -4,9 +4,13 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import pytest
+
 from harness.net.switch import Switch
 from harness.net.wire import do, skip_without_namespaces
 from harness.python import Python
+
+pytestmark = pytest.mark.slow
 
 DROP_ICMP = "4,48 0 0 23,21 0 1 1,6 0 0 2,6 0 0 0"  # BPF: drop the packet if its IP protocol is 1
 START_WITHOUT_REPORTS = """

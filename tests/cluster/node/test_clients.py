@@ -55,6 +55,7 @@ async def test_clients_call_servers_and_leave_nothing_behind(cluster: Cluster, t
     assert sorted((tmp_path / "discovery").iterdir()) == found
 
 
+@pytest.mark.slow
 async def test_a_client_in_a_cluster_is_reached_but_owns_no_keys(cluster: Cluster, temporary: Path) -> None:
     async def greet(pid: Any) -> None:
         send(pid, "hello")
@@ -136,6 +137,7 @@ asyncio.run(main())
 """
 
 
+@pytest.mark.slow
 def test_the_next_client_removes_what_a_killed_one_has_left(tmp_path: Path, temporary: Path) -> None:
     found = tmp_path / "discovery"
     found.mkdir()
@@ -215,6 +217,7 @@ asyncio.run(main())
 """
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(sys.platform != "linux", reason="it reads /proc")
 async def test_two_hundred_clients_leave_the_process_as_ten_do(cluster: Cluster) -> None:
     """The clients get an OS process of their own, where no other test has left threads or descriptors."""

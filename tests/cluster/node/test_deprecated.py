@@ -32,6 +32,7 @@ def test_a_small_active_size_in_the_environment_becomes_three() -> None:
         assert Node("alice@127.0.0.1", **load(environ={"BARREL_ACTIVE_SIZE": "2"})).options.active_size == 3
 
 
+@pytest.mark.slow
 def test_a_script_shows_the_warning() -> None:
     script = "from barrel_p2p import Node; Node('alice@127.0.0.1', active_size=2)"
     done = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=True)
@@ -75,6 +76,7 @@ async def test_overlay_lives_has_the_living_nodes() -> None:
         assert first == every[:1]
 
 
+@pytest.mark.slow
 async def test_entities_keep_leave_stop_and_send() -> None:
     async with LocalCluster(2) as cluster:
         alice, bob = cluster.nodes

@@ -9,6 +9,8 @@ from barrel_p2p import export_observer
 from harness.cli.shell import BARREL, Shell
 from harness.waiting import until
 
+pytestmark = pytest.mark.slow
+
 APP = """
 import asyncio, sys
 from barrel_p2p import ChildSpec, Supervisor, receive

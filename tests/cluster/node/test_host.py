@@ -29,6 +29,7 @@ asyncio.run(main(*sys.argv[1:]))
 """
 
 
+@pytest.mark.slow
 def test_a_killed_node_is_gone_though_its_forked_worker_lives_on(tmp_path: Path) -> None:
     """The worker must hold neither the port, which tells the peers, nor the locks, which keep the next life out."""
     life = [sys.executable, "-c", LIFE, "victim@127.0.0.1", str(tmp_path)]
@@ -53,6 +54,7 @@ def test_a_killed_node_is_gone_though_its_forked_worker_lives_on(tmp_path: Path)
             os.kill(worker, signal.SIGKILL)
 
 
+@pytest.mark.slow
 def test_a_forked_child_that_ends_in_order_leaves_the_node_alone(tmp_path: Path) -> None:
     """It leaves the block of the node, closes the event loop and runs all finalizers."""
     program = f"""
@@ -87,6 +89,7 @@ asyncio.run(main())
     assert ended.returncode == 0 and ended.stdout == "parent is fine\n", ended.stderr
 
 
+@pytest.mark.slow
 def test_a_program_can_terminate_its_forked_worker(tmp_path: Path) -> None:
     """The worker must not keep the signal handlers of ``run``."""
     program = """

@@ -212,6 +212,7 @@ def save_on(directory: Path, *names):
         (directory / f"{name}.db").replace(directory / name / STATES)
 
 
+@pytest.mark.slow
 @DAMAGES
 def test_a_damaged_state_is_an_error_also_after_a_restart(tmp_path, damage):
     async def read(cluster: Cluster):
@@ -237,7 +238,7 @@ def test_entities_begin_anew_once_the_operator_has_accepted_the_loss(tmp_path):
     run(story, tmp_path)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @DAMAGES
 @pytest.mark.parametrize("names", [("alice", "bob"), ("alice", "bob", "carol")], ids=len)
 def test_a_good_copy_on_another_host_serves(tmp_path, names, damage):
@@ -256,6 +257,7 @@ def test_a_good_copy_on_another_host_serves(tmp_path, names, damage):
     run(read, tmp_path)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("saved_on", [("alice",), ("alice", "bob")], ids=len)
 def test_all_copies_are_damaged_whichever_host_owns_the_key(tmp_path, saved_on):
     async def read(cluster: Cluster):

@@ -12,7 +12,7 @@ import pytest
 from harness.cluster import Cluster
 from harness.member import Adder
 
-pytestmark = pytest.mark.usefixtures("carrier")
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("carrier")]
 
 PROGRAM = """
 import asyncio, json, sys

@@ -50,7 +50,7 @@ if __name__ == "__main__":
 """
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("dialer", ["alice", "bob"])
 def test_a_node_starts_and_a_closed_port_tells_it_of_a_dead_peer(tmp_path: Path, dialer: str) -> None:
     (tmp_path / "program.py").write_text(f"DIALER = {dialer!r}{PROGRAM}")

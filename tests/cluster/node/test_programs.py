@@ -13,6 +13,8 @@ import pytest
 
 from harness.net.wire import skip_without_namespaces
 
+pytestmark = pytest.mark.slow
+
 PROGRAM = """
 import asyncio, sys, time
 import barrel_p2p
@@ -77,7 +79,6 @@ def output_of(program: subprocess.Popen[str]) -> tuple[str, str]:
         return program.stdout.read(), program.stderr.read()
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("loop", ["asyncio", "uvloop"])
 def test_a_program_ends_with_its_main_function(loop: str, tmp_path: Path) -> None:
     out, errors = output_of(started(tmp_path, loop, "return"))

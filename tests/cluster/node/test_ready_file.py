@@ -23,6 +23,7 @@ class Slow(GenServer):
         return "done"
 
 
+@pytest.mark.slow
 def test_the_file_comes_when_the_node_has_joined_and_goes_when_it_stops(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -92,6 +93,7 @@ async def test_a_hold_and_a_late_kind_take_the_file_away_at_once(tmp_path: Path)
         await node.stop()
 
 
+@pytest.mark.slow
 def test_a_program_is_not_ready_before_its_first_await(tmp_path: Path) -> None:
     file = tmp_path / "ready"
 

@@ -29,7 +29,7 @@ class Echo(GenServer):
         return request
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_no_call_is_lost_while_nodes_restart_in_turn(cluster: Cluster) -> None:
     """The callers use the name of the service, and proxies. Nodes close the connections that they don't need."""
     options = {"active_size": 3, "dist_gc_sweep_period_ms": 20, "dist_gc_min_age_ms": 20}

@@ -43,6 +43,7 @@ async def test_each_worker_gets_the_name_directory_and_port_of_its_slot(worker, 
             await worker(slots=1).start()
 
 
+@pytest.mark.slow
 async def test_an_old_worker_waits_for_a_new_one_and_a_later_one_waits_for_its_slot(worker):
     async with AsyncExitStack() as stack:
         old, new, later = await started(stack, worker()), worker(), worker()
@@ -111,7 +112,7 @@ def add(node, timeout=40):
     return Counter.ref("visits", node=node, timeout=timeout).add()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_after_a_crash_the_error_says_how_many_workers_bring_the_states_back(worker, tmp_path):
     async with AsyncExitStack() as stack:
         nodes = await hosts(stack, [worker() for _ in range(3)])
@@ -148,7 +149,7 @@ async def test_a_second_worker_without_slots_hears_of_them(cluster):
         await cluster.node("web")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_workers_that_stop_before_they_are_ready_leave_all_states_to_one(worker, monkeypatch):
     async with worker().lifespan(Counter)(None):
         await add(None)

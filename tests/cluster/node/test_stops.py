@@ -43,6 +43,7 @@ async def test_a_node_stops_while_it_dials(cluster: Cluster) -> None:
         await alice.connect("bob@127.0.0.1")
 
 
+@pytest.mark.slow
 async def test_neighbours_of_a_node_that_stops_tell_it_once(cluster: Cluster, caplog: pytest.LogCaptureFixture) -> None:
     def told() -> list[tuple[int, str]]:
         records = [record for record in caplog.records if record.name == "barrel_p2p.connect"]
@@ -143,6 +144,7 @@ async def test_a_connection_that_ends_as_it_comes_up_fails_the_dial(
     await alice.connect(bob.name)
 
 
+@pytest.mark.slow
 async def test_a_dialer_that_is_gone_before_it_is_heard_leaves_nothing(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -199,6 +201,7 @@ async def test_stopped_nodes_leave_no_socket_open(cluster: Cluster) -> None:
     await until(lambda: sockets() <= before)
 
 
+@pytest.mark.slow
 async def test_a_node_withdraws_many_services_and_members_in_steps(cluster: Cluster) -> None:
     count = 1000
 

@@ -104,6 +104,7 @@ def finish(function: Callable[..., Any], *arguments: Any) -> Any:
     return asyncio.run(wait()) if is_async else result
 
 
+@pytest.mark.slow
 async def test_each_public_method_works_in_a_thread_or_refuses(cluster: Cluster) -> None:
     bob, node = await cluster.neighbours("bob", "alice")
     bob.streams.register_acceptor("tag", keep_open)

@@ -12,7 +12,7 @@ from barrel_p2p import Entity
 from harness.cluster import COOKIE
 from harness.waiting import until
 
-pytestmark = [pytest.mark.long, pytest.mark.unix("it sends signals")]
+pytestmark = [pytest.mark.slow, pytest.mark.unix("it sends signals")]
 
 SHOP = """
 import asyncio, itertools

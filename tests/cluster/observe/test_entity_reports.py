@@ -52,6 +52,7 @@ class Spans(sdk.SpanProcessor, list):
         self.append(span)
 
 
+@pytest.mark.slow
 async def test_one_request_through_seven_entities_on_three_nodes_is_one_trace(monkeypatch):
     provider, spans, Relay.told = sdk.TracerProvider(), Spans(), asyncio.Queue()
     provider.add_span_processor(spans)

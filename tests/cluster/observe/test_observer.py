@@ -131,7 +131,7 @@ async def liar(node):
 """
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_top_shows_the_node_its_peers_and_the_cluster_behind_it(shell: Shell) -> None:
     shell.start(BOB, "--observable", "--app", "shop:main")
     shell.start("alice@127.0.0.1", "--observable", "--contact-nodes", BOB)
@@ -163,13 +163,14 @@ def test_top_shows_the_node_its_peers_and_the_cluster_behind_it(shell: Shell) ->
     assert views.count(f"{BOB}  barrel_p2p") == 2 and "... and " in views and "\x1b" not in views
 
 
+@pytest.mark.slow
 def test_looking_at_a_cluster_does_not_join_it(shell: Shell) -> None:
     shell.start(BOB, "--observable")
     text = shell.run("top", BOB, "--once", "--interval", "1.5", BARREL_CONTACT_NODES=BOB)
     assert "\n0 neighbours " in text and " visitor " in text
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_graph_draws_nodes_and_links(shell: Shell) -> None:
     shell.start(BOB, "--observable")
     shell.start("alice@127.0.0.1", "--observable", "--contact-nodes", BOB)
@@ -191,6 +192,7 @@ def test_graph_draws_nodes_and_links(shell: Shell) -> None:
     assert "there is no directory" in shell.run("graph", BOB, "--output", "nowhere/o.svg", status=2)
 
 
+@pytest.mark.slow
 def test_a_node_that_does_not_allow_it_shows_nothing_and_says_how(shell: Shell) -> None:
     shell.start(BOB)
     for command in ("top", "graph", "dashboard"):
@@ -201,12 +203,14 @@ def test_a_node_that_does_not_allow_it_shows_nothing_and_says_how(shell: Shell) 
     assert "can't listen at 192.0.2.1" in shell.run("dashboard", BOB, "--host", "192.0.2.1", status=2)
 
 
+@pytest.mark.slow
 def test_a_node_that_answers_nonsense_is_named(shell: Shell) -> None:
     shell.start(BOB, "--app", "shop:liar")
     for command in ("top", "graph"):
         assert "sent an invalid snapshot" in shell.run(command, BOB, status=3)
 
 
+@pytest.mark.slow
 def test_json_and_a_file_can_make_a_node_observable(shell: Shell) -> None:
     (shell.directory / "node.toml").write_text("observable = true\n")
     shell.start(BOB, "--config", "node.toml")
@@ -214,6 +218,7 @@ def test_json_and_a_file_can_make_a_node_observable(shell: Shell) -> None:
     assert seen["node"] == BOB
 
 
+@pytest.mark.slow
 def test_top_lists_the_users_processes_first_scrolls_sorts_and_quits(shell: Shell) -> None:
     shell.start(BOB, "--observable", "--app", "shop:main")
     command = [*BARREL, "top", BOB, "--interval", "60", "--sort", "name"]

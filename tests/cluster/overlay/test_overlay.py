@@ -61,6 +61,7 @@ def listen(nodes: list[Node], tag: str) -> dict[str, list[Any]]:
     return got
 
 
+@pytest.mark.slow
 async def test_three_nodes_join_and_tell_their_subscribers(cluster: Cluster) -> None:
     seed = await cluster.node("seed")
     alice = await cluster.node("alice")
@@ -84,6 +85,7 @@ async def test_three_nodes_join_and_tell_their_subscribers(cluster: Cluster) -> 
     bob.subscribe(False)
 
 
+@pytest.mark.smoke("membership")
 async def test_a_killed_neighbour_is_told_and_replaced(cluster: Cluster) -> None:
     seed = await cluster.node("seed")
     victim = await cluster.member("victim", contact_nodes=[seed.name])
@@ -96,7 +98,7 @@ async def test_a_killed_neighbour_is_told_and_replaced(cluster: Cluster) -> None
     await until(lambda: seed.active_view() == [other.name])
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_twenty_nodes_join_broadcast_and_survive_deaths_and_a_split(tmp_path: Path) -> None:
     async with new_cluster(tmp_path, 110) as cluster:
         nodes = [await cluster.node(f"n{i}", net_ticktime_ms=3000) for i in range(18)]
@@ -128,7 +130,7 @@ async def test_twenty_nodes_join_broadcast_and_survive_deaths_and_a_split(tmp_pa
         await until(lambda: all(len(items) == 52 for items in got.values()))
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.usefixtures("small_views", "quick_release")
 async def test_channels_that_nobody_uses_are_closed_and_open_again(cluster: Cluster) -> None:
     options: dict[str, Any] = {
@@ -177,7 +179,7 @@ async def test_an_open_stream_keeps_its_channel(cluster: Cluster, carrier: str) 
     await until(lambda: far.nodes() == [neighbour], 30)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_fifty_channels_on_demand_are_collected_and_all_answer_again(cluster: Cluster) -> None:
     options: dict[str, Any] = {"dist_gc_sweep_period_ms": 200, "dist_gc_min_age_ms": 500}
     others = [await cluster.node(f"n{i}") for i in range(50)]
@@ -191,6 +193,7 @@ async def test_fifty_channels_on_demand_are_collected_and_all_answer_again(clust
     assert all(await asyncio.gather(*(hub.ping(node.name) for node in others)))
 
 
+@pytest.mark.slow
 async def test_malformed_and_forged_gossip_is_dropped_and_counted(cluster: Cluster, alice: Node) -> None:
     mallory = await cluster.node("mallory")  # the story is a process of mallory
     await alice.join(mallory.name)

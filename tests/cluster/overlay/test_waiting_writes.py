@@ -39,6 +39,7 @@ class Writer(GenServer):
         return register_burst(self.own_node, round)
 
 
+@pytest.mark.slow
 async def test_a_name_arrives_before_a_message_a_call_or_a_reply_that_mentions_it(cluster):
     alice, bob = await cluster.neighbours("alice", "bob")
     reader = await Reader.start(bob, node=bob)
@@ -58,6 +59,7 @@ async def test_a_name_arrives_before_a_message_a_call_or_a_reply_that_mentions_i
         assert bob.registry.lookup(await call(writer, round, node=bob))
 
 
+@pytest.mark.smoke("gossip")
 @pytest.mark.parametrize("end", ["disconnect", "leave", "stop"])
 async def test_broadcasts_that_wait_survive_the_end_of_their_channel(cluster, end):
     alice, bob = await cluster.neighbours("alice", "bob")

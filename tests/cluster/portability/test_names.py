@@ -52,6 +52,7 @@ class Lower(Upper):
     kind = "cart"
 
 
+@pytest.mark.slow
 async def test_kinds(cluster: Cluster, second_name: SecondName) -> None:
     alice, bob = await cluster.neighbours("alice", "bob")
     alice.entities.register(Upper)
@@ -71,6 +72,7 @@ def test_pins(tmp_path: Path, second_name: SecondName) -> None:
     assert TrustStore(tmp_path).pins() == {"Bob@host": bytes(32)}
 
 
+@pytest.mark.slow
 async def test_the_name_of_a_peer(cluster: Cluster, ignores_case: bool, caplog: pytest.LogCaptureFixture) -> None:
     alice, first = await cluster.neighbours("alice", "Bob")
     second = await cluster.node("bob", data_dir=cluster.directory / "second", discovery_dir=None)

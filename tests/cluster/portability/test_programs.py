@@ -49,6 +49,7 @@ if __name__ == "__main__":
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["CTRL_C_EVENT", "CTRL_BREAK_EVENT", "SIGBREAK"] if WINDOWS else ["SIGINT"])
 def test_a_key_stops_a_node_gracefully(tmp_path: Path, name: str) -> None:
     if WINE and name == "CTRL_BREAK_EVENT":
@@ -80,6 +81,7 @@ async def main(node):
 """
 
 
+@pytest.mark.slow
 def test_the_command(shell: Shell) -> None:
     bob = "bob@127.0.0.1"
     del shell.environ["BARREL_COOKIE"]
@@ -94,6 +96,7 @@ def test_the_command(shell: Shell) -> None:
     assert b"tea" in (shell.directory / "carts").read_bytes()
 
 
+@pytest.mark.slow
 def test_pipes_of_the_command_keep_all_characters(shell: Shell) -> None:
     bob = "bob@127.0.0.1"
     shell.start(bob)

@@ -36,6 +36,7 @@ ADD = (Atom("add"), 1)
 LIMIT = 20_000_000  # more than a kernel takes from a sender
 
 
+@pytest.mark.slow
 async def test_one_answers_one_is_slow_one_has_no_name_one_is_dead(cluster: Cluster, alice: Node) -> None:
     if WINE and not alice.options.over_tcp:
         pytest.skip("Wine reports no closed UDP ports")
@@ -89,6 +90,7 @@ async def test_abcast_reaches_every_server_that_is_there(cluster: Cluster, alice
         assert await receive(timeout=5) == ("trapped", ("$gen_cast", "hello"))
 
 
+@pytest.mark.slow
 @pytest.mark.unix("it freezes a node with SIGSTOP")
 async def test_a_channel_that_overflows_costs_the_answer_of_its_node_alone(cluster: Cluster) -> None:
     alice = await cluster.node("alice", send_high_water=10_000, send_hard_limit=LIMIT)

@@ -17,6 +17,7 @@ from harness.process.processes import nothing_more
 from harness.waiting import until
 
 
+@pytest.mark.smoke("pubsub")
 @pytest.mark.usefixtures("carrier")
 async def test_messages_reach_subscribers_on_all_nodes_in_order(cluster: Cluster) -> None:
     alice, bob, carol = await cluster.neighbours("alice", "bob", "carol")

@@ -93,6 +93,7 @@ async def test_a_call_during_the_close_of_an_unused_channel_is_answered(
         assert service_of(asker, Overlay).idle.closed == 1
 
 
+@pytest.mark.slow
 async def test_a_call_through_a_proxy_fails_with_its_service(cluster: Cluster) -> None:
     alice, bob, carol = await cluster.neighbours("alice", "bob", "carol")
     requests: list[Any] = []

@@ -4,6 +4,8 @@ import asyncio
 import re
 import time
 
+import pytest
+
 from barrel_p2p import Atom, ChildSpec, GenServer, Supervisor, call, export_observer, run, sync, via
 from barrel_p2p.testing.local import COOKIE, LocalCluster
 from harness.cli.shell import Shell
@@ -30,6 +32,7 @@ async def test_a_handler_that_never_awaits_skips_expired_calls_too(cluster):
         assert len(handled) < 50
 
 
+@pytest.mark.smoke("pools")
 async def test_calls_finish_when_main_returns_and_its_supervisor_ends_afterwards(cluster, monkeypatch):
     monkeypatch.setattr("barrel_p2p.node.program._freeze_imports", lambda: None)  # it would affect later tests
     alice, log = await cluster.node("alice"), []
@@ -46,6 +49,7 @@ async def test_calls_finish_when_main_returns_and_its_supervisor_ends_afterwards
     assert await program == "returned"
 
 
+@pytest.mark.slow
 async def test_blocking_code_and_commands_reach_a_pool_through_another_node(tmp_path):
     discovery = tmp_path / "nodes" / "discovery"
 

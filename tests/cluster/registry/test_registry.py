@@ -63,6 +63,7 @@ def refused(node: Node, instance: str) -> dict[str, int]:
 # --- services ---------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.smoke("registry", "replication")
 async def test_a_service_is_found_everywhere_and_gone_with_its_process(cluster: Cluster) -> None:
     alice, bob = await cluster.neighbours("alice", "bob")
     bob.registry.subscribe()
@@ -190,6 +191,7 @@ async def test_events_are_filtered_by_name_or_pattern(cluster: Cluster) -> None:
         await receive(timeout=0.2)
 
 
+@pytest.mark.slow
 async def test_a_node_that_joins_late_learns_everything(cluster: Cluster) -> None:
     alice, bob = await cluster.neighbours("alice", "bob")
     pid = spawn(idle)
@@ -206,6 +208,7 @@ async def test_a_node_that_joins_late_learns_everything(cluster: Cluster) -> Non
 # --- nodes ------------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 async def test_the_services_of_a_killed_node_go_with_its_lease(cluster: Cluster) -> None:
     alice, bob = await cluster.neighbours("alice", "bob", lease_ms=2000)
     victim = await cluster.member("victim", lease_ms=2000, contact_nodes=[alice.name])
@@ -234,6 +237,7 @@ async def test_the_services_of_a_killed_node_go_with_its_lease(cluster: Cluster)
     assert bob.registry.list() == alice.registry.list() == ["s 0"], "nothing of the last life came back"
 
 
+@pytest.mark.slow
 async def test_services_of_a_former_creation_are_gone_as_soon_as_the_restarted_node_is_met(cluster: Cluster) -> None:
     alice, bob = await cluster.neighbours("alice", "bob", lease_ms=60_000)
     victim = await cluster.member("victim", lease_ms=60_000, contact_nodes=[alice.name])
@@ -254,6 +258,7 @@ async def test_services_of_a_former_creation_are_gone_as_soon_as_the_restarted_n
     assert present != former
 
 
+@pytest.mark.slow
 async def test_who_is_lost_or_does_not_answer_comes_last_until_it_is_back(cluster: Cluster) -> None:
     alice, bob = await cluster.neighbours("alice", "bob", lease_ms=60_000)
     first, second = [await cluster.member(name, lease_ms=60_000, contact_nodes=[alice.name]) for name in ("a1", "a2")]
@@ -279,7 +284,7 @@ async def test_who_is_lost_or_does_not_answer_comes_last_until_it_is_back(cluste
     await until(lambda: nodes_of(bob, "s 0") == [again.name, first.name])
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.usefixtures("small_views", "quick_release")
 async def test_a_channel_that_is_closed_by_agreement_is_no_loss(cluster: Cluster) -> None:
     options: dict[str, Any] = {"dist_gc_sweep_period_ms": 100, "dist_gc_min_age_ms": 300, "active_size": 1}
@@ -299,6 +304,7 @@ async def test_a_channel_that_is_closed_by_agreement_is_no_loss(cluster: Cluster
             assert first == node.name and rest == sorted(rest)
 
 
+@pytest.mark.slow
 async def test_a_frozen_node_loses_its_services_and_has_them_back_when_it_thaws(cluster: Cluster) -> None:
     alice, bob = await cluster.neighbours("alice", "bob", lease_ms=2000, net_ticktime_ms=60_000)
     sleeper = await cluster.member("sleeper", lease_ms=2000, contact_nodes=[alice.name])
@@ -318,6 +324,7 @@ async def test_a_frozen_node_loses_its_services_and_has_them_back_when_it_thaws(
     await until(lambda: bool(alice.registry.lookup("s 0") and bob.registry.lookup("s 0")), 5)
 
 
+@pytest.mark.slow
 async def test_a_node_that_is_nobodys_neighbour_for_a_moment_keeps_its_services(cluster: Cluster) -> None:
     alice, bob = await cluster.neighbours("alice", "bob", lease_ms=3000)
     carol = await cluster.node("carol", lease_ms=3000)
@@ -346,7 +353,7 @@ async def test_a_node_that_stops_is_dead_at_once(cluster: Cluster) -> None:
     await until(lambda: not service_of(bob, Membership).table.alive(guest.name), 3)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_twenty_nodes_agree_and_survive_deaths(tmp_path: Path) -> None:
     async with new_cluster(tmp_path, 110) as cluster:
         nodes = [await cluster.node(f"n{i}", lease_ms=4000) for i in range(18)]
@@ -495,6 +502,7 @@ async def test_requests_of_other_nodes_are_answered(cluster: Cluster) -> None:
     assert await ask(alice, "b", ttl=10**30) == (error, Atom("not_found"))
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("small_views")
 async def test_the_overlay_finds_what_gossip_has_not_brought(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
     chain = [await cluster.node(f"n{i}", active_size=2) for i in range(4)]
@@ -650,6 +658,7 @@ async def test_hostile_searches_are_dropped_and_counted(cluster: Cluster) -> Non
         await receive(timeout=0)
 
 
+@pytest.mark.slow
 async def test_forged_and_malformed_leases_are_refused(cluster: Cluster) -> None:
     alice, mallory = await cluster.neighbours("alice", "bob", lease_ms=2000)
     leases, now = "barrel_p2p_leases", wall_ms()

@@ -12,6 +12,8 @@ from harness.cluster import Cluster
 from harness.internals import kernel_of, service_behind
 from harness.waiting import until
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize("leaving", ["alice", "zoe"], ids=["it has the first name", "the other host founds"])
 async def test_a_host_that_stops_before_there_is_a_roster_hands_its_states_over(cluster: Cluster, leaving: str) -> None:

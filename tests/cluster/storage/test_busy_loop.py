@@ -14,8 +14,6 @@ from barrel_p2p.net.discovery.dns import resolve_host
 from barrel_p2p.net.inbox import Inbox
 from barrel_p2p.support import threads
 
-pytestmark = pytest.mark.quick
-
 
 class Cart(Entity):
     kind = "cart"
@@ -30,6 +28,7 @@ class Cart(Entity):
         return self.count
 
 
+@pytest.mark.slow
 async def test_a_batch_of_saves_wakes_the_loop_once_and_needs_no_thread_of_python(cluster, monkeypatch):
     node = await cluster.node("alice")
     node.entities.register(Cart)
@@ -74,6 +73,7 @@ async def test_the_loop_makes_way_for_a_lookup(starved, monkeypatch):
     assert await resolve_host("127.0.0.1") == ["127.0.0.1"]
 
 
+@pytest.mark.slow
 async def test_the_loop_makes_way_for_the_decoder(cluster, starved, monkeypatch):
     alice, bob = await cluster.neighbours("alice", "bob")
     monkeypatch.setattr(Inbox, "_decode", starved(Inbox._decode))

@@ -18,6 +18,8 @@ from harness.internals import service_behind
 from harness.storage.postgres import Postgres
 from harness.waiting import until
 
+pytestmark = pytest.mark.slow
+
 KINDS = {"car": b"tann", "cart": b"ann", "Cart": b"ann", "küche": b"ann"}
 
 NewStore = Callable[[], Awaitable[Store]]  # each call returns another node's object for the same store
@@ -73,7 +75,7 @@ async def on_three_hosts(request: pytest.FixtureRequest) -> AsyncIterator[NewSto
 OPENERS = {"postgres": in_postgres, "embedded": on_three_hosts}
 
 
-@pytest.fixture(params=OPENERS)
+@pytest.fixture(params=[pytest.param("postgres", marks=pytest.mark.slow), "embedded"])
 def opener(request: pytest.FixtureRequest) -> contextlib.AbstractAsyncContextManager[NewStore]:
     return OPENERS[request.param](request)
 
@@ -205,7 +207,6 @@ async def test_of_concurrent_takes_one_holds(new_store: NewStore) -> None:
         assert await store.holds(claim) == (claim.epoch == max(epochs))
 
 
-@pytest.mark.long
 async def test_nodes_that_fight_over_keys_lose_no_acknowledged_append(new_store: NewStore) -> None:
     stores = [await new_store() for _ in range(3)]
     acknowledged: dict[bytes, list[bytes]] = {b"%d" % number: [] for number in range(8)}

@@ -26,6 +26,8 @@ from harness.storage.postgres import PASSWORD, USER, Postgres, programs
 from harness.storage.relay import Link, Relay
 from harness.waiting import until
 
+pytestmark = pytest.mark.slow
+
 NewStore = Callable[..., PostgresStore]
 USUAL = "connect_timeout=30&keepalives=1&keepalives_idle=30&channel_binding=prefer&gssencmode=disable"
 

@@ -12,6 +12,8 @@ from harness.cluster import new_cluster
 from harness.samples import seeds
 from harness.waiting import until
 
+pytestmark = pytest.mark.slow
+
 MiB = 1 << 20
 CONTENT = Random(0).randbytes(MiB + 13) * 24
 SEEDS = seeds(80, first=1)

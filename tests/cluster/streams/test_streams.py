@@ -110,6 +110,7 @@ async def test_any_buffer_can_be_written_and_reads_take_as_much_as_is_asked(clus
         await stream.readexactly(1)
 
 
+@pytest.mark.smoke("streams")
 async def test_a_file_is_sent_with_its_progress(cluster: Cluster, tmp_path: Path) -> None:
     alice, bob = await two(cluster)
     digests: asyncio.Queue[str] = asyncio.Queue()
@@ -131,6 +132,7 @@ async def test_a_file_is_sent_with_its_progress(cluster: Cluster, tmp_path: Path
     assert [done for done, _ in seen] == sorted({done for done, _ in seen})
 
 
+@pytest.mark.slow
 async def test_two_hundred_streams_one_after_the_other_and_forty_at_once(cluster: Cluster) -> None:
     """Streams that have ended make room for others, or the peer's limit would be reached for good."""
 
@@ -429,6 +431,7 @@ async def test_what_was_complete_before_the_connection_ended_is_read_to_its_end(
 # --- back-pressure ----------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 async def test_a_slow_reader_stalls_its_own_writer_and_nobody_else(cluster: Cluster) -> None:
     """Twenty streams that nobody reads: their windows together are far above that of the connection."""
 

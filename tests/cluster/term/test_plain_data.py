@@ -8,8 +8,12 @@ import sys
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from barrel_p2p import Atom, GenServer, call
 from harness.cluster import COOKIE, Cluster
+
+pytestmark = pytest.mark.slow
 
 SHOP = """
 import enum, json, sys

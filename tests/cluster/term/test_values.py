@@ -154,6 +154,7 @@ async def test_arrays_end_no_service_and_no_supervisor(cluster: Cluster) -> None
     assert {name: whereis(name) for name in services} == watched and is_alive(supervisor)
 
 
+@pytest.mark.slow
 async def test_native_records_go_to_python_nodes_but_not_into_shared_state(cluster: Cluster) -> None:
     alice, bob = await cluster.node("alice"), await cluster.node("bob")
     bob.export(lambda value: value, module="py", name="same")

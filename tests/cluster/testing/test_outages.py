@@ -73,6 +73,7 @@ async def test_a_killed_node_says_no_goodbye(caplog: pytest.LogCaptureFixture) -
     assert not [record for record in caplog.records if record.levelno >= logging.ERROR]
 
 
+@pytest.mark.slow
 async def test_saved_states_survive_the_death_of_all_nodes(caplog: pytest.LogCaptureFixture) -> None:
     async with LocalCluster(3, lease_ms=2_000) as cluster:
         old = list(cluster.nodes)
@@ -92,6 +93,7 @@ async def test_saved_states_survive_the_death_of_all_nodes(caplog: pytest.LogCap
     assert not [record for record in caplog.records if record.levelno >= logging.ERROR]
 
 
+@pytest.mark.slow
 async def test_the_test_outlives_its_node_and_the_processes_linked_with_it() -> None:
     async with LocalCluster(2) as cluster:
         alice, bob = cluster.nodes
@@ -106,6 +108,7 @@ async def test_the_test_outlives_its_node_and_the_processes_linked_with_it() -> 
         assert await call(await Sleeper.start([], node=bob), 0) == "awake"
 
 
+@pytest.mark.smoke("partition")
 async def test_a_partition_is_silent_and_heals() -> None:
     async with LocalCluster(3, lease_ms=2_000) as cluster:
         alice, bob, carol = cluster.nodes

@@ -11,6 +11,8 @@ import pytest
 
 from harness.paths import ROOT
 
+pytestmark = pytest.mark.slow
+
 PAGE = ROOT / "docs" / "how-to" / "test-a-cluster.md"
 
 
@@ -24,7 +26,6 @@ def pytest_on(directory: Path, **programs: str) -> str:
     return done.stdout + done.stderr
 
 
-@pytest.mark.long
 def test_the_programs_of_the_page_are_tests_that_pass(tmp_path: Path) -> None:
     programs = re.findall(r"^```python\n# (test_\w+)\.py\n(.*?)^```", PAGE.read_text(), re.MULTILINE | re.DOTALL)
     assert len(programs) == 2
@@ -57,7 +58,6 @@ def test_in_an_event_loop(barrel_cluster):
 """
 
 
-@pytest.mark.long
 def test_failures_say_what_is_wrong(tmp_path: Path) -> None:
     said = pytest_on(tmp_path, test_failures=FAILURES)
     assert "4 failed" in said, said

@@ -9,7 +9,7 @@ from barrel_p2p.testing import LocalCluster
 from harness.internals import service_behind
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("fault", ["none", "kill", "partition"])
 async def test_the_end_of_a_cluster_neither_waits_nor_hides_the_failure(fault, caplog, monkeypatch):
     monkeypatch.setattr("barrel_p2p.pubsub.sender.PATIENCE_POLLS", 10**6)
@@ -65,7 +65,7 @@ async def test_servers_still_terminate(monkeypatch):
     assert reasons == ["shutdown"] * 2
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("step", ["stop", "restart"])
 async def test_the_last_host_of_a_healthy_cluster_can_still_save(step, caplog):
     class Cart(Entity):

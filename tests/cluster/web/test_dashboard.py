@@ -50,6 +50,7 @@ EVIL = "<script>alert(1)</script>"
 # --- the application --------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 async def test_the_page_shows_the_cluster_and_probes_are_answered(cluster: Cluster) -> None:
     alice, bob = await cluster.neighbours("alice", "bob")
     site = app(alice)
@@ -79,6 +80,7 @@ async def test_the_page_shows_the_cluster_and_probes_are_answered(cluster: Clust
     assert "refresh" in (await get(site, "/page/page.js")).text
 
 
+@pytest.mark.slow
 async def test_the_page_and_top_show_problems_hosts_and_schedules(cluster: Cluster) -> None:
     alice, bob = await cluster.neighbours("alice", "bob")
     export_observer(bob)
@@ -105,6 +107,7 @@ async def test_the_page_and_top_show_problems_hosts_and_schedules(cluster: Clust
     assert all(part in page for part in (">schedule fails<", ">unready<", ">voters<", ">report<")) and EVIL not in page
 
 
+@pytest.mark.slow
 async def test_a_client_is_no_node_that_fails_to_answer(tmp_path: Path) -> None:
     async with LocalCluster(1, directory=tmp_path) as cluster:
         (node,) = cluster.nodes
@@ -120,6 +123,7 @@ async def test_a_client_is_no_node_that_fails_to_answer(tmp_path: Path) -> None:
     assert row == f"{worker.name[:15]}...@127.0.0.1  a client" and titles.index("UP") == row.index("a client")
 
 
+@pytest.mark.slow
 async def test_recent_events_tell_who_came_and_went_and_why(cluster: Cluster) -> None:
     alice, bob = await cluster.neighbours("alice", "bob")
     kinds = [event[1] for event in service_of(alice, RecentEvents)]
@@ -171,6 +175,7 @@ async def test_readyz_gives_its_reasons_but_not_to_other_websites(alice: Node) -
         assert (await get(site, "/readyz")).text == f"{unready}: its program holds its readiness\n"
 
 
+@pytest.mark.slow
 async def test_other_websites_can_t_read_it_through_a_name_of_their_own(alice: Node) -> None:
     site = app(alice, hosts=["ops.example.com"])
     for host in ("localhost", "127.0.0.1:80", "[::1]:8000", "10.0.0.7", "OPS.example.com"):
@@ -186,6 +191,7 @@ async def test_other_websites_can_t_read_it_through_a_name_of_their_own(alice: N
     assert "script-src 'self';" in policy and "frame-ancestors 'none'" in policy
 
 
+@pytest.mark.slow
 async def test_names_from_other_nodes_are_text(cluster: Cluster) -> None:
     """A service, a process and a map with bad names, and a node that answers with HTML wherever it can."""
 
@@ -215,6 +221,7 @@ async def test_names_from_other_nodes_are_text(cluster: Cluster) -> None:
         assert page.count("<script") == page.count("</script>") == 3
 
 
+@pytest.mark.slow
 async def test_browsers_share_the_looks_and_without_browsers_nothing_is_asked(alice: Node) -> None:
     inner, asked = Source.within(alice), []
 
@@ -264,7 +271,7 @@ NAMES_ARE_INSIDE = """() => {
 }"""
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_clicks_show_the_details_of_nodes(shell: Shell) -> None:
     chromium = needs.program("chromium")
     from playwright.sync_api import expect, sync_playwright

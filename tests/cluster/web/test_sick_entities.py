@@ -14,6 +14,8 @@ from harness import needs
 from harness.cli.shell import Shell
 from harness.waiting import until
 
+pytestmark = pytest.mark.slow
+
 SICK = [
     ("stuck", "order", "o-17", "ship"),
     ("crashing", "account", "ann", "bill"),
@@ -83,7 +85,6 @@ async def first_screen(node, chromium):
         await serving
 
 
-@pytest.mark.long
 async def test_three_sick_entities_are_found_among_ten_thousand(tmp_path, caplog, monkeypatch):
     chromium = needs.program("chromium")
 

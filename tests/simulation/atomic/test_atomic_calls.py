@@ -134,7 +134,7 @@ async def record_of(host, key):
     return decode(await host.run(states.store.read, "account", Key(key).row()))
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @either_store
 @pytest.mark.parametrize("fault", ["kill", "power_off", "freeze"])
 @pytest.mark.parametrize("is_stored", [False, True], ids=["in the method", "after its write"])
@@ -156,7 +156,7 @@ async def test_a_call_takes_effect_once_although_its_host_dies(world, events, ma
     assert len(ids) == (1 if is_stored else 2) and len(set(ids)) == 1
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @either_place
 @pytest.mark.parametrize("how", ["raise", "refuse", "stop", "unsendable", "too large"])
 @story
@@ -173,6 +173,7 @@ async def test_a_method_that_fails_leaves_nothing_in_the_record_or_in_memory(wor
     assert not count(events, "reminder")
 
 
+@pytest.mark.slow
 @story
 async def test_refusals_cost_neither_the_calls_behind_them_nor_the_timers(world, events):
     _, caller = owner_and_other(await bank(world), "ann")
@@ -194,6 +195,7 @@ async def test_refusals_cost_neither_the_calls_behind_them_nor_the_timers(world,
     assert not [line for line in world.log if line.level >= logging.WARNING]
 
 
+@pytest.mark.slow
 @either_store
 @story
 async def test_an_outside_id_survives_its_caller_and_a_restart_of_all_hosts(world, events, make_store):
@@ -214,6 +216,7 @@ async def test_an_outside_id_survives_its_caller_and_a_restart_of_all_hosts(worl
     assert await hosts[2].run(Account.ref("ann").read) == 9 and ("add", "key 1") in events
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("request_id", [None, "key 1"])
 @story
 async def test_a_nested_call_with_a_derived_id_is_not_repeated_with_its_method(world, events, request_id):
@@ -228,6 +231,7 @@ async def test_a_nested_call_with_a_derived_id_is_not_repeated_with_its_method(w
     assert [await caller.run(Account.ref(key).read) for key in ("ann", "bob", "shop")] == [-3, -3, 6]
 
 
+@pytest.mark.slow
 @story
 async def test_a_method_is_repeated_if_its_nested_call_outlasts_its_own_timeout(world):
     hosts = await bank(world)
@@ -239,7 +243,7 @@ async def test_a_method_is_repeated_if_its_nested_call_outlasts_its_own_timeout(
     assert [await caller.run(Account.ref(key).read) for key in (payer, "shop")] == [-2, 2]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @story
 async def test_the_record_of_a_hot_key_follows_its_callers_and_not_their_calls(world):
     hosts = await bank(world)
@@ -345,6 +349,7 @@ async def test_a_call_ends_at_its_timeout_if_the_store_stays_away(world):
     assert await answer == Receipt(2)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("when_full", ["wait", "drop"])
 @story
 async def test_a_call_is_repeated_if_a_full_mailbox_turns_it_away(world, monkeypatch, when_full):
@@ -363,6 +368,7 @@ async def test_a_call_is_repeated_if_a_full_mailbox_turns_it_away(world, monkeyp
     assert sorted(receipt.balance for receipt in receipts) == list(range(1, 21))
 
 
+@pytest.mark.slow
 @story
 async def test_a_hot_key_goes_on_when_all_its_calls_have_been_repeated(world, monkeypatch):
     monkeypatch.setattr(replies, "MAX_PINNED", 8)
@@ -374,6 +380,7 @@ async def test_a_hot_key_goes_on_when_all_its_calls_have_been_repeated(world, mo
     assert sorted(receipt.balance for receipt in await adding) == list(range(1, 31))
 
 
+@pytest.mark.slow
 @story
 async def test_an_early_copy_does_not_run_after_its_reply_was_forgotten(world, events):
     class Stateless(Entity):
@@ -406,7 +413,7 @@ async def test_an_early_copy_does_not_run_after_its_reply_was_forgotten(world, e
     assert events[1:] == ["first", "second"]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @story
 async def test_a_full_record_keeps_its_replies_on_a_host_whose_clock_is_ahead(world, monkeypatch):
     monkeypatch.setattr(replies, "MAX_PINNED", 4)
@@ -435,6 +442,7 @@ async def test_two_chains_of_calls_with_one_outside_id_stay_apart(world):
     assert [await host.run(Account.ref(key).read) for key in ("bank", "shop")] == [-2, 2]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("others", ["many", "large"])
 @story
 async def test_pinned_replies_take_no_room_from_the_last_outside_ids(world, monkeypatch, others):
@@ -472,6 +480,7 @@ async def test_a_method_that_fails_runs_once_although_terminate_tries_to_save(wo
     assert await host.run(Account.ref("ann").read) == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("pause", [1, 8], ids=["finishes", "is interrupted"])
 @story
 async def test_a_call_takes_effect_once_while_its_host_stops(world, pause):
@@ -496,6 +505,7 @@ def test_mistakes_are_named():
         _ = Account().request_id
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_run", [True, False], ids=["it has run the method", "it has met the stored reply"])
 @pytest.mark.parametrize("restarts", [False, True], ids=["in one process", "in two"])
 @story

@@ -185,6 +185,7 @@ async def test_a_refusal_after_a_nested_call_is_final_and_stores_nothing_else(wo
     assert await host.run(host.node.entities.state, Job, 1) is None
 
 
+@pytest.mark.slow
 @story
 async def test_a_reply_is_held_until_its_reminder_has_finished_and_blocks_no_other_caller(world, monkeypatch):
     for limit in "MAX_EXTERNAL", "MAX_PINNED", "MAX_HELD":
@@ -259,6 +260,7 @@ async def test_a_caller_acknowledges_without_a_further_call(world, end):
         assert await pinned(host) == 0
 
 
+@pytest.mark.slow
 @story
 async def test_a_paused_caller_sends_nothing_after_its_deadline(world):
     runs = []
@@ -311,6 +313,7 @@ async def test_an_attribute_that_makes_refusals_slow_is_named_once(world, monkey
     assert len(logged(world, "because self.lock can")) == 1
 
 
+@pytest.mark.slow
 @story
 async def test_the_work_for_a_call_does_not_grow_with_the_ids_of_its_key(world):
     table, work = replies.Replies(kernel_of((await shop(world)).node), {}), []

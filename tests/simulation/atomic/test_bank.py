@@ -19,6 +19,8 @@ from barrel_p2p.testing.world import Killed, World
 from harness.samples import seeds
 from harness.storage.records import count_held, record_of
 
+pytestmark = pytest.mark.slow
+
 STEPS = ["remind", "pending", "debit", "save debit", "declined", "credit", "save credit", "done"]
 ACCOUNTS = ["hot", "ann", "bob", "eve"]
 OPENING = 1000
@@ -278,7 +280,6 @@ async def run_bank(world):
     assert {key: await host.run(Account.ref(key, timeout=120).add, 0) for key in ACCOUNTS} == expected
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("seed", seeds(2, first=1))
 def test_every_transfer_ends_the_money_is_exact_and_no_reply_stays_held(seed, monkeypatch, tmp_path):
     world = World(seed)

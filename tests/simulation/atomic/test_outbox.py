@@ -115,6 +115,7 @@ async def use_for_hours(world, host, hours):
 # --- a reply is kept while its outbox runs ----------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("retries", ["repeat the call", "fail before it", "never end"])
 @story
 async def test_a_hold_lasts_as_long_as_its_reminder(world, monkeypatch, retries):
@@ -141,6 +142,7 @@ async def test_a_hold_lasts_as_long_as_its_reminder(world, monkeypatch, retries)
     assert await booked(world, host) == 1 and await count_held(host, Ledger, "shop") == 0
 
 
+@pytest.mark.slow
 @story
 async def test_a_hold_that_nobody_renews_ends_after_a_day_of_use_and_a_restore_renews_it(world, tmp_path):
     async def work(self):
@@ -165,6 +167,7 @@ async def test_a_hold_that_nobody_renews_ends_after_a_day_of_use_and_a_restore_r
     assert await count_held(host, Ledger, "shop") == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_abandoned", [True, False], ids=["abandoned", "of a failing reminder"])
 @story
 async def test_only_an_abandoned_hold_ends_after_a_day_in_which_nobody_uses_its_key(world, events, is_abandoned):
@@ -187,6 +190,7 @@ async def test_only_an_abandoned_hold_ends_after_a_day_in_which_nobody_uses_its_
     assert await count_held(host, Ledger, "shop") == (0 if is_abandoned else 1)
 
 
+@pytest.mark.slow
 @story
 async def test_aging_does_not_outweigh_the_saves_on_the_other_side_of_a_partition(world):
     async def work(self):
@@ -234,6 +238,7 @@ async def test_a_call_that_may_be_a_retry_is_refused_only_after_a_write_of_its_p
     assert [await refuse(request_id) for request_id in (None, None, "first", "second")] == [0, 0, 1, 1]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_wiped", [True, False], ids=["into an empty store", "over the same state"])
 @story
 async def test_an_outbox_that_ends_between_two_backups_pays_once(world, monkeypatch, tmp_path, is_wiped):
@@ -260,6 +265,7 @@ async def test_an_outbox_that_ends_between_two_backups_pays_once(world, monkeypa
     assert await booked(world, host) == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("count", [1, 3])
 @pytest.mark.parametrize("has_bug", [False, True])
 @story
@@ -285,6 +291,7 @@ async def test_a_stop_of_all_hosts_is_no_error_of_an_outbox(world, count, has_bu
     assert await booked(world, hosts[0]) == 12
 
 
+@pytest.mark.slow
 @story
 async def test_an_outbox_reports_a_missing_host_if_its_own_host_goes_on(world):
     jobs, ledgers = await shop(world, lambda self: book(), is_local=False)
@@ -333,6 +340,7 @@ async def test_no_other_task_saves_while_a_failed_method_lists_its_holds(world):
 # --- finished work blocks nobody --------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("end", ["stop", "kill"])
 @story
 async def test_a_release_survives_its_host_and_starts_no_entity(world, events, end):
@@ -382,6 +390,7 @@ async def test_a_run_that_ends_without_repeating_its_call_releases_the_reply(wor
     assert await count_held(host, Ledger, "shop") == 0 and await booked(world, host) == 1
 
 
+@pytest.mark.slow
 @story
 async def test_finished_reminders_take_no_room_while_a_late_call_could_still_arrive(world):
     host, _ = await shop(world, lambda self: book(size=100_000, timeout=None))
@@ -394,6 +403,7 @@ async def test_finished_reminders_take_no_room_while_a_late_call_could_still_arr
 # --- no run waits for its own replies ---------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 @either_place
 @story
 async def test_runs_that_have_filled_a_key_go_on_after_an_outage(world, is_local):
@@ -432,6 +442,7 @@ async def test_a_run_that_fills_a_key_alone_gets_an_error_that_names_the_limit(w
 # --- retries have jitter ----------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("payments", [1, 5])
 @story
 async def test_outboxes_that_call_each_other_at_the_same_time_finish(world, payments):
@@ -479,6 +490,7 @@ async def test_messages_that_the_entity_does_not_see_neither_cancel_nor_delay_it
     assert events == ["init", "timeout"]
 
 
+@pytest.mark.slow
 @either_place
 @pytest.mark.parametrize(("count", "size"), [(200, 0), (12, 300_000)])
 @story
@@ -492,6 +504,7 @@ async def test_more_calls_than_a_key_can_pin_keep_their_order(world, monkeypatch
     assert [number for number, _ in answers] == list(range(1, count + 1))
 
 
+@pytest.mark.slow
 @story
 async def test_new_keys_share_one_message_for_their_acknowledgements(world, monkeypatch):
     caller, _ = await shop(world, is_local=False)
@@ -502,6 +515,7 @@ async def test_new_keys_share_one_message_for_their_acknowledgements(world, monk
     assert sizes == [50]
 
 
+@pytest.mark.slow
 @story
 async def test_malformed_acknowledgements_change_nothing(world):
     caller, ledgers = await shop(world, is_local=False)

@@ -30,6 +30,7 @@ async def elected(world, hosts):
     return leader, leader.node.election.fence("feed")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("quorum", [2, None])
 @story
 async def test_tokens_grow_through_power_failures_and_wrong_clocks(world, quorum):
@@ -50,6 +51,7 @@ async def test_tokens_grow_through_power_failures_and_wrong_clocks(world, quorum
     assert tokens == sorted(set(tokens))
 
 
+@pytest.mark.slow
 @story
 async def test_fence_tokens_grow_when_the_clocks_are_set_back(world):
     hosts = await world.cluster(3, candidate(2))
@@ -63,6 +65,7 @@ async def test_fence_tokens_grow_when_the_clocks_are_set_back(world):
     assert after > before, f"the token {after} came after {before}"
 
 
+@pytest.mark.slow
 @story
 async def test_a_client_does_not_vote_for_a_second_leader(world):
     hosts = await world.cluster(3, candidate(2))
@@ -75,6 +78,7 @@ async def test_a_client_does_not_vote_for_a_second_leader(world):
     assert len(leaders(hosts)) == 1, "both sides have a leader"
 
 
+@pytest.mark.slow
 @story
 async def test_a_node_whose_disk_fails_does_not_vote(world):
     hosts = first, *others = await world.cluster(3)
@@ -86,6 +90,7 @@ async def test_a_node_whose_disk_fails_does_not_vote(world):
     await elected(world, hosts)
 
 
+@pytest.mark.slow
 @story
 async def test_a_leader_keeps_its_votes_when_all_disks_fail(world):
     hosts = await world.cluster(3, candidate(2))
@@ -97,6 +102,7 @@ async def test_a_leader_keeps_its_votes_when_all_disks_fail(world):
     assert await elected(world, hosts) == before
 
 
+@pytest.mark.slow
 @story
 async def test_disks_that_are_slower_than_an_attempt_elect_a_leader(world):
     hosts = await world.cluster(3, candidate(2))

@@ -35,6 +35,7 @@ async def holding(world, host, seconds=1000):
     return held
 
 
+@pytest.mark.slow
 @story
 async def test_tasks_of_one_node_take_turns_in_order_and_leave_nothing_behind(world):
     host, *_ = await voters(world)
@@ -43,6 +44,7 @@ async def test_tasks_of_one_node_take_turns_in_order_and_leave_nothing_behind(wo
     assert not service_of(host.node, Locks)._queues and host.node.election.leader("job") is None
 
 
+@pytest.mark.slow
 @story
 async def test_clients_and_distant_members_get_their_turns_beside_a_hung_voter(world):
     hung, *others = await voters(world, 9)
@@ -108,6 +110,7 @@ async def test_an_error_or_a_kill_releases_the_lock_and_resign_does_not(world):
     await first.run(turn, first, timeout=2)
 
 
+@pytest.mark.slow
 @story
 async def test_a_timeout_names_its_obstacle(world):
     first, second, third = await voters(world)
@@ -151,6 +154,7 @@ async def test_mistakes_are_reported(world):
     assert sum("two nodes can hold it" in line.text for line in world.log) == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("cleanup_s", [0, 3])
 @story
 async def test_a_stop_lets_the_block_of_a_task_unwind_and_then_the_next_holder_follows(world, cleanup_s):
@@ -221,6 +225,7 @@ async def test_a_block_that_does_not_unwind_keeps_its_lock_but_not_its_node(worl
     await second.run(turn, second, timeout=10)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("rivals", [1, 3])
 @story
 async def test_nodes_whose_jobs_block_their_event_loops_get_a_lock(world, rivals):
@@ -237,6 +242,7 @@ async def test_nodes_whose_jobs_block_their_event_loops_get_a_lock(world, rivals
     assert len(set(fences)) == rivals and not any(task.done() for task in backlogs)
 
 
+@pytest.mark.slow
 @story
 async def test_rivals_with_the_same_batch_get_their_locks_beside_a_mute_voter(world, monkeypatch):
     monkeypatch.setattr(votes, "MAX_ATTEMPTS", 10)
@@ -251,7 +257,7 @@ async def test_rivals_with_the_same_batch_get_their_locks_beside_a_mute_voter(wo
     assert all(first != second for first, second in zip(*fences, strict=True))
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @story
 async def test_a_batch_of_free_locks_on_a_slow_link_starves_neither_itself_nor_a_held_lock(world):
     host, *others = await voters(world)
@@ -306,7 +312,7 @@ async def random_faults(world):
     assert len(fences) >= 5 and fences == sorted(set(fences))
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", seeds(2, first=1))
 def test_one_holder_at_a_time_growing_tokens_and_every_waiter_gets_through(seed):
     World(seed).play(random_faults)

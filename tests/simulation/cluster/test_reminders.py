@@ -58,6 +58,7 @@ def stored(host):
 # --- nodes that were away ---------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("writer", ["stops", "is killed", "is a client"])
 def test_a_node_that_comes_back_after_the_tombstones_have_expired_repeats_nothing(writer):
     async def play(world):
@@ -85,7 +86,7 @@ def test_a_node_that_comes_back_after_the_tombstones_have_expired_repeats_nothin
     World().play(play)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("role", ["seed", "has contacts", "joins by hand"])
 def test_a_node_that_starts_before_its_network_repeats_nothing(role):
     async def play(world):
@@ -126,6 +127,7 @@ async def test_a_node_that_has_always_been_alone_does_not_wait(world):
     await world.until(lambda: fired == Counter(KEYS), within=7)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("others, wait", [("come back", 0), ("have stopped", ALONE_S), ("are silent", SILENT_S)])
 def test_reminders_fire_after_the_whole_cluster_has_ended(others, wait):
     async def play(world):
@@ -168,6 +170,7 @@ async def read_some(node, count, then):
     return read
 
 
+@pytest.mark.slow
 @story
 async def test_the_unread_reminders_of_a_subscriber_that_ends_fire_again(world):
     fired, keys = Fired(), range(3 * SPARE)
@@ -188,6 +191,7 @@ async def test_the_unread_reminders_of_a_subscriber_that_ends_fire_again(world):
     assert fired == Counter(keys[3:-2]) and keys_of(stored(host)) == [keys[-2]]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size", [1, 3])
 def test_the_unread_reminders_of_a_node_that_stops_fire_again_with_their_tokens(size):
     async def play(world):
@@ -209,6 +213,7 @@ def test_the_unread_reminders_of_a_node_that_stops_fire_again_with_their_tokens(
 # --- errors -----------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 @story
 async def test_a_failed_flush_is_an_error(world):
     host = await world.start("alone")
@@ -244,6 +249,7 @@ async def test_a_client_loses_no_reminder_in_silence(world):
 # --- clients ----------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 @story
 async def test_a_client_sets_and_cancels_reminders_without_a_copy(world):
     fired, handled = Fired(), []
@@ -268,6 +274,7 @@ async def test_a_client_sets_and_cancels_reminders_without_a_copy(world):
     assert not stored(client).tombstones and not stored(client)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("how", ["subscribes", "handles"])
 def test_a_client_copies_the_reminders_when_it_begins_to_run_them(how):
     async def play(world):
@@ -286,6 +293,7 @@ def test_a_client_copies_the_reminders_when_it_begins_to_run_them(how):
     World().play(play)
 
 
+@pytest.mark.slow
 @story
 async def test_a_request_that_a_frozen_member_reads_late_does_not_undo_a_cancel(world):
     fired = Fired()
@@ -300,6 +308,7 @@ async def test_a_request_that_a_frozen_member_reads_late_does_not_undo_a_cancel(
     assert fired == Counter(["first", "kept"]) and not stored(client).tombstones
 
 
+@pytest.mark.slow
 @story
 async def test_members_among_many_clients_still_repair_each_other(world):
     first, second = await world.cluster(2)
@@ -351,14 +360,14 @@ async def churn(world, *, kills):
     return fired
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
 def test_each_reminder_fires_once_while_nodes_join_stop_and_restart(seed):
     fired = World(seed).play(lambda world: churn(world, kills=False))
     assert [key for key, count in fired.items() if count > 1] == []
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
 def test_each_reminder_fires_and_no_cancelled_one_while_nodes_are_killed(seed):
     World(seed).play(lambda world: churn(world, kills=True))

@@ -7,6 +7,8 @@ import pytest
 from barrel_p2p import receive, spawn
 from harness.stories import story
 
+pytestmark = pytest.mark.slow
+
 KEY = ("invoice", 17)
 
 

@@ -74,7 +74,7 @@ class Ticks(list):
 # --- schedules --------------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
 def test_a_job_of_every_second_misses_no_run_through_kills_and_a_rolling_restart(seed):
     async def play(world):
@@ -107,6 +107,7 @@ def test_a_job_of_every_second_misses_no_run_through_kills_and_a_rolling_restart
     World(seed).play(play)
 
 
+@pytest.mark.slow
 @story
 async def test_a_power_failure_of_all_nodes_loses_no_run_of_a_new_schedule(world):
     ticks = Ticks()
@@ -151,6 +152,7 @@ async def test_a_function_can_call_an_entity_while_the_last_node_stops(world):
     assert steps == ["begun", "entity", "done"]
 
 
+@pytest.mark.slow
 @story
 async def test_a_node_that_begins_a_schedule_anew_hides_no_missed_runs_of_its_cluster(world):
     ticks = Ticks()
@@ -168,6 +170,7 @@ async def test_a_node_that_begins_a_schedule_anew_hides_no_missed_runs_of_its_cl
     assert len(ticks) == len(set(ticks)) and not ticks.missed()
 
 
+@pytest.mark.slow
 @story
 async def test_a_schedule_goes_on_when_a_clock_that_was_far_ahead_is_corrected(world):
     ticks = Ticks(seconds=600)
@@ -330,6 +333,7 @@ def test_a_schedule_that_0_2_0_has_stored_goes_on(next_run, written, expected):
     World(FIRST).play(play)
 
 
+@pytest.mark.slow
 @story
 async def test_nodes_that_disagree_on_a_schedule_take_turns_without_a_burst(world):
     daily, often = Ticks(seconds=DAY), Ticks(takes=0, seconds=2)
@@ -358,6 +362,7 @@ async def test_nodes_that_disagree_on_a_schedule_take_turns_without_a_burst(worl
 # --- functions of kinds -----------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 @story
 async def test_services_get_only_their_own_reminders(world):
     got, heard = Counter(), []
@@ -385,6 +390,7 @@ async def test_services_get_only_their_own_reminders(world):
     assert heard == [("other", 1)]
 
 
+@pytest.mark.slow
 def test_a_node_that_knows_no_functions_swallows_none_of_their_reminders(monkeypatch):
     """Such a node treats all entries alike, as those of the last release and of the Erlang library do."""
     knows = Runner.is_for_function
@@ -458,6 +464,7 @@ def test_a_reminder_stays_until_its_function_has_returned(end, takes, begun):
     World(FIRST).play(play)
 
 
+@pytest.mark.slow
 @story
 async def test_a_function_can_set_its_own_key_again_and_slow_ones_are_bounded(world):
     got, slow = [], []
@@ -512,6 +519,7 @@ async def test_a_parameter_with_a_default_does_not_get_the_time(world):
     assert runs[0] is False
 
 
+@pytest.mark.slow
 @story
 async def test_a_node_that_has_stopped_takes_no_reminder(world):
     host, _ = await world.cluster(2)

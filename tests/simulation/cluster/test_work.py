@@ -12,6 +12,8 @@ from barrel_p2p import receive, spawn
 from harness.crashes import crash, lossy_world, reunited, running, split, start_all
 from harness.samples import seeds
 
+pytestmark = pytest.mark.slow
+
 SEEDS = seeds(1)
 NODES = 7
 QUORUMS = {"plain": None, "voted": 4}
@@ -77,7 +79,6 @@ async def elections(world):
     assert all(tokens.values())
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("seed", SEEDS)
 def test_each_part_has_one_leader_and_the_cluster_has_one_by_votes(seed):
     lossy_world(seed).play(elections)
@@ -118,13 +119,11 @@ async def reminders(world, *faults):
     return fired
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("seed", SEEDS)
 def test_a_reminder_fires_once_if_no_node_fails(seed):
     assert set(lossy_world(seed).play(reminders).values()) == {1}
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("seed", SEEDS)
 def test_a_reminder_fires_whatever_happens(seed):
     lossy_world(seed).play(

@@ -16,6 +16,8 @@ from harness.storage.database import Database
 from harness.storage.histories import RECOVERY, is_settled
 from harness.stories import story
 
+pytestmark = pytest.mark.slow
+
 KIND = "counter"
 KEYS = [f"customer-{number}" for number in range(12)]
 
@@ -81,7 +83,6 @@ async def without_reports(hosts, seconds):
         assert reports(hosts) == []
 
 
-@pytest.mark.long
 @story
 async def test_both_ends_of_a_broken_path_call_all_entities_and_take_their_keys_back(world):
     one, other, third = hosts = await with_disks(world, 3)
@@ -215,7 +216,6 @@ async def test_a_broken_path_stalls_no_kind_with_a_quorum(world):
     await counts(hosts)
 
 
-@pytest.mark.long
 @story
 async def test_hosts_that_are_no_neighbours_notice_their_broken_path_by_a_call(world):
     hosts = await with_disks(world, 9)
@@ -277,7 +277,6 @@ async def test_a_save_does_not_wait_behind_the_messages_of_users(world):
     assert world.now - began < 1, "the messages before it take ten simulated seconds"
 
 
-@pytest.mark.long
 @story
 async def test_repeating_reminders_go_on_while_their_entities_wait_to_return(world):
     class Ticker(Counter):

@@ -100,6 +100,7 @@ async def seconds_of(world, work):
     return world.now - began
 
 
+@pytest.mark.slow
 @story
 async def test_the_steps_of_a_stop_share_one_deadline(world):
     class Slow(Worker):
@@ -132,6 +133,7 @@ async def test_the_steps_of_a_stop_share_one_deadline(world):
 # --- calls ------------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 @story
 async def test_a_stop_waits_for_busy_entities_and_they_hold_up_no_others(world):
     host, other, _ = await cluster(world)
@@ -149,6 +151,7 @@ async def test_a_stop_waits_for_busy_entities_and_they_hold_up_no_others(world):
     assert await ask(other, slow) == [0, 40]
 
 
+@pytest.mark.slow
 @story
 async def test_a_join_waits_for_calls_and_new_senders_reach_the_old_process(world):
     (host,) = await cluster(world, 1)
@@ -165,6 +168,7 @@ async def test_a_join_waits_for_calls_and_new_senders_reach_the_old_process(worl
     assert await ask_all(client) == [["go on"]] * len(KEYS)
 
 
+@pytest.mark.slow
 @story
 async def test_calls_that_overlap_for_ever_let_an_entity_move_and_none_fails(world):
     host, other, _ = await cluster(world)
@@ -178,6 +182,7 @@ async def test_calls_that_overlap_for_ever_let_an_entity_move_and_none_fails(wor
     assert await asyncio.gather(*answers) == ["answer"] * 40
 
 
+@pytest.mark.slow
 @story
 async def test_a_handler_that_receives_gets_only_its_own_messages(world):
     host, other, _ = await cluster(world)
@@ -191,6 +196,7 @@ async def test_a_handler_that_receives_gets_only_its_own_messages(world):
     await stopping
 
 
+@pytest.mark.slow
 @story
 async def test_after_the_drain_timeout_calls_are_cut_and_the_state_moves(world):
     host, other, _ = await cluster(world, drain_timeout=20)
@@ -206,6 +212,7 @@ async def test_after_the_drain_timeout_calls_are_cut_and_the_state_moves(world):
     assert await ask_all(other, keys=keys) == [[0, 1], [0]]
 
 
+@pytest.mark.slow
 @story
 async def test_a_handoff_that_hangs_does_not_keep_its_key_for_ever(world):
     class Stuck(Worker):
@@ -220,6 +227,7 @@ async def test_a_handoff_that_hangs_does_not_keep_its_key_for_ever(world):
     assert len(logged(world, "is killed")) == len(keys_of(late)) > 0
 
 
+@pytest.mark.slow
 @story
 async def test_a_host_without_a_majority_stops_long_before_the_drain_timeout(world):
     host, *_ = await cluster(world, drain_timeout=600)
@@ -250,6 +258,7 @@ async def test_a_wrong_drain_timeout_is_refused(world):
             await host.run(app(drain_timeout=wrong), host.node)
 
 
+@pytest.mark.slow
 @story
 async def test_calls_to_a_silent_host_end_with_its_lease(world):
     host, other, _ = await cluster(world)
@@ -261,6 +270,7 @@ async def test_calls_to_a_silent_host_end_with_its_lease(world):
     assert isinstance(answer.exception(), NodeDown)
 
 
+@pytest.mark.slow
 @story
 async def test_calls_to_a_blocked_host_wait_for_it(world):
     host, other, _ = await cluster(world)
@@ -273,7 +283,7 @@ async def test_calls_to_a_blocked_host_wait_for_it(world):
 # --- timers -----------------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @story
 async def test_timers_follow_a_join_a_stop_and_idleness_and_fire_once_in_time(world):
     fired = []
@@ -298,6 +308,7 @@ async def test_timers_follow_a_join_a_stop_and_idleness_and_fire_once_in_time(wo
     assert Counter(fired) == {(seconds, seconds): len(KEYS) for seconds in (10, 25, 100, 200)}
 
 
+@pytest.mark.slow
 @story
 async def test_a_periodic_timer_of_init_does_not_multiply(world):
     class Ticker(Worker):
@@ -322,6 +333,7 @@ async def test_a_periodic_timer_of_init_does_not_multiply(world):
     assert [notes.count("tick") for notes in await ask_all(third)] == [10] * len(KEYS)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("moves", [False, True])
 @story
 async def test_successors_of_timers_of_init_end_with_an_idle_entity_and_others_wake_it(world, moves):
@@ -353,6 +365,7 @@ async def test_successors_of_timers_of_init_end_with_an_idle_entity_and_others_w
         assert (notes.count("close"), notes.count("refresh")) == (1, 0)
 
 
+@pytest.mark.slow
 @story
 async def test_timers_that_nobody_can_take_are_logged(world):
     class Local(Worker):
@@ -371,6 +384,7 @@ async def test_timers_that_nobody_can_take_are_logged(world):
 # --- casts ------------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 @story
 async def test_a_client_stops_when_its_casts_have_reached_a_slow_starter(world):
     class Slow(Worker):
@@ -399,6 +413,7 @@ async def test_casts_that_no_host_can_take_are_logged_and_delay_no_stop(world):
 # --- states and errors ------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 @story
 async def test_a_plain_handoff_and_a_state_by_keyword_keep_the_state(world):
     class Plain(Worker):
@@ -461,6 +476,7 @@ async def test_errors_name_their_cause(world):
         await ask(stranger, 0, timeout=1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("are_equal", [False, True])
 @story
 async def test_each_timer_of_init_wakes_an_idle_entity_once(world, are_equal):

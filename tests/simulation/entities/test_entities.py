@@ -14,6 +14,8 @@ from barrel_p2p.testing.scenario import Clocks, Network
 from barrel_p2p.testing.world import Host, World
 from harness.samples import seeds
 
+pytestmark = pytest.mark.slow
+
 SEEDS = seeds(1, first=1)
 
 KIND = "conversation"
@@ -228,19 +230,16 @@ def problems(seed, faults, quorum=None):
     return world.play(lambda world: Conversations(world, faults, quorum).play())
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("seed", SEEDS)
 def test_every_acknowledged_line_exists_once_while_nodes_come_and_go(seed):
     assert problems(seed, ["kill", "stop", "stop_some"]) == []
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("seed", SEEDS)
 def test_one_process_of_each_key_survives_a_partition(seed):
     assert problems(seed, ["split"]) == []
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("seed", SEEDS)
 def test_with_a_quorum_partitions_and_frozen_nodes_do_no_harm(seed):
     assert problems(seed, ["kill", "stop", "split", "freeze"], quorum=3) == []

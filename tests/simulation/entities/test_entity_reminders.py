@@ -65,7 +65,7 @@ def is_clean(hosts, store):
 either_store = pytest.mark.parametrize("make_store", [lambda: None, Database], ids=["embedded", "database"])
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @either_store
 @pytest.mark.parametrize("fault", ["idle", "rolling restart", "one is killed", "power failure"])
 def test_a_reminder_wakes_its_entity_once(make_store, fault):
@@ -94,6 +94,7 @@ def test_a_reminder_wakes_its_entity_once(make_store, fault):
     World(1).play(play)
 
 
+@pytest.mark.slow
 @either_store
 def test_a_reminder_that_is_replaced_while_it_waits_in_the_mailbox_does_not_run(make_store):
     async def play(world):
@@ -131,7 +132,7 @@ def test_a_crash_is_retried_and_the_callback_can_set_its_reminder_again_or_stop(
     World(1).play(play)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @either_store
 @pytest.mark.parametrize("make_target", [lambda: None, Database], ids=["to embedded", "to database"])
 def test_a_backup_has_the_reminders(make_store, make_target, tmp_path, monkeypatch):
@@ -198,6 +199,7 @@ async def test_only_an_entity_with_the_callback_can_set_a_reminder(world):
     assert "no entity" in await host.run(call, await host.run(Forgetful.start), "set")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("store", [None, Database], ids=["embedded", "database"])
 def test_init_does_not_replace_the_reminder_that_has_woken_the_entity(store):
     woken = []
@@ -266,7 +268,7 @@ def sent(monkeypatch):
     return Outbox.sent
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @either_store
 @story
 async def test_a_reminder_has_a_payload_and_can_be_cancelled_or_deleted(world, sent, make_store):
@@ -286,7 +288,7 @@ async def test_a_reminder_has_a_payload_and_can_be_cancelled_or_deleted(world, s
         await host.run(ann.plan, "large", 1, bytes(1 << 16))
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @story
 async def test_reminders_that_fail_or_hang_delay_no_others(world, sent):
     (host,) = await world.cluster(1, lambda node: node.entities.register(Outbox))
@@ -341,7 +343,7 @@ async def test_a_reminder_does_not_wait_for_the_next_scan_if_its_write_seemed_to
     assert failed and len(sent) == 1
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @story
 async def test_a_host_holds_only_its_own_reminders_that_are_due_soon(world, sent, monkeypatch):
     monkeypatch.setattr(alarms, "MAX_TIMES", 20)
@@ -370,7 +372,7 @@ async def set_in_table(node, store, key, name, seconds):
     await service_behind(node.reminders).put((ENTITY + "outbox", key, name), at_ms, at_ms)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @either_store
 @pytest.mark.parametrize("is_killed", [False, True])
 @story

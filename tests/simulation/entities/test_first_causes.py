@@ -61,6 +61,7 @@ async def test_a_stop_names_the_entity_that_holds_it_up(world):
     await stopping
 
 
+@pytest.mark.slow
 @story
 async def test_clients_that_have_each_other_find_a_restarted_contact(world):
     (contact,) = await world.cluster(1)
@@ -73,6 +74,7 @@ async def test_clients_that_have_each_other_find_a_restarted_contact(world):
         await world.until(lambda: all(contact.name in each.node.members() for each in clients), within=2.5)
 
 
+@pytest.mark.slow
 @story
 async def test_no_error_advises_to_forget_a_host_that_answers(world):
     first, *others = await world.cluster(3, app)

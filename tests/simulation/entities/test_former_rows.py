@@ -85,6 +85,7 @@ def runs(monkeypatch):
     monkeypatch.setattr(Note, "runs", [])
 
 
+@pytest.mark.slow
 @story
 async def test_a_record_of_this_release_is_not_adopted_even_from_a_backup(world, tmp_path):
     host = await start(world)
@@ -119,6 +120,7 @@ async def test_an_earlier_record_is_not_adopted_once_the_plain_key_has_saved(wor
     assert len(logged(world, "starts empty")) == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("deletion", ["save", "delete", "delete before the first use"])
 @story
 async def test_adoption_and_deletion_spare_the_plain_key(world, deletion):
@@ -173,6 +175,7 @@ async def test_a_later_reminder_stays_with_the_plain_key(world):
     assert len(logged(world, "stay with the second: ['send']")) == 1
 
 
+@pytest.mark.slow
 @story
 async def test_an_older_record_stays_and_does_not_replace_a_deleted_one(world, tmp_path):
     host = await start(world)

@@ -129,6 +129,7 @@ async def test_an_entity_knows_its_key_and_its_node(world, placement):
         await caller.run(read, type("Typo", (Agent,), {"kind": "nameless"}).ref(1).answer(1), [])
 
 
+@pytest.mark.slow
 @story
 async def test_a_stop_of_the_host_cuts_no_stream_and_no_concurrent_call(world):
     owner, _, client, _ = await cluster(world)
@@ -143,6 +144,7 @@ async def test_a_stop_of_the_host_cuts_no_stream_and_no_concurrent_call(world):
     assert name != owner.name and notes == ["thought", "answered"]
 
 
+@pytest.mark.slow
 @both
 @story
 async def test_an_entity_is_not_idle_while_a_stream_or_a_call_without_a_caller_runs(world, placement):
@@ -157,6 +159,7 @@ async def test_an_entity_is_not_idle_while_a_stream_or_a_call_without_a_caller_r
     assert (await caller.run(ANN.where))[2] == ["answered", "thought"]
 
 
+@pytest.mark.slow
 @story
 async def test_a_stream_that_outlasts_drain_timeout_fails_and_is_not_repeated(world):
     owner, _, client, events = await cluster(world, drain_timeout=5)
@@ -168,6 +171,7 @@ async def test_a_stream_that_outlasts_drain_timeout_fails_and_is_not_repeated(wo
     assert len(tokens) > 5 and events == [*tokens, "closed", "terminate"]
 
 
+@pytest.mark.slow
 @story
 async def test_the_death_of_either_node_ends_a_stream(world):
     owner, other, client, events = await cluster(world)
@@ -184,6 +188,7 @@ async def test_the_death_of_either_node_ends_a_stream(world):
         await reading
 
 
+@pytest.mark.slow
 @both
 @story
 async def test_a_reader_slows_and_cancels_the_generator(world, placement):
@@ -202,6 +207,7 @@ async def test_a_reader_slows_and_cancels_the_generator(world, placement):
     await caller.run(slowly)
 
 
+@pytest.mark.slow
 @story
 async def test_a_concurrent_call_of_a_replaced_process_saves_nothing(world):
     owner, other, client, events = await cluster(world)
@@ -217,7 +223,7 @@ async def test_a_concurrent_call_of_a_replaced_process_saves_nothing(world):
     assert (await other.run(ANN.where))[2] == ["first", "second"]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @both
 @story
 async def test_concurrent_saves_keep_the_newest_state(world, placement):
@@ -230,7 +236,7 @@ async def test_concurrent_saves_keep_the_newest_state(world, placement):
     assert sorted((await client.run(ANN.where))[2]) == sorted(notes)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @both
 @story
 async def test_a_stream_that_is_cancelled_within_a_save_leaves_the_entity_able_to_save(world, placement):
@@ -251,6 +257,7 @@ async def test_a_stream_that_is_cancelled_within_a_save_leaves_the_entity_able_t
     assert [note for note in (await client.run(ANN.where))[2] if note != "answered"] == list(map(str, pauses))
 
 
+@pytest.mark.slow
 @story
 async def test_a_stream_does_not_time_out_if_its_items_came_while_the_reader_was_blocked(world):
     """On one node nothing comes meanwhile, because the generator is blocked too."""

@@ -74,7 +74,7 @@ async def start(world):
     return host
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @anywhere
 @pytest.mark.parametrize("long_call", [stream, think])
 @story
@@ -96,6 +96,7 @@ async def test_quick_calls_are_answered_while_a_later_long_call_runs(world, long
     assert await caller.run(quick_calls, key) == {late.name}
 
 
+@pytest.mark.slow
 @story
 async def test_steady_load_of_all_kinds_lets_an_entity_move(world):
     host, other = await world.cluster(2, app)

@@ -145,6 +145,7 @@ async def test_calls_are_counted_by_method_and_outcome(world):
     assert series(host, "crashes") == {("account",): 2}
 
 
+@pytest.mark.slow
 @story
 async def test_repeated_crashes_are_counted_and_then_forgotten(world):
     (host,) = await hosts_of(world)
@@ -159,6 +160,7 @@ async def test_repeated_crashes_are_counted_and_then_forgotten(world):
     assert not problems(host)
 
 
+@pytest.mark.slow
 @story
 async def test_many_sick_keys_fill_neither_the_log_nor_the_list(world):
     (host,) = await hosts_of(world)
@@ -232,6 +234,7 @@ async def test_a_failing_reminder_is_listed_until_it_succeeds(world):
     assert series(host, "reminder.delay")["account",].count >= 3
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("asked", range(2))
 @story
 async def test_a_failing_reminder_is_not_listed_after_its_key_was_deleted(world, asked):
@@ -243,6 +246,7 @@ async def test_a_failing_reminder_is_not_listed_after_its_key_was_deleted(world,
     await world.until(lambda: not any(map(problems, hosts)), within=1)
 
 
+@pytest.mark.slow
 @story
 async def test_a_restart_ends_a_stuck_method_and_keeps_the_state(world):
     hosts = await hosts_of(world, 3)

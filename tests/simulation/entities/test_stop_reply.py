@@ -2,8 +2,12 @@
 
 import asyncio
 
+import pytest
+
 from barrel_p2p import GenServer, Stop, call, entity
 from harness.stories import story
+
+pytestmark = pytest.mark.slow
 
 
 class Journal(GenServer):

@@ -38,6 +38,7 @@ async def test_an_attribute_that_is_taken_for_the_quorum(world):
         await host.run(Vote.ref(1, host.node).set)
 
 
+@pytest.mark.slow
 @story
 async def test_a_reminder_without_a_majority(world):
     host, *others = await world.cluster(3)

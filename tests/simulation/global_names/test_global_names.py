@@ -85,7 +85,7 @@ class Race:
                     del self._holders[name][pid]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", seeds(2))
 def test_racing_nodes_leave_one_holder_whom_all_know(seed):
     """Without a kill or a partition, there are never two."""
@@ -134,7 +134,7 @@ def test_racing_nodes_leave_one_holder_whom_all_know(seed):
     World(seed, network=WAN if seed % 3 else LAN).play(play)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @story
 async def test_each_change_is_known_everywhere_when_it_returns_and_dials_nobody(world):
     hosts = await world.cluster(14)
@@ -155,7 +155,7 @@ async def test_each_change_is_known_everywhere_when_it_returns_and_dials_nobody(
     assert await first.run(is_alive, old) and await second.run(is_alive, new)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @story
 async def test_a_name_belongs_to_the_node_of_its_process(world):
     hosts = await world.cluster(12)
@@ -172,7 +172,7 @@ async def test_a_name_belongs_to_the_node_of_its_process(world):
     assert await take(stranger_to(owner, hosts)), "an outdated table refuses nothing"
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @story
 async def test_a_node_that_starts_finds_the_singleton_and_does_not_replace_it(world):
     hosts = await world.cluster(8)
@@ -202,7 +202,7 @@ async def test_a_node_whose_contacts_are_down_registers_alone(world):
     assert await take(await world.start("web", contact_nodes=[world.host("seed").name]))
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @story
 async def test_a_partition_ends_as_the_resolve_function_says(world):
     hosts = await world.cluster(8)
@@ -234,6 +234,7 @@ async def test_a_partition_ends_as_the_resolve_function_says(world):
     }
 
 
+@pytest.mark.slow
 @story
 async def test_only_a_silent_member_holds_up_a_change_and_only_for_its_lease(world):
     first, killed, frozen, *others = await world.cluster(8)
@@ -249,6 +250,7 @@ async def test_only_a_silent_member_holds_up_a_change_and_only_for_its_lease(wor
     assert pid and seen(others, "mailer") == {pid}
 
 
+@pytest.mark.slow
 @story
 async def test_a_connected_node_shares_names_before_it_joins_and_after_it_leaves(world):
     hosts = await world.cluster(4)
@@ -275,7 +277,7 @@ async def test_a_connected_node_shares_names_before_it_joins_and_after_it_leaves
     assert mailer and seen([guest], "mailer") == {mailer}
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @story
 async def test_a_caller_that_leaves_at_any_moment_leaves_one_holder(world):
     hosts = await world.cluster(6)
@@ -291,6 +293,7 @@ async def test_a_caller_that_leaves_at_any_moment_leaves_one_holder(world):
     assert all([await world.hosts[pid.node].run(is_alive, pid) for pid in pids])
 
 
+@pytest.mark.slow
 @story
 async def test_malformed_requests_change_nothing(world):
     alice, bob = await world.cluster(2)

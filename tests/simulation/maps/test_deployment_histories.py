@@ -11,7 +11,7 @@ from harness.deployments.episodes import DEPLOYMENTS, FAULTS, short_job
 from harness.deployments.history import faults_of
 from harness.samples import seeds
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 SIZES = {3: 25, 4: 25, 5: 25, 8: 15, 12: 10}  # with their weights
 

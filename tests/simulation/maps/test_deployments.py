@@ -50,6 +50,7 @@ async def skip_hours(world, hours):
 # --- removals ---------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("hours", "keys_at_start"), [(0, 1), (0, NEARLY_EMPTY), (20, 0)])
 @story
 async def test_a_removal_outlives_the_nodes_that_saw_it(world, hours, keys_at_start):
@@ -90,6 +91,7 @@ async def test_a_map_warns_once_if_it_must_forget_removals_early(world, removals
 # --- own writes -------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("hours", [0, 60])
 @story
 async def test_an_old_file_erases_no_later_write(world, hours):
@@ -103,6 +105,7 @@ async def test_an_old_file_erases_no_later_write(world, hours):
     assert [len(copy_of(host)) for host in hosts] == [3, 3, 3]
 
 
+@pytest.mark.slow
 @story
 async def test_a_restored_node_may_restart_before_it_has_caught_up(world):
     *_, restored = hosts = await start_all(world, opener(persist=True))
@@ -119,6 +122,7 @@ async def test_a_restored_node_may_restart_before_it_has_caught_up(world):
     await world.until(lambda: all("later" in copy_of(host) for host in hosts))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("persist", [False, True])
 @story
 async def test_a_write_at_the_start_stays_although_the_former_run_followed_a_fast_clock(world, persist):
@@ -137,6 +141,7 @@ def list_itself(node, **options):
     node.maps.open("m", prune_on_peer_down=True, **options)[node.name] = 8080
 
 
+@pytest.mark.slow
 @story
 async def test_no_copy_brings_the_keys_of_a_dead_writer_back(world):
     keeper = await world.start("keeper", opener())
@@ -151,6 +156,7 @@ async def test_no_copy_brings_the_keys_of_a_dead_writer_back(world):
         await asyncio.sleep(5)
 
 
+@pytest.mark.slow
 @story
 async def test_pruned_keys_return_with_their_writer(world):
     first, _, away = hosts = await start_all(world, lambda node: list_itself(node, anti_entropy_ms=0))
@@ -174,6 +180,7 @@ async def test_a_file_keeps_no_keys_of_a_writer_that_has_died_meanwhile(world):
 # --- a program's own CRDT ---------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 @story
 async def test_a_crdt_finds_a_copy_that_is_no_neighbour(world):
     *others, first = await world.cluster(6, active_size=3)
@@ -190,6 +197,7 @@ async def test_a_crdt_finds_a_copy_that_is_no_neighbour(world):
     await world.until(lambda: there.state == {1: 1}, within=5)
 
 
+@pytest.mark.slow
 @story
 async def test_a_crdt_hands_its_writes_over_at_a_stop(world):
     stays = await world.start("stays")

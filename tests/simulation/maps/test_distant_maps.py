@@ -32,6 +32,7 @@ async def opened(host, entries=(), name="stock", **options):
     return shared
 
 
+@pytest.mark.slow
 @given(st.sets(st.integers(0, 999), min_size=1, max_size=30))
 def test_the_partners_of_all_holders_form_one_tree(numbers):
     nodes = [Atom(f"web-{number}@10.0.0.1") for number in numbers]
@@ -43,7 +44,7 @@ def test_the_partners_of_all_holders_form_one_tree(numbers):
     assert len(reached) == len(nodes)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @story
 async def test_distant_copies_converge_within_seconds_and_then_hold_no_connection(world):
     hosts = await world.cluster(30, dist_gc_sweep_period_ms=5000, dist_gc_min_age_ms=10_000)
@@ -78,7 +79,7 @@ async def test_distant_copies_converge_within_seconds_and_then_hold_no_connectio
         assert not before & extra_connections()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @story
 async def test_synced_gathers_the_copies_of_all_members_without_dialling_them(world):
     hosts = await world.cluster(30)
@@ -98,6 +99,7 @@ async def test_synced_gathers_the_copies_of_all_members_without_dialling_them(wo
     assert median(len(host.node.nodes()) for host in hosts) <= 8
 
 
+@pytest.mark.slow
 @story
 async def test_a_node_is_ready_when_the_maps_of_its_start_have_caught_up(world):
     (old,) = await world.cluster(1)
@@ -110,6 +112,7 @@ async def test_a_node_is_ready_when_the_maps_of_its_start_have_caught_up(world):
     assert new.node.ready
 
 
+@pytest.mark.slow
 @story
 async def test_the_wait_for_a_map_is_bounded_and_logged(world, monkeypatch):
     monkeypatch.setattr(Relays, "choose", lambda *_: None)  # as among Erlang neighbours
@@ -123,7 +126,7 @@ async def test_the_wait_for_a_map_is_bounded_and_logged(world, monkeypatch):
     assert "has not caught up" in warnings_of(world, "map stock")[-1].text
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("is_graceful", [True, False])
 @story
 async def test_synced_ends_with_its_source_and_a_graceful_stop_finishes_the_copy(world, is_graceful):
@@ -149,7 +152,7 @@ async def test_synced_raises_if_the_cluster_refuses_the_node(world):
         await asyncio.wait_for(new.run((await opened(new)).synced), 20)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @story
 async def test_a_script_delivers_its_writes_to_a_distant_holder_or_says_that_it_could_not(world):
     contact, *_, holder = await world.cluster(10, active_size=3)
@@ -172,6 +175,7 @@ async def test_a_script_delivers_its_writes_to_a_distant_holder_or_says_that_it_
     assert "no other node has it open" in warnings_of(world, "map stock")[1].text
 
 
+@pytest.mark.slow
 @story
 async def test_what_a_process_writes_as_its_node_stops_is_delivered(world):
     alice, bob = await world.cluster(2)
@@ -190,7 +194,7 @@ async def test_what_a_process_writes_as_its_node_stops_is_delivered(world):
     assert theirs == LARGE
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @story
 async def test_scripts_that_join_and_stop_together_lose_no_write(world):
     contact, *_, holder = await world.cluster(6, active_size=3)
@@ -207,6 +211,7 @@ async def test_scripts_that_join_and_stop_together_lose_no_write(world):
     await world.until(lambda: len(copy) == 12, within=5)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fault", ["closed", "cut off"])
 @story
 async def test_synced_warns_if_the_only_source_is_out_of_reach(world, fault):
@@ -238,7 +243,7 @@ class Game(GenServer):
         return "welcome"
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @story
 async def test_a_distant_node_finds_a_service_of_any_name_at_once_and_hears_of_its_end(world):
     hosts = await world.cluster(30)

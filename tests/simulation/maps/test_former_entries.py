@@ -11,6 +11,8 @@ from barrel_p2p.maps.former import FormerEntries
 from barrel_p2p.replication.map_state import HARD_HORIZONS
 from harness.stories import story
 
+pytestmark = pytest.mark.slow
+
 
 @sendable("FormerEntries.Role")
 class Role(enum.IntEnum):

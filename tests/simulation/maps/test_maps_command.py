@@ -2,8 +2,12 @@
 
 import asyncio
 
+import pytest
+
 from barrel_p2p.cli import maps
 from harness.stories import story
+
+pytestmark = pytest.mark.slow
 
 
 async def delete(node, member, key, after_s):

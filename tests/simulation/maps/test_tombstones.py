@@ -7,10 +7,11 @@ import pytest
 from barrel_p2p.replication.map_state import HARD_HORIZONS
 from harness.stories import story
 
+pytestmark = pytest.mark.slow
+
 MINUTE_MS = 60_000
 
 
-@pytest.mark.long
 @story
 async def test_tombstones_wait_for_the_hard_horizon_only_while_a_node_is_young(world):
     hosts = await world.cluster(3, lease_ms=MINUTE_MS)  # fewer heartbeats save CPU time

@@ -18,6 +18,7 @@ async def run_jobs(host, job_s, count):
         await asyncio.sleep(job_s + 0.01)
 
 
+@pytest.mark.slow
 @story
 async def test_a_pause_keeps_its_place_in_a_view_and_a_hang_loses_it(world):
     *others, busy = await world.cluster(9, active_size=4)
@@ -64,6 +65,7 @@ async def test_a_busy_node_still_notices_a_death(world):
     assert alice.node.members() == [alice.name]
 
 
+@pytest.mark.slow
 @story
 async def test_a_process_of_a_busy_node_gets_a_global_name(world):
     alice, bob, _ = await world.cluster(3)

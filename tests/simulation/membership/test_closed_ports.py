@@ -12,6 +12,7 @@ from harness.storage.histories import KIND, app, is_settled
 from harness.stories import story
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seconds", [0.3, 3])
 @story
 async def test_no_key_waits_for_the_lease_of_a_host_that_was_killed_before_a_start(world, seconds):

@@ -28,6 +28,7 @@ async def pass_two_days(world):
         await asyncio.sleep(100)
 
 
+@pytest.mark.slow
 @story
 async def test_heartbeats_name_no_node_that_the_neighbour_knows(world):
     alice, *_ = await world.cluster(3)
@@ -52,7 +53,7 @@ async def test_malformed_heartbeats_close_only_their_channel(world):
     assert not [line for line in world.log if "counts as dead" in line.text]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @story
 async def test_after_a_split_all_far_leases_end_and_no_near_one(world):
     hosts = await world.cluster(12)
@@ -66,6 +67,7 @@ async def test_after_a_split_all_far_leases_end_and_no_near_one(world):
     assert len([line for line in world.log if "counts as dead" in line.text]) == 12 * 6
 
 
+@pytest.mark.slow
 @story
 async def test_a_past_member_is_forgotten_and_a_sleeper_does_not_bring_it_back(world):
     alice, sleeper = await world.cluster(2)
@@ -108,6 +110,7 @@ async def lead_and_listen(node, events):
         events.append(await receive())
 
 
+@pytest.mark.slow
 @story
 async def test_a_sleeper_does_not_bring_back_the_entries_of_an_earlier_run(world):
     alice, owner, sleeper = await world.cluster(3)
@@ -133,6 +136,7 @@ async def test_a_sleeper_does_not_bring_back_the_entries_of_an_earlier_run(world
         assert host.node.election.leader("billing").node == alice.name
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("asleep_s", [100, 320, 600])
 @story
 async def test_a_sleeper_does_not_revive_a_killed_node(world, asleep_s):
@@ -151,6 +155,7 @@ async def test_a_sleeper_does_not_revive_a_killed_node(world, asleep_s):
     assert alice.node.members() == sleeper.node.members() == [alice.name, sleeper.name]
 
 
+@pytest.mark.slow
 @story
 async def test_a_newcomer_learns_of_a_member_whose_clock_has_fallen_behind(world):
     alice, slow = await world.cluster(2)
@@ -173,6 +178,7 @@ async def test_a_run_whose_clock_was_ahead_does_not_supersede_the_next_one(world
     assert not membership.is_superseded(of_another_run, now_ms + 60_000)
 
 
+@pytest.mark.slow
 @story
 async def test_repeated_calls_of_an_empty_pool_ask_only_the_neighbours(world):
     *_, caller = await world.cluster(8, active_size=3)

@@ -25,6 +25,8 @@ from barrel_p2p import (
 from harness.process.processes import Adder, idle
 from harness.stories import story
 
+pytestmark = pytest.mark.slow
+
 LEASE_S = 10
 
 
@@ -69,7 +71,6 @@ def connections(hosts):
     return median(len(host.node.nodes()) for host in hosts if host.running)
 
 
-@pytest.mark.long
 @story
 async def test_signals_and_rpc(world):
     hosts = await thirty(world)
@@ -126,7 +127,6 @@ async def test_signals_and_rpc(world):
         await here.run(check, there)
 
 
-@pytest.mark.long
 @story
 async def test_global_names(world):
     hosts, name = await thirty(world), global_("scheduler")
@@ -139,7 +139,6 @@ async def test_global_names(world):
         world.hosts[pid.node].power_off()
 
 
-@pytest.mark.long
 @story
 async def test_groups(world):
     hosts = await thirty(world)
@@ -165,7 +164,6 @@ async def test_groups(world):
     await here.run(follow, there)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("quorum", [None, 16])
 @story
 async def test_elections(world, quorum):
@@ -192,7 +190,6 @@ async def test_elections(world, quorum):
     assert tokens == sorted(set(tokens))
 
 
-@pytest.mark.long
 @story
 async def test_a_waiting_candidate_needs_no_connection_to_the_voters(world):
     *racers, latecomer = hosts = await world.cluster(16)
@@ -206,7 +203,6 @@ async def test_a_waiting_candidate_needs_no_connection_to_the_voters(world):
     assert set(latecomer.node.nodes()) <= before
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("end", ["stop", "kill", "power_off"])
 @story
 async def test_monitor_node_reports_a_lost_node_and_no_idle_connection(world, end):
@@ -231,7 +227,6 @@ async def test_monitor_node_reports_a_lost_node_and_no_idle_connection(world, en
     await here.run(watch)
 
 
-@pytest.mark.long
 @pytest.mark.timeout(1800)
 @story
 async def test_an_idle_cluster_has_few_connections(world):

@@ -49,6 +49,7 @@ def records(monkeypatch):
     return table
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("green", [["10.1.0.2"], ["10.1.0.2", "10.1.0.3"]], ids=["one host", "two hosts"])
 @story
 async def test_new_hosts_start_no_entity_empty_while_a_lookup_fails(world, records, green):
@@ -66,6 +67,7 @@ async def test_new_hosts_start_no_entity_empty_while_a_lookup_fails(world, recor
     assert await new.run(add, 1) == 101
 
 
+@pytest.mark.slow
 @story
 async def test_a_first_node_is_ready_once_dns_says_that_the_other_name_has_no_records(world, records):
     records.update(blue=socket.EAI_AGAIN, green=["10.1.0.2"])

@@ -34,7 +34,7 @@ def reached_from(world, host):
 # --- cold starts ------------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(1, 21))
 def test_six_nodes_are_one_cluster_before_any_is_ready(seed):
     async def cold_start(world):
@@ -94,6 +94,7 @@ async def test_a_contact_is_absent_until_it_has_been_a_member(world):
 # --- contacts that are dead, or of no use -----------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 @story
 async def test_the_only_living_contact_becomes_ready_and_the_next_one_joins_it(world):
     (first, second, *_), names = pods(world, 4)
@@ -107,6 +108,7 @@ async def test_the_only_living_contact_becomes_ready_and_the_next_one_joins_it(w
     assert together([first, second])
 
 
+@pytest.mark.slow
 @story
 async def test_a_node_that_is_no_contact_begins_no_cluster(world):
     (node, *_), names = pods(world, 3)
@@ -115,7 +117,7 @@ async def test_a_node_that_is_no_contact_begins_no_cluster(world):
     assert not node.node.ready
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @story
 async def test_a_contact_that_may_be_cut_off_is_not_ready_alone(world):
     (new, old, _), names = pods(world, 3)
@@ -129,6 +131,7 @@ async def test_a_contact_that_may_be_cut_off_is_not_ready_alone(world):
     assert old.name in new.node.members()
 
 
+@pytest.mark.slow
 @story
 async def test_a_wrong_cookie_stops_only_the_node_that_has_it(world):
     (first, wrong, repaired, _), names = pods(world, 4)
@@ -174,6 +177,7 @@ async def seed_that_was_away(world, size=3):
     return hosts
 
 
+@pytest.mark.slow
 @story
 async def test_a_restarted_seed_is_back_in_its_cluster_when_it_is_ready(world):
     hosts = seed, *_ = await seed_that_was_away(world)
@@ -183,6 +187,7 @@ async def test_a_restarted_seed_is_back_in_its_cluster_when_it_is_ready(world):
     assert seed.node.members() == sorted(host.name for host in hosts)
 
 
+@pytest.mark.slow
 @story
 async def test_a_new_node_does_not_keep_a_restarted_seed_from_its_cluster(world):
     hosts = seed, *others = await seed_that_was_away(world)
@@ -194,6 +199,7 @@ async def test_a_new_node_does_not_keep_a_restarted_seed_from_its_cluster(world)
     await world.until(lambda: together([*hosts, new]), within=10)
 
 
+@pytest.mark.slow
 @story
 async def test_a_seed_whose_members_are_gone_is_ready_and_forgets_them(world):
     seed, killed, off = await seed_that_was_away(world)
@@ -208,6 +214,7 @@ async def test_a_seed_whose_members_are_gone_is_ready_and_forgets_them(world):
     assert seed.node.ready
 
 
+@pytest.mark.slow
 @story
 async def test_a_seed_that_was_cut_off_still_remembers(world):
     hosts = seed, *_ = await world.cluster(3, contact_retry_ms=300_000)
@@ -241,7 +248,7 @@ async def test_only_a_seed_keeps_a_file_and_clients_are_not_in_it(world):
     assert [list(host.disk.backup()) for host in (seed, by_option, by_call)] == [[FILE], [], []]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @story
 async def test_a_seed_remembers_the_living_among_many_members(world):
     seed, stays = await world.cluster(2, contact_retry_ms=300_000)

@@ -84,6 +84,7 @@ def without_lanes(monkeypatch):
     monkeypatch.setattr(SimulatedConnection, "is_reading", property(lambda self: not self._paused))
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("without_lanes")
 @story
 async def test_a_node_vouches_for_a_neighbour_whose_messages_arrive(world):
@@ -98,6 +99,7 @@ async def test_a_node_vouches_for_a_neighbour_whose_messages_arrive(world):
     await world.until(lambda: alice.name not in bob.node.members() + carol.node.members(), within=12)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("without_lanes")
 @story
 async def test_a_neighbour_that_is_not_read_keeps_its_lease_for_the_tick_time(world):

@@ -57,7 +57,7 @@ def kinds(events):
     return sorted(event[1][0] if len(event) == 2 else event[1] for event in events)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize(("down_s", "expected"), [(0, "service_unregistered"), (20, "service_down")])
 @story
 async def test_no_node_shows_or_announces_the_entries_of_a_former_run(world, down_s, expected):
@@ -79,6 +79,7 @@ async def test_no_node_shows_or_announces_the_entries_of_a_former_run(world, dow
         assert stored(host) == 0
 
 
+@pytest.mark.slow
 @story
 async def test_the_entries_of_a_node_that_was_cut_off_come_back(world):
     alice, _, owner = await world.cluster(3)
@@ -91,7 +92,7 @@ async def test_the_entries_of_a_node_that_was_cut_off_come_back(world):
     assert await alice.run(shown, alice) == [len(NAMES)] * 4
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("is_client", [False, True])
 @story
 async def test_a_newcomer_drops_the_entries_of_a_dead_node_with_the_others(world, is_client, monkeypatch):

@@ -74,7 +74,7 @@ def play(story):
     return test
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @play
 async def test_a_cluster_forms_without_a_broadcast_and_all_hear_of_a_new_node_soon(cluster, *hosts):
     assert cluster.agree()
@@ -85,7 +85,7 @@ async def test_a_cluster_forms_without_a_broadcast_and_all_hear_of_a_new_node_so
     assert await cluster.seconds_until(cluster.agree) < SOON
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @play
 async def test_all_hear_of_a_restart_soon(cluster, seed, host, *_):
     for away in (3, 12):  # within its lease, and after it
@@ -98,7 +98,7 @@ async def test_all_hear_of_a_restart_soon(cluster, seed, host, *_):
         assert creations == {kernel_of(host.node).creation}
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @play
 async def test_one_link_heals_a_partition_soon(cluster, *hosts):
     cluster.world.partition(hosts[::2], hosts[1::2])
@@ -110,7 +110,7 @@ async def test_one_link_heals_a_partition_soon(cluster, *hosts):
     assert await cluster.seconds_until(cluster.agree) < SOON
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @play
 async def test_distant_nodes_count_the_same_lease_as_neighbours(cluster, *hosts):
     """If each hop cost a whole tick, nothing would be left at the far end of a large cluster."""

@@ -27,7 +27,7 @@ async def always(condition, seconds):
         await asyncio.sleep(0.2)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @story
 async def test_members_do_not_notice_that_many_clients_lose_power(world):
     hosts = await world.cluster(6)
@@ -49,6 +49,7 @@ async def test_members_do_not_notice_that_many_clients_lose_power(world):
     assert [host.node.active_view() for host in hosts] == views
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fault", ["kill", "power_off"])
 @story
 async def test_a_client_survives_the_loss_of_its_only_contact(world, fault):
@@ -63,6 +64,7 @@ async def test_a_client_survives_the_loss_of_its_only_contact(world, fault):
     assert len(client.node.active_view()) >= 2
 
 
+@pytest.mark.slow
 @story
 async def test_a_busy_member_gives_up_its_place_and_misses_nothing(world):
     sender, *_, busy = hosts = await world.cluster(8)
@@ -85,6 +87,7 @@ async def test_a_neighbour_that_hangs_releases_the_senders_of_broadcasts(world):
     await asyncio.wait_for(sender.run(broadcast, sender.node, range(30), 1_000_000), 10)
 
 
+@pytest.mark.slow
 @story
 async def test_a_node_that_moves_does_not_merge_two_clusters(world):
     *old, mover = await world.cluster(5)

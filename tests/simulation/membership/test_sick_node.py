@@ -30,7 +30,7 @@ async def open_shops(world, **options):
     return shop, await world.cluster(SIZE, shop.open, contact_nodes=names[:3])
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("role", ["member", "client"])
 @pytest.mark.parametrize("fault", ["stop", "kill", "power", "hang", "link", "link out", "link in"])
 @story
@@ -78,7 +78,7 @@ async def test_healthy_nodes_wait_once_and_for_a_lease_at_most(world, role, faul
     assert not list(filter(None, await asyncio.gather(*map(keep_using, ROWS))))
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("role", ["member", "client"])
 @story
 async def test_all_features_work_after_a_hang_that_outlasts_all_memory_of_the_node(world, role):
@@ -98,6 +98,7 @@ async def test_all_features_work_after_a_hang_that_outlasts_all_memory_of_the_no
         await asyncio.gather(*tasks)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fault", ["stop", "kill", "hang"])
 @story
 async def test_clients_hear_each_other_while_their_only_member_is_away(world, fault):
@@ -150,6 +151,7 @@ async def test_a_leader_that_returns_has_the_greatest_token_at_once(world):
     assert first.node.election.fence("feed") > interim
 
 
+@pytest.mark.slow
 @story
 async def test_a_detour_that_has_failed_is_not_taken_again(world):
     reader, relay, _, holder = hosts = await world.cluster(4)
@@ -225,7 +227,7 @@ async def random_history(world):
     await asyncio.gather(*tasks)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", seeds(2, first=1))
 def test_all_features_work_within_two_leases_after_the_last_fault(seed):
     World(seed).play(random_history)

@@ -11,6 +11,7 @@ from harness.features import Clerk
 from harness.stories import story
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("one_way", [False, True])
 @story
 async def test_published_messages_go_around_complete_and_in_order(world, one_way):
@@ -39,6 +40,7 @@ async def test_published_messages_go_around_complete_and_in_order(world, one_way
     assert subscriber.name in publisher.node.active_view()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seconds", [0, 90])  # the channel is open, or has ended
 @story
 async def test_a_map_catches_up_with_its_only_holder_behind_a_broken_path(world, seconds):
@@ -65,6 +67,7 @@ async def test_a_registration_goes_around_and_does_not_return_with_the_link(worl
     assert third.node.global_.whereis_name("clerk") is None
 
 
+@pytest.mark.slow
 @story
 async def test_a_late_removal_spares_the_next_registration_of_the_same_process(world):
     owner, operator, hung = hosts = await world.cluster(3)
@@ -77,6 +80,7 @@ async def test_a_late_removal_spares_the_next_registration_of_the_same_process(w
     assert [host.node.global_.whereis_name("clerk") for host in hosts] == [pid] * 3
 
 
+@pytest.mark.slow
 @story
 async def test_no_registration_waits_for_a_client_that_has_ended(world):
     seed, member = await world.cluster(2)
@@ -112,7 +116,7 @@ async def test_a_lookup_does_not_wait_for_a_contact_that_is_off(world):
         await new.run(call, global_("clerk"), "hello", 1)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("candidates", [3, 15])
 def test_a_leader_with_a_quorum_hands_over_within_a_second_between_regions(candidates):
     async def stand(node):

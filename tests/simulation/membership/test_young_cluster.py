@@ -10,6 +10,8 @@ from barrel_p2p.testing.world import World
 from harness.internals import service_of
 from harness.storage.histories import app
 
+pytestmark = pytest.mark.slow
+
 
 async def the_only_neighbour_fails(world):
     hosts = [world.host(f"shop-{number}") for number in range(4)]
@@ -28,7 +30,6 @@ async def the_only_neighbour_fails(world):
     return True
 
 
-@pytest.mark.long
 def test_connected_members_keep_their_leases_when_their_only_neighbour_falls_silent():
     outcomes = (World(seed).play(the_only_neighbour_fails) for seed in range(200))  # few seeds make such a neighbour
     assert len(list(islice(filter(None, outcomes), 2))) == 2

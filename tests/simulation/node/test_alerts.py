@@ -74,7 +74,7 @@ async def test_the_series_of_an_alert_about_entities_exist_before_the_first_fail
     assert [each for each in wanted if not re.search(r"^{}\{{.*{}.*\}} 0$".format(*each), page, re.MULTILINE)] == []
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @story
 async def test_a_new_host_and_a_restarted_one_are_behind_until_they_have_the_states(world):
     first, second = await world.cluster(2, app)
@@ -104,7 +104,7 @@ async def test_a_new_host_and_a_restarted_one_are_behind_until_they_have_the_sta
     await sees_it_catch_up()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @story
 async def test_a_host_is_behind_after_a_partition_until_it_has_caught_up(world):
     first, second, away = await world.cluster(3, app)

@@ -19,6 +19,7 @@ async def dial(host, name):
         await host.run(host.node.connect, name)
 
 
+@pytest.mark.slow
 @story
 async def test_a_stop_at_any_step_of_a_handshake_is_no_refusal(world):
     alice = await world.start("alice")

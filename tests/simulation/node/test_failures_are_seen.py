@@ -48,6 +48,7 @@ def series(host, name):
     return dict(host.node.telemetry.metrics()[f"barrel_p2p.{name}"].series)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("end", ["failed", "dead", "stopped"])
 @story
 async def test_all_members_count_a_failed_app_and_a_dead_node_but_no_stop(world, end):
@@ -87,6 +88,7 @@ async def test_a_caller_counts_each_failed_call_by_its_reason(world):
     assert sum(counts.values()) == 3
 
 
+@pytest.mark.slow
 @story
 async def test_a_caller_counts_each_rejection_in_a_rush(world):
     web, host = await world.cluster(2)

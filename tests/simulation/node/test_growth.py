@@ -57,6 +57,7 @@ def users(*numbers):
 # --- clients ----------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 @story
 async def test_a_past_client_is_in_no_table_and_no_log(world, caplog):
     caplog.set_level(logging.INFO, "barrel_p2p")
@@ -80,6 +81,7 @@ async def test_a_past_client_is_in_no_table_and_no_log(world, caplog):
     ]
 
 
+@pytest.mark.slow
 @story
 async def test_only_members_that_have_registered_are_in_the_vector_of_the_registry(world):
     writer, *others = await world.cluster(3)
@@ -105,7 +107,7 @@ async def test_the_death_of_a_member_is_a_warning_and_its_exit_is_none(world, ca
     assert [text.split()[0] for level, text in told if level == logging.WARNING and "dead" in text] == [dying.name]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @story
 async def test_the_name_of_a_stopped_node_leaves_the_passive_views_in_time(world):
     *staying, stopping = await world.cluster(7, active_size=3, shuffle_period_ms=500, passive_max_age_ms=3000)
@@ -117,7 +119,7 @@ async def test_the_name_of_a_stopped_node_leaves_the_passive_views_in_time(world
 # --- copies -----------------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @story
 async def test_one_neighbour_sends_the_living_entries_and_calls_overtake_them(world):
     hosts = await world.cluster(3)
@@ -138,6 +140,7 @@ async def test_one_neighbour_sends_the_living_entries_and_calls_overtake_them(wo
     assert sum(others) < source / 20
 
 
+@pytest.mark.slow
 @story
 async def test_synced_finds_a_copy_that_no_neighbour_has(world):
     first, *others = await world.cluster(8, active_size=3)
@@ -150,7 +153,7 @@ async def test_synced_finds_a_copy_that_no_neighbour_has(world):
     assert copy == {"apples": 3}
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @story
 async def test_synced_distrusts_neighbours_that_only_agree_with_each_other(world):
     *others, first = await world.cluster(8, active_size=3)
@@ -165,6 +168,7 @@ async def test_synced_distrusts_neighbours_that_only_agree_with_each_other(world
     assert copy == {"apples": 3}
 
 
+@pytest.mark.slow
 @story
 async def test_synced_distrusts_a_neighbour_that_caught_up_before_other_members_came(world):
     seed, holder = await world.start("seed"), await world.start("holder")
@@ -179,6 +183,7 @@ async def test_synced_distrusts_a_neighbour_that_caught_up_before_other_members_
     assert len(copy) == 1500
 
 
+@pytest.mark.slow
 @story
 async def test_synced_waits_if_the_only_peer_vanishes_in_the_middle_of_the_copy(world):
     alice, bob = await world.cluster(2)
@@ -196,6 +201,7 @@ async def test_synced_waits_if_the_only_peer_vanishes_in_the_middle_of_the_copy(
     assert len(copy) == 1500
 
 
+@pytest.mark.slow
 @story
 async def test_a_client_begins_with_all_groups_also_over_a_slow_link(world):
     (host,) = await world.cluster(1)
@@ -212,6 +218,7 @@ async def test_a_client_begins_with_all_groups_also_over_a_slow_link(world):
     assert counts == [1300]
 
 
+@pytest.mark.slow
 @story
 async def test_synced_waits_for_the_cluster_and_brings_what_was_missed(world):
     hosts = await world.cluster(2)
@@ -257,6 +264,7 @@ async def test_nonsense_about_copies_is_harmless(world):
 # --- topics -----------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 @story
 async def test_a_login_costs_no_more_with_many_topics_and_attracts_no_other_messages(world):
     web, api, _ = await world.cluster(3)
@@ -277,6 +285,7 @@ async def test_a_login_costs_no_more_with_many_topics_and_attracts_no_other_mess
     assert sum(received_by(web, sent)) < 5000
 
 
+@pytest.mark.slow
 @story
 async def test_a_client_gets_the_topics_only_when_it_publishes_and_loses_nothing(world):
     hosts = await world.cluster(3)
@@ -294,7 +303,7 @@ async def test_a_client_gets_the_topics_only_when_it_publishes_and_loses_nothing
     assert 80_000 < sum(received_by(client, sent)) < 140_000
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @story
 async def test_subscriptions_count_at_once_while_clients_and_faults_change_the_overlay(world):
     web, api, *others = hosts = await world.cluster(6, active_size=3)

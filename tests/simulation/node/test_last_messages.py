@@ -25,6 +25,7 @@ async def test_a_stop_waits_for_the_only_message_to_a_neighbour(world):
     assert received == [message]
 
 
+@pytest.mark.slow
 @story
 async def test_a_stop_waits_for_a_burst_of_broadcasts(world):
     alice, bob = await world.cluster(2)

@@ -8,10 +8,11 @@ from barrel_p2p.term.node_name import FINGERPRINT_DIGITS
 from barrel_p2p.testing.world import World
 from soak import load
 
+pytestmark = pytest.mark.slow
+
 HOURS, STEP_S = 76, 20
 
 
-@pytest.mark.long
 def test_nothing_grows_in_three_days():
     """Each step is an hour for the wall clocks, which decide on tombstones and writers. Timers get only ``STEP_S``."""
 

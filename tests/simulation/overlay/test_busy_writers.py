@@ -100,6 +100,7 @@ async def listen(node, events):
         events.append(await receive())
 
 
+@pytest.mark.slow
 @story
 async def test_a_neighbour_gets_each_write_and_message_in_order(world):
     alice, bob = await with_maps(world)
@@ -129,6 +130,7 @@ async def test_writes_of_one_turn_to_two_maps_keep_their_order(world):
     assert [name for _, name, _ in events] == list("ab" * 10)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("write", [put, register, join])
 @story
 async def test_nodes_that_all_write_busily_make_few_broadcasts(world, write):
@@ -139,6 +141,7 @@ async def test_nodes_that_all_write_busily_make_few_broadcasts(world, write):
     assert 0 < len(sent) < WRITES / 10 * 3 * 4  # Each has four messages at most.
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("write", [put, register, join])
 @story
 async def test_a_write_after_a_pause_leaves_at_once(world, write):

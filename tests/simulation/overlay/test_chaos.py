@@ -16,7 +16,7 @@ from barrel_p2p.testing.scenario import JoinPlan, Network
 from harness.samples import seeds
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", seeds(3, for_release=10))
 def test_fifty_nodes_recover_from_chaos(seed: int) -> None:
     """The checkers run all the time. A broken promise fails the test."""
@@ -30,7 +30,7 @@ def test_fifty_nodes_recover_from_chaos(seed: int) -> None:
     assert chaos.reliability > 0.8  # up to half of the nodes are cut off for up to half a minute, again and again
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_split_cluster_becomes_one_again() -> None:
     report = run("partition")
     parted, whole = report.broadcasts
@@ -39,7 +39,7 @@ def test_a_split_cluster_becomes_one_again() -> None:
     assert report.phases["end"].component == 1.0
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_links_are_mended_where_messages_get_lost() -> None:
     report = run("datagrams")
     [lossy] = report.broadcasts
@@ -48,7 +48,7 @@ def test_links_are_mended_where_messages_get_lost() -> None:
     assert report.phases["end"].one_sided <= 4
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_a_split_heals_although_all_nodes_but_the_contacts_were_replaced_meanwhile(seed: int) -> None:
     """A new release was rolled out on both sides, so no node has ever had a neighbour on the other side."""
@@ -93,6 +93,7 @@ def test_contacts_that_start_together_become_one_cluster(seed: int) -> None:
     assert run(plan).phases["end"].component == 1.0
 
 
+@pytest.mark.slow
 def test_the_names_of_stopped_nodes_leave_the_passive_views() -> None:
     cluster = Cluster(Scenario(name="deployments"), seed=1)
     clock = cluster.clock
@@ -109,7 +110,7 @@ def test_the_names_of_stopped_nodes_leave_the_passive_views() -> None:
     assert known  # the names of the others stay
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize(("size", "seed"), [(3, 46), (4, 170), *((5, seed) for seed in range(10))])
 def test_a_small_cluster_that_restarts_fell_apart_becomes_one_again(size: int, seed: int) -> None:
     """The first two seeds leave two halves, each with full active views. Nobody needed another neighbour."""

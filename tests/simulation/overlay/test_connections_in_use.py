@@ -3,7 +3,11 @@
 import asyncio
 import itertools
 
+import pytest
+
 from harness.stories import story
+
+pytestmark = pytest.mark.slow
 
 
 @story

@@ -7,8 +7,9 @@ import pytest
 from barrel_p2p.testing.cluster import JOINING_MS, Cluster, Member
 from barrel_p2p.testing.scenario import Scenario
 
+pytestmark = pytest.mark.slow
 
-@pytest.mark.long
+
 @pytest.mark.parametrize("count", [20, 100, 500])
 def test_nodes_that_join_one_contact_at_once_form_one_overlay(count: int) -> None:
     cluster: Cluster[Member] = Cluster(Scenario(name="crowd", nodes=count), seed=1)

@@ -7,8 +7,9 @@ import pytest
 from barrel_p2p.testing import run
 from barrel_p2p.testing.scenario import Broadcasts, JoinPlan, Network, Scenario
 
+pytestmark = pytest.mark.slow
 
-@pytest.mark.long
+
 @pytest.mark.parametrize(
     ("latency_ms", "median", "p99"),
     [((1.0, 2.0), 0.02, 0.05), ((10.0, 50.0), 0.3, 1.5)],  # between sites, the wait for a payload is up to a second

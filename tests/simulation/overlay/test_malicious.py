@@ -32,7 +32,7 @@ def minutes(number: int, *, per_minute: float = 600.0) -> Scenario:
     )
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_malicious_member_harms_nobody() -> None:
     """The checkers run all the time. A broken promise fails the test. ``make sim-long`` simulates a day."""
     report = run(minutes(3, per_minute=1500), seed=3)
@@ -47,21 +47,21 @@ def test_a_malicious_member_harms_nobody() -> None:
         assert report.refused[reason], reason
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_a_malicious_member_causes_the_rare_refusals_with_any_seed(seed: int) -> None:
     plan = dataclasses.replace(minutes(1, per_minute=1), nodes=3, duration=65.0, quiet=60.0, broadcasts=())
     assert run(plan, seed=seed).refused.keys() >= {"share_full", "too_many", "bad_shape", "bad_dots", "bad_stamp"}
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_node_beside_a_malicious_member_finds_other_neighbours() -> None:
     """With three neighbours each, a node may be left with no other neighbour than the malicious member."""
     plan = minutes(2)
     run(dataclasses.replace(plan, membership=dataclasses.replace(plan.membership, active_size=3)), seed=1)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_node_that_crashes_is_found_and_can_be_seen_again(monkeypatch: pytest.MonkeyPatch) -> None:
     def crash(*_: object, **__: object) -> None:
         raise KeyError("nobody@nowhere")
@@ -71,7 +71,7 @@ def test_a_node_that_crashes_is_found_and_can_be_seen_again(monkeypatch: pytest.
         run(minutes(1), seed=3)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [0, 1, 2])  # with a third of all seeds, the besiegers isolate some other node
 def test_five_members_do_not_cut_a_node_off(seed: int) -> None:
     """They want all places of its active view, and pass on no broadcast. It still gets each one."""
@@ -83,7 +83,7 @@ def test_five_members_do_not_cut_a_node_off(seed: int) -> None:
     assert [group.complete for group in report.broadcasts] == [30]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_besieged_node_keeps_honest_neighbours_although_its_neighbours_restart() -> None:
     plan = load("siege")
     cluster: Cluster[Any] = Cluster(plan, 1)
@@ -119,6 +119,7 @@ def test_tables_are_found_by_walking_and_one_that_grows_is_told() -> None:
     assert growth.beyond({"machine[left]": 100}) == ["machine[left] has 180 entries, and its bound is 100"]
 
 
+@pytest.mark.slow
 def test_all_tables_with_a_bound_exist() -> None:
     """The bound of a renamed table would have no effect."""
     cluster = Nodes(minutes(1), 1)
@@ -134,6 +135,7 @@ def test_all_tables_with_a_bound_exist() -> None:
     assert [end for end in missing if not end.endswith("[].queue")] == []
 
 
+@pytest.mark.slow
 def test_all_tables_that_grow_with_shared_data_have_a_bound() -> None:
     """Else only a long scenario would report such a table, as a leak."""
 

@@ -15,6 +15,8 @@ from barrel_p2p.testing.scenario import Broadcasts, Fault, JoinPlan, Scenario
 from harness.overlay.erlang_overlay import ErlangMembership, erlang_member, promotions_caused_by
 from harness.samples import seeds
 
+pytestmark = pytest.mark.slow
+
 
 class Mixed:
     """A cluster with ``erlang`` Erlang nodes, also after a restart: the first nodes, or the last ones (``late``)."""
@@ -56,7 +58,6 @@ class Mixed:
         return {member.name for member in self.members if member.kind == "python"}
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("seed", seeds(2, for_release=5))
 @pytest.mark.parametrize(("erlang", "nodes"), [(1, 2), (2, 5), (3, 8), (5, 30), (10, 20)])
 def test_our_nodes_join_an_erlang_cluster_and_set_off_none_of_its_faults(erlang: int, nodes: int, seed: int) -> None:
@@ -73,7 +74,6 @@ def test_our_nodes_join_an_erlang_cluster_and_set_off_none_of_its_faults(erlang:
         assert group.reliability > 0.9
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("seed", seeds(2, for_release=5))
 def test_our_nodes_crash_and_leave_and_set_off_no_fault_by_a_message(seed: int) -> None:
     """The loss of a channel has the same effect on an Erlang node, but there is no other way to leave."""
@@ -89,7 +89,6 @@ def test_our_nodes_crash_and_leave_and_set_off_no_fault_by_a_message(seed: int) 
         assert [peer for kind, peer in node.told if kind == "Disconnect" and peer in mixed.ours] == []
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("seed", seeds(2, for_release=5))
 def test_erlang_nodes_that_join_through_ours_are_not_made_to_dial_each_other(seed: int) -> None:
     """If two of them dial each other at the same moment, one hangs for good."""

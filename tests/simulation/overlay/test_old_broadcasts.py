@@ -18,6 +18,7 @@ def listener(heard):
     return lambda node: spawn(listen, node)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_killed", [False, True])
 @story
 async def test_an_order_to_restart_comes_once(world, is_killed):

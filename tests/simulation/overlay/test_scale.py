@@ -12,8 +12,9 @@ import pytest
 from barrel_p2p.testing import run
 from barrel_p2p.testing.scenario import Broadcasts, Fault, JoinPlan, Scenario
 
+pytestmark = pytest.mark.slow
 
-@pytest.mark.long
+
 def test_a_thousand_nodes_joined_through_one_contact_are_a_random_graph() -> None:
     report = run("join")
     shape = report.phases["ready"]
@@ -31,7 +32,6 @@ def test_a_thousand_nodes_joined_through_one_contact_are_a_random_graph() -> Non
     assert quiet.seconds < 0.5
 
 
-@pytest.mark.long
 def test_eight_of_ten_crash_and_the_others_heal() -> None:
     report = run("crash")
     groups = {group.label: group for group in report.broadcasts}
@@ -41,7 +41,6 @@ def test_eight_of_ten_crash_and_the_others_heal() -> None:
     assert groups["plumtree"].reliability >= 0.99
 
 
-@pytest.mark.long
 def test_broadcasts_reach_everybody_while_a_fifth_of_the_nodes_changes_every_minute() -> None:
     report = run("churn", nodes=300)
     groups = {group.label: group for group in report.broadcasts}
@@ -51,7 +50,6 @@ def test_broadcasts_reach_everybody_while_a_fifth_of_the_nodes_changes_every_min
     assert groups["after"].complete == groups["after"].count
 
 
-@pytest.mark.long
 def test_the_tree_is_shallow_again_after_churn() -> None:
     churn = Fault(kind="churn", at=10.0, lasts=60.0, share=0.5)
     broadcasts = Broadcasts(count=200, every=1.0)
@@ -64,7 +62,6 @@ def test_the_tree_is_shallow_again_after_churn() -> None:
     assert mean(one.redundancy for one in outcomes[100:]) < 0.15
 
 
-@pytest.mark.long
 def test_real_nodes_with_all_services_agree_after_faults() -> None:
     """A broken promise fails the test. ``make sim-long`` has 200 nodes."""
     report = run("services", nodes=11)

@@ -50,12 +50,14 @@ async def test_calls_that_wait_keep_their_order(world):
     assert await all_at_once(world, lambda _: Room.ref(0).enter()) == list(range(1, CALLS + 1))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("keys", [1, CALLS])
 @story
 async def test_long_polls_give_up_their_places(world, keys):
     assert await all_at_once(world, lambda number: Room.ref(number % keys).poll()) == [None] * CALLS
 
 
+@pytest.mark.slow
 @story
 async def test_a_long_poll_does_not_walk_through_all_open_calls(world, monkeypatch):
     walk, walks = EntityLoop._awaited_calls, []
@@ -85,6 +87,7 @@ async def test_an_overloaded_throttle_rejects_on_arrival_but_lets_a_retrying_tas
     await host.run(rush)
 
 
+@pytest.mark.slow
 @story
 async def test_nested_calls_do_not_wait_for_their_callers(world):
     assert await all_at_once(world, lambda number: Room.ref(number).visit(CALLS + number)) == [1] * CALLS

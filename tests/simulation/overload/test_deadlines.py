@@ -93,7 +93,7 @@ async def test_calls_that_have_timed_out_do_not_begin(world, place):
     assert len(begun) <= len(answered) + 2
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @both
 @pytest.mark.parametrize(("count", "timeout"), [(48, 5.0), (500, 60.0), (500, None), (20, float("inf"))])
 @story
@@ -129,7 +129,7 @@ async def test_an_error_shows_no_deadline_in_the_way_to_a_value(world):
     assert ways[0] == ways[1] and len(ways[0]) == 1
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @both
 @pytest.mark.parametrize("load", [1.5, 3, 10])
 @story
@@ -154,7 +154,7 @@ async def test_a_hot_key_stays_at_its_capacity_and_recovers(world, place, load):
     assert await caller.run(offer, 40, 10_000) == list(range(40)), "the next burst only waits"
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @both
 @story
 async def test_the_callers_of_a_hot_key_refuse_the_excess_and_no_other_call(world, place, monkeypatch):
@@ -176,6 +176,7 @@ async def test_the_callers_of_a_hot_key_refuse_the_excess_and_no_other_call(worl
     await others
 
 
+@pytest.mark.slow
 @both
 @story
 async def test_bursts_only_wait_again_after_a_rush(world, place):
@@ -191,6 +192,7 @@ async def test_bursts_only_wait_again_after_a_rush(world, place):
     assert outcomes[4:] == [list(range(150))] * 2
 
 
+@pytest.mark.slow
 @both
 @story
 async def test_calls_behind_a_pause_only_wait(world, place):
@@ -206,6 +208,7 @@ async def test_calls_behind_a_pause_only_wait(world, place):
     assert await caller.run(steady) == list(range(400))
 
 
+@pytest.mark.slow
 @story
 async def test_callers_that_retry_at_once_let_the_event_loop_turn(world):
     _, caller, _ = await shop(world, "other node")
@@ -310,6 +313,7 @@ async def test_casts_and_calls_of_plain_servers_have_no_deadline(world, place):
     assert sorted(begun) == sorted([*range(100)] * 2)
 
 
+@pytest.mark.slow
 @both
 @pytest.mark.parametrize("trouble", ["rush", "slow call"])
 @story

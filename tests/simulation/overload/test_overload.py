@@ -113,7 +113,7 @@ def are_refusals(errors):
     )
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("are_running", [False, True])
 @story
 async def test_waiting_keys_send_no_messages_of_their_own(world, are_running):
@@ -146,6 +146,7 @@ async def test_a_key_whose_callers_have_timed_out_does_not_start(world, place):
     assert seen == {0: [1], 100: [7], 199: [1]}
 
 
+@pytest.mark.slow
 @story
 async def test_partitions_that_are_out_of_reach_hold_up_no_others(world):
     _, caller, database, _ = await shop(world)
@@ -158,7 +159,7 @@ async def test_partitions_that_are_out_of_reach_hold_up_no_others(world):
     assert not any(await stuck)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize(("keys", "timeout"), [(200, 5.0), (500, 12.0), (500, None)])
 @story
 async def test_a_burst_that_fits_its_timeouts_only_waits(world, keys, timeout):
@@ -167,7 +168,7 @@ async def test_a_burst_that_fits_its_timeouts_only_waits(world, keys, timeout):
     assert database.most_under_way < 150
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize(("place", "load"), [("other node", 3), ("same node", 10)])
 @story
 async def test_a_rush_of_new_keys_is_served_at_capacity(world, place, load):
@@ -188,7 +189,7 @@ async def test_a_rush_of_new_keys_is_served_at_capacity(world, place, load):
     assert seen["casts"] == [0, 1, 2]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @both
 @story
 async def test_a_rush_of_keys_whose_init_waits_for_a_pool_is_served_at_capacity(world, place, monkeypatch):
@@ -206,7 +207,7 @@ async def test_a_rush_of_keys_whose_init_waits_for_a_pool_is_served_at_capacity(
     assert are_refusals(filter(None, late))
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("rates", [[60], [30, 60, 120]])
 @story
 async def test_a_slow_init_is_no_overload(world, monkeypatch, rates):
@@ -225,7 +226,7 @@ async def test_a_slow_init_is_no_overload(world, monkeypatch, rates):
     assert not any(map(any, await asyncio.gather(*steps)))
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @story
 async def test_a_refused_node_refuses_most_of_the_excess_itself(world, monkeypatch):
     _, caller, database, _ = await shop(world)
@@ -242,7 +243,7 @@ async def test_a_refused_node_refuses_most_of_the_excess_itself(world, monkeypat
     assert await caller.run(offer, range(-220, -20)) == [None] * 200
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("keys", [[0] * 1200, range(1200)], ids=["hot", "new"])
 @story
 async def test_calls_that_fail_leave_no_work_for_the_garbage_collector(world, keys):
@@ -281,7 +282,7 @@ def spy(find_all, asked):
     return noted
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @story
 async def test_a_rush_on_running_entities_is_served_at_the_capacity_of_the_store(world):
     _, caller, database, seen = await shop(world)
@@ -296,7 +297,7 @@ async def test_a_rush_on_running_entities_is_served_at_the_capacity_of_the_store
     assert not any(await caller.run(offer, range(50), capacity / 3))
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @story
 async def test_a_host_is_behind_before_its_callers_reject_calls(world, monkeypatch):
     """It then returns keys at full speed after a cordon. At the slow pace, the lines would grow until calls fail."""
@@ -309,7 +310,7 @@ async def test_a_host_is_behind_before_its_callers_reject_calls(world, monkeypat
     assert told
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @both
 @story
 async def test_a_backlog_that_is_spread_over_many_mailboxes_is_served_at_capacity(world, place, monkeypatch):
@@ -327,6 +328,7 @@ async def test_a_backlog_that_is_spread_over_many_mailboxes_is_served_at_capacit
     assert not any(await caller.run(offer, keys[:200]))
 
 
+@pytest.mark.slow
 @both
 @story
 async def test_a_burst_on_running_entities_only_waits(world, place):
@@ -352,7 +354,7 @@ class Ledger(Entity):
         self.entries.append(entry)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("event", ["join", "stop", "kill"])
 @story
 async def test_refusals_double_and_reorder_nothing_while_keys_move(world, event):
@@ -399,7 +401,7 @@ async def test_refusals_double_and_reorder_nothing_while_keys_move(world, event)
         assert all(isinstance(error, CallTimeout) for error in errors.values())
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @both
 @story
 async def test_a_rush_leaves_nothing_behind(world, place):
@@ -427,7 +429,7 @@ async def test_a_rush_leaves_nothing_behind(world, place):
     assert await caller.run(offer, range(20)) == [None] * 20
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @both
 @story
 async def test_unread_casts_keep_their_order_until_an_overloaded_successor_starts(world, place):
@@ -478,7 +480,7 @@ def count_by_turn(monkeypatch, owner, method):
     return counts
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @story
 async def test_a_host_hands_over_in_slices_and_awaited_keys_restart_first(world, monkeypatch):
     host, other, database, seen = await shop(world)
@@ -497,6 +499,7 @@ async def test_a_host_hands_over_in_slices_and_awaited_keys_restart_first(world,
     assert sum(ends) >= 400 and max(ends) <= 16 and database.most_under_way <= 20
 
 
+@pytest.mark.slow
 @story
 async def test_the_keys_that_a_stopping_host_still_runs_are_read_in_steps(world, monkeypatch):
     host, other, database, seen = await shop(world)
@@ -526,7 +529,7 @@ async def test_idle_entities_end_in_slices(world, monkeypatch):
     assert sum(ends) == 100 and max(ends) <= 16
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @story
 async def test_idle_entities_end_as_fast_as_a_busy_host_starts_them(world, monkeypatch):
     monkeypatch.setattr(idle, "EARLY", 0.2)  # The turns of a simulated loop take no time otherwise.
@@ -535,6 +538,7 @@ async def test_idle_entities_end_as_fast_as_a_busy_host_starts_them(world, monke
     assert len(await host.run(host.node.entities.running, "cart")) < 900
 
 
+@pytest.mark.slow
 @story
 async def test_many_kinds_join_one_after_the_other(world, monkeypatch):
     host, _ = await world.cluster(2)

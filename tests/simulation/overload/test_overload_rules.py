@@ -8,6 +8,8 @@ from barrel_p2p import CallError, CallTimeout, Entity, Overloaded, Refused, meth
 from barrel_p2p.entities.overload.throttle import Throttle
 from harness.stories import story
 
+pytestmark = pytest.mark.slow
+
 KEYS = 4
 LATENCY_S = 0.02  # A host counts a timeout from the arrival of the call.
 
@@ -79,7 +81,6 @@ async def offer(call, count, rate=None):
     return await asyncio.gather(*calls, return_exceptions=True)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("name", ["work", "work_atomically"])
 @story
 async def test_a_stop_in_an_overload_finishes_running_calls_and_begins_no_rejected_or_late_call(world, name):
@@ -173,7 +174,6 @@ async def test_calls_of_a_running_entity_that_expire_at_their_node_name_the_over
     assert {type(result) for result in unsent.values()} == {Overloaded}
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(("fault", "lasts"), [("block", 6), ("freeze", 60)])
 @pytest.mark.parametrize(
     ("name", "seconds", "keys", "rate"),
@@ -219,7 +219,6 @@ async def test_long_polls_give_up_their_places_on_a_slow_link(world):
     assert await caller.run(offer, lambda _: Worker.ref(key).wait(4), 300) == [None] * 300
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("keys", [12, 20])
 @story
 async def test_many_hot_keys_cost_the_other_keys_of_their_host_nothing(world, keys):
@@ -234,7 +233,6 @@ async def test_many_hot_keys_cost_the_other_keys_of_their_host_nothing(world, ke
     assert (await rush)[1000:].count(None) >= 0.8 * 30 * keys / 0.5
 
 
-@pytest.mark.long
 @story
 async def test_a_bounded_wait_keeps_a_pool_that_many_keys_share_at_its_capacity(world):
     """A host can't tell this queue from slow work, so the manual recommends the bound."""

@@ -16,6 +16,8 @@ from harness.recovery.load import set_timeouts
 from harness.recovery.plans import TIGHT, draw
 from harness.samples import seeds
 
+pytestmark = pytest.mark.slow
+
 HARD_SEEDS = [
     40,  # Saves take most of their timeout.
     187,  # The only worker blocks beyond its lease, beside a spare that has hung.
@@ -84,7 +86,6 @@ async def run_with_disturbance(world, plan, most_failures, fewest_answers):
         assert_the_hung_spare_got_no_call(load)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("seed", sorted({*seeds(2, first=1), *HARD_SEEDS}))
 def test_a_fleet_serves_as_well_as_before_after_a_passing_disturbance(seed):
     plan = draw(seed)

@@ -8,6 +8,8 @@ import pytest
 from barrel_p2p import CallTimeout, Entity, Overloaded, method
 from harness.stories import story
 
+pytestmark = pytest.mark.slow
+
 
 class Room(Entity):
     kind = "room"

@@ -89,6 +89,7 @@ def is_refusal(error):
     return isinstance(error, Overloaded) and "overloaded" in str(error) and "not sent" in str(error)
 
 
+@pytest.mark.slow
 @story
 async def test_several_nodes_share_a_hot_key_at_its_capacity(world):
     _, _, _, *callers = await shop(world, 1, callers=4)
@@ -99,6 +100,7 @@ async def test_several_nodes_share_a_hot_key_at_its_capacity(world):
     assert sum(map(is_refusal, errors)) >= 0.98 * len(errors)  # A few time out whenever the full queue is tried again.
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("blocked", ["host", "caller"])
 @story
 async def test_a_node_that_pauses_for_half_a_timeout_causes_no_refusal(world, blocked):
@@ -109,6 +111,7 @@ async def test_a_node_that_pauses_for_half_a_timeout_causes_no_refusal(world, bl
     assert not any(await calls)
 
 
+@pytest.mark.slow
 @story
 async def test_atomic_calls_outlast_refusals_and_run_once(world):
     _, begun, _, caller = await shop(world, 1)
@@ -119,6 +122,7 @@ async def test_atomic_calls_outlast_refusals_and_run_once(world):
     assert sorted(begun) == list(range(6))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("event", ["cancel", "kill"])
 @story
 async def test_calls_that_get_no_answer_leave_their_throttles(world, event):
@@ -141,6 +145,7 @@ async def test_calls_that_get_no_answer_leave_their_throttles(world, event):
     assert not (limiter._throttles or limiter.congested or limiter.unsent)
 
 
+@pytest.mark.slow
 @story
 async def test_the_bound_of_a_key_ends_although_its_other_calls_are_slow(world):
     _, _, _, caller = await shop(world, 1)
@@ -149,6 +154,7 @@ async def test_the_bound_of_a_key_ends_although_its_other_calls_are_slow(world):
     assert not any((await polls)[11 * 25 :])
 
 
+@pytest.mark.slow
 @story
 async def test_the_bound_of_a_host_ends_although_its_other_calls_are_slow(world):
     database, _, _, caller = await shop(world, 200)
@@ -158,7 +164,7 @@ async def test_the_bound_of_a_host_ends_although_its_other_calls_are_slow(world)
     assert not any((await polls)[13 * 60 :])
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("what", ["store", "network"])
 @story
 async def test_latency_is_no_overload(world, what):
@@ -170,7 +176,7 @@ async def test_latency_is_no_overload(world, what):
     assert not any(await caller.run(offer, lambda number: Till.ref(number % 200).add(), 800, 100))
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @story
 async def test_the_limit_grows_with_the_latency_of_a_store(world):
     database, _, _, caller = await shop(world, 700)
@@ -180,7 +186,7 @@ async def test_the_limit_grows_with_the_latency_of_a_store(world):
     assert not any(await caller.run(offer, lambda number: Till.ref(number % 700).add(), 3000, 250))
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @story
 async def test_the_limit_of_a_host_recovers_although_its_store_is_never_as_quick_again(world):
     database, _, _, caller = await shop(world, 300)
@@ -193,7 +199,7 @@ async def test_the_limit_of_a_host_recovers_although_its_store_is_never_as_quick
     assert not any(outcomes[40 * 100 :])
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @story
 async def test_hasty_calls_keep_no_bound_on_patient_ones(world):
     database, _, _, caller = await shop(world, 300)
@@ -205,6 +211,7 @@ async def test_hasty_calls_keep_no_bound_on_patient_ones(world):
     assert not any((await patient)[10 * 200 :])
 
 
+@pytest.mark.slow
 @story
 async def test_hot_keys_that_share_nothing_cost_other_keys_nothing(world):
     _, _, _, caller = await shop(world, 100)
@@ -213,7 +220,7 @@ async def test_hot_keys_that_share_nothing_cost_other_keys_nothing(world):
     assert any(map(is_refusal, await hot))
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @story
 async def test_starts_do_not_crowd_out_their_calls_if_the_store_had_a_queue_before_them(world):
     database, _, _, caller = await shop(world, 100)
@@ -223,7 +230,7 @@ async def test_starts_do_not_crowd_out_their_calls_if_the_store_had_a_queue_befo
     assert all(map(is_refusal, filter(None, outcomes[1200:])))
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("rate", [2, 10])
 @pytest.mark.parametrize("seconds", [1.5, 2.0, 2.4, 3.0, 4.0])
 @story
@@ -233,7 +240,7 @@ async def test_a_hot_key_stays_at_its_capacity_if_each_call_takes_much_of_its_ti
     assert outcomes[20 * rate :].count(None) >= 0.8 * 60 / seconds
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @story
 async def test_the_slow_link_of_one_caller_costs_the_starts_of_another_nothing(world):
     database, _, host, near, far = await shop(world, 5, callers=2)

@@ -134,6 +134,7 @@ async def test_a_graceful_stop_finishes_waiting_calls(world, where):
     assert not await failures(calls)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("name", "seconds"), [("limited", 1.5), ("both", 0.75), ("cancellable", 0.75)])
 @story
 async def test_an_entity_at_double_load_stays_near_its_capacity(world, name, seconds):
@@ -146,6 +147,7 @@ async def test_an_entity_at_double_load_stays_near_its_capacity(world, name, sec
     assert len(await failures(calls[60:])) <= 57
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("needed", [0, 4])
 @story
 async def test_waiting_calls_follow_an_entity_that_moves_unless_an_open_call_needs_them(world, needed):

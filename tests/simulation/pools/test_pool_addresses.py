@@ -27,6 +27,7 @@ from harness.pools import POOL, Worker, failures, fleet, pid_on, series, traffic
 from harness.stories import story
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("function", [cast, send])
 @story
 async def test_messages_are_spread_and_avoid_a_lost_instance(world, function):
@@ -53,6 +54,7 @@ async def test_an_instance_that_the_program_stops_waiting_for_is_the_last_choice
     assert sum(map(len, failed)) == 1
 
 
+@pytest.mark.slow
 @story
 async def test_an_idle_pool_holds_no_connection_even_to_a_suspect(world):
     caller, workers, _ = await fleet(world, 8, active_size=3, dist_gc_min_age_ms=20_000, dist_gc_sweep_period_ms=5_000)
@@ -100,6 +102,7 @@ async def test_supervised_children_are_offered_again_and_their_restarts_count(wo
     assert (problem["what"], problem["detail"]) == ("restarting", "its child 1 has ended: killed")
 
 
+@pytest.mark.slow
 @story
 async def test_a_stop_finishes_calls_for_its_drain_timeout_and_offers_nothing_new(world):
     caller, (worker,), _ = await fleet(world, 1, drain_timeout_ms=200_000)
@@ -175,6 +178,7 @@ async def test_a_service_has_metrics(world, registry):
     }
 
 
+@pytest.mark.slow
 @story
 async def test_further_names_add_no_series_and_leave_room_for_pools(world):
     (host,) = await world.cluster(1)
@@ -192,6 +196,7 @@ async def test_further_names_add_no_series_and_leave_room_for_pools(world):
     assert ("work", "ok") in series(host, "service.calls")
 
 
+@pytest.mark.slow
 @story
 async def test_losses_and_crashes_are_problems_but_graceful_stops_are_not(world):
     caller, (stops, dies), _ = await fleet(world, 2)
@@ -228,6 +233,7 @@ async def test_a_cancelled_call_sends_no_calls_to_a_silent_instance(world):
     assert not await failures([caller.run(call, POOL, 0) for _ in range(20)])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_neighbour", [True, False])
 @story
 async def test_no_call_fails_at_a_link_that_broke_earlier(world, is_neighbour):
@@ -263,6 +269,7 @@ class Sink(GenServer):
         pass
 
 
+@pytest.mark.slow
 @story
 async def test_large_requests_for_a_hung_worker_hold_up_no_other_call(world):
     caller, sick, healthy = await world.cluster(3)
@@ -282,6 +289,7 @@ async def test_large_requests_for_a_hung_worker_hold_up_no_other_call(world):
     assert 0 < await caller.run(gateway) < 25, "only those fail that the connection has taken"
 
 
+@pytest.mark.slow
 @story
 async def test_casts_wait_for_a_hung_worker_only_once(world):
     caller, sick, healthy = await world.cluster(3)
@@ -298,6 +306,7 @@ async def test_casts_wait_for_a_hung_worker_only_once(world):
     await asyncio.wait_for(caller.run(producer), 10)
 
 
+@pytest.mark.slow
 @story
 async def test_casts_wait_for_a_worker_that_computes_beyond_its_lease_and_avoid_one_that_has_long_hung(world):
     caller, hung, busy = await world.cluster(3)

@@ -51,6 +51,7 @@ async def flood(world):
     assert not await failures([caller.run(call, POOL, 0) for _ in range(FLOOD)])
 
 
+@pytest.mark.slow
 @story
 async def test_a_caller_asks_about_few_calls_of_a_flood(world, monkeypatch):
     asks = spy(monkeypatch, serving._SharedQueue, "ask")
@@ -58,6 +59,7 @@ async def test_a_caller_asks_about_few_calls_of_a_flood(world, monkeypatch):
     assert 0 < sum(len(refs) for _, _, refs in asks) < FLOOD / 4
 
 
+@pytest.mark.slow
 @story
 async def test_an_instance_does_not_search_a_flood_for_each_question(world, monkeypatch):
     searched = spy(monkeypatch, serving, "alias_of_call")
@@ -65,6 +67,7 @@ async def test_an_instance_does_not_search_a_flood_for_each_question(world, monk
     assert len(searched) < FLOOD / 4
 
 
+@pytest.mark.slow
 @story
 async def test_the_calls_of_a_flood_that_nobody_asked_about_skip_the_queue(world, monkeypatch):
     queued = spy(monkeypatch, CallQueue, "begin")
@@ -81,6 +84,7 @@ async def test_quick_calls_never_meet_the_queue_once_no_call_waits(world, monkey
     assert not await failures(await traffic(caller, 50, 1, work_s=0)) and not screened
 
 
+@pytest.mark.slow
 @story
 async def test_an_overload_with_more_calls_than_questions_leaves_the_pool_at_its_capacity(world, monkeypatch):
     monkeypatch.setattr(open_calls, "ASKS_PER_TICK", 1)  # 50 per second, so that the test needs few calls

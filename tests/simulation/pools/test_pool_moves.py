@@ -74,7 +74,7 @@ async def ask(rng, number):
                 assert [item async for item in handle.items(number, seconds)] == [number]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
 def test_no_request_is_handled_twice_and_every_call_ends(seed):
     handled = Counter()
@@ -107,6 +107,7 @@ def test_no_request_is_handled_twice_and_every_call_ends(seed):
     World(seed).play(play)
 
 
+@pytest.mark.slow
 @story
 async def test_quick_calls_cause_no_further_message_and_waiting_causes_no_more_over_time(world):
     caller, _, _ = await fleet(world, 2)
@@ -174,6 +175,7 @@ async def test_an_instance_without_any_handler_passes_its_calls_on(world):
     assert not await failures([caller.run(plain, number, 0.1) for number in range(10)])
 
 
+@pytest.mark.slow
 @story
 async def test_a_move_earns_a_failing_instance_no_traffic(world):
     class Broken(GenServer):
@@ -217,6 +219,7 @@ async def test_malformed_messages_change_nothing(world):
     assert not [line for line in world.log if line.level >= 40]
 
 
+@pytest.mark.slow
 @story
 async def test_a_waiting_call_does_not_lose_each_free_instance_to_callers_that_keep_calls_open(world):
     caller, _, _ = await fleet(world, 6)

@@ -130,6 +130,7 @@ async def test_a_killed_process_passes_only_awaits_that_need_no_wait(world):
     assert passed == [0, 0] and not warnings_of(world, "process")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("swallows", [True, False])
 @story
 async def test_a_block_that_outlives_its_lock_is_logged(world, swallows):

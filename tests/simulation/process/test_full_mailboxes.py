@@ -63,6 +63,7 @@ def mailbox_of(host):
     return max((each.mailbox for each in runtime_of(host.node).processes.values()), key=len)
 
 
+@pytest.mark.slow
 @anywhere
 @story
 async def test_a_full_entity_saves_and_answers_all_calls(world, place):
@@ -71,7 +72,7 @@ async def test_a_full_entity_saves_and_answers_all_calls(world, place):
     assert answers[-1] == list(range(50))
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @anywhere
 @pytest.mark.parametrize("tell", [cast, send])
 @story
@@ -89,6 +90,7 @@ async def test_a_full_entity_saves_all_messages_in_order(world, place, tell):
     assert answers == [list(range(100))]
 
 
+@pytest.mark.slow
 @anywhere
 @story
 async def test_a_stuck_entity_holds_up_no_other_call_of_its_caller(world, place):
@@ -107,7 +109,7 @@ async def test_a_stuck_entity_holds_up_no_other_call_of_its_caller(world, place)
     assert neighbours and answers == [[7]] * len(neighbours) + [{CallTimeout}]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @anywhere
 @story
 async def test_a_flood_to_a_stuck_entity_is_held_or_reported(world, place, monkeypatch):
@@ -129,7 +131,7 @@ async def test_a_flood_to_a_stuck_entity_is_held_or_reported(world, place, monke
     assert bool(logged(world, "a message is lost")) == (len(items) < 300) == (place == "old")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @anywhere
 @story
 async def test_calls_that_have_timed_out_do_not_pile_up(world, place, monkeypatch):
@@ -144,6 +146,7 @@ async def test_calls_that_have_timed_out_do_not_pile_up(world, place, monkeypatc
     assert await sender.run(call, name, ("add", 7)) == [7]
 
 
+@pytest.mark.slow
 @story
 async def test_a_reminder_outlasts_a_mailbox_that_drops(world):
     class Dropping(Log):
@@ -159,6 +162,7 @@ async def test_a_reminder_outlasts_a_mailbox_that_drops(world):
     assert await sender.run(call, name, "reminded") == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("ring", [(0, 1), (0, 1, 2), (0, 0, 1, 1)])
 @story
 async def test_full_processes_that_send_in_a_ring_do_not_deadlock(world, ring):
@@ -195,6 +199,7 @@ async def test_a_lost_connection_lets_the_senders_go_on(world):
     await world.until(lambda: len(sent) == 20)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_known", [True, False])
 @story
 async def test_the_calls_of_tasks_time_out_at_a_busy_channel_while_their_process_waits(world, is_known):

@@ -31,6 +31,7 @@ def app(node):
         node.export(function, module="test")
 
 
+@pytest.mark.slow
 @story
 async def test_a_dead_or_hung_node_costs_only_its_own_result(world):
     hosts = await world.cluster(9, app)
@@ -61,6 +62,7 @@ async def test_a_multicall_returns_the_faults_of_nodes_and_raises_those_of_its_c
         await host.run(multicall, host.name, "test", "name")
 
 
+@pytest.mark.slow
 @story
 async def test_a_cast_reaches_every_living_member_and_its_failure_is_logged_there(world):
     dead, *hosts = await world.cluster(4, app)
@@ -80,6 +82,7 @@ async def test_a_cast_reaches_every_living_member_and_its_failure_is_logged_ther
     assert not kernel_of(client.node).spawner._requests
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("function", [multi_call, abcast])
 @story
 async def test_a_client_that_takes_its_peers_for_the_cluster_is_warned_once(world, function):

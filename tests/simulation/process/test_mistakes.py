@@ -94,6 +94,7 @@ async def test_an_observer_sees_where_a_server_waits(world):
     assert state.startswith("working at test_mistakes.py:") and state.endswith("in Rates.today")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("max_backoff", [5, 600])
 @story
 async def test_a_child_is_a_problem_while_its_restarts_fail(world, max_backoff):

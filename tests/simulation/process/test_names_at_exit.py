@@ -100,6 +100,7 @@ async def test_register_replaces_an_exiting_service_whose_cleanup_leaves_the_suc
     assert warnings_of(world) == []
 
 
+@pytest.mark.slow
 @story
 async def test_a_function_under_one_global_name_takes_no_step_on_the_other_nodes(world):
     steps = []

@@ -117,6 +117,7 @@ async def test_a_pool_finishes_the_casts_that_it_has_accepted_and_no_later_ones(
     assert not warnings_of(world, "unfinished casts")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", [*METHODS, "atomic"])
 @story
 async def test_an_entity_moves_during_a_steady_flow_of_casts(world, name):

@@ -10,6 +10,7 @@ from harness.pubsub import SMALL, dropped, held_bytes, labels, listen, publish, 
 from harness.stories import story
 
 
+@pytest.mark.slow
 @story
 async def test_a_connected_subscriber_loses_nothing_by_age(world):
     alice, bob, carol = await world.cluster(3)
@@ -22,6 +23,7 @@ async def test_a_connected_subscriber_loses_nothing_by_age(world):
     assert not dropped(alice) and not dropped(carol)
 
 
+@pytest.mark.slow
 @story
 async def test_it_may_lag_by_64_mib_and_loses_the_oldest_beyond(world):
     alice, bob = await world.cluster(2)
@@ -36,6 +38,7 @@ async def test_it_may_lag_by_64_mib_and_loses_the_oldest_beyond(world):
     await world.until(lambda: not held_bytes(alice))
 
 
+@pytest.mark.slow
 @story
 async def test_a_backlog_stalls_no_other_subscriber(world):
     alice, bob = await world.cluster(2, **SMALL)
@@ -78,7 +81,7 @@ async def test_data_goes_around_a_silent_path_only_if_the_reader_answers_there(w
     assert labels(got) == list(range(20))
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @story
 async def test_a_client_gets_only_its_own_part_of_a_frame(world):
     members = tuple(host.name for host in await world.cluster(3))

@@ -18,7 +18,7 @@ from harness.pubsub import SMALL, burst, dropped, held_bytes, labels, listen, pu
 from harness.stories import story
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @story
 async def test_only_nodes_with_a_subscriber_hear_of_messages_and_they_come_in_batches(world):
     alice, *others = await world.cluster(8, active_size=3)
@@ -60,6 +60,7 @@ async def test_a_subscription_counts_at_once_and_not_earlier(world):
     assert labels(second) == [3500]
 
 
+@pytest.mark.slow
 @story
 async def test_the_order_holds_across_topics_while_a_subscriber_adds_topics(world):
     alice, bob = await world.cluster(2)
@@ -80,6 +81,7 @@ async def test_the_order_holds_across_topics_while_a_subscriber_adds_topics(worl
     assert labels(got) == list(range(200))
 
 
+@pytest.mark.slow
 @story
 async def test_a_node_with_very_many_topics_gets_them_all(world):
     alice, bob = await world.cluster(2)
@@ -91,6 +93,7 @@ async def test_a_node_with_very_many_topics_gets_them_all(world):
     assert labels(got) == [0, 2]
 
 
+@pytest.mark.slow
 @story
 async def test_publishers_wait_for_a_stuck_node_and_only_for_its_topics(world):
     alice, bob, carol = await world.cluster(3, **SMALL)
@@ -115,6 +118,7 @@ async def test_publishers_wait_for_a_stuck_node_and_only_for_its_topics(world):
     assert labels(stuck) == list(range(6000)) and not dropped(alice)
 
 
+@pytest.mark.slow
 @story
 async def test_a_full_mailbox_slows_the_publisher(world):
     alice, bob = await world.cluster(2, **SMALL)
@@ -154,6 +158,7 @@ async def test_a_full_mailbox_holds_up_nobody_after_its_process_has_unsubscribed
     await world.until(lambda: len(got) == 500)
 
 
+@pytest.mark.slow
 @story
 async def test_publishers_that_wait_lose_nothing_if_the_nodes_of_many_topics_are_stuck(world):
     alice, free, *stuck = await world.cluster(7, send_high_water=500_000, send_hard_limit=2_000_000)
@@ -169,6 +174,7 @@ async def test_publishers_that_wait_lose_nothing_if_the_nodes_of_many_topics_are
     assert not dropped(alice) and all(labels(one) == list(range(100)) for one in got)
 
 
+@pytest.mark.slow
 @story
 async def test_a_publisher_that_never_waits_keeps_its_limit_and_counts_what_it_drops(world):
     alice, bob, carol = await world.cluster(3, **SMALL)
@@ -187,6 +193,7 @@ async def test_a_publisher_that_never_waits_keeps_its_limit_and_counts_what_it_d
     assert bob.name in line.text and "send_hard_limit" in line.text
 
 
+@pytest.mark.slow
 @story
 async def test_a_dead_node_releases_its_publishers_and_its_next_run_gets_nothing_old(world):
     alice, bob, _ = await world.cluster(3, **SMALL)
@@ -205,6 +212,7 @@ async def test_a_dead_node_releases_its_publishers_and_its_next_run_gets_nothing
     assert dropped(alice)["absent"] >= 1000 and not held_bytes(alice)
 
 
+@pytest.mark.slow
 @story
 async def test_a_short_partition_loses_nothing_and_a_long_one_is_counted(world):
     alice, bob, carol = await world.cluster(3, net_ticktime_ms=4000)
@@ -224,6 +232,7 @@ async def test_a_short_partition_loses_nothing_and_a_long_one_is_counted(world):
     assert dropped(alice)["absent"] > 0 and warnings_of(world, "miss")
 
 
+@pytest.mark.slow
 @story
 async def test_a_subscriber_learns_that_a_publisher_heard_of_it_too_late(world):
     alice, bob = await world.cluster(2)
@@ -235,6 +244,7 @@ async def test_a_subscriber_learns_that_a_publisher_heard_of_it_too_late(world):
     assert len(got) < 3000 and dropped(bob) == {"late": 1} and warnings_of(world, "miss")
 
 
+@pytest.mark.slow
 @story
 async def test_nodes_that_cannot_connect_use_the_tree(world):
     alice, *others = await world.cluster(8, active_size=3)
@@ -248,6 +258,7 @@ async def test_nodes_that_cannot_connect_use_the_tree(world):
     assert labels(got) == list(range(3000))
 
 
+@pytest.mark.slow
 @story
 async def test_idle_connections_close_and_lose_nothing(world):
     alice, *others = await world.cluster(8, active_size=3, dist_gc_sweep_period_ms=1000, dist_gc_min_age_ms=3000)
@@ -264,6 +275,7 @@ async def test_idle_connections_close_and_lose_nothing(world):
     assert closed and labels(got) == list(range(12))
 
 
+@pytest.mark.slow
 @story
 async def test_a_client_publishes_and_stops_at_once(world):
     hosts = await world.cluster(8, active_size=3)
@@ -301,6 +313,7 @@ async def test_a_node_that_has_left_gets_nothing_until_it_joins_again(world):
     assert labels(got) == [1, 3]
 
 
+@pytest.mark.slow
 @story
 async def test_a_message_that_is_too_large_for_one_node_holds_back_no_other(world):
     alice, *others = await world.cluster(8, active_size=3)
@@ -320,7 +333,7 @@ async def test_a_message_that_is_too_large_for_one_node_holds_back_no_other(worl
     assert labels(got) == [1] and dropped(alice) == {"too_large": 1}
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @story
 async def test_many_subscribers_need_no_further_connections(world):
     hosts = await world.cluster(send_window.MAX_DIRECT + 8)
@@ -343,7 +356,7 @@ async def test_many_subscribers_need_no_further_connections(world):
     assert len(alice.node.nodes()) < len(hosts) // 2, "only the overlay dials, to replace its loss"
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @story
 async def test_random_faults_lose_nothing_and_repeat_nothing(world):
     hosts = await world.cluster(6, active_size=3, net_ticktime_ms=4000)
@@ -397,6 +410,7 @@ def chunks_of(*bodies):
     return packer.take()
 
 
+@pytest.mark.slow
 @story
 async def test_malformed_messages_harm_no_other_publisher(world):
     alice, bob, carol = await world.cluster(3)
@@ -453,6 +467,7 @@ def gossip(host, numbers, size):
         host.node.gossip.broadcast("prices", (number, bytes(size)))
 
 
+@pytest.mark.slow
 @story
 async def test_a_burst_of_gossip_that_exceeds_the_cache_arrives(world):
     alice, bob = await world.cluster(2)
@@ -462,6 +477,7 @@ async def test_a_burst_of_gossip_that_exceeds_the_cache_arrives(world):
     assert not dropped(alice, "plumtree")
 
 
+@pytest.mark.slow
 @story
 async def test_gossip_slows_its_sender_and_a_loss_is_reported(world):
     alice, bob = await world.cluster(2, **SMALL)

@@ -55,7 +55,7 @@ async def collect(hosts):
     await asyncio.gather(*(host.run(collection.collect, store_of(host).driver) for host in hosts))
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("size", [1, 3, 7])
 @story
 async def test_deleted_and_visited_keys_leave_no_row_and_their_processes_go_on(world, size, monkeypatch):
@@ -73,7 +73,7 @@ async def test_deleted_and_visited_keys_leave_no_row_and_their_processes_go_on(w
     assert await hosts[0].run(hosts[0].node.entities.state, Cart, "kept") == ["bread"]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @story
 async def test_a_deleted_key_is_gone_within_an_hour_although_the_first_attempt_fails(world):
     hosts = await world.cluster(3, app)
@@ -90,6 +90,7 @@ async def test_a_deleted_key_is_gone_within_an_hour_although_the_first_attempt_f
         await asyncio.sleep(60)
 
 
+@pytest.mark.slow
 @story
 async def test_a_claim_without_a_state_outlives_its_row_and_keeps_its_writes_in_order(world):
     hosts = await world.cluster(3, app)
@@ -104,6 +105,7 @@ async def test_a_claim_without_a_state_outlives_its_row_and_keeps_its_writes_in_
         await hosts[0].run(store.delete, claim)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_taken_again", [False, True])
 @story
 async def test_a_replaced_process_brings_no_state_back(world, is_taken_again):
@@ -125,7 +127,7 @@ async def test_a_replaced_process_brings_no_state_back(world, is_taken_again):
         assert await second.run(store.holds, new)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize(("size", "outage_s"), [(2, 20), (3, 20), (3, 330), (7, 30)])
 @story
 async def test_a_host_that_was_away_brings_no_state_back(world, size, outage_s):
@@ -148,6 +150,7 @@ async def test_a_host_that_was_away_brings_no_state_back(world, size, outage_s):
     assert [await show(away, key) for key in range(12)] == [None] * 6 + [["tea"]] * 6
 
 
+@pytest.mark.slow
 @story
 async def test_old_claims_go_on_saving_while_the_roster_grows_above_a_floor(world):
     (first,) = await world.cluster(1, app)
@@ -172,7 +175,7 @@ async def states(host, keys):
     return [await host.run(host.node.entities.state, Cart, key) for key in keys]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("collects", ["never", "before the return", "after a brief return"])
 @pytest.mark.parametrize("size", [2, 3])
 @story
@@ -211,7 +214,7 @@ async def test_a_forgotten_host_sets_its_states_aside_if_it_has_missed_a_collect
     assert any("set aside in entities/cart.db" in line.text for line in world.log) == bool(aside)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("collecting", [(0,), (1,), (0, 1)], ids=str)
 @pytest.mark.parametrize("size", [2, 3, 5])
 @story

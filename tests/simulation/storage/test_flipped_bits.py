@@ -22,7 +22,7 @@ SAVED = [["tea"]] * len(KEYS)
 IDLE_S = 0.5
 INTERVAL_S = 4.0
 
-pytestmark = pytest.mark.timeout(900)  # all bits take minutes on a busy machine
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]  # all bits take minutes on a busy machine
 
 
 @pytest.fixture(autouse=True)
@@ -74,7 +74,6 @@ def is_whole(hosts) -> bool:
     return False
 
 
-@pytest.mark.long
 def test_three_hosts_serve_the_state_and_repair_it(monkeypatch):
     monkeypatch.setattr(repair, "INTERVAL_S", INTERVAL_S)
     monkeypatch.setattr(repair, "SCRUB_EVERY", 1)
@@ -96,7 +95,6 @@ def test_three_hosts_serve_the_state_and_repair_it(monkeypatch):
     World().play(story, limit=100_000)
 
 
-@pytest.mark.long
 def test_one_host_serves_the_state_or_refuses_it():
     async def story(world):
         (host,), key = await saved_on(world, 1)

@@ -31,7 +31,7 @@ async def seed_and_hosts(world, *, seed_app=None, **options):
 # --- a contact that returns empty -------------------------------------------------------------------------------------
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("seed_app", [None, app], ids=["the seed hosts nothing", "the seed is a host"])
 @pytest.mark.parametrize(("end", "away"), [("stop", 0), ("stop", 22), ("kill", 3), ("kill", 130), ("power_off", 40)])
 def test_a_new_host_behind_an_empty_seed_finds_the_saved_states(end, away, seed_app):
@@ -50,6 +50,7 @@ def test_a_new_host_behind_an_empty_seed_finds_the_saved_states(end, away, seed_
     World(1).play(replace_seed)
 
 
+@pytest.mark.slow
 @story
 async def test_hosts_that_have_restarted_without_their_seed_find_it_too(world):
     seed, old = await seed_and_hosts(world)
@@ -65,7 +66,7 @@ async def test_hosts_that_have_restarted_without_their_seed_find_it_too(world):
     assert await ask(new, None, timeout=30) == [["before"]] * len(KEYS)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @story
 async def test_a_large_cluster_finds_its_seed_with_as_few_dials_as_a_small_one(world):
     seed, *members = await world.cluster(2 * MAX_DIALLERS + 5)
@@ -81,12 +82,14 @@ async def test_a_large_cluster_finds_its_seed_with_as_few_dials_as_a_small_one(w
     await world.until(lambda: len(seed.node.members()) > len(members), within=2.5)
 
 
+@pytest.mark.slow
 @story
 async def test_the_first_call_of_a_new_cluster_succeeds_within_the_default_timeout(world):
     _, hosts = await seed_and_hosts(world)
     assert await ask(hosts[0], "first") == [["first"]] * len(KEYS)
 
 
+@pytest.mark.slow
 @story
 async def test_nodes_without_contacts_found_a_roster_without_that_wait(world):
     lone, joined = await world.start("lone", app), await world.start("joined")
@@ -124,7 +127,7 @@ async def only_a_majority_saves(world, hosts, split):
     assert not logged(world, "two histories")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize(("size", "split"), [(2, 1), (3, 1), (3, 2)])
 @pytest.mark.parametrize("seconds", [0.3, 2.0, None], ids=["as members", "as hosts", "as the roster is written"])
 @story
@@ -156,6 +159,7 @@ async def test_a_first_host_of_two_that_is_lost_is_named_and_can_be_forgotten(wo
     assert await ask(first, "first") == [["first"]] * len(KEYS)
 
 
+@pytest.mark.slow
 @story
 async def test_members_that_a_host_hears_of_but_cannot_dial_hold_it_up_only_briefly(world):
     seed, *members = await world.cluster(4)
@@ -177,6 +181,7 @@ async def later_kind_works(host):
     return await host.run(call, entity("later", "key"), "line", 5) == ["line"]
 
 
+@pytest.mark.slow
 @story
 async def test_no_roster_is_founded_until_somebody_runs_init(world):
     seed, hosts = await seed_and_hosts(world, auto_init=False)
@@ -201,6 +206,7 @@ async def test_a_host_that_serves_in_a_partition_waits_for_init_too(world):
     assert await asks_for_init(host)
 
 
+@pytest.mark.slow
 @story
 async def test_init_outlives_a_power_failure_and_the_node_that_ran_it(world):
     first = await world.start("first", auto_init=False)
@@ -223,7 +229,7 @@ async def test_a_cluster_that_has_a_roster_needs_no_init(world, line):
     assert await later_kind_works(await world.start("new", contact_nodes=[old.name], auto_init=False))
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @story
 async def test_empty_nodes_behind_a_partition_found_nothing(world):
     seed, old = await seed_and_hosts(world, seed_app=app, auto_init=False)
@@ -241,6 +247,7 @@ async def test_empty_nodes_behind_a_partition_found_nothing(world):
     assert not logged(world, "another roster")
 
 
+@pytest.mark.slow
 @story
 async def test_a_partition_just_after_init_leaves_one_history(world):
     hosts = await new_hosts(world, 3, auto_init=False)
@@ -251,7 +258,7 @@ async def test_a_partition_just_after_init_leaves_one_history(world):
     await only_a_majority_saves(world, hosts, 1)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("seconds", [0.03, 0.08, 0.5])
 @story
 async def test_an_empty_host_that_is_cut_off_while_it_joins_begins_no_second_history(world, seconds):
@@ -264,6 +271,7 @@ async def test_an_empty_host_that_is_cut_off_while_it_joins_begins_no_second_his
     assert all(isinstance(error, StateUnavailable) for error in await ask(new, None, timeout=25))
 
 
+@pytest.mark.slow
 @story
 async def test_a_member_that_has_heard_of_saved_states_needs_no_init(world):
     seed, old = await seed_and_hosts(world)
@@ -325,7 +333,7 @@ async def test_a_client_beside_another_host_does_not_warn(world):
 # --- the first voters -------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("sign", ["ready", "saved"])
 @pytest.mark.parametrize("seed", range(3))
 def test_three_new_hosts_survive_their_founder_from_the_first_sign_of_life(seed, sign):

@@ -6,14 +6,14 @@ from harness.samples import seeds
 from harness.storage import operations
 from harness.storage.histories import problems
 
+pytestmark = pytest.mark.slow
 
-@pytest.mark.long
+
 @pytest.mark.parametrize("seed", seeds(5, first=1, for_release=10))
 def test_every_answer_is_a_beginning_of_the_final_history(seed):
     assert problems(seed) == []
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("seed", seeds(2, first=1, for_release=4))
 def test_restores_and_forgotten_hosts_neither_lose_nor_revive_a_state(seed, tmp_path):
     operations.play(seed, tmp_path / "backup")

@@ -11,10 +11,11 @@ from harness.storage.histories import KIND, LEASE, is_settled, roster_of
 from harness.stories import story
 from simulation.storage.test_roster import KEYS, ask, hosts_of, lines, settled
 
+pytestmark = pytest.mark.slow
+
 BEFORE = [["before"]] * len(KEYS)
 
 
-@pytest.mark.long
 @story
 async def test_one_zone_of_three_may_fail(world):
     first = await world.start("n0", lines(), zone="a")
@@ -32,7 +33,6 @@ async def test_one_zone_of_three_may_fail(world):
     assert await ask(first, None) == BEFORE
 
 
-@pytest.mark.long
 @story
 async def test_a_partition_without_a_majority_blocks_only_its_own_keys(world):
     keys = [f"customer-{number}" for number in range(40)]
@@ -85,7 +85,6 @@ async def test_three_hosts_that_stop_together_stay_three_voters(world):
     assert await ask(hosts[0], None) == BEFORE and len(roster_of(hosts[0]).present.members) == 3
 
 
-@pytest.mark.long
 @story
 async def test_hosts_with_slow_disks_admit_another(world):
     hosts = await hosts_of(world, 3)
@@ -173,7 +172,6 @@ async def test_the_metrics_count_the_voters_that_are_up_and_missing(world):
     assert voters() == {(KIND, "up"): 3, (KIND, "missing"): 0}
 
 
-@pytest.mark.long
 @story
 async def test_a_dead_voter_stays_for_five_minutes(world):
     *others, dead = await hosts_of(world, 4)
@@ -183,7 +181,6 @@ async def test_a_dead_voter_stays_for_five_minutes(world):
     await world.until(lambda: is_settled(others), 3 * LEASE)
 
 
-@pytest.mark.long
 @story
 async def test_by_default_the_replicas_spread_over_the_host_parts_of_the_names(world):
     names = [f"n{number}@10.0.0.{number // 2 + 1}" for number in range(6)]
@@ -193,7 +190,6 @@ async def test_by_default_the_replicas_spread_over_the_host_parts_of_the_names(w
     assert sorted(roster_of(hosts[0]).present.zones) == [name.partition("@")[2] for name in names]
 
 
-@pytest.mark.long
 @story
 async def test_a_minority_blames_its_store_whenever_a_call_times_out(world):
     """A start retries, and is then missing from one report of the keys that wait."""

@@ -43,7 +43,7 @@ async def merge(world, older, younger):
     await world.until(lambda: all(len(store_of(one).machine.roster.present.members) == 2 for one in (older, younger)))
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("saves", [(1, 2), (2, 1), (1, 1), (0, 1), (1, 0)], ids=str)
 @story
 async def test_no_process_answers_from_a_discarded_history(world, saves):

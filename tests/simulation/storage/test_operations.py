@@ -7,6 +7,8 @@ import pytest
 from barrel_p2p import GenServer, call, entity, receive, spawn
 from harness.stories import story
 
+pytestmark = pytest.mark.slow
+
 KEYS = [f"user-{number}" for number in range(30)]
 
 
@@ -91,7 +93,6 @@ async def test_a_restart_of_all_hosts_keeps_the_history(world):
     assert not lost, f"{len(lost)} saves are lost"
 
 
-@pytest.mark.long
 @story
 async def test_a_quorum_loses_no_save_in_a_partition(world):
     hosts, lost = await hosts_of_diaries(world, quorum=2), []
@@ -108,7 +109,6 @@ async def test_a_quorum_loses_no_save_in_a_partition(world):
     assert not lost, f"{len(lost)} saves are lost"
 
 
-@pytest.mark.long
 @story
 async def test_entities_go_on_when_a_quorum_is_back_that_a_graceful_stop_had_ended(world):
     """The host must end its processes with its quorum. Else those that get a message meanwhile wait for ever."""
@@ -175,7 +175,6 @@ async def test_a_graceful_stop_waits_for_a_slow_link(world):
     assert not lost, f"{len(lost)} states stayed on the old host"
 
 
-@pytest.mark.long
 @story
 async def test_a_rolling_update_to_empty_disks_keeps_all_states(world):
     user = await world.start("user")

@@ -12,6 +12,8 @@ from harness.internals import service_of
 from harness.storage.histories import KIND, app, is_settled, roster_of
 from harness.stories import story
 
+pytestmark = pytest.mark.slow
+
 ANN, BOB = b"\x07ann", b"\x07bob"
 
 

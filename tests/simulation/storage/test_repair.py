@@ -12,6 +12,8 @@ from barrel_p2p.storage.embedded.roster import plan
 from harness.storage.histories import KIND, app, file_of, is_settled, store_of
 from harness.stories import story
 
+pytestmark = pytest.mark.slow
+
 DAMAGES = ["data = data || x'00'", "version = x'7f' || substr(version, 2)", "promise = promise + 64", "seal = seal + 1"]
 BEYOND_RECOGNITION = "seal = seal + 1, sum = sum + 2"
 
@@ -30,7 +32,6 @@ async def three_hosts(world):
     return hosts
 
 
-@pytest.mark.long
 @story
 async def test_cold_rows_are_read_and_restored_in_the_background(world):
     first, damaged, _ = await three_hosts(world)
@@ -59,7 +60,6 @@ async def test_a_host_lags_while_it_is_away_and_has_caught_up_when_it_is_ready(w
     assert gauge(away, "replicas.lagging") == 0
 
 
-@pytest.mark.long
 @story
 async def test_a_change_of_the_roster_waits_for_the_replica_that_can_outvote_a_damaged_row(world):
     first, damaged, away = hosts = await three_hosts(world)
@@ -101,7 +101,6 @@ async def damage_beside_a_dead_replica(world):
     return hosts
 
 
-@pytest.mark.long
 @story
 async def test_a_new_host_replaces_a_replica_that_stays_dead_and_only_the_damaged_key_is_refused(world, monkeypatch):
     monkeypatch.setattr(plan, "GONE_S", 40.0)
@@ -158,7 +157,6 @@ async def test_a_killed_host_brings_back_a_state_that_is_damaged_on_the_survivor
         assert await damaged.run(call, entity(KIND, key), None, 20) == ["tea"]
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("damage", DAMAGES)
 @story
 async def test_a_killed_host_does_not_bring_back_a_state_that_the_survivor_has_replaced(world, damage):
@@ -175,7 +173,6 @@ async def test_a_killed_host_does_not_bring_back_a_state_that_the_survivor_has_r
         await outdated.run(call, entity(KIND, "ann"), None, 20)
 
 
-@pytest.mark.long
 @story
 async def test_a_connected_replica_gets_a_missed_write_by_the_comparison_in_the_background(world):
     first, behind, _ = await three_hosts(world)

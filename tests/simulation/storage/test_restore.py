@@ -10,6 +10,8 @@ from barrel_p2p.storage.contract import unavailable
 from harness.storage.database import Database
 from harness.stories import story
 
+pytestmark = pytest.mark.slow
+
 KEYS = range(2 * AT_ONCE + 6)
 
 
@@ -54,7 +56,6 @@ async def balances(host):
 PAID = [111 if key % 2 else 101 for key in KEYS]
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("make_store", [lambda: None, Database], ids=["embedded", "database"])
 @story
 async def test_reminders_run_once_and_find_all_states(world, tmp_path, make_store):
@@ -65,7 +66,6 @@ async def test_reminders_run_once_and_find_all_states(world, tmp_path, make_stor
     assert await balances(host) == PAID
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("overwrite", [False, True])
 @story
 async def test_the_reminders_of_a_failed_restore_wait_for_the_next_one(world, tmp_path, monkeypatch, overwrite):

@@ -50,6 +50,7 @@ async def rows_on(host):
 # --- without a majority -----------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 @story
 async def test_a_host_that_restores_the_majority_does_not_wait_for_one_that_died_long_ago(world):
     first, second, third = await hosts_of(world, 3)
@@ -62,6 +63,7 @@ async def test_a_host_that_restores_the_majority_does_not_wait_for_one_that_died
     assert await ask(first, None, timeout=5) == [["before"]] * len(KEYS)
 
 
+@pytest.mark.slow
 @story
 async def test_a_new_client_is_told_of_hosts_that_died_before_it_came(world):
     alone, *others = await hosts_of(world, 3)
@@ -74,6 +76,7 @@ async def test_a_new_client_is_told_of_hosts_that_died_before_it_came(world):
     assert all(other.name in text.partition("Missing")[2] for other in others)
 
 
+@pytest.mark.slow
 @story
 async def test_the_smaller_side_says_who_is_missing_and_answers_nothing_old(world):
     alone, *others = hosts = await hosts_of(world, 3)
@@ -89,6 +92,7 @@ async def test_the_smaller_side_says_who_is_missing_and_answers_nothing_old(worl
     assert await ask(alone, None) == [["before", "meanwhile"]] * len(KEYS)
 
 
+@pytest.mark.slow
 @story
 async def test_a_caller_with_time_waits_for_the_majority(world):
     first, *others = await hosts_of(world, 3)
@@ -102,6 +106,7 @@ async def test_a_caller_with_time_waits_for_the_majority(world):
     assert await waiting == [["before", "patient"]] * len(KEYS)
 
 
+@pytest.mark.slow
 @story
 async def test_a_save_that_finds_no_majority_ends_in_state_unavailable(world):
     first, *others = await hosts_of(world, 3)
@@ -112,6 +117,7 @@ async def test_a_save_that_finds_no_majority_ends_in_state_unavailable(world):
     assert all(isinstance(error, StateUnavailable) and others[0].name in str(error) for error in errors)
 
 
+@pytest.mark.slow
 @story
 async def test_of_two_hosts_that_lose_sight_of_each_other_none_goes_on(world):
     one, other = hosts = await hosts_of(world, 2)
@@ -125,6 +131,7 @@ async def test_of_two_hosts_that_lose_sight_of_each_other_none_goes_on(world):
     assert await ask(other, None) == [["before"]] * len(KEYS)
 
 
+@pytest.mark.slow
 @story
 async def test_a_killed_host_of_two_does_not_go_on_alone_after_its_successor(world):
     one, other = hosts = await hosts_of(world, 2)
@@ -142,6 +149,7 @@ async def test_a_killed_host_of_two_does_not_go_on_alone_after_its_successor(wor
     assert not logged(world, "two histories")
 
 
+@pytest.mark.slow
 @story
 async def test_a_kind_that_has_never_saved_runs_on_each_side(world):
     alone, *others = await hosts_of(world, 3)
@@ -175,6 +183,7 @@ async def test_a_kind_that_takes_no_state_needs_no_roster(world):
 # --- founding ---------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 @story
 async def test_a_new_host_founds_nothing_while_a_contact_is_away(world):
     old, new = world.host("old"), world.host("new")
@@ -188,6 +197,7 @@ async def test_a_new_host_founds_nothing_while_a_contact_is_away(world):
     assert await ask(new, None, timeout=90) == [["before"]] * len(KEYS)
 
 
+@pytest.mark.slow
 @story
 async def test_a_contact_that_hosts_nothing_remembers_that_there_are_states(world):
     contact = await world.start("contact")
@@ -204,7 +214,7 @@ async def test_a_contact_that_hosts_nothing_remembers_that_there_are_states(worl
     assert await ask(contact, None) == [["before"]] * len(KEYS)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @story
 async def test_hosts_that_start_together_found_one_roster(world):
     hosts = [world.host(f"shop-{number}") for number in range(6)]
@@ -225,6 +235,7 @@ async def test_a_host_keeps_its_states_under_another_name(world):
     assert await ask(new, None, timeout=5) == [["before"]] * len(KEYS)
 
 
+@pytest.mark.slow
 @story
 async def test_a_copy_of_a_data_directory_is_not_the_same_voter(world):
     first = await world.start("first", lines())
@@ -238,6 +249,7 @@ async def test_a_copy_of_a_data_directory_is_not_the_same_voter(world):
     assert await ask(copy, None) == [["before", "after"]] * len(KEYS)
 
 
+@pytest.mark.slow
 @story
 async def test_a_client_that_hosts_a_kind_does_not_vote(world):
     hosts = await hosts_of(world, 2)
@@ -250,6 +262,7 @@ async def test_a_client_that_hosts_a_kind_does_not_vote(world):
 # --- two rosters ------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 @story
 async def test_two_rosters_that_meet_keep_all_states_or_name_them(world):
     one, other = hosts = [await world.start(name, lines(idle_timeout=1)) for name in ("one", "other")]
@@ -266,7 +279,7 @@ async def test_two_rosters_that_meet_keep_all_states_or_name_them(world):
     assert {key for key in KEYS if any(repr(key) in report for report in reports)} == set(KEYS[8:])
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("idle_timeout", [1, 300])
 def test_serving_in_a_partition_logs_each_history_that_it_discards(idle_timeout):
     @story
@@ -293,7 +306,7 @@ def test_serving_in_a_partition_logs_each_history_that_it_discards(idle_timeout)
 # --- how many copies --------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @story
 async def test_of_many_hosts_five_hold_each_state_and_any_two_may_fail(world):
     first, *others = hosts = await hosts_of(world, 8)
@@ -310,6 +323,7 @@ async def test_of_many_hosts_five_hold_each_state_and_any_two_may_fail(world):
     assert sum([len(await rows_on(host)) for host in living]) == 5 * len(KEYS)
 
 
+@pytest.mark.slow
 @story
 async def test_copies_makes_a_save_wait_for_more_disks_that_answer(world):
     first, _, slow = await hosts_of(world, 3, lines(copies=3))
@@ -349,6 +363,7 @@ async def test_the_last_holder_says_that_it_keeps_the_states(world):
     assert len(logged(world, "no other host has taken over")) == 1
 
 
+@pytest.mark.slow
 @story
 async def test_a_hand_over_sends_each_state_once(world):
     hosts = await hosts_of(world, 3, lines(idle_timeout=1))
@@ -365,7 +380,7 @@ async def test_a_hand_over_sends_each_state_once(world):
 # --- bad disks --------------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @story
 async def test_a_disk_that_hangs_holds_up_neither_calls_nor_a_stop(world):
     hanging, *others = hosts = await hosts_of(world, 4, lines(idle_timeout=1))
@@ -378,6 +393,7 @@ async def test_a_disk_that_hangs_holds_up_neither_calls_nor_a_stop(world):
     assert len(roster_of(others[0]).present.members) < 4 and logged(world, "has not answered for")
 
 
+@pytest.mark.slow
 @story
 async def test_a_host_that_leaves_with_the_only_whole_copy_hands_it_over(world):
     damaged, lagging, whole = await hosts_of(world, 3, lines(idle_timeout=1))
@@ -402,6 +418,7 @@ def roster_order(host, source):
     return own ^ other
 
 
+@pytest.mark.slow
 @story
 async def test_after_a_timeout_calls_wait_for_the_successor_of_a_blocked_host(world):
     caller, blocked, _ = await hosts_of(world, 3)

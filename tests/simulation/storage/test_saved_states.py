@@ -86,6 +86,7 @@ async def lose(*hosts):
     await asyncio.sleep(20)
 
 
+@pytest.mark.slow
 @story
 async def test_other_nodes_need_to_be_admin_nodes(world):
     hosts = await shops(world, 2, admin_nodes=("ops@*",))
@@ -111,6 +112,7 @@ async def test_other_nodes_need_to_be_admin_nodes(world):
         await ops.run(ops.node.entities.state, "cars", "ann")
 
 
+@pytest.mark.slow
 @story
 async def test_a_deleted_state_comes_back_neither_by_an_answer_nor_by_a_handoff(world):
     hosts = await shops(world, 3)
@@ -124,6 +126,7 @@ async def test_a_deleted_state_comes_back_neither_by_an_answer_nor_by_a_handoff(
     assert await keys(hosts[0]) == []
 
 
+@pytest.mark.slow
 @story
 async def test_a_delete_wins_against_a_busy_entity(world):
     hosts = await shops(world, 3)
@@ -144,6 +147,7 @@ async def test_a_delete_wins_against_a_busy_entity(world):
     await adding
 
 
+@pytest.mark.slow
 @story
 async def test_a_delete_waits_out_an_owner_that_it_cannot_reach(world):
     hosts = await shops(world, 3)
@@ -155,6 +159,7 @@ async def test_a_delete_waits_out_an_owner_that_it_cannot_reach(world):
     assert await ask(owner, "ann", "show") == []
 
 
+@pytest.mark.slow
 @story
 async def test_a_kind_that_has_never_saved(world):
     source = await world.start("source", shop)
@@ -207,6 +212,7 @@ async def test_malformed_requests_and_answers_change_nothing(world):
     assert await keys(ops) == ["ann"]
 
 
+@pytest.mark.slow
 @story
 async def test_a_backup_of_many_pages_is_restored(world):
     host = await world.start("n1", shop, admin_nodes=("ops@*",))
@@ -237,6 +243,7 @@ async def test_a_backup_of_many_pages_is_restored(world):
         assert list(Path(directory).iterdir()) == [file] and file.read_bytes() == whole
 
 
+@pytest.mark.slow
 @story
 async def test_a_damaged_backup_restores_nothing(world):
     host = await world.start("n1", shop)
@@ -281,6 +288,7 @@ async def test_a_backup_destroys_no_other_file(world):
         assert (await do(host, "restore", file, overwrite=True)).written == 1
 
 
+@pytest.mark.slow
 @story
 async def test_all_states_are_read_in_batches(world):
     (host,) = await shops(world, 1, admin_nodes=("ops@*",))
@@ -302,6 +310,7 @@ async def test_a_backup_of_the_first_version_is_restored(world):
     assert await ask(host, "ann", "show") == ["tea"]
 
 
+@pytest.mark.slow
 @story
 async def test_a_listing_that_the_host_has_dropped_fails(world):
     host = await world.start("n1", shop)
@@ -318,6 +327,7 @@ async def test_a_listing_that_the_host_has_dropped_fails(world):
     await host.run(begin_many)
 
 
+@pytest.mark.slow
 @story
 async def test_forgetting_a_minority_loses_nothing(world):
     first, second, third = await shops(world, 3)
@@ -336,6 +346,7 @@ async def test_forgetting_a_minority_loses_nothing(world):
     assert await ask(first, "ann", "show") == ["tea"]
 
 
+@pytest.mark.slow
 @story
 async def test_forgetting_a_majority_needs_consent_and_keeps_what_the_rest_has(world):
     first, second, *gone = await shops(world, 5)
@@ -356,6 +367,7 @@ async def test_forgetting_a_majority_needs_consent_and_keeps_what_the_rest_has(w
     assert await ask(second, "ann", "add", "milk") == ["tea", "milk"]
 
 
+@pytest.mark.slow
 @story
 async def test_a_new_host_leaves_the_forgetting_to_one_that_has_the_states(world):
     first, *gone = await shops(world, 3)
@@ -379,6 +391,7 @@ async def test_a_host_that_may_not_found_a_roster_is_unblocked(world):
     assert await ask(host, "ann", "add", "tea") == ["tea"]
 
 
+@pytest.mark.slow
 @story
 async def test_a_host_that_has_returned_with_an_empty_disk_is_forgotten_by_its_name(world):
     first, second, third = await shops(world, 3)

@@ -51,6 +51,7 @@ async def test_a_host_that_has_used_a_database_refuses_its_own_disk(world):
     assert await add(old, "tea") == ["outdated", "tea"]
 
 
+@pytest.mark.slow
 @story
 async def test_a_database_that_was_never_in_use_can_be_taken_back(world):
     unreachable = Database()
@@ -70,6 +71,7 @@ async def test_a_database_that_was_never_in_use_can_be_taken_back(world):
     assert await add(host, "milk") == ["tea", "milk"]
 
 
+@pytest.mark.slow
 @story
 async def test_a_host_that_may_only_read_is_not_ready_and_leaves_its_keys_to_others(world):
     good = Database()
@@ -99,7 +101,7 @@ async def all_ready(world, *hosts):
     await world.until(lambda: all(host.node.ready for host in hosts))
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("new_store", [Database, IdentifiedDatabase])
 @story
 async def test_states_on_disks_block_a_new_store_until_all_are_restored(world, tmp_path, new_store):
@@ -123,6 +125,7 @@ async def test_states_on_disks_block_a_new_store_until_all_are_restored(world, t
     assert await asyncio.gather(*(add(first, "milk", key) for key in keys)) == [["tea", "milk"]] * len(keys)
 
 
+@pytest.mark.slow
 @story
 async def test_a_host_that_has_missed_the_move_stops_nobody_and_can_drop_its_states(world):
     late = await world.start("late", shop())

@@ -42,12 +42,13 @@ def figures(scenario: Scenario) -> Any:
     return report.events, report.sent, report.phases, report.outcomes
 
 
+@pytest.mark.slow
 def test_the_same_seed_has_the_same_run_and_another_seed_another() -> None:
     assert figures(SMALL) == figures(SMALL)
     assert figures(SMALL) != figures(dataclasses.replace(SMALL, seed=2))
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_run_does_not_depend_on_the_order_of_sets() -> None:
     code = "from barrel_p2p.testing import run; r = run('chaos', seed=5); print(r.events, r.sent, r.phases)"
     outputs = set()
@@ -58,6 +59,7 @@ def test_a_run_does_not_depend_on_the_order_of_sets() -> None:
     assert len(outputs) == 1
 
 
+@pytest.mark.slow
 def test_all_can_go_through_the_wire() -> None:
     made: list[Member] = []
 
@@ -160,6 +162,7 @@ def test_real_nodes_that_disagree_are_found(check: str) -> None:
         assert (checkers.ALWAYS | checkers.QUIET)[check](cluster)
 
 
+@pytest.mark.slow
 def test_a_failure_is_one_line_that_shows_it_again(tmp_path: Path) -> None:
     """No cluster can keep this promise: it is cut in two, and must be connected."""
     path = tmp_path / "impatient.toml"

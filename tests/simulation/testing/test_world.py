@@ -119,7 +119,7 @@ async def busy_life(world):
     return digest.hexdigest()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_seed_gives_the_same_messages_in_any_process():
     here = World(7).play(busy_life)
     for hash_seed in ("1", "2"):
@@ -128,6 +128,7 @@ def test_a_seed_gives_the_same_messages_in_any_process():
     assert World(8).play(busy_life) != here
 
 
+@pytest.mark.slow
 def test_an_exception_in_a_callback_fails_the_world():
     async def run(world):
         alice = await world.start("alice")
@@ -216,6 +217,7 @@ async def test_a_restarted_node_resets_the_old_connection(world):
     assert await alice.run(alice.node.ping, bob.name)
 
 
+@pytest.mark.slow
 @story
 async def test_a_graceful_stop_hands_its_entities_over(world):
     first, second = await world.cluster(2, counters)
@@ -253,6 +255,7 @@ async def test_a_node_joins_when_its_network_works(world):
     await world.until(lambda: late.node.ready and seed.node.active_view() == [late.name])
 
 
+@pytest.mark.slow
 @story
 async def test_a_client_joins_before_it_starts_and_owns_no_keys(world):
     hosts = await world.cluster(2, counters)
@@ -368,6 +371,7 @@ def test_a_short_cut_and_lost_packets_only_delay_messages():
     World(network=Network(loss=0.2)).play(run)
 
 
+@pytest.mark.slow
 @story
 async def test_a_link_fails_in_one_direction(world):
     alice, bob = await pair(world)
@@ -380,6 +384,7 @@ async def test_a_link_fails_in_one_direction(world):
     assert (await end_of_channel(world, alice, bob))[0] == "timeout"
 
 
+@pytest.mark.slow
 @story
 async def test_one_broken_link_is_no_partition(world):
     hosts = first, second, third = await world.cluster(3)
@@ -396,6 +401,7 @@ async def test_one_broken_link_is_no_partition(world):
 # --- disks ------------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 @story
 async def test_a_kill_keeps_writes_and_a_power_failure_only_those_that_were_flushed(world):
     alice = await world.start("alice")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -17,6 +18,7 @@ def test_the_words_can_be_told_apart() -> None:
     assert tuple(sorted(WORDS)) == WORDS
 
 
+@pytest.mark.slow
 @given(st.binary(min_size=32, max_size=32))
 def test_the_words_are_the_first_half_of_the_fingerprint(key: bytes) -> None:
     words = fingerprint_words(key).split()

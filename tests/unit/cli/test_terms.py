@@ -38,11 +38,13 @@ def same(one: object, other: object) -> bool:
     return one == other and repr(one) == repr(other)  # 1 and True, a str and an Atom are equal but not the same
 
 
+@pytest.mark.slow
 @given(values, st.sampled_from([20, 100, 10_000]))
 def test_what_is_printed_can_be_given_back(value: object, width: int) -> None:
     assert same(parse(show(value, width)), value)
 
 
+@pytest.mark.slow
 @given(st.recursive(st.one_of(st.none(), st.booleans(), st.integers(), st.text()), st.lists, max_leaves=10))
 def test_json_is_understood(value: object) -> None:
     assert same(parse(json.dumps(value)), value)
@@ -54,6 +56,7 @@ objects = st.one_of(
 )
 
 
+@pytest.mark.slow
 @given(st.one_of(objects, st.sets(scalars | objects), st.frozensets(st.tuples(scalars))))
 def test_a_key_with_values_of_python_can_be_given_back(value: object) -> None:
     assert parse(show(("shop", value, {1: value}), 10_000)) == ("shop", value, {1: value})

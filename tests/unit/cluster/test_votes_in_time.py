@@ -107,6 +107,7 @@ def network() -> Network:
     return Network()
 
 
+@pytest.mark.slow
 def test_a_leader_keeps_each_of_its_elections_and_its_token(network: Network) -> None:
     for node in (A, B):
         network.stand(node, REPORT)
@@ -261,6 +262,7 @@ def test_a_refusal_ends_the_patience_of_a_candidate(network: Network) -> None:
     assert "free" in [kind for *_, kind in network.sent]
 
 
+@pytest.mark.slow
 def test_a_node_runs_a_bounded_number_of_attempts_and_the_others_follow_in_order(network: Network) -> None:
     names = list(range(2 * MAX_ATTEMPTS + 2))
     network.cut = {A}

@@ -27,6 +27,7 @@ def test_releasing_twice_is_fine(tmp_path: Path) -> None:
     DataDir(tmp_path).lock().release()
 
 
+@pytest.mark.slow
 def test_a_dead_process_holds_nothing(tmp_path: Path) -> None:
     """The lock file of a killed node stays, but its lock ends."""
     program = (

@@ -37,6 +37,7 @@ def write_often(path: Path) -> None:
         write_atomic(path, b"pin")
 
 
+@pytest.mark.slow
 def test_processes_that_write_one_file_at_once_do_not_disturb_each_other(tmp_path: Path) -> None:
     context = multiprocessing.get_context("fork")
     writers = [context.Process(target=write_often, args=(tmp_path / "bob.pub",)) for _ in range(4)]

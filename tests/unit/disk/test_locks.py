@@ -36,6 +36,7 @@ READERS = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(sys.platform != "linux", reason="the locks are those of Linux")
 @pytest.mark.parametrize("reader", READERS)
 def test_writes_after_a_read_survive_a_kill(tmp_path, reader):

@@ -76,6 +76,7 @@ def test_a_named_pipe_blocks_nobody(tmp_path: Path) -> None:
     assert discovery._files.read(path) == ADDRESS
 
 
+@pytest.mark.slow
 @needs_root
 def test_a_data_dir_is_enough_in_a_read_only_working_directory(shared: Path, caplog: pytest.LogCaptureFixture) -> None:
     async def start(**options: str) -> None:
@@ -95,6 +96,7 @@ def test_a_data_dir_is_enough_in_a_read_only_working_directory(shared: Path, cap
     as_user(ALICE, alice)
 
 
+@pytest.mark.slow
 def test_a_lock_on_the_directory_blocks_nobody(shared: Path) -> None:
     with locked(shared):
         write_atomic(shared / "file", b"content")
@@ -108,6 +110,7 @@ def test_a_reader_that_locks_the_file_of_a_killed_node_keeps_no_successor_out(tm
         new_discovery(directory=tmp_path).publish(NAME, ADDRESS)
 
 
+@pytest.mark.slow
 @needs_root
 def test_a_name_that_another_user_locked_can_be_used(shared: Path, caplog: pytest.LogCaptureFixture) -> None:
     lock = shared / f"{NAME}.lock"
@@ -121,6 +124,7 @@ def test_a_name_that_another_user_locked_can_be_used(shared: Path, caplog: pytes
 # --- the data directory -----------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 @needs_root
 @pytest.mark.parametrize("use", [lambda path: DataDir(path).lock(), lambda path: KeyStore(path).load_or_create()])
 def test_a_directory_of_another_user_is_refused(shared: Path, use: Callable[[Path], object]) -> None:
@@ -137,6 +141,7 @@ def test_a_directory_of_another_user_is_refused(shared: Path, use: Callable[[Pat
     assert list(trap.iterdir()) == []
 
 
+@pytest.mark.slow
 @needs_root
 def test_a_volume_may_belong_to_root_and_root_may_use_any(shared: Path) -> None:
     volume = shared / "volume"
@@ -147,6 +152,7 @@ def test_a_volume_may_belong_to_root_and_root_may_use_any(shared: Path) -> None:
     DataDir(volume).lock().release()
 
 
+@pytest.mark.slow
 @needs_root
 def test_a_secret_of_root_may_be_readable_for_the_group_of_the_node(shared: Path) -> None:
     """Kubernetes mounts secrets so for containers with an ``fsGroup``."""
@@ -181,6 +187,7 @@ def volume(shared: Path) -> Path:
     return shared / "volume"
 
 
+@pytest.mark.slow
 @needs_root
 @pytest.mark.parametrize("group", [ALICE, FS_GROUP])
 def test_the_keys_are_private_again_after_each_mount(volume: Path, group: int) -> None:
@@ -202,6 +209,7 @@ def test_the_keys_are_private_again_after_each_mount(volume: Path, group: int) -
     assert (modes(data / "keys") | modes(data / "quic")).items() >= before.items()
 
 
+@pytest.mark.slow
 @needs_root
 @pytest.mark.parametrize("fault", ["shared group", "not our group", "planted file", "no setgid", "public key"])
 def test_keys_that_others_could_reach_are_not_repaired(volume: Path, fault: str) -> None:

@@ -56,5 +56,6 @@ with SerialExecutor("test") as executor:
 """
 
 
+@pytest.mark.slow
 def test_a_forked_child_does_not_wait_for_the_work_of_its_parent():
     subprocess.run([sys.executable, "-c", FORK], check=True, timeout=60)

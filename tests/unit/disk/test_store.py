@@ -71,6 +71,7 @@ def write_and_die(path: Path) -> None:
     os.kill(os.getpid(), signal.SIGKILL)
 
 
+@pytest.mark.slow
 def test_what_was_written_survives_sigkill(tmp_path: Path, checkpoints: Checkpoints) -> None:
     child = multiprocessing.get_context("spawn").Process(target=write_and_die, args=(tmp_path / "m.db",))
     child.start()
@@ -158,6 +159,7 @@ def test_an_unusable_place_is_told(tmp_path: Path, checkpoints: Checkpoints) -> 
         Store.open(tmp_path / "file" / "m.db", FORMAT, checkpoints)
 
 
+@pytest.mark.slow
 def test_a_store_that_can_not_be_opened_says_what_to_do(tmp_path: Path, checkpoints: Checkpoints) -> None:
     Store.open(tmp_path / "m.db", FORMAT, checkpoints).close()
     held = Database(tmp_path / "m.db")
@@ -198,6 +200,7 @@ def test_a_full_disk_refuses_and_keeps_the_rest(tmp_path: Path, checkpoints: Che
     again.close()
 
 
+@pytest.mark.slow
 def test_the_log_is_carried_over_by_a_thread_and_stays_bounded(
     tmp_path: Path, checkpoints: Checkpoints, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -111,6 +111,7 @@ def formatted(form: bytes, *args: Any) -> tuple[Any, ...]:
     return (Atom("put_chars"), Atom("unicode"), Atom("io_lib"), Atom("format"), [form, list(args)])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "request_",
     [

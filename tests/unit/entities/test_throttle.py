@@ -69,6 +69,7 @@ def test_a_lowered_limit_recovers_while_others_keep_a_queue():
     assert [list(fates) for fates in target.run(5, rates)] == [["answered"]] * 3
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("callers", [2, 3])
 def test_the_past_of_a_caller_does_not_decide_its_share_of_a_short_queue(callers):
     target, rates = Target(callers), [3 * CAPACITY // callers] * callers
@@ -106,6 +107,7 @@ def test_a_probe_raises_the_limit_unless_it_has_queued(first_s, second_s, factor
     assert len(throttle.in_flight) == factor * HOST_LIMIT
 
 
+@pytest.mark.slow
 def test_an_empty_throttle_stays_congested_until_it_has_rejected_nothing_between_two_looks():
     """One long turn of the caller can empty a throttle. Admitting the rush again would make the next one longer."""
     target = Target(1)

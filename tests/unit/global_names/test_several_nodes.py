@@ -97,6 +97,7 @@ def test_a_change_whose_maker_dies_is_made_on_all_nodes_or_on_none(seed: int, ch
     assert len({member.machine.whereis(nth(seed)) for member in members[:3]}) == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mesh", [True, False])
 @pytest.mark.parametrize("seed", range(3))
 def test_changes_on_all_nodes_of_a_slow_network_each_have_their_turn(mesh: bool, seed: int) -> None:

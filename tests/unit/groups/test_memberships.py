@@ -74,6 +74,7 @@ def test_nobody_speaks_for_the_processes_of_another_node(delta: Any, reason: str
     assert applied.changes == [] and applied.refused == {reason: 1}
 
 
+@pytest.mark.slow
 @given(terms())
 def test_no_term_harms_the_memberships(term: Any) -> None:
     here = Memberships(A, NOW)

@@ -75,6 +75,7 @@ def test_a_new_scope_process_takes_the_place_of_the_old_one(group: Any) -> None:
     assert list(node.pg._peers) == [ERL], "the news of the old one is late"
 
 
+@pytest.mark.slow
 def test_the_members_of_a_peer_take_bounded_memory(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("barrel_p2p.groups.pg.MAX_BYTES", 100_000)
     node = Node()
@@ -101,6 +102,7 @@ def test_a_process_is_in_a_group_a_bounded_number_of_times(group: Any) -> None:
     assert node.shown == {(term_key(group), pid(1)): MAX_TIMES} and node.pg.refused == {"too_often": 5}
 
 
+@pytest.mark.slow
 @given(terms())
 def test_no_term_harms_the_scope(term: Any) -> None:
     node = Node()

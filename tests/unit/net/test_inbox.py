@@ -22,6 +22,7 @@ def many_lists() -> list[object]:
     return [[] for _ in range(400_000)]
 
 
+@pytest.mark.slow
 async def test_a_message_that_takes_long_to_decode_lets_the_message_of_another_peer_overtake_it(
     many_lists: list[object],
 ) -> None:
@@ -40,6 +41,7 @@ async def test_a_message_that_takes_long_to_decode_lets_the_message_of_another_p
         assert [message for _, message in slow_end.received] == [many_lists] * 4 + ["last"]
 
 
+@pytest.mark.slow
 async def test_a_peer_that_sends_many_messages_lets_others_overtake_it() -> None:
     async with sites() as (left, right):
         busy = (await left.dial(right)).start()
@@ -57,6 +59,7 @@ async def test_a_peer_that_sends_many_messages_lets_others_overtake_it() -> None
         assert [message for _, message in busy_end.received] == list(range(100_000))
 
 
+@pytest.mark.slow
 async def test_a_connection_has_a_lag_only_while_its_messages_wait() -> None:
     async with sites() as (left, right):
         busy = (await left.dial(right)).start()
@@ -73,6 +76,7 @@ async def test_a_connection_has_a_lag_only_while_its_messages_wait() -> None:
         assert max(lags) > 0
 
 
+@pytest.mark.slow
 def test_a_heavy_message_that_nobody_keeps_is_freed_by_the_thread_and_leaves_the_collector_on(
     many_lists: list[object], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -119,6 +123,7 @@ def containers_in(term: object) -> list[object]:
     return [] if parts is None else [term, *(inner for part in parts for inner in containers_in(part))]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("item", [[], [1, 2], ([],), {1: ([],)}, (1, ({},))], ids=repr)
 def test_the_collector_sees_a_heavy_message_only_when_it_is_whole(item: object) -> None:
     """Survivors of collections start full collections. And what the collector never sees can leak in a cycle."""
@@ -177,6 +182,7 @@ async def test_the_rest_of_a_batch_that_its_receiver_puts_back_comes_later_and_i
         await slow_end.end()
 
 
+@pytest.mark.slow
 async def test_all_messages_come_before_the_end_of_the_connection(many_lists: list[object]) -> None:
     async with pair() as (dialer, acceptor):
         dialer.start()
@@ -190,6 +196,7 @@ async def test_all_messages_come_before_the_end_of_the_connection(many_lists: li
         assert len(acceptor.received) == 5000
 
 
+@pytest.mark.slow
 async def test_a_paused_connection_stays_paused_after_what_had_arrived(many_lists: list[object]) -> None:
     async with pair() as (dialer, acceptor):
         dialer.start()
@@ -205,6 +212,7 @@ async def test_a_paused_connection_stays_paused_after_what_had_arrived(many_list
         await acceptor.until_received(2)
 
 
+@pytest.mark.slow
 def test_a_transport_can_be_closed_while_messages_are_waiting(
     many_lists: list[object], caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -202,6 +202,7 @@ async def test_what_was_sent_before_a_close_by_the_peer_is_delivered_first() -> 
         assert [message for _, message in acceptor.received] == list(range(2000))
 
 
+@pytest.mark.slow
 async def test_a_paused_receiver_fills_the_senders_queue_and_nothing_is_lost() -> None:
     async with pair(high_water=1 << 20) as (dialer, acceptor):
         dialer.start()
@@ -225,6 +226,7 @@ async def test_a_paused_receiver_fills_the_senders_queue_and_nothing_is_lost() -
         assert [message[0] for _, message in acceptor.received] == list(range(sent))
 
 
+@pytest.mark.slow
 async def test_two_senders_do_not_wait_for_a_third_connection_that_is_paused() -> None:
     async with sites() as (left, right):
         ends: list[tuple[Recorder, Recorder]] = []

@@ -14,8 +14,6 @@ from harness.net.quic_peers import CONTROL, LossyPath, Site
 from harness.samples import seeds
 from harness.waiting import until
 
-pytestmark = pytest.mark.slow
-
 MiB = 1 << 20
 BASE_WINDOW = 256 << 10
 LOAN = WINDOW - BASE_WINDOW
@@ -90,7 +88,7 @@ async def read_for_ever(reader):
         pass
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", seeds(2, first=1))
 async def test_as_many_streams_as_peers_may_open_are_read_in_any_order(seed):
     rng = Random(seed)
@@ -188,6 +186,7 @@ async def test_the_upload_of_a_peer_that_has_left_counts_until_it_is_read():
         assert witness.lent == 0
 
 
+@pytest.mark.slow
 async def test_free_room_takes_the_waiting_bytes_of_a_peer_without_credits():
     size = 6 * MiB
     async with server_with(4 * MiB) as connect:

@@ -24,8 +24,6 @@ from foreign.payload import framed
 from harness.net.quic_peers import CONTROL, Site, identity, pair, sites
 from harness.waiting import until
 
-pytestmark = pytest.mark.slow
-
 HELLO = Hello()
 CLIENT = QuicConfiguration(alpn_protocols=["erlang-dist"], verify_mode=0)
 
@@ -164,6 +162,7 @@ async def test_who_has_not_proven_its_address_gives_way_to_who_has() -> None:
     await site.transport.close()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("initials", [1, 2, 3])
 async def test_an_address_that_is_not_proven_gets_at_most_three_times_its_bytes(initials: int) -> None:
     """RFC 9000, section 8.1. The address may be forged, and its owner would get the answers."""
@@ -243,6 +242,7 @@ async def test_a_member_that_forges_its_address_directs_little_at_others() -> No
         assert 1200 <= path.answered() <= 3 * (path.forged + saved)
 
 
+@pytest.mark.slow
 async def test_who_ends_its_connection_at_once_leaves_its_place() -> None:
     site = await Site(max_unauthenticated=1000, handshakes_per_second=1000).listen()
     with dialer("127.9.0.1") as fickle:

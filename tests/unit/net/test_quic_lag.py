@@ -16,6 +16,7 @@ from harness.waiting import until
 
 pytestmark = pytest.mark.slow
 
+
 MiB = 1 << 20
 MIXTURES = [(60, 60, 1000), (1, 200, 1300), (30, 30, 30, 9000), (1, 60, 1000, 1000, 70_000)]
 

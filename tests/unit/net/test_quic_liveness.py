@@ -14,8 +14,6 @@ from harness.costs import LoopClock
 from harness.net.quic_peers import CONTROL, Child, LossyPath, Recorder, Site, child, pair, sites
 from harness.waiting import until
 
-pytestmark = pytest.mark.slow
-
 
 async def connect(site: Site, peer: Child, *, we_dial: bool) -> Recorder:
     """A connection in the distribution phase, dialed by one side or the other."""
@@ -25,6 +23,7 @@ async def connect(site: Site, peer: Child, *, we_dial: bool) -> Recorder:
     return (await site.accepted.get()).start()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("we_dial", [True, False], ids=["dialer", "acceptor"])
 @pytest.mark.parametrize(
     ("busy", "watch_ports"), [(True, 1), (False, 1), (False, 0)], ids=["busy", "idle", "idle without reports"]
@@ -48,6 +47,7 @@ async def test_a_killed_process_is_noticed_within_a_second(we_dial: bool, busy: 
     await site.transport.close()
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(not LINUX, reason="elsewhere, peers on one host never fall silent")
 async def test_idle_peers_on_one_host_exchange_no_packets_where_the_kernel_reports_their_end() -> None:
     """Without such reports they must ask each other for signs of life."""
@@ -66,6 +66,7 @@ async def test_idle_peers_on_one_host_exchange_no_packets_where_the_kernel_repor
     assert asked > 0
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(not LINUX, reason="elsewhere, peers on one host never fall silent")
 async def test_the_first_messages_after_a_silence_are_acknowledged_without_a_timer() -> None:
     """An idle node would have to wake again for each. The turns of the loop take far less than the timer's 25 ms."""
@@ -89,6 +90,7 @@ async def test_the_counters_of_a_connection_outlive_it() -> None:
     assert dialer.connection.stats()["bytes_sent"] > sent
 
 
+@pytest.mark.slow
 async def test_a_peer_that_moves_is_still_watched() -> None:
     site = await Site().listen()
     async with child() as peer:
@@ -103,6 +105,7 @@ async def test_a_peer_that_moves_is_still_watched() -> None:
     await site.transport.close()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("we_dial", [True, False], ids=["dialer", "acceptor"])
 async def test_a_stopped_process_is_not_dead(we_dial: bool) -> None:
     site = await Site().listen()
@@ -120,6 +123,7 @@ async def test_a_stopped_process_is_not_dead(we_dial: bool) -> None:
     await site.transport.close()
 
 
+@pytest.mark.slow
 async def test_a_stopped_process_is_dead_after_the_idle_timeout() -> None:
     site = await Site(idle_timeout_ms=1000).listen()
     async with child() as peer:
@@ -129,6 +133,7 @@ async def test_a_stopped_process_is_dead_after_the_idle_timeout() -> None:
     await site.transport.close()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("we_dial", [True, False], ids=["dialer", "acceptor"])
 async def test_a_blocked_loop_keeps_its_connections_and_gets_its_messages(we_dial: bool) -> None:
     site = await Site(idle_timeout_ms=1000).listen()
@@ -147,6 +152,7 @@ async def test_a_blocked_loop_keeps_its_connections_and_gets_its_messages(we_dia
     await site.transport.close()
 
 
+@pytest.mark.slow
 async def test_without_its_watcher_a_blocked_loop_is_dead() -> None:
     """The opposite of the test above: it shows that the one above can fail."""
 
@@ -158,6 +164,7 @@ async def test_without_its_watcher_a_blocked_loop_is_dead() -> None:
     await site.transport.close()
 
 
+@pytest.mark.slow
 async def test_a_restarted_peer_on_the_same_port_resets_old_connections() -> None:
     site = Site()
     async with child() as first:
@@ -204,6 +211,7 @@ def test_the_end_of_a_connection_is_reported_once(caplog: pytest.LogCaptureFixtu
     assert "internal error" not in caplog.text
 
 
+@pytest.mark.slow
 async def test_a_probe_of_a_dead_peer_fails_and_of_a_live_one_succeeds() -> None:
     site = Site()
     async with child() as peer:

@@ -11,6 +11,7 @@ from harness.net.quic_peers import CONTROL, sites
 
 pytestmark = pytest.mark.slow
 
+
 OUTAGE = 4.0  # seconds; quinn's own probes are then more than that apart
 
 

@@ -117,6 +117,7 @@ async def test_who_opens_more_than_the_peer_allows_waits_for_room() -> None:
             assert (await waiting).id > streams[-1].id
 
 
+@pytest.mark.slow
 def test_streams_and_messages_over_a_path_that_drops_doubles_and_reorders() -> None:
     async def scenario() -> None:
         async with sites() as (left, right):

@@ -12,6 +12,8 @@ from barrel_p2p import Atom, GenServer, call, cast, spawn_monitor
 from barrel_p2p.process.api import receive
 from barrel_p2p.process.runtime import Runtime
 
+pytestmark = pytest.mark.slow
+
 SECONDS = 0.3
 
 

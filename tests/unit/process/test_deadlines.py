@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -45,6 +46,7 @@ class Answer:
             self.result, self.at = result, self.clock.now
 
 
+@pytest.mark.slow
 @given(
     st.lists(
         st.tuples(

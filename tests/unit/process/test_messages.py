@@ -51,6 +51,7 @@ async def test_messages_of_a_sender_arrive_in_order_and_as_they_are(as_process: 
     assert await receive() is thing
 
 
+@pytest.mark.slow
 async def test_others_have_their_turn_while_a_process_searches_a_full_mailbox(as_process: None) -> None:
     turns = 0
 

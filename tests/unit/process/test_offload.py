@@ -24,6 +24,7 @@ from harness.waiting import block_until, until
 
 pytestmark = pytest.mark.slow
 
+
 ENVIRON = os.environ | {"PYTHONPATH": os.pathsep.join(filter(None, sys.path))}
 
 
@@ -214,7 +215,6 @@ def with_own_workers(start_method):
     return root
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("start_method", multiprocessing.get_all_start_methods())
 async def test_a_function_may_start_and_end_processes(as_process, start_method):
     assert await offload(with_own_workers, start_method) == 2

@@ -106,6 +106,7 @@ program = Program()
 """
 
 
+@pytest.mark.slow
 def test_a_process_unwinds_while_the_interpreter_shuts_down() -> None:
     """Nothing can be imported then, and the extension has not met an unusual step before."""
     done = subprocess.run([sys.executable, "-c", AT_THE_END], capture_output=True, text=True, check=True)

@@ -37,6 +37,7 @@ async def in_debug_mode(as_process: None) -> AsyncIterator[None]:
     yield
 
 
+@pytest.mark.slow
 async def test_what_a_thread_sends_wakes_the_receiver_in_order(in_debug_mode: None) -> None:
     me = self_pid()
 

@@ -206,6 +206,7 @@ def test_an_older_entry_of_another_node_under_our_name_leaves_no_dot_in_ours() -
     assert there.merge(told(copy), NOW).refused == {} and there.lookup(DB)
 
 
+@pytest.mark.slow
 def test_two_nodes_of_one_name_do_not_fight_for_ever() -> None:
     one, twin = registry(A), registry(A)
     deltas = one.write(Register(DB, pid(A, 1)), NOW).broadcast
@@ -485,6 +486,7 @@ def test_a_copy_under_way_releases_the_services_that_it_has_sent(here: RegistryS
     assert sys.getrefcount(first) == references
 
 
+@pytest.mark.slow
 def test_any_number_of_services_of_a_former_run_is_removed_at_once() -> None:
     former, there = registry(A), registry(B)
     for number in range(MAX_OVERRULED + 100):

@@ -102,6 +102,7 @@ def test_a_restart_with_a_disk_does_not_go_back() -> None:
     assert clock.now(WALL) > pack(WALL + 60_000_000)
 
 
+@pytest.mark.slow
 @given(st.lists(st.tuples(st.integers(-(2**70), 2**70), st.integers(0, pack(MAX_WALL_MS, MAX_LOGICAL)))))
 def test_stamps_grow_and_stay_in_range_whatever_comes(steps: list[tuple[int, int]]) -> None:
     clock = Clock()

@@ -292,6 +292,7 @@ def test_equal_replicas_exchange_a_few_bytes() -> None:
     assert pair.words == ["agreed"] and pair.bytes < 60  # and the digest before it, as short
 
 
+@pytest.mark.slow
 def test_who_was_away_for_long_is_equal_after_one_round_that_carries_the_difference() -> None:
     mine = filled(A, (0, 20_000, C), (30_000, 30_010, A))
     theirs = filled(B, (0, 20_000, C), (40_000, 40_010, B))
@@ -305,6 +306,7 @@ def test_who_was_away_for_long_is_equal_after_one_round_that_carries_the_differe
     assert pair.words.count("held") == 1 and pair.bytes < 30_000  # all of it would be 1.6 MB
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("empty", [A, B])
 def test_a_newcomer_gets_everything_in_parts_as_the_channel_drains(empty: Atom) -> None:
     states = {A: MapState(A, NOW), B: MapState(B, NOW)}
@@ -321,6 +323,7 @@ def test_a_newcomer_gets_everything_in_parts_as_the_channel_drains(empty: Atom) 
     assert pair.words == ["agreed"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("large", [A, B])
 def test_no_step_digests_all_of_a_large_copy_that_meets_a_small_one(
     large: Atom, monkeypatch: pytest.MonkeyPatch
@@ -355,6 +358,7 @@ def test_a_peer_cannot_want_more_buckets_than_it_was_told_of() -> None:
     assert pair.sides[name].refused == {"bad_digest": 1}
 
 
+@pytest.mark.slow
 def test_large_copies_that_differ_everywhere_are_equal_after_one_round(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(digests, "VERSIONS_PER_MESSAGE", 20)  # so that a round has many more messages than a queue
     one, other = filled(A, (0, 3000, A)), filled(B, (3000, 6000, B))
@@ -443,6 +447,7 @@ def test_dropping_entries_voids_what_an_equal_copy_testifies() -> None:
     assert mine.root() == theirs.root() and len(mine.map) == 10
 
 
+@pytest.mark.slow
 def test_two_maps_that_differ_in_everything_meet() -> None:
     mine, theirs = filled(A, (0, 20_000, A)), filled(B, (20_000, 40_000, B))
     pair = Pair(mine, theirs)
@@ -492,6 +497,7 @@ def test_an_answer_to_a_closed_replica_is_not_taken_by_its_successor() -> None:
     assert value_of(mine.map, "k") == value_of(theirs.map, "k") == 1
 
 
+@pytest.mark.slow
 def test_who_asks_without_reading_is_sent_one_copy() -> None:
     one = replica(A, filled(A, (0, 20_000, A)))
     first = told(one, DirectReceived(B, (Atom("request_sync"), B)))

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from barrel_p2p.replication.version_vector import MAX_WRITERS, VersionVector
 from barrel_p2p.term.types import Atom
 
@@ -63,6 +65,7 @@ def test_names_are_bounded_and_the_longest_silent_go() -> None:
     assert "n9@h" not in left and {f"n{number}@h" for number in range(MAX_WRITERS // 2, MAX_WRITERS + 10)} <= left
 
 
+@pytest.mark.slow
 def test_a_flood_of_names_costs_no_look_at_all_others_for_each() -> None:
     """One message can hold a hundred thousand names. Heard-of times are compared when one is to go: they count."""
 

@@ -2,11 +2,15 @@
 
 from contextlib import closing, suppress
 
+import pytest
+
 from barrel_p2p.disk.database import SqlError
 from barrel_p2p.storage.embedded import schema, versions
 from barrel_p2p.storage.embedded.orders import Restore
 from barrel_p2p.storage.embedded.wire import DAMAGED_COPY, Get, Row, Write
 from harness.storage.table import Table
+
+pytestmark = pytest.mark.slow
 
 KEYS = [b"\x07ann", b"\x07bob", b"\x07cat"]
 VERSION = versions.version(3, 2, 0xBA22E1)

@@ -74,6 +74,7 @@ def draw(rng, depth):
     return rng.choice([union, union, row, (list[kind], [value]), (TypeAliasType("Alias", kind), value)])
 
 
+@pytest.mark.slow
 def test_a_value_never_comes_back_as_another_class(caplog):
     for seed in range(int(os.environ.get("TEST_SEEDS", "500"))):
         kind, value = draw(random.Random(seed), 1 + seed % 3)
@@ -115,6 +116,7 @@ def test_a_tuple_becomes_the_only_named_tuple_of_its_length():
     assert type(converter_for(First | Second | Rival)((7,))) is tuple
 
 
+@pytest.mark.slow
 def test_depth_and_cycles():
     order = None
     for _ in range(2000):

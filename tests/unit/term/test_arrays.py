@@ -88,6 +88,7 @@ def test_bounds_hold_for_arrays() -> None:
     assert shown(numpy.zeros(10**6)) == "<array of float64, shape (1000000,)>"
 
 
+@pytest.mark.slow
 def test_numpy_is_not_loaded_for_a_message() -> None:
     data = CODEC.encode([GRID])
     code = f"""

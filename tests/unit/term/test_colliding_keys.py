@@ -61,6 +61,7 @@ def colliding(request: pytest.FixtureRequest) -> list[Any]:
     return COLLIDING[request.param]()
 
 
+@pytest.mark.slow
 def test_a_map_with_colliding_keys_is_no_dict(colliding: list[Any]) -> None:
     term = decode(map_of(colliding))
     assert type(term) is TermMap

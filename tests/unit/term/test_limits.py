@@ -150,6 +150,7 @@ def compressed(term: bytes, claim: int) -> bytes:
     return b"\x83P" + claim.to_bytes(4, "big") + zlib.compress(term)
 
 
+@pytest.mark.slow
 @codecs
 def test_a_compressed_bomb_is_not_inflated(codec: type[Codec]) -> None:
     term = b"m" + (2**25).to_bytes(4, "big") + bytes(2**25)
@@ -188,6 +189,7 @@ def atoms(names: Iterable[str]) -> bytes:
     return b"\x83l" + len(parts).to_bytes(4, "big") + b"".join(parts) + b"j"
 
 
+@pytest.mark.slow
 def test_atoms_are_kept_within_a_bound_and_no_new_one_is_ever_refused() -> None:
     codec = Codec()
     hot = ["ok", "true", "false", "undefined", "hot"]
@@ -211,6 +213,7 @@ def test_an_atom_is_one_object_while_it_is_kept() -> None:
     assert codec.decode(atoms(["again"])) == [one]
 
 
+@pytest.mark.slow
 def test_a_message_full_of_new_atoms_takes_no_more_than_one_full_of_empty_lists() -> None:
     def cost(data: bytes) -> float:
         codec = Codec()

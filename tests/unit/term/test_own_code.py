@@ -145,6 +145,7 @@ def test_a_new_field_of_an_attrs_class_takes_its_default(release, slots):
     assert CODEC.decode_stored(data) == CODEC.decode(data) == shop.Basket(50)
 
 
+@pytest.mark.slow
 def test_dates_stay_dates_while_the_time_is_frozen():
     clock = {"hour": 1, "minute": 2, "second": 3, "microsecond": (120_000, 3)}
     of_elixir = struct("NaiveDateTime", calendar=ISO, year=2030, month=1, day=1, **clock)

@@ -181,6 +181,7 @@ def test_an_object_that_holds_itself_is_refused():
         CODEC.encode(line)
 
 
+@pytest.mark.slow
 @given(st.dictionaries(st.text(max_size=40), st.none()))
 def test_dicts_keep_their_keys(keys):
     assert sent([keys, keys]) == [keys, keys]

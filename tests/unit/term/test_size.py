@@ -30,6 +30,7 @@ def test_a_term_weighs_what_its_bytes_do(term: Any) -> None:
     assert 1000 <= weigh(term) < 4000
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "term",
     [

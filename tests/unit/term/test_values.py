@@ -168,6 +168,7 @@ anything = st.recursive(
 )
 
 
+@pytest.mark.slow
 @given(anything)
 def test_any_value_arrives(value: Any) -> None:
     assert is_same(sent(value), value)
@@ -227,6 +228,7 @@ FIELDS = [
 HUGE = 1 << 4_000_000
 
 
+@pytest.mark.slow
 @given(
     st.sampled_from(sorted({*values.READERS, *classes.read})),
     st.dictionaries(
@@ -292,6 +294,7 @@ def test_a_newer_version_of_a_class_may_have_more_fields_with_defaults() -> None
     assert PYTHON.decode(ERLANG.encode(struct("Elixir.Test.Order", item=b"tea"))) == Order("tea"), "and bytes for a str"
 
 
+@pytest.mark.slow
 def test_combinations_of_flags_that_python_keeps_are_bounded() -> None:
     many = sendable("test_many")(enum.IntFlag("Many", [f"F{i}" for i in range(20)]))
     arrived = PYTHON.decode(ERLANG.encode([struct("test_many", value=value) for value in range(10_000)]))
@@ -396,6 +399,7 @@ def test_wrong_registrations_are_refused() -> None:
 # --- bounds -----------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_deep_values_fit_a_small_stack() -> None:
     deepest: dict[str, int] = {}
 

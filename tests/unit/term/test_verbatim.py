@@ -52,6 +52,7 @@ def is_same_term(one: Any, other: Any) -> bool:
     return ERLANG.canonical(one) == ERLANG.canonical(other)
 
 
+@pytest.mark.slow
 @pytest.mark.filterwarnings("ignore:Generating overly large repr")
 @settings(max_examples=max(250, settings().max_examples))
 @given(terms_with_structs())

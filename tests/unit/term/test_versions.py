@@ -55,6 +55,7 @@ def test_an_old_node_gets_an_object_and_passes_all_fields_on(release, head, capl
     assert CODEC.decode(fresh) == shop.Cart(count=2)
 
 
+@pytest.mark.slow
 def test_unknown_fields_end_with_their_objects(release, head):
     data = CODEC.encode(release(head + COUNT + TIER).Cart())
     release(head + COUNT)

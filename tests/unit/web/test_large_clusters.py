@@ -19,6 +19,7 @@ NODES = [Atom(f"worker-{number}@h") for number in range(3 * MAX_NODES)]
 DIRECTORY = {"members": len(NODES), "service_count": 0, "services": [], "events": []}
 
 
+@pytest.mark.slow
 def test_a_look_asks_a_limited_number_of_nodes() -> None:
     """In this cluster each node has four neighbours: those beside it in the list."""
     asked: Counter[Atom] = Counter()

@@ -124,6 +124,7 @@ def test_a_name_is_published_by_one_living_node(tmp_path: Path) -> None:
     assert find(first, "alice@127.0.0.1") == [("127.0.0.1", 17002)]
 
 
+@pytest.mark.slow
 def test_the_file_of_a_killed_node_is_replaced(tmp_path: Path) -> None:
     code = (
         "import sys, os; from barrel_p2p.net.discovery.lookup import Discovery\n"

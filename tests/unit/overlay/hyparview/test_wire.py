@@ -176,6 +176,7 @@ terms = st.recursive(
 )
 
 
+@pytest.mark.slow
 @given(terms | st.builds(lambda body: from_alice(*body), st.lists(terms, max_size=5)))
 def test_no_term_raises_an_exception(term: Any) -> None:
     wire = HyParViewWire(BOB)

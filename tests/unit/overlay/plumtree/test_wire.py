@@ -80,6 +80,7 @@ leaves |= st.sampled_from([*map(Atom, ("gossip", "ihave", "graft", "prune", "$ba
 terms = st.recursive(leaves, lambda inner: st.lists(inner, max_size=5) | st.lists(inner, max_size=5).map(tuple))
 
 
+@pytest.mark.slow
 @given(terms | st.builds(lambda body: from_alice(*body), st.lists(terms, max_size=5)))
 def test_no_term_raises_an_exception(term: Any) -> None:
     wire = PlumtreeWire(BOB)

@@ -1,0 +1,37 @@
+"""What ``make test`` selects."""
+
+import re
+
+import pytest
+
+from harness.paths import ROOT
+from harness.stages import SLOW_FILE
+from harness.tiers import pattern_for
+
+
+def test_each_feature_of_the_readme_has_a_quick_test_on_real_nodes():
+    """A feature has the name of the page that the README's lists link to."""
+    features, _, _ = (ROOT / "README.md").read_text().partition("## Limits")
+    items = "".join(re.findall(r"^- .*", features, re.MULTILINE))
+    pages = set(re.findall(r"([\w-]+)\.md", items))
+    assert "pools" in pages
+    files = [file.read_bytes() for folder in ("cluster", "interop") for file in ROOT.glob(f"tests/{folder}/**/*.py")]
+    quick = b"".join(file for file in files if b"mark.smoke" in file and not SLOW_FILE.search(file)).decode()
+    shown = set(re.findall(r"[\w-]+", " ".join(re.findall(r"mark\.smoke\((.*)\)", quick))))
+    assert (pages | {"entities", "erlang-cluster", "kill", "partition", "migration"}) - shown == set()
+
+
+@pytest.mark.parametrize(
+    ("feature", "test", "is_selected"),
+    [
+        ("pools", "tests/unit/pools/test_picker.py", True),
+        ("pools", "tests/workloads/test_pool_rush.py", True),
+        ("pool", "tests/cluster/registry/test_pools.py", True),
+        ("entities", "test_an_entity_moves", True),
+        ("processes", "tests/unit/process/test_links.py", True),
+        ("process", "tests/guarantees/test_processes.py", True),
+        ("maps", "test_port_mapper.py", False),
+    ],
+)
+def test_a_feature_is_a_word_in_the_singular_or_plural(feature, test, is_selected):
+    assert bool(pattern_for(feature).search(test)) == is_selected
