@@ -315,7 +315,7 @@ rust/target/.c-libraries:  # They need no Python package, so they compile while 
 
 $(VENV)/.built: $(RUST) THIRD-PARTY-NOTICES | $(VENV)/.core rust/target/.c-libraries
 	@rm -f $(VENV)/.optimized
-	@MAKEFLAGS= $(BIN)/maturin develop --profile quick --locked
+	@MAKEFLAGS= PIP_QUIET=1 $(BIN)/maturin develop --profile quick --locked
 	@touch $@
 
 $(VENV)/.compiled: | $(VENV)/.test  # else all workers would compile the same tests at the same time
