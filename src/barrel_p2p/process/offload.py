@@ -43,8 +43,9 @@ async def offload(function: Callable[..., Result], /, *args: Any, node: HasRunti
     if runtime.workers is None:
         runtime.workers = Workers(runtime.worker_count)
     job = Job(runtime.workers, function, args)
+    variables = runtime.fresh_variables()  # pickling runs the program's code
     try:
-        result: Result = await asyncio.wrap_future(runtime.workers.threads.submit(job.run))
+        result: Result = await asyncio.wrap_future(runtime.workers.threads.submit(variables.run, job.run))
         return result
     except asyncio.CancelledError:
         job.cancel()
