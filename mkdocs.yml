@@ -162,6 +162,7 @@ nav:
       - Congestion control: internals/congestion.md
       - The fast path: internals/fast-path.md
       - The codec: internals/codec.md
+      - Compact payloads: internals/compact.md
       - The simulator: internals/simulator.md
       - Replicated state: internals/crdt.md
       - The roster and saved states: internals/roster.md

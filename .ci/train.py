@@ -65,6 +65,14 @@ class Order:
     lines: list[Line]
 
 
+@dataclass(kw_only=True)
+class Receipt:
+    """It is made from a dict of its fields, as a pydantic model is."""
+
+    item: str
+    count: int
+
+
 def orders(count: int) -> list[Order]:
     zones = [datetime.UTC, datetime.UTC, None, datetime.timezone(datetime.timedelta(hours=2))]
     made = []
@@ -79,6 +87,10 @@ class Shop(GenServer):
     @method
     async def check(self, orders: list[Order]) -> list[Order]:
         return orders
+
+    @method
+    async def file(self, documents: list[Any]) -> list[Any]:
+        return documents
 
 
 class Server(GenServer):
@@ -136,8 +148,13 @@ async def pour(node: Node, peer: str, times: int) -> None:
 
 
 async def trade(shop: Shop, times: int) -> None:
-    for batch in [orders(1)] * times + [orders(500)] * (times // 20):
+    """Between nodes, these payloads are compact."""
+    documents = [RECORD | {"user": {"id": 2**40, "text": "tea " * 20}}] * 500
+    receipts = [Receipt(item="tea", count=2)] * 500
+    for batch in [orders(1)] * times + [orders(500)] * (times // 4):
         await shop.check(batch)
+    for plain in [documents, receipts] * (times // 4) + [documents * 10] * (times // 100):
+        await shop.file(plain)
 
 
 async def share(*nodes: Node) -> None:
@@ -199,6 +216,7 @@ def code() -> None:
         for _ in range(100):
             codec.decode(codec.encode(term))
     for term in [[RECORD] * 200, orders(100)] * 50:
+        codec.decode(codec.encode(term))  # ordinary terms, as for a saved state
         codec.weigh(Isolation(codec, None).copy(term))
     for _ in range(20_000):
         codec.decode(codec.encode((Atom("ok"), 7, b"value")))

@@ -28,14 +28,21 @@ from typing import Any
 
 HERE = Path(__file__).parent
 VECTORS = HERE.parents[1] / "tests/vectors"
-TARGETS = ("term", "frames", "fragments", "atoms", "preamble")
+TARGETS = ("term", "compact", "frames", "fragments", "atoms", "preamble")
 # The flags behind clang's -fsanitize=fuzzer, which rustc's LLVM has too. Safe Rust needs no sanitizer of memory.
 COVERAGE = "-Cpasses=sancov-module -Ccodegen-units=1 --cfg=fuzzing " + " ".join(
     f"-Cllvm-args=-sanitizer-coverage-{what}"
     for what in ("level=4", "inline-8bit-counters", "pc-table", "trace-compares")
 )
 # Inputs for some ten seconds of each target.
-QUICK = {"term": 1_000_000, "frames": 250_000, "fragments": 40_000, "atoms": 400_000, "preamble": 400_000}
+QUICK = {
+    "term": 1_000_000,
+    "compact": 300_000,
+    "frames": 250_000,
+    "fragments": 40_000,
+    "atoms": 400_000,
+    "preamble": 400_000,
+}
 LIMITS = ("-max_len=8192", "-timeout=10", "-rss_limit_mb=1024", "-print_final_stats=1")
 
 
@@ -136,6 +143,9 @@ def seeds(target: str) -> Iterator[bytes]:
                 yield b"\0" + term
                 yield b"\0" + term[1:]
                 yield b"\4" + term[1:].replace(b"w\2ok", b"R\0")
+        case "compact":
+            for term, abbreviation in zip(terms, itertools.cycle(abbreviations())):
+                yield b"\0h\2" + abbreviation + term[1:]
         case "frames":
             for one, two in itertools.pairwise(terms):
                 yield b"\1\7" + frame(b"\x83D\0" + one[1:] + two[1:])
@@ -153,6 +163,20 @@ def seeds(target: str) -> Iterator[bytes]:
         case "preamble":
             for stream in (b"\4echoabc", b"\0\4echo", b"\377" + b"x" * 300, b"\4ech"):
                 yield b"\7" + stream
+
+
+def abbreviations() -> list[bytes]:
+    """Terms with each tag of ``docs/internals/compact.md``."""
+    date = 2026 << 9 | 2 << 5 | 28
+    moment = (date << 37).to_bytes(8)
+    return [
+        b"h\2\x85\xa3tea",
+        b"h\2\x89" + bytes(16) + b"\x8a\xfe\x81\7",
+        b"h\3\x8b" + date.to_bytes(3) + b"\x8c" + moment + b"\x8d" + moment,
+        b"h\2\x8f\1\1ab" + bytes(8) + moment + b"\x8e\0" + moment,
+        b"\x90\2R\0M\0\0\0\1\x08a\xc0jj\x92\xc0",
+        b"\x91\3w\x0a__struct__w\1Aw\1a\xc0j",
+    ]
 
 
 def real_terms() -> set[bytes]:

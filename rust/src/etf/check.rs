@@ -1,6 +1,7 @@
 //! A builder that builds nothing: it only checks that the bytes are a term.
 
 use super::builder::{Builder, RawRecord, RawReference};
+use super::compact::Leaf;
 use super::{Fail, Fault, MAX_ATOM_CHARS};
 
 /// Checks everything that needs no memory. Builders that hold the keys of maps find the duplicate ones.
@@ -89,6 +90,12 @@ impl Builder for Check {
         Ok(())
     }
     fn record(&mut self, _: RawRecord<Self>) -> Result<(), Fail> {
+        Ok(())
+    }
+    fn kept(&mut self, _: usize, _: usize) -> Result<(), Fail> {
+        Ok(())
+    }
+    fn leaf(&mut self, _: Leaf, _: usize) -> Result<(), Fail> {
         Ok(())
     }
     fn map_begin(&mut self, n: usize) -> Result<(), Fail> {

@@ -18,6 +18,7 @@ from collections import deque
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from contextvars import copy_context
 from functools import partial
 from math import inf
 from time import perf_counter
@@ -73,7 +74,17 @@ class Scheduler:
     Services queue their own lengthy work here as well. If each had a slice in every turn, all peers would wait longer.
     """
 
-    __slots__ = ("_gave_way", "_last", "_mixed_until", "_queue", "_thread", "_waits_since", "loop", "quick")
+    __slots__ = (
+        "_gave_way",
+        "_last",
+        "_mixed_until",
+        "_queue",
+        "_thread",
+        "_variables",
+        "_waits_since",
+        "loop",
+        "quick",
+    )
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self.loop = loop
@@ -84,6 +95,7 @@ class Scheduler:
         self._waits_since = 0.0  # the first work in the queue
         self._gave_way = False
         self._thread: ThreadPoolExecutor | None = None
+        self._variables = copy_context()  # of the node's start; decoding runs the program's validators
 
     def add(self, inbox: Inbox) -> None:
         """Handle what is in the inbox. The first slice comes at once if no other peer sends anything."""
@@ -152,7 +164,7 @@ class Scheduler:
         if self._thread is None:
             self._thread = ThreadPoolExecutor(1, "barrel-decode")
         try:
-            future = self._thread.submit(decode)
+            future = self._thread.submit(self._variables.copy().run, decode)
         except RuntimeError:  # the main thread has ended, or the process may start no more threads
             self._thread = None  # it may have queued the work, which must not run later
             return False

@@ -25,7 +25,7 @@ from typing import Any, Final, Literal
 
 from barrel_p2p.support.once_log import OnceLog
 from barrel_p2p.term import annotation_plans, models, objects, stored, unknown_fields
-from barrel_p2p.term.annotation_plans import Plan, Step, Unplanned
+from barrel_p2p.term.annotation_plans import Plan, Step, Steps, Unplanned
 from barrel_p2p.term.hints import alternatives, annotations_of, field_hints
 from barrel_p2p.term.hints import hints_of as hints_of
 
@@ -108,7 +108,7 @@ class _Form:
             pass
         return self.run(value)[0]
 
-    def _step_for(self, kind: type) -> Step | None:
+    def _step_for(self, kind: type) -> Step | Steps | None:
         """What ``run`` does with each value of a class. None if that depends on the value."""
         if kind in self.settled or kind is NoneType:
             return annotation_plans.keep
@@ -193,7 +193,7 @@ class _Member:
     def parts(self) -> list[_Form]:
         return [_form(each) for each in self.arguments if self.search and each is not ...]
 
-    def step_for(self, kind: Any) -> Step | None:
+    def step_for(self, kind: Any) -> Step | Steps | None:
         """What ``convert`` does with each value of a class. None if that depends on the value."""
         if issubclass(self.kind, enum.Enum):
             return self._step_for_member(kind)
@@ -207,14 +207,14 @@ class _Member:
             return self._step_for_collection(kind)
         return None
 
-    def _step_for_member(self, kind: type) -> Step | None:
+    def _step_for_member(self, kind: type) -> Step | Steps | None:
         if kind is self.kind:
             return annotation_plans.keep
         if kind in (str, int) and not issubclass(self.kind, enum.Flag):
             return annotation_plans.for_members(self.kind)
         return None
 
-    def _step_for_dict(self) -> Step | None:
+    def _step_for_dict(self) -> Step | Steps | None:
         if self.search == self._typed_dict:
             return annotation_plans.for_fields(dict, self._plans_of(self.kind, self._forms_of(self.kind)))
         if self.search != self._mapping or self.rebuilds or len(self.parts) != 2:
@@ -222,7 +222,7 @@ class _Member:
         keys, values = self.parts
         return None if keys.converts else annotation_plans.for_values(values.plan)
 
-    def _step_for_collection(self, kind: type) -> Step | None:
+    def _step_for_collection(self, kind: type) -> Step | Steps | None:
         if self.search == self._named_tuple and kind is tuple:
             names = self.kind._fields
             plans = {names.index(name): plan for name, plan in self._plans_of(self.kind, names).items()}

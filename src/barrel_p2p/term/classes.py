@@ -12,7 +12,6 @@ import enum
 import functools
 import inspect
 import logging
-import sys
 from collections.abc import Callable, Mapping
 from typing import Any, Final, TypeVar
 
@@ -21,7 +20,7 @@ import msgspec
 from barrel_p2p._native import holds_only
 from barrel_p2p.errors import ConfigError
 from barrel_p2p.support.attributes import slots_of
-from barrel_p2p.term import changes, models, plain_classes, versions
+from barrel_p2p.term import attrs_classes, changes, models, plain_classes, versions
 from barrel_p2p.term.hints import signature_of, text_fields
 from barrel_p2p.term.texts import as_text
 from barrel_p2p.term.types import STRUCT, Atom
@@ -124,15 +123,39 @@ def register_parts() -> None:
             continue
         for kind in parts:
             name = Atom(plain_classes.name_of(kind))
-            if kind not in written and name not in holders:
+            if kind not in written and (name not in holders or _replaces(kind, holders[name])):
                 _enter(name, kind, *conversion(kind))
         with contextlib.suppress(ValueError):  # the node of another thread was faster
             _unsearched.remove(outer)
 
 
+def _replaces(kind: type, former: type) -> bool:
+    """Whether a reload of their module has put one class in the place of another."""
+    name = plain_classes.name_of(former)
+    return plain_classes.find(name) is kind and former not in own_loads
+
+
 def find(name: str) -> type | None:
     """The class that a struct names: a registered one, or else one that the program has imported."""
     return holders.get(name) or plain_classes.find(name)
+
+
+def with_names(struct: dict[Any, Any], none_atom: str) -> dict[Any, Any]:
+    """The struct of an object, with atoms for the names of fields and members that were read as constants."""
+    has_constant_key = None in struct or True in struct or False in struct
+    if not has_constant_key and not _is_constant(struct.get(NAME, "")):
+        return struct
+    atoms = {None: Atom(none_atom), True: Atom("true"), False: Atom("false")}
+    named = {atoms[key] if _is_constant(key) else key: part for key, part in struct.items()}
+    kind, member = find(struct[STRUCT]), struct.get(NAME, "")
+    members = kind.__members__ if kind and issubclass(kind, enum.Enum) and kind not in own_loads else ()
+    if _is_constant(member) and atoms[member] in members:
+        named[NAME] = atoms[member]
+    return named
+
+
+def _is_constant(term: Any) -> bool:
+    return term is None or type(term) is bool
 
 
 def has_late_fields(kind: type) -> bool:
@@ -269,7 +292,8 @@ def _dataclass(kind: Any) -> tuple[Dump, Load]:
         raise ConfigError(f"{kind.__qualname__} needs {required[0].name!r}, which is no field: give dump and load")
 
     def dump(value: Any) -> dict[str, Any]:
-        return {name: getattr(value, name) for name in fields}
+        # IPython's autoreload gives an existing class other fields.
+        return {field.name: getattr(value, field.name) for field in dataclasses.fields(kind)}
 
     def load(attributes: dict[str, Any]) -> Any:
         _decode_texts(attributes, texts)
@@ -346,13 +370,17 @@ def is_ordinary(kind: Any) -> bool:
 
 def _ordinary(kind: type) -> tuple[Dump, Load]:
     members = inspect.getmembers_static(kind)
-    slots = slots_of(kind)
+    unsent = {ORIGINAL_CLASS, *attrs_classes.cached_properties(kind)}
+    slots = [name for name in slots_of(kind) if name not in unsent]
     methods = {name for name, member in members if callable(member) or isinstance(member, (property, staticmethod))}
 
     def dump(value: Any) -> dict[str, Any]:
         filled = {name: getattr(value, name) for name in slots if hasattr(value, name)}
         attributes = filled | getattr(value, "__dict__", {})
-        attributes.pop(ORIGINAL_CLASS, None)
+        for name in unsent:
+            attributes.pop(name, None)
+        if attrs_classes.CACHED_HASH in attributes:
+            attributes[attrs_classes.CACHED_HASH] = None
         return attributes
 
     def load(attributes: dict[str, Any]) -> Any:
@@ -361,26 +389,7 @@ def _ordinary(kind: type) -> tuple[Dump, Load]:
             if name.startswith("__") or name in methods:
                 raise ValueError(f"{name!r} is no attribute of its objects")
             object.__setattr__(value, name, part)
-        for field in getattr(kind, "__attrs_attrs__", ()):
-            if field.name not in attributes:
-                _set_default(value, field)
+        attrs_classes.complete(value, attributes)
         return value
 
     return dump, load
-
-
-def _set_default(value: Any, field: Any) -> None:
-    """Give a field of an attrs class its default, if it has one, as the ``__init__`` of attrs does."""
-    attr = sys.modules["attr"]
-    default = field.default
-    if default is attr.NOTHING:
-        return
-    if isinstance(default, attr.Factory):
-        default = default.factory(value) if default.takes_self else default.factory()
-    converter = field.converter
-    if hasattr(converter, "takes_field"):  # an ``attrs.Converter``
-        context = [value] * converter.takes_self + [field] * converter.takes_field
-        default = converter.converter(default, *context)
-    elif converter is not None:
-        default = converter(default)
-    object.__setattr__(value, field.name, default)

@@ -67,8 +67,11 @@ def time_out(value: time, exact: bool) -> Struct:
 
 def datetime_out(value: datetime, exact: bool) -> Struct:
     """A ``NaiveDateTime`` or, with a time zone, a ``DateTime``. Elixir knows UTC by the name ``Etc/UTC``."""
-    fields = date_out(value, exact) | time_out(value.time(), exact)
-    zone = zone_parts(value)
+    return struct_in_zone(value, zone_parts(value))
+
+
+def struct_in_zone(value: datetime, zone: ZoneParts | None) -> Struct:
+    fields = date_out(value, True) | time_out(value.time(), True)
     if zone is None:
         return fields | {STRUCT: NAIVE}
     return fields | {STRUCT: DATETIME} | dict(zip(_ZONE_KEYS, zone, strict=True))

@@ -87,10 +87,11 @@ def outgoing(value: Any, exact: bool, for_keys: bool = False) -> Any:
     raise EncodeError(f"{_name(kind)} has no Erlang form")
 
 
-def incoming(struct: dict[Any, Any], exact: bool, keep: bool) -> Any:
+def incoming(struct: dict[Any, Any], exact: bool, keep: bool, none_atom: str = "undefined") -> Any:
     """The value of a struct. A struct that stands for no value stays as it is.
 
     With ``exact``, the writer was a node of this library. With ``keep``, only a stored object is rebuilt.
+    ``none_atom`` is the atom that the codec has read as None.
 
     Raises:
         DecodeError: it is a stored object that can't be rebuilt.
@@ -107,7 +108,7 @@ def incoming(struct: dict[Any, Any], exact: bool, keep: bool) -> Any:
             reading.postponed = True
             return struct
         if reading.was_object(name):
-            return stored.rebuild(name, struct, reading)
+            return stored.rebuild(name, classes.with_names(struct, none_atom), reading)
     if keep:
         return struct
     try:
@@ -125,6 +126,7 @@ def incoming(struct: dict[Any, Any], exact: bool, keep: bool) -> Any:
         if kind is None:
             _tell_missing(name)
             return struct
+        struct = classes.with_names(struct, none_atom)
         return (classes.read.get(name) or classes.of_plain_data(kind)[1])(struct)
     except MemoryError:
         raise
@@ -233,6 +235,11 @@ def frozen(key: Any) -> Any:
 
 
 # --- dates and times --------------------------------------------------------------------------------------------------
+
+
+def zoned_in(moment: datetime, zone: times.ZoneParts) -> Any:
+    """The value of an abbreviated ``DateTime`` whose zone has other parts on this machine."""
+    return incoming(times.struct_in_zone(moment, zone), exact=True, keep=False)
 
 
 def _verbatim(read: classes.Reader) -> classes.Reader:

@@ -78,6 +78,7 @@ class Malice:
         self._rng = Random(cluster.rng.getrandbits(64))
         self._heard: dict[tuple[Atom | None, str], deque[tuple[Atom | Pid, Any]]] = {}
         self._codec = Codec()
+        self._payloads = Codec(exact_empty_str=True).with_compact_payloads()
         self._bender = Bender(
             self._rng,
             member.name,
@@ -133,7 +134,7 @@ class Malice:
             return
         control, end = self._codec.decode_prefix(data)
         if control[0] in (Op.REG_SEND, Op.SEND, Op.SEND_SENDER):
-            to, term = control[-1], self._codec.decode_prefix(data, end)[0]
+            to, term = control[-1], self._payloads.decode_payload(data[end:])
             key = (None, type(term).__name__) if isinstance(to, Pid) else (to, _kind(term))
             kept = self._heard.setdefault(key, deque(maxlen=HEARD))
             if len(kept) < HEARD or self._rng.random() < 0.01:

@@ -81,7 +81,7 @@ class Interrupter:
 
 
 @pytest.mark.parametrize("place", ["decoding", "delivery"])
-@pytest.mark.parametrize("ballast", [b"", bytes(30_000), [0.5] * 20_000], ids=["at once", "in slices", "in a thread"])
+@pytest.mark.parametrize("ballast", [b"", bytes(30_000), [0.5] * 40_000], ids=["at once", "in slices", "in a thread"])
 def test_a_caught_interrupt_closes_the_connection_whose_messages_it_has_cost(tmp_path, carrier, place, ballast):
     async def story():
         async with new_cluster(tmp_path) as cluster:
@@ -156,7 +156,7 @@ async def story():
     started.set()
     while threading.main_thread().is_alive():
         await asyncio.sleep(0.01)
-    print(len(await call(ECHO, [0.5] * 20_000, timeout=30)))
+    print(len(await call(ECHO, [0.5] * 40_000, timeout=30)))
 
 started = threading.Event()
 threading.Thread(target=asyncio.run, args=(main(story),)).start()
@@ -165,7 +165,7 @@ started.wait()
 
 
 def test_a_node_connects_and_reads_heavy_messages_after_the_main_thread_has_ended(tmp_path):
-    assert output_of(AFTER_THE_MAIN_THREAD, tmp_path) == "20000"
+    assert output_of(AFTER_THE_MAIN_THREAD, tmp_path) == "40000"
 
 
 FILES_AFTER_THE_MAIN_THREAD = """

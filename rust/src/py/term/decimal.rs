@@ -48,3 +48,46 @@ impl Decimal {
         text
     }
 }
+
+/// `Decimal::text` for a coefficient of 64 bits, without an allocation. It is written from its end.
+pub struct ShortText {
+    bytes: [u8; Self::LONGEST],
+    start: usize,
+}
+
+impl ShortText {
+    const LONGEST: usize = "-18446744073709551615E-128".len();
+
+    pub fn new(is_negative: bool, coefficient: u64, exponent: i8) -> Self {
+        let mut text = ShortText {
+            bytes: [0; Self::LONGEST],
+            start: Self::LONGEST,
+        };
+        text.prepend_number(exponent < 0, exponent.unsigned_abs().into());
+        text.prepend(b'E');
+        text.prepend_number(is_negative, coefficient);
+        text
+    }
+
+    pub fn as_bytes(&self) -> &[u8] {
+        &self.bytes[self.start..]
+    }
+
+    fn prepend_number(&mut self, is_negative: bool, mut magnitude: u64) {
+        loop {
+            self.prepend(b'0' + (magnitude % 10) as u8);
+            magnitude /= 10;
+            if magnitude == 0 {
+                break;
+            }
+        }
+        if is_negative {
+            self.prepend(b'-');
+        }
+    }
+
+    fn prepend(&mut self, byte: u8) {
+        self.start -= 1;
+        self.bytes[self.start] = byte;
+    }
+}

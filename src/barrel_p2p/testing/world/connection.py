@@ -107,7 +107,8 @@ class SimulatedConnection(Connection):
 
     def start_dist(self, agreed: Negotiated, received: bytes = b"") -> None:
         codec = self._options.codec(exact_empty_str=agreed.python_peer)
-        self._codec = codec if agreed.native_records else codec.without_native_records()
+        codec = codec if agreed.native_records else codec.without_native_records()
+        self._codec = codec.with_compact_payloads() if agreed.compact else codec
         self._max_frame = agreed.max_frame
 
     # --- sending ------------------------------------------------------------------------------------------------------
@@ -145,9 +146,9 @@ class SimulatedConnection(Connection):
         limit = self._user_limit
         if type(message) is ServiceMessage:
             limit, message = self._service_limit, message.message
-        if message is not NO_MESSAGE:
-            data += self._codec.encode(message)
-        limit.check(HEADER + len(data))
+        payload, ordinary_size = (b"", 0) if message is NO_MESSAGE else self._codec.encode_payload(message)
+        limit.check(HEADER + len(data) + ordinary_size)
+        data += payload
         if self._links.tap is not None:
             self._links.tap(self._link.source.name, self._link.target.name, data)
         return data
@@ -251,7 +252,7 @@ class SimulatedConnection(Connection):
     def _decode(self, codec: Codec, data: bytes) -> None:
         try:
             control, end = codec.decode_prefix(data)
-            message = NO_MESSAGE if end == len(data) else codec.decode_prefix(data, end)[0]
+            message = NO_MESSAGE if end == len(data) else codec.decode_payload(data[end:])
         except DecodeError as error:
             self.broke_rule(str(error))
         else:
