@@ -145,9 +145,11 @@ class HandshakeError(_ConnectError):
 class ExitReason(BarrelError):
     """A process has ended. Raised within a process, it ends that process. ``reason`` is the Erlang exit reason."""
 
+    reason: Any
+
     def __init__(self, reason: Any, message: str | None = None) -> None:
         super().__init__(message if message is not None else f"exit: {reason_text(reason)}")
-        self.reason = reason
+        object.__setattr__(self, "reason", reason)  # A program's subclass may be frozen.
 
     @property
     def exit_term(self) -> Any:
@@ -171,11 +173,12 @@ class CallError(ExitReason):
     ``gen_server:call`` does.
     """
 
+    call: Any
     _unsent_because: str | None = None  # for a caller that repeats its call, and may have sent it before
 
     def __init__(self, reason: Any, message: str | None = None, *, call: Any = None) -> None:
         super().__init__(reason, message)
-        self.call = call
+        object.__setattr__(self, "call", call)
 
     @classmethod
     def _unsent(cls, reason: Any, what: str, why: str, *, call: Any = None) -> Self:

@@ -18,7 +18,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
+from contextlib import AbstractContextManager, ExitStack, nullcontext
 from functools import partial
 from typing import Any
 
@@ -28,6 +28,7 @@ from barrel_p2p import CallInfo, ConfigError, Exit, Node, Stop
 from barrel_p2p.distribution.remote.trace_token import Headers
 from barrel_p2p.process.reasons import is_orderly, ungrouped
 from barrel_p2p.process.traced import Within
+from barrel_p2p.support.blocks import contextmanager
 from barrel_p2p.support.version import __version__
 
 log = logging.getLogger("barrel_p2p.tracing")

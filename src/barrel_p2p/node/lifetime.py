@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AsyncExitStack
 
 from barrel_p2p.process.current import current
 from barrel_p2p.process.process import Process
+from barrel_p2p.support.blocks import asynccontextmanager
 
 
 class Lifetime:

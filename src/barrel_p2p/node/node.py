@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
-from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, contextmanager
+from contextlib import AbstractAsyncContextManager, AsyncExitStack
 from pathlib import Path
 from types import ModuleType, TracebackType
 from typing import TYPE_CHECKING, Any, Final, Unpack
@@ -60,6 +60,7 @@ from barrel_p2p.registry.api import Registry
 from barrel_p2p.replication.service import Replication
 from barrel_p2p.replication.user_replica import Replica, StateT
 from barrel_p2p.streams.service import Streams
+from barrel_p2p.support.blocks import asynccontextmanager, contextmanager
 from barrel_p2p.support.platform.forks import reenter_task
 from barrel_p2p.support.private_frames import private_frames
 from barrel_p2p.support.tasks import cleanup_scope

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterator
-from contextlib import contextmanager
 
 from barrel_p2p.process.current import current
 from barrel_p2p.process.process import Process
 from barrel_p2p.process.reasons import SHUTDOWN
 from barrel_p2p.process.runtime import Block, Runtime
+from barrel_p2p.support.blocks import contextmanager
 from barrel_p2p.term.types import Pid
 
 

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Iterator
-from contextlib import asynccontextmanager, contextmanager
+
+from barrel_p2p.support.blocks import asynccontextmanager, contextmanager
 
 
 class StartLimits:

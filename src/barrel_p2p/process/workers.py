@@ -212,8 +212,8 @@ def _answer(job: bytes) -> bytes:
 def _failure(error: Exception) -> bytes:
     trace = error.__traceback__.tb_next if error.__traceback__ is not None else None  # without our own frame
     note = "in the worker:\n" + "".join(traceback.format_exception(type(error), error, trace)).rstrip()
-    error.add_note(note)
     try:
+        error.add_note(note)  # A frozen exception takes none, and pickle can't load it either.
         answer = _pickled((False, error))
         pickle.loads(answer)  # an exception with arguments of its own may fail only here
     except Exception:

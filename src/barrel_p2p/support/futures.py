@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterator
-from contextlib import contextmanager
 from typing import Any, TypeVar
+
+from barrel_p2p.support.blocks import contextmanager
 
 T = TypeVar("T")
 

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Iterator
-from contextlib import contextmanager
+
+from barrel_p2p.support.blocks import contextmanager
 
 
 @contextmanager

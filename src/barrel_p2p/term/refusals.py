@@ -7,6 +7,7 @@ Erlang gets ``{error, Reason}``, and a Python node gets a struct with the reason
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from types import MemberDescriptorType
 from typing import Any, Final
 
 from barrel_p2p.errors import Refused
@@ -26,7 +27,8 @@ def with_class(refusal: Refused, is_term: Callable[[Any], bool]) -> Any:
     if type(refusal) is Refused:
         return refusal
     names = [name_of(kind) for kind in type(refusal).__mro__ if issubclass(kind, Refused) and kind is not Refused]
-    attributes = {name: part for name, part in vars(refusal).items() if name not in (REASON, "call") and is_term(part)}
+    own = _attributes_of(refusal)
+    attributes = {name: part for name, part in own.items() if name not in (REASON, "call") and is_term(part)}
     return {STRUCT: REFUSED, REASON: refusal.reason, CLASSES: names, ATTRIBUTES: attributes}
 
 
@@ -38,8 +40,9 @@ def refused_in(struct: dict[Any, Any]) -> Any:
     kind = next((known[name] for name in struct[CLASSES] if name in known), Refused)
     refusal = copy_as(kind, Refused(struct[REASON]))
     for name, part in struct[ATTRIBUTES].items():
-        if type(name) is str and not name.startswith("__") and not callable(getattr(kind, name, None)):
-            vars(refusal).setdefault(name, part)
+        is_attribute = type(name) is str and not name.startswith("__") and not callable(getattr(kind, name, None))
+        if is_attribute and name not in (REASON, "call"):
+            _fill(refusal, name, part)
     return refusal
 
 
@@ -49,9 +52,25 @@ def copy_as(kind: type[Refused], original: Refused) -> Refused:
     while builtin.__module__ != "builtins":  # only ``OSError`` can allocate an object that is also an ``OSError``
         builtin = builtin.__base__
     refusal: Refused = builtin.__new__(kind, *original.args)
-    refusal.args = original.args
-    vars(refusal).update(vars(original))
+    object.__setattr__(refusal, "args", original.args)
+    for name, part in _attributes_of(original).items():
+        _fill(refusal, name, part)
     return refusal
+
+
+def _attributes_of(refusal: Refused) -> dict[str, Any]:
+    match object.__getstate__(refusal):
+        case (_, dict(slots)):
+            return vars(refusal) | slots
+    return vars(refusal)
+
+
+def _fill(refusal: Refused, name: str, part: Any) -> None:
+    """Give a new refusal an attribute. Its class may be frozen, and may have slots."""
+    if isinstance(getattr(type(refusal), name, None), MemberDescriptorType):
+        object.__setattr__(refusal, name, part)
+    else:
+        vars(refusal)[name] = part
 
 
 def _subclasses(base: type[Refused]) -> Iterator[type[Refused]]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import dataclasses
 from collections import Counter
 from collections.abc import Callable, Collection, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from functools import partial
 from random import Random
 from typing import Any, Final
@@ -23,6 +23,7 @@ from barrel_p2p.overlay.plumtree import events as tree
 from barrel_p2p.overlay.plumtree.machine import Plumtree
 from barrel_p2p.overlay.service import Overlay
 from barrel_p2p.replication.service import Replication
+from barrel_p2p.support.blocks import contextmanager
 from barrel_p2p.term.codec import encode
 from barrel_p2p.term.types import Atom, Pid
 from barrel_p2p.testing import bounds

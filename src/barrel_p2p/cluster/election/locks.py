@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import AsyncIterator, Callable, Hashable
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AsyncExitStack
 from functools import partial
 from math import inf
 from typing import Any
@@ -23,6 +23,7 @@ from barrel_p2p.membership.service import Membership
 from barrel_p2p.process.current import caller_in
 from barrel_p2p.process.reasons import TIMEOUT
 from barrel_p2p.process.stacks import stack_text
+from barrel_p2p.support.blocks import asynccontextmanager
 from barrel_p2p.support.clock import Timers
 from barrel_p2p.support.once_log import OnceLog
 from barrel_p2p.support.shown import Shown

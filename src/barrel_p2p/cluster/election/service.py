@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Hashable, Iterator, Mapping, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from typing import Any, Final
 
 from msgspec import Struct
@@ -25,6 +25,7 @@ from barrel_p2p.overlay.service import Overlay
 from barrel_p2p.process.process import Process
 from barrel_p2p.process.signals import Monitor
 from barrel_p2p.replication.service import Replication
+from barrel_p2p.support.blocks import contextmanager
 from barrel_p2p.support.clock import Timers
 from barrel_p2p.support.shown import Shown
 from barrel_p2p.term.keys import term_key

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterable
-from contextlib import aclosing, asynccontextmanager, closing
+from contextlib import aclosing, closing
 from itertools import islice
 from pathlib import Path
 from typing import Any, BinaryIO, TypeVar
@@ -16,6 +16,7 @@ from barrel_p2p.entities.admin.service import AT_ONCE, StateAdmin
 from barrel_p2p.entities.keys import LAYOUT_ROW
 from barrel_p2p.entities.record.record import Reminder, decode
 from barrel_p2p.errors import ConfigError
+from barrel_p2p.support.blocks import asynccontextmanager
 from barrel_p2p.support.slices import batched
 
 Result = TypeVar("Result")

@@ -12,7 +12,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Hashable, Iterable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from contextvars import Context
 from functools import partial
 from itertools import chain, count
@@ -28,6 +28,7 @@ from barrel_p2p.entities.keys import Key, term_of
 from barrel_p2p.entities.record.record import HOLD_S, HOUR_MS, Change, Edit, Record, RunHolds
 from barrel_p2p.errors import StaleEpoch, StateUnavailable
 from barrel_p2p.support.backoff import Backoff
+from barrel_p2p.support.blocks import contextmanager
 from barrel_p2p.support.clock import Timers
 from barrel_p2p.support.slices import batched
 from barrel_p2p.support.tasks import Tasks, cancel_and_wait

@@ -6,9 +6,9 @@ import asyncio
 import logging
 from collections import deque
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
 from typing import Final, NamedTuple
 
+from barrel_p2p.support.blocks import contextmanager
 from barrel_p2p.testing.clock import Clock
 from barrel_p2p.testing.world.loop import VirtualLoop
 

@@ -5,12 +5,12 @@ from __future__ import annotations
 import asyncio
 import sys
 from collections.abc import Callable, Coroutine, Iterable, Iterator, Sequence
-from contextlib import contextmanager
 from contextvars import Context
 from random import Random
 from typing import Any, Final, TypeVar
 
 from barrel_p2p.errors import BarrelError
+from barrel_p2p.support.blocks import contextmanager
 from barrel_p2p.term.node_name import FINGERPRINT_DIGITS
 from barrel_p2p.testing.clock import Clock
 from barrel_p2p.testing.scenario import Clocks, Network
