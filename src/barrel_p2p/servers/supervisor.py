@@ -337,6 +337,7 @@ class _SupervisorServer(GenServer):
         elif is_signal(request, PAUSE_OVER, 2):
             child = self._find(request[1])
             if child is not None and child.is_due:
+                child.end_pause()  # An earlier sibling may fail to start, and must not wait for this pause.
                 await self._resume(child)
 
     async def _ended(self, child: Child, reason: Any) -> None:
