@@ -35,6 +35,7 @@ from barrel_p2p.process.subject import BLOCKING_ADVICE, Subject, fields_of
 from barrel_p2p.support.clock import keeps_real_time
 from barrel_p2p.support.reason_text import ReasonText
 from barrel_p2p.support.shown import shown
+from barrel_p2p.support.signal_exit import is_from_signal_handler
 
 if TYPE_CHECKING:
     from barrel_p2p.process.process import Process
@@ -290,11 +291,11 @@ def classify(
 
     Args:
         cancels: As for ``is_unwinding``.
-        contains_exit: ``sys.exit`` fails only the request, as in a pool.
+        contains_exit: ``sys.exit`` fails only the request, as in a pool. A signal handler still ends the program.
     """
     if isinstance(ungrouped(error), Refused):
         return "refused"
-    if contains_exit and isinstance(error, SystemExit):
+    if contains_exit and isinstance(error, SystemExit) and not is_from_signal_handler(error):
         return "crashed"
     if is_unwinding(error, process, cancels):
         return "interrupted"

@@ -36,6 +36,7 @@ from barrel_p2p.replication.entry import Entry
 from barrel_p2p.replication.ormap import Change
 from barrel_p2p.support.machine import Driver
 from barrel_p2p.support.reason_text import ReasonText
+from barrel_p2p.support.signal_exit import is_from_signal_handler
 from barrel_p2p.support.waiting import wait_until
 from barrel_p2p.term.keys import key_hash, term_key
 from barrel_p2p.term.types import Atom
@@ -335,6 +336,8 @@ async def _call(attempt: _Attempt) -> None:
         attempt.call.returned()
         attempt.has_returned = True
     except (Exception, SystemExit) as error:
+        if isinstance(error, SystemExit) and is_from_signal_handler(error):
+            raise
         attempt.error = error
         text = "%s has failed, and is tried again in %g s: %r"
         log.error(text, attempt.call.title, attempt.run.backoff_s, error, exc_info=user_traceback(error))
