@@ -100,7 +100,7 @@ class Kernel:
         self.call_at: Final[Callable[..., Timer]] = self.runtime.loop.call_at
         self.call_soon: Final[Callable[..., Any]] = self.runtime.loop.call_soon
         self.runtime.worker_count = options.offload_workers
-        self.runtime.snapshot = Isolation(self.codec, None, builds_objects=False).copy
+        self.runtime.snapshot = Isolation(self.codec, None, builds_objects=False).snapshot
         self.runtime.tracing = propagation
         self.runtime.calendar = self.calendar
         self.connections: Final = Connections(

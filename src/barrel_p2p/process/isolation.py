@@ -22,12 +22,15 @@ from barrel_p2p.term.codec import Codec, is_term
 from barrel_p2p.term.maps import TermMap
 from barrel_p2p.term.refusals import with_class
 from barrel_p2p.term.stored import decode_without_objects
-from barrel_p2p.term.types import Atom
+from barrel_p2p.term.types import Atom, Pid
 
 log = logging.getLogger("barrel_p2p.entities")
 
 _UNCHANGING: Final = frozenset({type(None), bool, int, str, bytes})
 _LEAVES: Final[set[type]] = {*_UNCHANGING, float, Atom}
+# A snapshot takes a request and its arguments apart. The codec copies anything larger faster than Python does.
+_ENVELOPE_LEVELS: Final = 3
+_ENVELOPE_PARTS: Final = 16
 
 
 class Isolation:
@@ -60,6 +63,21 @@ class Isolation:
             return self._with_classes(value, copy)
         except RecursionError:  # the codec takes deeper values than Python does
             return copy
+
+    def snapshot(self, value: Any, levels: int = _ENVELOPE_LEVELS) -> Any:
+        """A copy that is only sent on. It shares what can't change, such as the bytes among the arguments of a cast."""
+        kind = type(value)
+        if kind in _LEAVES or kind is Pid:
+            return value
+        if kind not in (tuple, list, dict):
+            return self.copy(value)
+        if holds_only(value, _LEAVES):
+            return kind(value)
+        parts = value.values() if kind is dict else value
+        if not levels or len(parts) > _ENVELOPE_PARTS or any(isinstance(part, Refused) for part in parts):
+            return self.copy(value)  # A refusal has another form as a part than as a whole value.
+        copies = [self.snapshot(part, levels - 1) for part in parts]
+        return dict(zip(value, copies, strict=True)) if kind is dict else kind(copies)
 
     def _with_classes(self, value: Any, copy: Any) -> Any:
         """Give the parts of a copy the classes of the original's named tuples and ``defaultdict``."""

@@ -1,0 +1,44 @@
+"""The copy of a thread's message shares all that can't change, and nothing else."""
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from barrel_p2p.process.call import GEN_CAST
+from barrel_p2p.process.isolation import Isolation
+from barrel_p2p.term.codec import Codec
+from harness.samples import examples
+
+CODEC = Codec()
+snapshot = Isolation(CODEC, None, builds_objects=False).snapshot
+IMAGE = bytes(1000)
+
+values = st.recursive(
+    st.integers() | st.binary() | st.binary().map(bytearray),
+    lambda parts: st.lists(parts) | st.lists(parts).map(tuple) | st.dictionaries(st.integers(), parts),
+    max_leaves=20,
+)
+
+
+def clear(value):
+    if isinstance(value, (tuple, list, dict)):
+        for part in value.values() if isinstance(value, dict) else value:
+            clear(part)
+    if hasattr(value, "clear"):
+        value.clear()
+
+
+@pytest.mark.slow
+@examples(200)
+@given(values)
+def test_a_later_change_does_not_reach_the_copy(value):
+    sent = CODEC.encode(value)
+    copy = snapshot(value)
+    clear(value)
+    assert CODEC.encode(copy) == sent
+
+
+@pytest.mark.parametrize("job", [(IMAGE, 1), [IMAGE] * 100, {0: IMAGE, 1: [2]}, (IMAGE, {1, 2})], ids=type)
+def test_the_bytes_of_a_cast_are_shared(job):
+    _, (_, copy) = snapshot((GEN_CAST, ("cut", job)))
+    assert copy[0] is IMAGE
