@@ -87,6 +87,8 @@ class Runtime(Signals):
         self.exit_grace = 5.0
         #: The local supervisor of each supervised process.
         self.supervisors: dict[Pid, Process] = {}
+        #: Processes that clean up, each with the server that takes no call until then: a supervisor, or itself.
+        self.awaited_cleanups: Final[set[tuple[Pid, Pid]]] = set()
         self.start_limits: Final = StartLimits()
         #: The restarts of children, by the name or class of their supervisor.
         self.restarts: dict[str, int] = {}

@@ -28,6 +28,7 @@ from barrel_p2p.servers.method_calls import lacks_method
 from barrel_p2p.servers.results import NOREPLY, Stop
 from barrel_p2p.servers.server_loop import ALREADY_STARTED, REQUESTS, ServerLoop, StartFailure
 from barrel_p2p.servers.stuck import Orphans
+from barrel_p2p.servers.waiting import WaitingCalls
 from barrel_p2p.support.reason_text import reason_text, request_text
 from barrel_p2p.support.repeat_log import RepeatLog
 from barrel_p2p.support.shown import name_text, shown
@@ -76,8 +77,9 @@ class _PoolResolver(Protocol):
 
 
 class PooledLoop(ServerLoop):
-    __slots__ = ("_errors", "_offering", "_servers", "_service", "orphans")
+    __slots__ = ("_errors", "_offering", "_servers", "_service", "calls", "orphans")
 
+    calls: WaitingCalls  # It is ``waiting`` only while a limit or a caller needs it.
     orphans: Orphans
 
     def __init__(self, server: GenServer, name: ServerName, parent: Process | None, runtime: Runtime) -> None:
@@ -100,10 +102,15 @@ class PooledLoop(ServerLoop):
     def count_casts(self) -> int:
         return len(set(map(id, self.open_casts())))
 
+    def keep_queue(self) -> None:
+        self.waiting = self.calls
+        super().keep_queue()
+
     def _enter(self) -> None:
         self.process.slice_s = SLICE_S
         self.process.pause_turns = PAUSE_TURNS
         self.orphans = Orphans(self, self._subject())
+        self.calls = WaitingCalls(self)
         self._servers.add(self)
 
     def _call_info(self, method: str, caller: str | None) -> CallInfo:
@@ -194,7 +201,7 @@ class PooledLoop(ServerLoop):
         self._errors.close()
         self._servers.remove(self)
         self.orphans.close()
-        del self.orphans  # It refers to this loop.
+        del self.orphans, self.calls  # They refer to this loop.
 
     def _hand_back_calls(self) -> None:
         process = self.process

@@ -170,6 +170,8 @@ class Supervision:
         """End children together, each by the rule of its ``shutdown``, and wait until their processes are gone."""
         runtime = self._process.runtime
         endings = [self._signal(child.spec, child.pid) for child in children if child.pid is not None]
+        cleanups = {(ending.pid, self._process.pid) for ending in endings}
+        runtime.awaited_cleanups.update(cleanups)
         try:
             for ending in sorted(endings, key=lambda ending: ending.deadline):
                 if ending.deadline < inf and not ending.reason.done():
@@ -179,6 +181,7 @@ class Supervision:
             for ending in endings:
                 self._report_shutdown(ending.spec, await ending.reason)
         finally:
+            runtime.awaited_cleanups.difference_update(cleanups)
             for ending in endings:
                 runtime.end_monitor(ending.monitor)
 

@@ -9,7 +9,9 @@ from barrel_p2p import (
     CallTimeout,
     ChildSpec,
     GenServer,
+    NoProc,
     Supervisor,
+    cast_method,
     exit,
     is_alive,
     method,
@@ -20,6 +22,7 @@ from barrel_p2p import (
     spawn_monitor,
     stop,
     via,
+    whereis,
 )
 from harness.logs import warnings_of
 from harness.stories import story
@@ -166,3 +169,98 @@ async def test_a_cancelled_spawn_link_leaves_neither_link_nor_child(world):
     worker.block(2)
     await web.run(dispatch)
     assert not await worker.run(is_alive, *children)
+
+
+class Room(GenServer):
+    @method(concurrent=True)
+    async def visit(self, cleanup):
+        try:
+            await asyncio.sleep(1000)
+        finally:
+            await cleanup()
+
+    @method
+    async def leave(self): ...
+
+
+@pytest.mark.parametrize(
+    ("end", "called"),
+    [
+        ("signal", "itself"),
+        ("stop", "itself"),
+        ("shutdown", "itself"),
+        ("shutdown", "parent"),
+        ("shutdown", "root"),
+        ("terminate_child", "parent"),
+    ],
+)
+@story
+async def test_a_cleanup_does_not_wait_for_a_server_that_waits_for_it(world, end, called):
+    cleaned = asyncio.Event()
+
+    async def cleanup():
+        await Room.at("bystander").leave()
+        with pytest.raises(NoProc, match="takes no call from this cleanup"):
+            await (Room.at(self_pid()).leave() if called == "itself" else Supervisor.which_children(called))
+        cleaned.set()
+
+    async def program():
+        await Room.start(name="bystander")
+        parent = ChildSpec("parent", (Supervisor, ([ChildSpec("room", Room, name="room")],)), name="parent")
+        await Supervisor.start_link([parent], name="root")
+        cast_method(Room.at("room").visit, cleanup)
+        await asyncio.sleep(1)
+        async with asyncio.timeout(1):
+            if end == "signal":
+                exit(whereis("room"), "lost_connection")
+            elif end == "terminate_child":
+                await Supervisor.terminate_child("parent", "room")
+            else:
+                await stop("room" if end == "stop" else "root")
+            await cleaned.wait()
+
+    (host,) = await world.cluster(1)
+    await host.run(program)
+
+
+@story
+async def test_a_cleanup_can_leave_a_request_for_its_supervisor_to_a_task(world):
+    tasks = []
+
+    class Child(GenServer):
+        async def init(self):
+            yield
+            tasks.append(asyncio.create_task(Supervisor.delete_child("parent", "child")))
+            await asyncio.sleep(1)
+
+    async def program():
+        await Supervisor.start_link([ChildSpec("child", Child)], name="parent")
+        await Supervisor.terminate_child("parent", "child")
+        await asyncio.gather(*tasks)
+        assert await Supervisor.which_children("parent") == []
+
+    (host,) = await world.cluster(1)
+    await host.run(program)
+
+
+@story
+async def test_a_cleanup_that_calls_its_pool_reaches_another_instance(world):
+    cleaned = asyncio.Event()
+
+    async def cleanup():
+        await Room.at(WORKERS).leave()
+        cleaned.set()
+
+    async def program():
+        pid = await Room.start(name=WORKERS)
+        for _ in range(8):  # Some of them pick the exiting instance.
+            cast_method(Room.at(pid).visit, cleanup)
+        await asyncio.sleep(3)
+        monitor(pid)
+        exit(pid, "lost_connection")
+        await receive(timeout=1)
+
+    host, other = await world.cluster(2)
+    await other.run(lambda: Room.start(name=WORKERS))
+    await host.run(program)
+    assert cleaned.is_set() and not warnings_of(world, "failed")

@@ -11,6 +11,7 @@ from barrel_p2p import (
     Entity,
     GenServer,
     Refused,
+    Stop,
     Supervisor,
     call,
     cast,
@@ -186,3 +187,45 @@ async def test_middleware_that_would_fail_each_call_is_refused_at_once(world, fa
     (host,) = await world.cluster(1)
     with pytest.raises(TypeError, match="takes a function that returns a context manager"):
         host.node.around_calls(factory)
+
+
+class Session(Entity):
+    kind = "session"
+
+    async def init(self, key, state=None): ...
+
+    @method
+    async def plain(self, *stop):
+        raise Stop(*stop)
+
+    @method(concurrent=True)
+    async def concurrent(self, *stop):
+        raise Stop(*stop)
+
+    @method(atomic=True)
+    async def atomic(self, *stop):
+        await self.save("ordered")
+        raise Stop(*stop)
+
+
+@pytest.mark.parametrize("name", ["plain", "concurrent", "atomic"])
+@story
+async def test_a_stop_that_is_no_failure_passes_as_a_result(world, name):
+    commits = {("normal", "bye"): True, ("broken", "bye"): True, ("normal",): name != "atomic", ("broken",): False}
+
+    @contextmanager
+    def transaction(call):
+        yield
+        events.append(call.key)
+
+    async def program():
+        host.node.around_calls(transaction)
+        for stop, is_committed in commits.items():
+            (reply,) = await asyncio.gather(getattr(Session.ref(stop), name)(*stop), return_exceptions=True)
+            assert reply == "bye" if "bye" in stop else isinstance(reply, CallError)
+            assert (stop in events) == is_committed
+        if name == "atomic":
+            assert {key async for key in host.node.entities.keys(Session)} == set(events)
+
+    (host,) = await world.cluster(1, lambda node: node.entities.register(Session))
+    await host.run(program)

@@ -4,7 +4,8 @@ import asyncio
 
 import pytest
 
-from barrel_p2p import Entity, GenServer, Refused, cast_method, method, receive, self_pid, via
+from barrel_p2p import Entity, GenServer, Refused, cast_method, method, receive, self_pid, spawn, via
+from barrel_p2p.servers import method_calls
 from harness.logs import warnings_of
 from harness.stories import story
 
@@ -149,3 +150,55 @@ async def test_an_entity_moves_during_a_steady_flow_of_casts(world, name):
 def test_what_cannot_be_cast_raises(target, text):
     with pytest.raises(TypeError, match=text):
         cast_method(target)
+
+
+@pytest.mark.parametrize("role", ["server", "pool", "entity"])
+@story
+async def test_casts_beyond_the_limit_of_running_calls_wait_while_other_messages_go_on(world, role, monkeypatch):
+    async def program():
+        notes = {"server": Notes.at("notes"), "pool": Notes.at(NOTES), "entity": Diary.ref(1)}[role]
+        await notes.home()
+        for number in range(10):
+            cast_method(notes.concurrent, number, 1 + number / 100)
+        cast_method(notes.limited, 10, 1.5)
+        await notes.home()
+        assert done == []
+        await asyncio.sleep(1.5)
+        assert done == [0, 1, 2]
+        await asyncio.sleep(5)
+
+    monkeypatch.setattr(method_calls, "MAX_RUNNING", 3)
+    (host,) = await world.cluster(1, serve)
+    await host.run(program)
+    done.remove(10)
+    assert done == list(range(10))
+
+
+@pytest.mark.parametrize("role", ["pool", "entity"])
+@story
+async def test_a_graceful_stop_loses_no_cast_that_waits_for_room(world, role, monkeypatch):
+    monkeypatch.setattr(method_calls, "MAX_RUNNING", 2)
+    hosts = await world.cluster(3, serve)
+    notes = Notes.at(NOTES) if role == "pool" else Diary.ref(1, timeout=60)
+    home = world.hosts[await hosts[0].run(notes.home)]
+    for number in range(12):
+        await home.run(cast_method, notes.concurrent, number, 0.5)
+    await asyncio.sleep(0.1)
+    await home.stop()
+    await asyncio.sleep(10)
+    assert sorted(done) == list(range(12))
+
+
+@story
+async def test_max_mailbox_bounds_the_casts_that_wait(world, monkeypatch):
+    async def program():
+        notes = Notes.at(await Notes.start(max_mailbox=4))
+        for number in range(30):
+            cast_method(notes.concurrent, number, 1)
+            await asyncio.sleep(0.001)
+            assert number - len(done) < 2 + 4
+
+    monkeypatch.setattr(method_calls, "MAX_RUNNING", 2)
+    (host,) = await world.cluster(1)
+    await host.run(spawn, program)
+    await world.until(lambda: len(done) == 30)
