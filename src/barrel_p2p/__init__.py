@@ -47,6 +47,7 @@ __getattr__, __dir__, __all__ = exports(
             send unalias unlink unregister whereis
         """,
         "barrel_p2p.process.call": "call cast reply stop",
+        "barrel_p2p.servers.batches": "batched",
         "barrel_p2p.servers.child": "ChildSpec",
         "barrel_p2p.servers.dynamic_supervisor": "DynamicSupervisor",
         "barrel_p2p.servers.gen_server": "GenServer",

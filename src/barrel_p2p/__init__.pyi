@@ -79,6 +79,7 @@ from barrel_p2p.process.api import (
     whereis as whereis,
 )
 from barrel_p2p.process.call import call as call, cast as cast, reply as reply, stop as stop
+from barrel_p2p.servers.batches import batched as batched
 from barrel_p2p.servers.child import ChildSpec as ChildSpec
 from barrel_p2p.servers.dynamic_supervisor import DynamicSupervisor as DynamicSupervisor
 from barrel_p2p.servers.gen_server import GenServer as GenServer

@@ -9,7 +9,19 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, nullcontext
 from typing import Any, assert_type
 
-from barrel_p2p import ChildSpec, Entity, GenServer, Node, cast_method, method, offload, receive, spawn
+from barrel_p2p import (
+    ChildSpec,
+    Entity,
+    GenServer,
+    Node,
+    Refused,
+    batched,
+    cast_method,
+    method,
+    offload,
+    receive,
+    spawn,
+)
 
 
 class Counter(GenServer):
@@ -126,3 +138,19 @@ def casts_and_middleware() -> None:
     cast_method(Counter.at("counter").add, 1, times=2)
     cast_method(Counter.at("counter").add, "one")  # type: ignore[arg-type]
     cast_method(Cart.ref("ann").show)  # type: ignore[arg-type]
+
+
+class Lengths(GenServer):
+    @method(max_concurrency=32)
+    async def length(self, text: str) -> int:
+        await self._lengths([text])  # type: ignore[arg-type]
+        assert_type(await self._checked(text), int)
+        return assert_type(await self._lengths(text), int)
+
+    @batched(16)
+    async def _lengths(self, texts: list[str]) -> list[int]:
+        return [len(text) for text in texts]
+
+    @batched(16, wait=0.01)
+    async def _checked(self, texts: list[str]) -> list[int | Refused]:
+        return [len(text) or Refused("empty") for text in texts]

@@ -35,6 +35,7 @@ from barrel_p2p.distribution.remote.spawner import Spawner
 from barrel_p2p.distribution.remote.trace_token import Propagation
 from barrel_p2p.distribution.user import MAX_WAITING, serve, to_stdout
 from barrel_p2p.errors import BarrelError, ChannelOverflow
+from barrel_p2p.metrics.instruments import BATCH_SIZE
 from barrel_p2p.metrics.telemetry import Telemetry
 from barrel_p2p.net.connection import Connection
 from barrel_p2p.net.quic_connection import QuicConnection
@@ -101,6 +102,7 @@ class Kernel:
         self.call_soon: Final[Callable[..., Any]] = self.runtime.loop.call_soon
         self.runtime.worker_count = options.offload_workers
         self.runtime.snapshot = Isolation(self.codec, None, builds_objects=False).snapshot
+        self.runtime.record_batch = partial(self.telemetry.record, BATCH_SIZE)
         self.runtime.tracing = propagation
         self.runtime.calendar = self.calendar
         self.connections: Final = Connections(

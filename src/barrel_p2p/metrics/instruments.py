@@ -149,6 +149,14 @@ SERVICE_CALLS = _counter(
     "service",
     "outcome",
 )
+BATCH_SIZE = Instrument(
+    "barrel_p2p.batch.size",
+    "histogram",
+    "{item}",
+    "Items in each run of a `@batched` function",
+    ("function",),
+    tuple(2.0**power for power in range(11)),
+)
 SERVICE_DURATION = _seconds("service.call.duration", "Time in a handler, without the mailbox", SECONDS, "service")
 SERVICE_FAILURES = _counter(
     "service.unanswered",

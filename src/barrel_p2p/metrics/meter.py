@@ -23,7 +23,18 @@ class Meter:
         abandoned: The handlers of a pooled server that have returned after their callers had left.
     """
 
-    __slots__ = ("_telemetry", "abandoned", "clock", "durations", "label", "outcomes", "running")
+    __slots__ = (
+        "_extra",
+        "_extra_at",
+        "_extra_s",
+        "_telemetry",
+        "abandoned",
+        "clock",
+        "durations",
+        "label",
+        "outcomes",
+        "running",
+    )
 
     def __init__(self, telemetry: Telemetry, label: str, clock: Callable[[], float]) -> None:
         self._telemetry = telemetry
@@ -33,11 +44,25 @@ class Meter:
         self.outcomes: Final[dict[Outcome, int]] = dict.fromkeys(get_args(Outcome), 0)
         self.running: Final[dict[object, float]] = {}
         self.abandoned = 0
+        self._extra = 0  # running batches, less the handlers that only wait for them
+        self._extra_s = 0.0  # its integral up to ``_extra_at``
+        self._extra_at = 0.0
 
     def busy_seconds(self) -> float:
-        """The time in all handlers, including those that still run."""
+        """The time in all handlers, including those that still run. A batch counts once, in place of its calls."""
         now = self.clock()
-        return self.durations.total + sum(now - began for began in self.running.values())
+        running_s = sum(now - began for began in self.running.values())
+        return self.durations.total + running_s + self._extra_until(now)
+
+    def add_busy(self, handlers: int) -> None:
+        """From now on, count that many more handlers as busy. The number may be negative."""
+        now = self.clock()
+        self._extra_s = self._extra_until(now)
+        self._extra_at = now
+        self._extra += handlers
+
+    def _extra_until(self, now: float) -> float:
+        return self._extra_s + self._extra * (now - self._extra_at)
 
     def record(self, outcome: Outcome, began: float) -> None:
         """A request has ended. ``began`` is a time of ``clock``."""

@@ -107,6 +107,8 @@ class Runtime(Signals):
         self.middleware: list[Middleware] = []
         #: Copies a message that a thread sends, as another node would get it. The node sets it.
         self.snapshot: Callable[[Any], Any] = lambda message: message
+        #: Takes the size of a batch and the name of its function, for the metrics. The node sets it.
+        self.record_batch: Callable[[int, str], None] = lambda size, function: None
         self._variables: Final = copy_context()
         self._variables.run(current.set, None)
         self._variables.run(leave_trace)

@@ -15,6 +15,8 @@ method_calls  finds and runs the method of a request
 waiting       holds the calls that can't begin yet
 call_queue    decides their order
 callers       notices a caller that has left
+batches       @batched
+batch_shares  relates batches to their calls
 handles       the caller's side of methods
 streamed      streamed replies
 reader_watch  notices a reader that has left its stream

@@ -116,7 +116,8 @@ class Orphans:
             yield loop.message[1], loop.process.coro
         if loop.methods is not None:
             for task, from_ in loop.methods.running.items():
-                yield from_, task.get_coro()
+                batch = None if loop.batches is None else loop.batches.awaited_by(task)
+                yield from_, (batch or task).get_coro()
 
     def _warn(self, coroutine: object) -> None:
         stack = stack_of(coroutine)

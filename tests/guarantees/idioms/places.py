@@ -4,6 +4,7 @@ from functools import partial
 
 from barrel_p2p import call, cast, cast_method, entity, send, spawn, via
 from guarantees.idioms.program import (
+    Batcher,
     Life,
     Order,
     Server,
@@ -36,19 +37,21 @@ def prepare(place, host):
             host.reminders.every("orders", lambda: user_code(Order(runs[-1].way)), seconds=1)
         case ["map", _]:
             host.maps.open("orders", validator=validator)
+        case ["entity", "batched", _]:
+            host.entities.register("shop", Batcher, drain_timeout=0.2)
         case ["entity", *_]:
             host.entities.register(Shop, drain_timeout=0.2)
             host.entities.register(Visit, drain_timeout=0.2, idle_timeout=0.05)
 
 
-async def server_for(role, host, caller, way):
+async def server_for(role, host, caller, way, server=Server):
     """The address and the handle of a new server for each way to end. Only "again" meets a used one."""
     name = way.replace("again", "return")
     if role == "entity":
         return entity("shop", name), Shop.ref(name, timeout=TIMEOUT_S)
     to = via("pool", name) if role == "pool" else (name, host.name)
     if way != "again":
-        await Server.start(name=to if role == "pool" else name, node=host)
+        await server.start(name=to if role == "pool" else name, node=host)
     if role == "pool":
         await until(lambda: caller.registry.lookup(name))
     return to, Server.at(to, timeout=TIMEOUT_S)
@@ -70,6 +73,11 @@ async def ask(role, handler, host, caller, way):
             cast_method(getattr(handle, name), Order(way))
         case [name, "method"]:
             await getattr(handle, name)(Order(way))
+
+
+async def ask_for_batch(role, host, caller, way):
+    to, _ = await server_for(role, host, caller, way, Batcher)
+    await Batcher.at(to, timeout=TIMEOUT_S).take(Order(way))
 
 
 async def end_server(callback, host, caller, way):
@@ -104,6 +112,7 @@ PLACES = {
     "stream handler": send_upload,
     "map validator": lambda _, caller, way: caller.maps.open("orders").update({way: Order(way)}),
     **{f"{role} {each}": partial(ask, role, each) for role in ("server", "pool", "entity") for each in HANDLERS},
+    **{f"{role} batched method": partial(ask_for_batch, role) for role in ("server", "pool", "entity")},
     "pool cast of limited method": partial(ask, "pool", "limited cast"),
     "entity cast of plain method": partial(ask, "entity", "plain cast"),
     "pool middleware of serial method": partial(ask, "pool", "plain method"),

@@ -8,7 +8,7 @@ from contextvars import ContextVar
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from barrel_p2p import BarrelError, Entity, GenServer, Refused, Stop, method, offload, sendable
+from barrel_p2p import BarrelError, Entity, GenServer, Refused, Stop, batched, method, offload, sendable
 
 SECRET = "open-sesame"
 CLEANUP_S = 0.3  # longer than the stop of a node that waits for nothing
@@ -150,6 +150,16 @@ class Server(GenServer):
     @method(concurrent=True)
     async def streamed(self, order):
         yield await user_code(order)
+
+
+class Batcher(GenServer):
+    @method(max_concurrency=4, cancellable=True)
+    async def take(self, order):
+        await self._take(order)
+
+    @batched(2)
+    async def _take(self, orders):
+        return [await user_code(order) for order in orders]
 
 
 class Shop(Server, Entity):

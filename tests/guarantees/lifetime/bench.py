@@ -35,6 +35,15 @@ class Worker(bp.GenServer):
             await asyncio.sleep(MOMENT_S)
             yield number
 
+    @method(concurrent=True, cancellable=True)
+    async def share(self):
+        await self._share(1)
+
+    @bp.batched(2, wait=MOMENT_S)
+    async def _share(self, items):
+        await asyncio.sleep(MOMENT_S)
+        return items
+
 
 class Holder(bp.GenServer):
     async def init(self):

@@ -214,6 +214,7 @@ starting = partial(Operation, undo=stop, has_effect=True, situations=UNLINKED)
 starting_linked = partial(of_process, undo=stop, has_effect=True)
 SERVERS = [
     Operation("call, local", lambda b: worker(b, "worker").work(), NoProc),
+    Operation("call, batched", lambda b: worker(b, "worker").share(), NoProc),
     Operation("call, remote", lambda b: remote_worker(b).work(), NodeDown),
     Operation("call, global", lambda b: worker(b, global_("worker")).work(), CallError),
     Operation("call, registry", lambda b: worker(b, via("registry", "workers")).work(), CallError),

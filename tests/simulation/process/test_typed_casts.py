@@ -191,8 +191,11 @@ async def test_a_graceful_stop_loses_no_cast_that_waits_for_room(world, role, mo
 
 @story
 async def test_max_mailbox_bounds_the_casts_that_wait(world, monkeypatch):
+    class Bounded(Notes):
+        max_mailbox = 4
+
     async def program():
-        notes = Notes.at(await Notes.start(max_mailbox=4))
+        notes = Notes.at(await Bounded.start())
         for number in range(30):
             cast_method(notes.concurrent, number, 1)
             await asyncio.sleep(0.001)

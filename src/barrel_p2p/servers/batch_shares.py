@@ -1,0 +1,127 @@
+"""Relates batches to the calls whose items they have, so that load, busy time and crashes count once."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from contextvars import Context, ContextVar, copy_context
+from typing import Any, Final
+
+from msgspec import Struct
+
+from barrel_p2p.metrics.meter import Meter
+from barrel_p2p.process.process import Process
+
+#: A variable, because a call may submit its items from further tasks, as with ``gather``.
+_share: Final[ContextVar[Share | None]] = ContextVar("barrel_p2p_share", default=None)
+
+
+class _Failure(Struct):
+    """The exception of a whole batch. It has only the id, because the traceback leads back here."""
+
+    error_id: int
+    variables: Context
+    is_logged: bool = False
+
+
+class Share:
+    """The part that one call has in batches.
+
+    Attributes:
+        running: The batches that have begun with its items, and have not ended.
+        failure: That of the last of them that has failed.
+    """
+
+    __slots__ = ("_waits", "failure", "meter", "process", "running")
+
+    def __init__(self, process: Process) -> None:
+        self.process: Final = process
+        self.meter: Meter | None = process.meter
+        self.running: Final[dict[Batch, None]] = {}
+        self.failure: _Failure | None = None
+        self._waits = 0
+
+    async def wait_for(self, result: Awaitable[Any]) -> Any:
+        """A call isn't busy while it waits for a batch."""
+        self._waits += 1
+        if self._waits == 1 and self.meter is not None:
+            self.meter.add_busy(-1)
+        try:
+            return await result
+        finally:
+            del result  # It may hold an error, whose traceback holds this frame.
+            self._waits -= 1
+            if not self._waits and self.meter is not None:
+                self.meter.add_busy(1)
+
+    def close(self) -> None:
+        """The call has ended. A task that it has started may still wait."""
+        if self._waits and self.meter is not None:
+            self.meter.add_busy(1)
+        self.meter = None
+
+
+class Batch:
+    """One run of a batched function."""
+
+    __slots__ = ("_meter", "_shares", "task")
+
+    def __init__(self, task: asyncio.Task[Any]) -> None:
+        self.task: Final = task
+        self._shares: list[Share] = []
+        self._meter: Meter | None = None
+
+    def begin(self, shares: list[Share]) -> None:
+        self._shares = shares
+        for share in shares:
+            share.running[self] = None
+            self._meter = self._meter or share.meter
+        if self._meter is not None:
+            self._meter.add_busy(1)
+
+    def fail(self, error: BaseException) -> None:
+        """Call this with the context variables of the batch."""
+        failure = _Failure(id(error), copy_context())
+        for share in self._shares:
+            share.failure = failure
+
+    def end(self) -> None:
+        for share in self._shares:
+            share.running.pop(self, None)
+        if self._meter is not None:
+            self._meter.add_busy(-1)
+
+
+async def with_share(process: Process, shares: dict[object, Share], work: Callable[[], Awaitable[Any]]) -> Any:
+    """Run a call in its task. A cancelled call stays until its batches end, because they still work for it."""
+    share = Share(process)
+    _share.set(share)
+    task = asyncio.current_task()
+    shares[task] = share
+    try:
+        return await work()
+    except asyncio.CancelledError:
+        if share.running:
+            await share.wait_for(asyncio.wait([batch.task for batch in share.running]))
+        raise
+    finally:
+        share.close()
+        del shares[task], task  # The task would hold an error, whose traceback holds this frame.
+
+
+def current_share(process: Process) -> Share | None:
+    """The share of the current call. A server that a call has started inherits the variable, but has no part in it."""
+    share = _share.get()
+    return share if share is not None and share.process is process else None
+
+
+def context_for_log(error: BaseException, own: Context) -> Context | None:
+    """The variables in which to log the crash of the current call. None if a call of the same batch has logged it."""
+    share = _share.get()
+    failure = None if share is None else share.failure
+    if failure is None or failure.error_id != id(error):
+        return own
+    if failure.is_logged:
+        return None
+    failure.is_logged = True
+    return failure.variables
