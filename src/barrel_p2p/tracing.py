@@ -11,7 +11,8 @@
         with tracer.start_as_current_span("price"): ...             # a child of "order"
 
 Calls, casts and remote calls carry the trace context of the sender, on one node and between Python nodes. Each has a
-span, and so has each save of an entity. Erlang nodes get no trace context. Needs the extra ``otel``.
+SERVER span, and a call also has a CLIENT span with the caller's outcome. Each save of an entity has a span too. Erlang
+nodes get no trace context. Needs the extra ``otel``.
 """
 
 from __future__ import annotations
@@ -24,10 +25,10 @@ from typing import Any
 
 from msgspec import Struct
 
-from barrel_p2p import CallInfo, ConfigError, Exit, Node, Stop
+from barrel_p2p import CallInfo, ConfigError, Exit, Node, Refused, Stop
 from barrel_p2p.distribution.remote.trace_token import Headers
 from barrel_p2p.process.reasons import is_orderly, ungrouped
-from barrel_p2p.process.traced import Within
+from barrel_p2p.process.traced import Within, error_type_of, is_left_by_reader
 from barrel_p2p.support.blocks import contextmanager
 from barrel_p2p.support.version import __version__
 
@@ -84,7 +85,7 @@ def propagate(node: Node, on: bool = True) -> None:
 
 
 class _Spans:
-    """Middleware that makes spans. Those of calls follow OpenTelemetry's semantic conventions for RPC servers."""
+    """Middleware that makes spans. Those of calls follow OpenTelemetry's semantic conventions for RPC."""
 
     def __init__(self, node: Node) -> None:
         from opentelemetry import context, trace
@@ -111,6 +112,10 @@ class _Spans:
             span.leave()
             span.end(error_type)
 
+    def client(self, target: str, method: str) -> _Span:
+        name = f"{target}/{method}"
+        return self._start(name, self._trace.SpanKind.CLIENT, _of_rpc(name))
+
     def call(self, kind: str, key: str, method: str) -> _Span:
         return self._start_call(kind, method, _of_entity(kind, key))
 
@@ -119,8 +124,7 @@ class _Spans:
 
     def _start_call(self, target: str, method: str, attributes: dict[str, str]) -> _Span:
         name = f"{target}/{method}"
-        of_rpc = {"rpc.system.name": "barrel_p2p", "rpc.method": name}
-        return self._start(name, self._trace.SpanKind.SERVER, of_rpc | attributes)
+        return self._start(name, self._trace.SpanKind.SERVER, _of_rpc(name) | attributes)
 
     def _start(self, name: str, role: Any, attributes: dict[str, str]) -> _Span:
         ours = {"barrel_p2p.node": str(self._node.name)}
@@ -134,6 +138,10 @@ class _Spans:
         return _Span(span, partial(self._context.detach, token), self._trace.StatusCode.ERROR)
 
 
+def _of_rpc(name: str) -> dict[str, str]:
+    return {"rpc.system.name": "barrel_p2p", "rpc.method": name}
+
+
 def _of_entity(kind: str, key: str) -> dict[str, str]:
     return {"barrel_p2p.entity.kind": kind, "barrel_p2p.entity.key": key}
 
@@ -141,7 +149,9 @@ def _of_entity(kind: str, key: str) -> dict[str, str]:
 def _error_type(error: BaseException) -> str | None:
     if isinstance(error, (Stop, Exit)) and is_orderly(error.reason):
         return None
-    return type(error).__name__ if isinstance(error, Exception) else "interrupted"
+    if isinstance(error, Refused) or is_left_by_reader(error):  # The server has worked as it should.
+        return None
+    return error_type_of(error)
 
 
 class _Span(Struct):

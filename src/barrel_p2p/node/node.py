@@ -798,7 +798,9 @@ class Node:
             TypeError: ``args`` is neither a list nor a tuple.
         """
         arguments = remote.argument_list(args)
-        return await self._kernel.rpc(validate_node_name(node), module, function, arguments, timeout)
+        return await remote.traced_rpc(
+            self._kernel.spawner, validate_node_name(node), module, function, arguments, timeout
+        )
 
     async def rpc_multicall(
         self,

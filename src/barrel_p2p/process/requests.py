@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Generator
+from functools import partial
 from typing import Any, Final
 
 from barrel_p2p.errors import CallTimeout, EncodeError, Refused
@@ -30,6 +31,7 @@ from barrel_p2p.process.reasons import NOPROC, TIMEOUT
 from barrel_p2p.process.runtime import Runtime
 from barrel_p2p.process.signals import Down
 from barrel_p2p.process.threads import loop_only
+from barrel_p2p.process.traced import Span, error_type_of, target_name
 from barrel_p2p.support.futures import set_result
 from barrel_p2p.term.types import Atom
 
@@ -92,6 +94,31 @@ def send_request(to: Any, request: Any, *, node: Any = None) -> Request:
         TypeError: ``to`` is no address, or a ``via`` name whose registry answers only to ``await``.
     """
     runtime = runtime_of(node)
+    if runtime.tracing.spans is None:
+        return _send(runtime, to, request)
+    span = runtime.tracing.spans.client(target_name(to), "handle_call")
+    try:
+        sent = _send(runtime, to, request)
+    except BaseException as error:
+        span.end(error_type_of(error))
+        raise
+    finally:
+        span.leave()
+    sent._future.add_done_callback(partial(_end_span, span, runtime, sent._target))
+    return sent
+
+
+def _end_span(span: Span, runtime: Runtime, target: Any, future: asyncio.Future[Any]) -> None:
+    answer = future.result()
+    if type(answer) is Down:
+        span.end(error_type_of(call_error(runtime, answer.reason, target, target, None)))
+    elif answer is EXPIRED:
+        span.end(CallTimeout.__name__)
+    else:
+        span.end(error_type_of(answer) if isinstance(answer, Refused) else None)
+
+
+def _send(runtime: Runtime, to: Any, request: Any) -> Request:
     caller = caller_in(runtime)
     target = find_server(to, runtime)
     location = (*_LOCATION, [to.term() if isinstance(to, ServerName) else to, request])

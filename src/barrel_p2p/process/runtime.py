@@ -79,6 +79,7 @@ class Runtime(Signals):
         "reference",
         "supervisors",
         "thread",
+        "tracing",
     )
 
     def __init__(self, name: Atom, creation: int, *, references: References = ReferenceMaker) -> None:

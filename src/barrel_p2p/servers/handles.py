@@ -9,6 +9,7 @@ from typing import Any, ClassVar, NoReturn, ParamSpec
 
 from barrel_p2p.process.call import GEN_CALL, address_text, call_one_way, gen_call
 from barrel_p2p.process.current import runtime_anywhere, runtime_of
+from barrel_p2p.process.traced import target_name
 from barrel_p2p.servers.methods import Method, methods_of
 from barrel_p2p.servers.streamed import Stream
 
@@ -93,15 +94,19 @@ def _caller(method: Method) -> Callable[..., Any]:
 
     async def call(self: Handle, /, *arguments: Any, **keywords: Any) -> Any:
         to, timeout, node = self._target
+        runtime = runtime_of(node)
         if keywords:
             request, names = method.request_by_position(arguments, keywords)
-            reply = await gen_call(GEN_CALL, to, request, timeout, runtime_of(node), names)
+            calling = gen_call(GEN_CALL, to, request, timeout, runtime, names)
         else:
-            reply = await gen_call(GEN_CALL, to, name + arguments if arguments else name[0], timeout, runtime_of(node))
+            calling = gen_call(GEN_CALL, to, name + arguments if arguments else name[0], timeout, runtime)
+        if runtime.tracing.spans is not None:
+            calling = runtime.tracing.calling(target_name(to, type(self).__name__), method.name, calling)
+        reply = await calling
         return reply if method.rebuild is None else method.rebuild(reply)
 
     def stream(self: Handle, /, *arguments: Any, **keywords: Any) -> AsyncIterator[Any]:
         to, timeout, node = self._target
-        return Stream(to, method.request(arguments, keywords), timeout, node, method.rebuild)
+        return Stream(to, method.request(arguments, keywords), timeout, node, method)
 
     return stream if method.streams else call

@@ -30,11 +30,12 @@ from barrel_p2p.process.process import RUNNING, Process
 from barrel_p2p.process.reasons import DOWN, SHUTDOWN, TIMEOUT, is_signal
 from barrel_p2p.process.signals import Monitor
 from barrel_p2p.process.steps import TRIES
+from barrel_p2p.process.traced import READER_LEFT, Span, error_type_of, target_name
+from barrel_p2p.servers.methods import Method
 from barrel_p2p.servers.reader_watch import GRACE, ReaderWatch
 from barrel_p2p.support.reason_text import reason_text
 from barrel_p2p.support.shown import shown
 from barrel_p2p.support.tasks import start_task
-from barrel_p2p.term.annotations import Converter
 from barrel_p2p.term.types import Atom, Pid, Reference
 
 STREAM: Final = Atom("$stream")
@@ -65,9 +66,9 @@ class Stream(AsyncGenerator[Any, None]):
 
     __slots__ = ("__weakref__", "_reader")
 
-    def __init__(self, to: Any, request: Any, timeout: float | None, node: Any, rebuild: Converter | None) -> None:
+    def __init__(self, to: Any, request: Any, timeout: float | None, node: Any, method: Method) -> None:
         """``timeout`` limits the wait for each item. The first read sends the request."""
-        self._reader: Final = _Reader(to, request, timeout, node, rebuild)
+        self._reader: Final = _Reader(to, request, timeout, node, method)
 
     @property  # type: ignore[misc]
     def __class__(self) -> type:
@@ -99,9 +100,11 @@ class Stream(AsyncGenerator[Any, None]):
 class _Reader:
     """The state of a stream on the reader's node."""
 
-    def __init__(self, to: Any, request: Any, timeout: float | None, node: Any, rebuild: Converter | None) -> None:
+    def __init__(self, to: Any, request: Any, timeout: float | None, node: Any, method: Method) -> None:
         self._to, self._request, self._timeout, self._node = to, request, timeout, node
-        self._rebuild: Final = rebuild
+        self._method: Final = method
+        self._rebuild: Final = method.rebuild
+        self._span: Span | None = None
         self._arrived: Final[asyncio.Queue[Any]] = asyncio.Queue()
         self._presence: Final = ReaderWatch(self._abandon)
         self._relay: Process | None = None  # while the stream is open
@@ -119,12 +122,13 @@ class _Reader:
         is_cancelled = False
         try:
             if self._watch is None:
-                await self._open()
+                await self._open_in_span()
             message = await self._wait() if self._arrived.empty() else self._arrived.get_nowait()
         except asyncio.CancelledError:
             is_cancelled = True
             raise
-        except BaseException:
+        except BaseException as error:
+            self._end_span(error_type_of(error))
             if self._watch is None:
                 self.close()
             raise
@@ -132,9 +136,12 @@ class _Reader:
             self._presence.end_read(is_cancelled)
         self._lacks_item = False
         if type(message) is _End:
+            message.error = message.error or self._end_of(message.reply)
+            if not isinstance(message.error, StopAsyncIteration):
+                self._end_span(error_type_of(message.error))
             self.close()
             try:
-                raise message.error or self._end_of(message.reply)
+                raise message.error
             finally:
                 message.error = None  # Its traceback holds this frame.
         _, item, receipt = message
@@ -143,6 +150,27 @@ class _Reader:
         self._count += 1
         self._deadline = None
         return item if self._rebuild is None else self._rebuild(item)
+
+    async def _open_in_span(self) -> None:
+        """The relay inherits the span, which lasts until the reader has its outcome."""
+        spans = runtime_of(self._node).tracing.spans
+        if spans is None:
+            await self._open()
+            return
+        server, _, name = self._method.title.partition(".")
+        span = self._span = spans.client(target_name(self._to, server), name)
+        try:
+            await self._open()
+        except BaseException as error:
+            self._end_span(error_type_of(error))
+            raise
+        finally:
+            span.leave()
+
+    def _end_span(self, error_type: str | None) -> None:
+        if self._span is not None:
+            self._span.end(error_type)
+            self._span = None
 
     async def _open(self) -> None:
         to, runtime = self._to, runtime_of(self._node)
@@ -185,13 +213,14 @@ class _Reader:
     def close(self) -> None:
         if not self._is_over:
             self._is_over = True
+            self._end_span("interrupted" if self._lacks_item else None)
             self._cut(SHUTDOWN, "it was closed")  # another task may be waiting for an item
 
     def close_soon(self) -> None:
         """Close from a finalizer, which may run in any thread and between any two statements."""
-        if (relay := self._relay) is not None:
+        if self._relay is not None or self._span is not None:
             with suppress(RuntimeError):  # the event loop is closed
-                relay.runtime.loop.call_soon_threadsafe(self.close)
+                self._node.loop.call_soon_threadsafe(self.close)
 
     def _lose(self, reason: Any) -> None:
         self._cut(reason, f"its reader's process or node ended: {reason_text(reason)}")
@@ -285,6 +314,10 @@ async def write_stream(process: Process, relay: Pid, items: AsyncGenerator[Any, 
                 raise
             else:
                 step = anext(items)
+    except asyncio.CancelledError:
+        if is_left:
+            raise asyncio.CancelledError(READER_LEFT) from None
+        raise
     finally:
         del step  # it may hold an error, whose traceback holds this frame
         task = None  # so may the task

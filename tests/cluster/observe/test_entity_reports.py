@@ -66,7 +66,8 @@ async def test_one_request_through_seven_entities_on_three_nodes_is_one_trace(mo
         keys = [a[0], a[1], b[0], b[1], c[0], c[1], a[2]]
         with provider.get_tracer("test").start_as_current_span("request") as request:
             await Relay.ref(keys[0], first, timeout=60).pass_on(keys[1:])
-            chain = [span for span in reversed(spans) if span.name.startswith("relay/")]
+            calls = [span for span in reversed(spans) if span.name.startswith("relay/")]
+            chain = [span for span in calls if span.kind is trace.SpanKind.SERVER]
             ours = request.get_span_context().trace_id
             for key in (a[0], a[3], b[0], b[3]):  # Some of these run, and some must start first.
                 cast(entity("relay", key), "hello", node=first)
@@ -77,10 +78,11 @@ async def test_one_request_through_seven_entities_on_three_nodes_is_one_trace(mo
     assert {span.context.trace_id for span in spans} == {ours}
     assert [span.attributes["barrel_p2p.entity.key"] for span in chain] == list(map(str, keys))
     assert [span.attributes["rpc.method"] for span in chain] == [*["relay/pass_on", "relay/beside"] * 3, chain[0].name]
-    assert [span.parent.span_id for span in chain] == [span.context.span_id for span in [request, *chain[:-1]]]
+    assert [span.parent.span_id for span in calls] == [span.context.span_id for span in [request, *calls[:-1]]]
     saves = [span.parent.span_id for span in spans if span.name == "save relay"]
     assert saves == [span.context.span_id for span in chain[::2]]
-    (failed,) = [span for span in spans if not span.status.is_ok]
+    failed, caller = [span for span in spans if not span.status.is_ok]
+    assert (caller.name, caller.attributes["error.type"]) == ("relay/fail", "CallError")
     assert (failed.name, failed.attributes["error.type"]) == ("relay/fail", "ValueError")
 
 

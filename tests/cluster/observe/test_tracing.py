@@ -186,10 +186,14 @@ async def test_a_remote_call_does_not_join_the_trace_that_opened_the_connection(
 
 async def test_servers_pools_and_functions_have_a_span_each(cluster, monkeypatch):
     spans = []
+    clients = {}
 
     class Recorder(sdk.SpanProcessor):
         def on_end(self, span):
-            spans.append((span.name, span.parent.span_id, span.attributes.get("error.type")))
+            if span.kind is trace.SpanKind.CLIENT:
+                clients[span.context.span_id] = span.parent.span_id
+            else:
+                spans.append((span.name, span.parent.span_id, span.attributes.get("error.type")))
 
     provider = sdk.TracerProvider()
     provider.add_span_processor(Recorder())
@@ -207,7 +211,7 @@ async def test_servers_pools_and_functions_have_a_span_each(cluster, monkeypatch
         propagate(bob, on=False)
         await call(instance, "tea")
     parent = order.get_span_context().span_id
-    assert spans == [
+    assert [(name, clients[client], error) for name, client, error in spans] == [
         ("Shop/handle_call", parent, None),
         ("shops/handle_call", parent, None),
         ("shop/divmod", parent, "ZeroDivisionError"),

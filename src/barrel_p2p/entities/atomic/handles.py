@@ -9,6 +9,7 @@ from typing import Any
 from barrel_p2p.entities.atomic.caller import AtomicCalls
 from barrel_p2p.entities.keys import Key
 from barrel_p2p.process.current import runtime_of
+from barrel_p2p.process.traced import target_name
 from barrel_p2p.servers.handles import handle_class, subclass_with
 from barrel_p2p.servers.methods import Method, methods_of
 
@@ -38,8 +39,12 @@ def _caller(method: Method) -> Callable[..., Any]:
     async def call(self: Any, /, *arguments: Any, **keywords: Any) -> Any:
         to, timeout, node = self._target
         request, names = method.request_by_position(arguments, keywords)
-        calls: AtomicCalls = to.resolver(runtime_of(node)).atomic
-        reply = await calls.call(to, request, names, timeout, self._request_id)
+        runtime = runtime_of(node)
+        calls: AtomicCalls = to.resolver(runtime).atomic
+        calling = calls.call(to, request, names, timeout, self._request_id)
+        if runtime.tracing.spans is not None:
+            calling = runtime.tracing.calling(target_name(to), method.name, calling)
+        reply = await calling
         return reply if method.rebuild is None else method.rebuild(reply)
 
     return call

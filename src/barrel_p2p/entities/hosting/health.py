@@ -27,7 +27,7 @@ from barrel_p2p.metrics.telemetry import Buckets, Values
 from barrel_p2p.process.reasons import is_orderly, user_traceback
 from barrel_p2p.process.stacks import waits_at
 from barrel_p2p.process.subject import BLOCKING_ADVICE, Subject
-from barrel_p2p.process.traced import Span
+from barrel_p2p.process.traced import Span, is_left_by_reader
 from barrel_p2p.servers.methods import Method, methods_of
 from barrel_p2p.servers.results import CALLER_LEFT, Stop
 from barrel_p2p.servers.server_loop import ServerLoop
@@ -194,6 +194,9 @@ class Health:
 
     def _task_ended(self, method: _Method, began: float, span: Span | None, task: asyncio.Task[Any]) -> None:
         if task.cancelled():
+            if span is not None and _is_left_stream(task):
+                span.end(None)
+                span = None
             self._count(method, began, span, "interrupted", None)
         elif (error := task.exception()) is not None and not isinstance(error, _ORDERS):
             self._count(method, began, span, "crashed", error)
@@ -207,7 +210,7 @@ class Health:
             method.not_ok += 1
             self._telemetry.count(instruments.CALLS, self.kind, method.name, outcome)
         if span is not None:
-            span.end(None if outcome == "ok" else _error_type(result) or outcome)
+            span.end(None if outcome in ("ok", "refused") else _error_type(result) or outcome)
 
     def _add_method(self, entity: ServerLoop, name: str) -> _Method:
         if not self._methods:  # Only a running entity reveals its class.
@@ -396,6 +399,14 @@ def _outcome_of(result: Any) -> str:
     if isinstance(result, Refused):
         return "interrupted" if result is CALLER_LEFT else "refused"
     return "crashed" if isinstance(result, Stop) and not is_orderly(result.reason) else "ok"
+
+
+def _is_left_stream(cancelled: asyncio.Task[Any]) -> bool:
+    try:
+        cancelled.result()
+    except asyncio.CancelledError as error:
+        return is_left_by_reader(error)
+    return False
 
 
 def _error_type(result: Any) -> str | None:
