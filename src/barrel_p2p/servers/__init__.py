@@ -12,6 +12,7 @@ methods       @method, and the form of its requests
 parameters    checks the arguments of a call
 decorated     does so below a decorator
 method_calls  finds and runs the method of a request
+call_tasks    starts the tasks of concurrent calls
 waiting       holds the calls that can't begin yet
 call_queue    decides their order
 callers       notices a caller that has left

@@ -58,6 +58,10 @@ class Stop(Exception):
         self.reply: Final = reply
 
 
+#: Results that can't be sent as they are. The form of a refusal depends on the peer.
+NO_VALUES: Final = (Reply, Stop, Refused)
+
+
 def outcome_of(result: object) -> Outcome:
     """How the metrics of a service count the result of a callback."""
     if isinstance(result, Refused):
