@@ -58,3 +58,10 @@ def test_an_old_instance_runs_typed_casts(programs):
     old.ask("offer_tally")
     assert new.ask("cast_to_tally") == 7
     assert not [line for program in programs for line in program.complaints() if line.startswith("ERROR")]
+
+
+def test_keywords_and_rpc_have_the_forms_that_the_peer_knows(programs):
+    for server, caller in programs, programs[::-1]:
+        server.ask("offer_by_name")
+        assert caller.ask("use_keywords_and_rpc", server.name) == [3, 2]
+        assert not [line for line in server.complaints() if "control message" in line]

@@ -71,6 +71,15 @@ class Fleet:
         cast_method(tally.add, times=2, amount=3)
         return await tally.add(0)
 
+    async def offer_by_name(self):
+        await Tally.start(name="tally")
+        self.node.export(divmod, module="tally")
+
+    async def use_keywords_and_rpc(self, peer):
+        await self.node.connect(peer)  # What waits for a connection has Erlang's forms anyway.
+        total = await Tally.at(("tally", peer), timeout=PATIENCE).add(amount=7, times=2)
+        return await self.node.rpc(peer, "tally", "divmod", [total, 4], PATIENCE)
+
     async def rush(self):
         await until(lambda: len(self.node.registry.lookup("work")) == 2, "both instances are known")
         return sorted(set(await asyncio.gather(*(self.call("pool", 0.05) for _ in range(10)))))

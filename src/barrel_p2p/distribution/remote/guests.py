@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from contextlib import nullcontext
+from functools import partial
 from typing import Any
 
 from barrel_p2p.errors import BarrelError
@@ -40,7 +40,7 @@ class Guests:
         name: str | None = None,
         max_mailbox: int | None = None,
         when_full: str = "wait",
-        within: Within = nullcontext,
+        within: Within | None = None,
     ) -> Process:
         """Start a process that counts for ``host_of``. ``leader`` becomes its group leader.
 
@@ -58,15 +58,19 @@ class Guests:
                 log.warning(text, host_of, len(mine), extra={"peer": host_of})
             raise TooManyGuests(f"{host_of} has {len(mine)} processes running here")
 
-        def start() -> Process:
-            with within():
-                return self._runtime.spawn(func, args, name=name, max_mailbox=max_mailbox, when_full=when_full)
-
-        process = self._runtime.fresh_variables().run(start)
+        runtime = self._runtime
+        spawn = runtime.spawn if within is None else partial(self._spawn_within, within)
+        process = runtime.fresh_variables().run(
+            spawn, func, args, name=name, max_mailbox=max_mailbox, when_full=when_full
+        )
         process.group_leader = leader
         self._of.setdefault(host_of, mine)[process] = None
         process.task.add_done_callback(lambda _: self._ended(host_of, process))  # type: ignore[union-attr]
         return process
+
+    def _spawn_within(self, within: Within, func: Function, args: tuple[Any, ...], **options: Any) -> Process:
+        with within():
+            return self._runtime.spawn(func, args, **options)
 
     def _ended(self, host_of: str, process: Process) -> None:
         remove_inner(self._of, host_of, process)
