@@ -79,6 +79,7 @@ class Runtime(Signals):
         "reference",
         "supervisors",
         "thread",
+        "tracing",
     )
 
     def __init__(self, name: Atom, creation: int, *, references: References = ReferenceMaker) -> None:
@@ -87,6 +88,8 @@ class Runtime(Signals):
         self.exit_grace = 5.0
         #: The local supervisor of each supervised process.
         self.supervisors: dict[Pid, Process] = {}
+        #: Processes that clean up, each with the server that takes no call until then: a supervisor, or itself.
+        self.awaited_cleanups: Final[set[tuple[Pid, Pid]]] = set()
         self.start_limits: Final = StartLimits()
         #: The restarts of children, by the name or class of their supervisor.
         self.restarts: dict[str, int] = {}
@@ -105,6 +108,8 @@ class Runtime(Signals):
         self.middleware: list[Middleware] = []
         #: Copies a message that a thread sends, as another node would get it. The node sets it.
         self.snapshot: Callable[[Any], Any] = lambda message: message
+        #: Takes the size of a batch and the name of its function, for the metrics. The node sets it.
+        self.record_batch: Callable[[int, str], None] = lambda size, function: None
         self._variables: Final = copy_context()
         self._variables.run(current.set, None)
         self._variables.run(leave_trace)
