@@ -25,6 +25,7 @@ from barrel_p2p.distribution.key_rotation import KeyRotation
 from barrel_p2p.distribution.limited_channel import ALL_SIGNALS, LimitedChannel
 from barrel_p2p.distribution.limits import ENVELOPE, own_limits
 from barrel_p2p.distribution.node_monitors import NodeMonitors
+from barrel_p2p.distribution.pings import Pings
 from barrel_p2p.distribution.remote import own_answers
 from barrel_p2p.distribution.remote.exports import Exports
 from barrel_p2p.distribution.remote.rex import Rex
@@ -34,15 +35,13 @@ from barrel_p2p.distribution.remote.signals_out import SignalsOut
 from barrel_p2p.distribution.remote.spawner import Spawner
 from barrel_p2p.distribution.remote.trace_token import Propagation
 from barrel_p2p.distribution.user import MAX_WAITING, serve, to_stdout
-from barrel_p2p.errors import BarrelError, ChannelOverflow
+from barrel_p2p.errors import ChannelOverflow
 from barrel_p2p.metrics.telemetry import Telemetry
 from barrel_p2p.net.connection import Connection
 from barrel_p2p.net.quic_connection import QuicConnection
 from barrel_p2p.net.quic_stream import ByteStream
 from barrel_p2p.options import MIN_MESSAGE, Address, Options
 from barrel_p2p.process.bounded import BoundedProcess
-from barrel_p2p.process.call import call
-from barrel_p2p.process.current import current
 from barrel_p2p.process.isolation import Isolation
 from barrel_p2p.process.runtime import Runtime
 from barrel_p2p.servers.gen_server import GenServer
@@ -114,7 +113,8 @@ class Kernel:
         self.node_monitors: Final = NodeMonitors()
         self.migration: Final = Migration(self.connections, self.runtime, carrier)
         self.key_rotation: Final = KeyRotation(carrier, self.connections, self.runtime, self.signals_in)
-        for listener in (self.signals_in, self.key_rotation, self.node_monitors):
+        self.pings: Final = Pings(self.runtime, self.connections)
+        for listener in (self.signals_in, self.pings, self.key_rotation, self.node_monitors):
             self.connections.listen(listener)
 
     async def start(self) -> None:
@@ -139,19 +139,6 @@ class Kernel:
         keys = self.carrier.keys
         key = f"key {keys.fingerprint}" if keys is not None else self.options.proto_dist
         log.info("%s listens on %s:%d, %s", self.name, *self.listen_address, key)
-
-    async def ping(self, peer: Atom, timeout: float) -> bool:
-        """Return whether a peer answers in time. It answers after it has taken all earlier messages."""
-        token = current.set(None)  # else a busy channel would hold the calling process beyond the timeout
-        try:
-            answer = await call(
-                (Atom("net_kernel"), peer), (Atom("is_auth"), self.name), timeout=timeout, node=self.runtime
-            )
-        except (BarrelError, OSError):
-            return False
-        finally:
-            current.reset(token)
-        return bool(answer == "yes")
 
     def _make_channel(self, connection: Connection, connected: Connected, proven: Authenticated | None) -> Channel:
         parts = (connection, connected, proven, self.connections, self.signals_in, self.options, self.runtime.pid)
@@ -193,6 +180,9 @@ class Kernel:
 
     async def rpc(self, peer: Atom, module: str, function: str, args: list[Any], timeout: float | None) -> Any:
         return await rpc(self.spawner, peer, module, function, args, timeout)
+
+    async def ping(self, peer: Atom, timeout: float) -> bool:
+        return await self.pings.for_service(peer, timeout)
 
     def listen(self, listener: PeerListener) -> None:
         self.connections.listen(listener)

@@ -524,7 +524,7 @@ class Node:
         By default it waits for seven seconds.
         """
         peer = validate_node_name(name)
-        return peer == self.name or await self._kernel.ping(peer, timeout)
+        return peer == self.name or await self._kernel.pings.for_program(peer, timeout)
 
     def monitor_node(self, name: str) -> None:
         """Send ``("nodedown", name)`` to the current process once, when that node is lost (``erlang:monitor_node``).

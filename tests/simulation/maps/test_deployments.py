@@ -4,6 +4,7 @@ import asyncio
 
 import pytest
 
+from barrel_p2p.replication.driver import STOP_PATIENCE_S
 from barrel_p2p.replication.pulls import NEARLY_EMPTY
 from barrel_p2p.replication.user_replica import PREFIX
 from harness.replication.replicas import Tally
@@ -211,3 +212,16 @@ async def test_a_reader_of_a_crdt_stops_without_a_hand_over(world):
     await reader.stop()
     assert world.now - began < 1
     assert not any("may lack" in line.text for line in world.log)
+
+
+@pytest.mark.parametrize("writer", [0, 1], ids=["seed", "joiner"])
+@story
+async def test_a_stop_waits_only_once_for_a_silent_copy(world, writer):
+    hosts = await world.cluster(2)
+    copies = [await host.run(host.node.replicate, "visits", Tally()) for host in hosts]
+    await hosts[writer].run(copies[writer].write, 1)
+    await asyncio.sleep(5)
+    hosts[1 - writer].power_off()
+    began = world.now
+    await hosts[writer].stop()
+    assert world.now - began < STOP_PATIENCE_S + 1

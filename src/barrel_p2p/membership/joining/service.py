@@ -143,8 +143,8 @@ class JoiningService(Driver, PeerListener, NodeService):
             return False
         before = channel.user_messages
         has_answered = await self._kernel.ping(seed, PROBE_S)
-        # The ping and its answer are no use by the program. Else a seed would keep a channel for each join.
-        channel.system_messages += min(2, channel.user_messages - before)
+        # The answer is no use by the program. Else a seed would keep a channel for each join.
+        channel.system_messages += min(1, channel.user_messages - before)
         return has_answered
 
     # --- events -------------------------------------------------------------------------------------------------------
