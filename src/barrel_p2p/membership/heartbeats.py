@@ -56,6 +56,8 @@ class HeartbeatExchange:
     def forget(self, channel: Channel) -> None:
         self._in_step.discard(channel)
         self._incoming.pop(channel, None)
+        if not self._in_step:  # Else the next neighbour would get the names of past nodes.
+            self._outgoing = HeartbeatTable()
 
     def _news(self, channels: list[Channel]) -> dict[Atom, Heartbeat]:
         """Members hear of clients from each other, so a client between members doesn't pass those heartbeats on."""

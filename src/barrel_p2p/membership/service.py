@@ -109,7 +109,7 @@ class Membership(PeerListener, NodeService):
         self._heartbeats = HeartbeatExchange(context, self._node_leases, self.table, self._received)
         context.listen(self)
         overlay.listen(self._view_changed)
-        overlay.broadcasts.known_since = self._known_since
+        overlay.broadcasts.known_since = self.started_by
         self._next_urgent = self._next_sweep = context.now()
         self._period = round(context.now() / self._tick_s) // 2  # of the last tick. Each period has one heartbeat.
         self._timers = Timers(context)
@@ -141,6 +141,15 @@ class Membership(PeerListener, NodeService):
         if pid.creation in (self._node_leases.creation(pid.node), self.table[pid.node].creation):
             return False
         return min(self._node_leases.heartbeat(pid.node), self._context.wall_ms()) > after_ms
+
+    def started_by(self, node: Atom) -> float:
+        """A monotonic time at which the run of a connected node had begun."""
+        peer, channel = self.table[node], self._context.channel(node)
+        if channel is not None and channel.started_by is not None:
+            return channel.started_by
+        if channel is None or channel.creation != peer.creation:  # The record is still about the former run.
+            return self._context.now()
+        return peer.known_since
 
     def watch(self, watcher: Watcher) -> None:
         """Call ``watcher`` for each change of a record from now on."""
@@ -207,15 +216,6 @@ class Membership(PeerListener, NodeService):
             return
         failure = _DIAL_FAILURES.get(self._context.connections.failure(peer), "refuses")
         self._evidence.dial_failed(peer, failure, self._context.now(), trusts_ports=not self._context.options.over_tcp)
-
-    def _known_since(self, neighbour: Atom) -> float:
-        """The overlay hears of a channel first, so the record may still be about the former run."""
-        peer, channel = self.table[neighbour], self._context.channel(neighbour)
-        if channel is not None and channel.started_by is not None:
-            return channel.started_by
-        if channel is None or channel.creation != peer.creation:
-            return self._context.now()
-        return peer.known_since
 
     def _probed(self, peer: Atom, answers: bool) -> None:
         if answers and peer in self._heard_at:
@@ -305,7 +305,8 @@ class Membership(PeerListener, NodeService):
         self._timers.cancel("erlang")
         if self._replication.mixed:
             self._timers.start_at("erlang", self._aligned(HEARTBEAT_MS / 1000), self._tell_erlang)
-            self._erlang_instance.write(Heartbeat())
+            if self._hears_a_neighbour():
+                self._erlang_instance.write(Heartbeat())
 
     def _owners(self) -> list[Atom]:
         """The nodes that Erlang nodes may choose as owners of partitions. Only their neighbours tell them."""
@@ -319,11 +320,19 @@ class Membership(PeerListener, NodeService):
     def _write_tick(self, *, beat: bool, broadcast: bool, late_ms: int) -> None:
         elapsed_ms = self._since_tick_ms()
         self._evidence.ticked(self._context.now(), self._tick_s)
-        self._instance.write(Tick(elapsed_ms, beat and bool(self._replication.neighbours), broadcast, late_ms))
+        self._instance.write(Tick(elapsed_ms, beat and self._hears_a_neighbour(), broadcast, late_ms))
         if beat or not self._is_close:
             self._send_heartbeats()
         self._changed([NodeDead(node) for node in self._evidence.expired()])
         self._tell_watchers()
+
+    def _hears_a_neighbour(self) -> bool:
+        """A node that can only send must let its lease end, or the others would leave its work to it.
+
+        Clients count too. A silent path has a ping under way, so two nodes can't wait for each other's heartbeats.
+        """
+        neighbours = (self.table[peer] for peer in self._replication.neighbours)
+        return any(peer.state is not State.DEAD or peer.path is not PathState.SILENT for peer in neighbours)
 
     @property
     def _is_close(self) -> bool:
