@@ -310,3 +310,19 @@ async def random_faults(world):
 @pytest.mark.parametrize("seed", seeds(2, first=1))
 def test_one_holder_at_a_time_growing_tokens_and_every_waiter_gets_through(seed):
     World(seed).play(random_faults)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("size", [2, 3])
+@story
+async def test_candidates_wait_quietly_for_voters_that_have_just_started(world, size):
+    hosts = await world.cluster(size)
+    turns = [host.run(lambda host=host, name=name: turn(host, name=name)) for host in hosts for name in range(10)]
+    await asyncio.sleep(2)
+    messages = []
+    world.links.tap = lambda sender, receiver, data: messages.append(data)
+    await asyncio.sleep(5)
+    assert not any(b"barrel_p2p_votes" in message for message in messages)
+    await world.until(lambda: all(each.done() for each in turns), within=10)
+    assert all(each.result() for each in turns)
+    assert any(b"barrel_p2p_votes" in message for message in messages)

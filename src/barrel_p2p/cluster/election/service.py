@@ -262,6 +262,7 @@ class VotesDriver(PeerDriver):
             rng=context.rng,
             now=context.now(),
             has_leader=election.state.entries.has,
+            started_by=membership.started_by,
         )
         super().__init__(self.machine, context, VOTES)
 

@@ -14,6 +14,7 @@ its ballot numbers. ``vote_wire.py`` has the messages. Safety rests on the rules
 
 A candidate first asks for a short lease, and for a full one as soon as it leads. A failed attempt therefore doesn't
 block the next one for long. A candidate that knows a leader asks nobody until ``LeaderLost``.
+Nor does it ask while it would need the vote of a node that has refused because it has just started.
 
 A short lease ends before a voter with a busy event loop answers. So if nobody has refused a failed attempt, the next
 one is *patient*: it asks for a full lease, and waits that long unless a voter refuses. If the candidate dies during a
@@ -178,6 +179,7 @@ class _Bid(Struct):
     vacancy: _Vacancy = _Vacancy()
     scouted: list[Atom] = field(default_factory=list)  # while it scouts: the voter that it asks, and the next ones
     poll: _Poll = field(default_factory=_Poll)
+    silent_until: dict[Atom, float] = field(default_factory=dict)  # of voters that have refused in their first lease
 
     def can_win(self) -> bool:
         return len(self.poll.asked) - len(self.poll.busy) >= self.quorum
@@ -201,6 +203,7 @@ class Votes(TableMachine[Event, Action]):
         voters: Returns the living members that run this library. The first are asked first.
         now: The time of the start of this node.
         has_leader: Whether a leader of a name is known. ``LeaderLost`` must follow when that ends.
+        started_by: Returns a time at which another voter had started.
 
     Attributes:
         refused: Messages that were refused, by reason.
@@ -216,6 +219,7 @@ class Votes(TableMachine[Event, Action]):
         rng: Random,
         now: float,
         has_leader: Callable[[Any], bool] = lambda name: False,
+        started_by: Callable[[Atom], float] = lambda voter: -inf,
     ) -> None:
         super().__init__()
         self._node = node
@@ -223,6 +227,8 @@ class Votes(TableMachine[Event, Action]):
         self._clock = clock
         self._voters = voters
         self._has_leader = has_leader
+        self._started_by = started_by
+        self._started = now
         self._rng = rng
         self._voter = Voter(lease_s, now)
         self._wall_ms = 0
@@ -273,6 +279,7 @@ class Votes(TableMachine[Event, Action]):
         bid = self._bids.get(key)
         if bid is not None and not bid.leads:
             bid.vacancy = _Vacancy(self._now, event.node)
+            bid.silent_until.clear()
             if key not in self._attempts and key not in self._queued:
                 self._out.append(StartTimer(("attempt", key), self._now))
 
@@ -280,6 +287,10 @@ class Votes(TableMachine[Event, Action]):
         if self._has_leader(bid.name):
             bid.is_patient = False
             self._out.append(Waiting())
+            return
+        silence_ends = self._end_of_silence(bid)
+        if self._now < silence_ends:
+            self._out.append(StartTimer(("attempt", key), silence_ends + self._rng.uniform(0, PAUSE_S)))
             return
         self._attempts.add(key)
         bid.began = self._now
@@ -291,6 +302,19 @@ class Votes(TableMachine[Event, Action]):
     def _electorate(self, bid: _Bid) -> Sequence[Atom]:
         voters = [node for node in self._voters(bid.name) if not has_ephemeral_name(node)]
         return voters[: 2 * bid.quorum - 1]
+
+    def _note_silence(self, bid: _Bid, voter: Atom, busy: Busy) -> None:
+        """A rival may return a vote at any time, but nothing shortens the first lease of a voter."""
+        started = self._started if voter == self._node else self._started_by(voter)
+        until = min(started + self._lease, self._now + min(busy.left_ms, MAX_LEASE_MS) / 1000)
+        if self._now < until and voter in self._electorate(bid):
+            bid.silent_until[voter] = until
+
+    def _end_of_silence(self, bid: _Bid) -> float:
+        """While a whole quorum is silent, no attempt can succeed, whichever further voters this node meets."""
+        bid.silent_until = {voter: until for voter, until in bid.silent_until.items() if self._now < until}
+        ends = sorted(bid.silent_until.values())
+        return ends[-bid.quorum] if len(ends) >= bid.quorum else -inf
 
     def _voters_to_scout(self, bid: _Bid) -> list[Atom]:
         """The node of the last leader is left out, because it may be stopping."""
@@ -334,6 +358,8 @@ class Votes(TableMachine[Event, Action]):
         bid = self._bids.get(key)
         if bid is None or bid.pid != answer.candidate:
             return
+        if isinstance(answer, Busy) and not bid.leads:
+            self._note_silence(bid, voter, answer)
         if not bid.lease.has_asked(answer.number) or voter not in bid.poll.asked:
             return  # it belongs to an attempt that is over, or nobody asked for it
         if bid.has_lost_lease(self._now):  # the timer is late, as after a freeze
