@@ -17,7 +17,7 @@ TABLE = re.compile(r"(?<=<!-- table -->\n\n).*?(?=\n\n<!-- end of the table -->)
 
 
 def row(one: Instrument) -> str:
-    attributes = "".join(f", `{name}`" for name in one.attributes)
+    attributes = "".join(f", `{name}`" for name in one.labels(one.attributes))
     return f"| `{one.name}` `{name_of(one)}` | {one.text} | {one.kind}, {one.unit.strip('{}')}{attributes} |"
 
 

@@ -12,6 +12,7 @@ The table in ``docs/reference/metrics.md`` is generated from this file.
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Final, Literal
 
 from msgspec import Struct
@@ -40,6 +41,13 @@ class Instrument(Struct, frozen=True, eq=False):
     text: str
     attributes: tuple[str, ...] = ()
     bounds: tuple[float, ...] = ()
+
+    def labels(self, values: Iterable[str]) -> dict[str, str]:
+        """The exported attributes of a series. Prometheus overwrites ``instance``, so ``table`` repeats its value."""
+        labels = dict(zip(self.attributes, map(str, values), strict=True))
+        if "instance" in labels:
+            labels["table"] = labels["instance"]
+        return labels
 
 
 def _counter(name: str, unit: str, text: str, *attributes: str) -> Instrument:

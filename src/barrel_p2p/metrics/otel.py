@@ -128,7 +128,7 @@ class Instrumentation:
             histogram.record(value, self._attributes(one, values))
 
     def _attributes(self, one: Instrument, values: Values) -> dict[str, str]:
-        return dict(zip(("node", *one.attributes), map(str, (self._node.name, *values)), strict=True))
+        return {"node": str(self._node.name), **one.labels(values)}
 
 
 class _Readings:

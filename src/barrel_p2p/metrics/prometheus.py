@@ -36,7 +36,7 @@ def prometheus_text(*nodes: Measured) -> str:
         lines.append(f"# TYPE {name} {instrument.kind}")
         for node, metrics in measured:
             for values, number in metrics[instrument.name].series.items():
-                lines += _lines(name, [("node", node), *zip(instrument.attributes, values, strict=True)], number)
+                lines += _lines(name, [("node", node), *instrument.labels(values).items()], number)
     return "\n".join(lines) + "\n"
 
 
