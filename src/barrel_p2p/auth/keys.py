@@ -52,7 +52,7 @@ from barrel_p2p.disk.files import (
 from barrel_p2p.disk.names import name_clash, require_distinct
 from barrel_p2p.errors import AuthError, ConfigError
 from barrel_p2p.support import clock
-from barrel_p2p.term.node_name import fingerprint_in, is_node_name, validate_node_name
+from barrel_p2p.term.node_name import file_name_of, fingerprint_in, is_node_name, node_name_of, validate_node_name
 from barrel_p2p.term.types import Atom
 
 TrustMode = Literal["tofu", "strict"]
@@ -416,7 +416,7 @@ class TrustStore:
         )
 
     def _path(self, name: Atom) -> Path:
-        return self.directory / f"{name}.pub"
+        return self.directory / f"{file_name_of(name)}.pub"
 
     def _load(self) -> None:
         try:
@@ -424,7 +424,7 @@ class TrustStore:
         except OSError as error:
             raise unusable(self.directory, "read", error) from None
         for path in paths:
-            name = path.name.removesuffix(".pub")
+            name = node_name_of(path.name.removesuffix(".pub"))
             if not is_node_name(name):
                 _log.warning("skipping %s: name a pin after its node, as in alice@127.0.0.1.pub", path)
                 continue

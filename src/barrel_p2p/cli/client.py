@@ -21,7 +21,7 @@ from barrel_p2p.distribution.connect.establish import LAST_WORDS_SECONDS
 from barrel_p2p.net.discovery.lookup import Answer, Discovery
 from barrel_p2p.node.config import Given, check_options
 from barrel_p2p.options import Options
-from barrel_p2p.term.node_name import host_of, validate_node_name
+from barrel_p2p.term.node_name import file_name_of, host_of, validate_node_name
 
 #: Options that a file or a variable sets for the user's node. They don't hold for the temporary one.
 _OF_THE_NODE = frozenset({
@@ -169,7 +169,7 @@ def _runs_here(target: Atom, data_dir: Given | None, name: Atom, key: bytes) -> 
     """
     if name == target and data_dir is not None and data_dir.value is not None:
         return runs_with_first_key(Path(data_dir.value), key)
-    return runs_with_first_key(Path("data") / name, key)
+    return runs_with_first_key(Path("data") / file_name_of(name), key)
 
 
 def _node_options(found: dict[str, Given], options: Options, data_dir: Path, *, joins: bool) -> dict[str, Any]:

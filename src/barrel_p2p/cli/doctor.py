@@ -17,7 +17,7 @@ from barrel_p2p.distribution.flags import DEFAULT, MANDATORY, Flags, explain
 from barrel_p2p.net.discovery.epmd import Epmd
 from barrel_p2p.net.discovery.lookup import DEFAULT_PORT
 from barrel_p2p.options import DEFAULT_COOKIE
-from barrel_p2p.term.node_name import host_of, is_long_name
+from barrel_p2p.term.node_name import have_same_form, host_of
 
 TEXT = """\
 Connect to a node step by step. If a step fails, explain whose fault it is and what to do. Exit status 0 if all is well,
@@ -254,7 +254,7 @@ class TcpExamination(Examination):
             print("this carrier has no encryption and no keys: anyone with the cookie can connect")
 
     async def _find(self) -> list[tuple[str, int]]:
-        if is_long_name(self.target) != is_long_name(self.node.name):
+        if not have_same_form(self.target, self.node.name):
             text = f"{self.target} and {self.node.name}: nodes with short names can't connect to nodes with long names"
             self.list.failed("name", text, self._advice("name_form"))
             return []

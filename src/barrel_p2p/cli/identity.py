@@ -80,11 +80,14 @@ async def own_host(target: str, *, short: bool = False) -> str:
     An Erlang node with a short name (no dot in its host) talks to short names only. So for a host without a dot it is
     this host's own short name. ``localhost`` stays ``localhost`` if ``short``.
     """
+    if ":" in target:
+        return own_address(target) or "::1"
     if target == "localhost" and short:
         return target
     if "." not in target and target != "localhost":
         return socket.gethostname().partition(".")[0]
-    addresses = [address for address in await resolved(target, resolve_host) if ":" not in address]  # no IPv6 in names
+    # A node with a DNS name may run a release or a library that refuses IPv6 addresses in names.
+    addresses = [address for address in await resolved(target, resolve_host) if ":" not in address]
     return next(filter(None, map(own_address, addresses)), "127.0.0.1")
 
 

@@ -21,7 +21,7 @@ from barrel_p2p.disk.directory import DataDir, DirectoryInUse
 from barrel_p2p.disk.text import BOM, decode_text
 from barrel_p2p.net import certificate
 from barrel_p2p.node import values
-from barrel_p2p.term.node_name import is_node_name, validate_node_name
+from barrel_p2p.term.node_name import file_name_of, is_node_name, validate_node_name
 
 TEXTS = {
     "keys init": "Make the key of a node, unless it has one, and print a line for `barrel keys import`. Use it to "
@@ -134,7 +134,7 @@ def _change(directory: Path | None, arguments: argparse.Namespace) -> None:
 
 
 def _init(directory: Path | None, node: str) -> None:
-    with DataDir(directory or Path("data") / node, is_named_after_node=directory is None).lock() as data:
+    with DataDir(directory or Path("data") / file_name_of(node), is_named_after_node=directory is None).lock() as data:
         print(f"barrel keys pin {node} {KeyStore(data.keys).load_or_create().public_key.hex()}")
     print(f"the key of {node} is in {data.path}", file=sys.stderr)
 

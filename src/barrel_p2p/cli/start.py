@@ -23,6 +23,7 @@ from barrel_p2p.node.program import Main, run_node
 from barrel_p2p.options import Options
 from barrel_p2p.process.current import current_process
 from barrel_p2p.process.reasons import user_traceback
+from barrel_p2p.term.node_name import file_name_of
 
 TEXT = """\
 Run a node until Ctrl-C or SIGTERM.
@@ -179,7 +180,7 @@ def _status(result: Any) -> int:
 
 
 def _serve(node: Node, options: Options, command: CommandOptions, app: App | None) -> int:
-    data_dir = Path(options.data_dir) if options.data_dir is not None else Path("data") / node.name
+    data_dir = Path(options.data_dir) if options.data_dir is not None else Path("data") / file_name_of(node.name)
     is_derived = options.cluster_secret is not None or options.cluster_secret_file is not None
     is_new = not is_derived and options.slots is None and not (data_dir / "keys" / "node.key").exists()
 

@@ -23,7 +23,7 @@ from barrel_p2p import _native
 from barrel_p2p.errors import NotConnected
 from barrel_p2p.net.connection import STOPPING, Connection
 from barrel_p2p.net.tcp_connection import TcpConnection
-from barrel_p2p.net.transport import Transport, cannot_bind, listen_ip
+from barrel_p2p.net.transport import Transport, cannot_bind, listen_ip, plain_address
 from barrel_p2p.options import Options
 from barrel_p2p.support.platform.forks import keep_from_children, keep_loop_from_children
 from barrel_p2p.support.platform.sockets import error_text
@@ -76,15 +76,17 @@ class TcpTransport(Transport):
         """Bind the listening socket and return its address with the real port. ``serve`` starts to accept.
 
         Args:
-            host: An IP address of this host, or ``0.0.0.0`` or ``::`` for all of them.
+            host: An IP address of this host, ``0.0.0.0`` for all of IPv4, or ``::`` for all of both families.
             port: A TCP port, or 0 for a free one.
 
         Raises:
             ConfigError: The address can't be bound. The message says what to do.
         """
-        family = socket.AF_INET6 if listen_ip(host).version == 6 else socket.AF_INET
+        ip = listen_ip(host)
+        family = socket.AF_INET6 if ip.version == 6 else socket.AF_INET
+        is_dual = ip.version == 6 and ip.is_unspecified and socket.has_dualstack_ipv6()
         try:
-            self._listener = socket.create_server((host, port), family=family, backlog=BACKLOG)
+            self._listener = socket.create_server((host, port), family=family, backlog=BACKLOG, dualstack_ipv6=is_dual)
         except OSError as error:
             raise cannot_bind("TCP", host, port, error) from error
         self._listener.setblocking(False)
@@ -178,7 +180,7 @@ class TcpTransport(Transport):
                 self.watcher.remove_reader(self._listener.fileno())
                 self._retry = self.loop.call_later(NO_DESCRIPTOR_PAUSE, self.serve)
                 return
-            self._accepted(sock, peer[0])
+            self._accepted(sock, plain_address(peer)[0])
 
     def _accepted(self, sock: socket.socket, host: str) -> None:
         refused, number, instead_of = self._gate.admit(host)

@@ -38,6 +38,7 @@ from barrel_p2p.term.types import Atom
 
 LOOPBACK: Final = "127.0.0.1"
 ELSEWHERE: Final = "192.0.2.1"  # an address of RFC 5737 that belongs to nobody: packets to it take the default route
+ELSEWHERE_IPV6: Final = "2001:db8::1"  # the same, of RFC 3849
 PREFIX: Final = "barrel-p2p-client-"  # of temporary directories
 JOIN_S: Final = 10  # enough for nodes that start at the same time; not measured
 RETRY_MS: Final = 1_000  # until the contacts are tried again
@@ -166,10 +167,13 @@ def _own_host(options: Mapping[str, Any]) -> str:
         if host == "localhost":
             return LOOPBACK
         try:
-            target = str(ipaddress.IPv4Address(host))
+            target = str(ipaddress.ip_address(host))
         except ValueError:
             target = ELSEWHERE  # resolving a host name could take seconds
-        return own_address(target) or LOOPBACK
+        address = own_address(target)
+        if address is None and name.startswith("dns:"):  # Without IPv4, such contacts have IPv6 in their names too.
+            address = own_address(ELSEWHERE_IPV6)
+        return address or LOOPBACK
     return LOOPBACK
 
 

@@ -63,7 +63,7 @@ from barrel_p2p.streams.service import Streams
 from barrel_p2p.support.platform.forks import reenter_task
 from barrel_p2p.support.private_frames import private_frames
 from barrel_p2p.support.tasks import cleanup_scope
-from barrel_p2p.term.node_name import validate_node_name
+from barrel_p2p.term.node_name import file_name_of, validate_node_name
 from barrel_p2p.term.types import Atom, Pid
 
 if TYPE_CHECKING:
@@ -118,7 +118,7 @@ class Node:
         self.propagation = Propagation()
         #: Byte streams to other nodes: ``register_acceptor``, ``open``. Over QUIC only.
         self.streams = Streams(lambda: self._kernel)
-        directory = Path(self.options.data_dir or Path("data") / self.name).absolute()
+        directory = Path(self.options.data_dir or Path("data") / file_name_of(self.name)).absolute()
         self._data_dir = DataDir(directory, is_named_after_node=not self.options.data_dir)
         self._addresses: dict[Atom, Address] = {}  # of peers, from the user and from contact nodes
         self._process = os.getpid()  # the node belongs to it, not to its children

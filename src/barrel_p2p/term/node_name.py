@@ -5,11 +5,12 @@ The rules are those of the Erlang library. They are stricter than OTP's, which a
 - 1 to 255 bytes of ``A-Z a-z 0-9 _ . -``, and exactly one ``@``.
 - The parts before and after the ``@`` are not empty. Neither starts with ``.`` or ``-``.
 
-So a valid name is safe as a file name.
+As in OTP, the host may also be an IPv6 address. ``file_name_of`` makes a safe file name of any valid name.
 """
 
 from __future__ import annotations
 
+import ipaddress
 import re
 from collections.abc import Iterable
 
@@ -24,11 +25,33 @@ _COMMAND = re.compile(r"barrel-[0-9a-f]{8}(-\d+)?@")
 
 _PART = "[A-Za-z0-9_][A-Za-z0-9_.-]*"
 _NAME = re.compile(f"{_PART}@{_PART}")
+_WITH_IPV6 = re.compile(f"{_PART}@[0-9A-Fa-f]*:[0-9A-Fa-f:.]+")
 
 
 def is_node_name(name: str) -> bool:
     """Whether ``name`` follows the rules at the top of this file."""
-    return len(name) <= MAX_NAME and _NAME.fullmatch(name) is not None
+    return len(name) <= MAX_NAME and (_NAME.fullmatch(name) is not None or has_ipv6_address(name))
+
+
+def has_ipv6_address(name: str) -> bool:
+    """Whether a name has the form ``app@fdaa::2``."""
+    if _WITH_IPV6.fullmatch(name) is None:
+        return False
+    try:
+        ipaddress.IPv6Address(host_of(name))
+    except ValueError:
+        return False
+    return True
+
+
+def file_name_of(name: str) -> str:
+    """Windows allows no colon in a file name. All systems replace it, so that a directory can move between them."""
+    return name.replace(":", "+")
+
+
+def node_name_of(file_name: str) -> str:
+    """The inverse of ``file_name_of``."""
+    return file_name.replace("+", ":")
 
 
 def validate_node_name(name: str) -> Atom:
@@ -69,6 +92,11 @@ def has_ephemeral_name(name: str) -> bool:
 def is_long_name(name: str) -> bool:
     """Whether a valid node name is a long name in Erlang (``-name``), which means that its host has a dot."""
     return "." in host_of(name)
+
+
+def have_same_form(name: str, other: str) -> bool:
+    """Whether both names are long, or both short. OTP takes an IPv6 address for either."""
+    return is_long_name(name) == is_long_name(other) or has_ipv6_address(name) or has_ipv6_address(other)
 
 
 def validate_node_pattern(pattern: str) -> str:
@@ -119,8 +147,10 @@ def _fault(name: str) -> str:
         return f"no address stands after the '@'; {example}"
     if re.fullmatch("[^:]+:[0-9]+", host):
         return "a name has no port. Leave it out, and give the address in the option peers, as NODE=ADDRESS:PORT"
-    if ":" in host:
-        return "IPv6 addresses can't stand in a node name; use a DNS name that resolves to it"
+    if has_ipv6_address(f"any@{host}"):
+        name = alive
+    elif ":" in host:
+        return "write an IPv6 address without brackets, port or scope, as in alice@fd00::1"
     bad = sorted({c for c in name if not re.fullmatch("[A-Za-z0-9_.@-]", c)})
     if bad:
         return f"{', '.join(map(repr, bad[:5]))} not allowed; use letters, digits, '_', '.' and '-'"

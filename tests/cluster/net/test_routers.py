@@ -59,7 +59,7 @@ def shop(host: Host, other: Host, directory: Path) -> Iterator[Python]:
         "data_dir": str(directory / host.namespace),
         "discovery_dir": None,
     }
-    if ":" in host.address:  # a node name can't hold an IPv6 address
+    if ":" in host.address:
         options |= {"listen_host": "::", "peers": {name_on(other): (other.address, 4433)}}
     with Python(options, host.inside) as node:
         node.eval(PREPARE)

@@ -13,6 +13,7 @@ import os
 import socket
 import subprocess
 from collections.abc import Sequence
+from ipaddress import IPv6Address
 from pathlib import Path
 from typing import Self
 
@@ -124,6 +125,8 @@ class Erlang(Command):
     ) -> None:
         name = f"{alive}@{'localhost' if short else epmd.host}"
         interface = "{" + epmd.host.replace(".", ",") + "}"
+        if ":" in epmd.host:
+            interface = "{" + ",".join(f"16#{part}" for part in IPv6Address(epmd.host).exploded.split(":")) + "}"
         options = ["-noshell", "-sname" if short else "-name", name, "-setcookie", cookie, "-start_epmd", "false"]
         options += ["-kernel", "inet_dist_use_interface", interface, "-kernel", "logger_level", "error"]
         words = [*epmd.inside, needs.program("erl"), *options, *flags, "-eval", LOOP.replace("\n", " ")]

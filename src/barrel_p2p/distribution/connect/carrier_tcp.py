@@ -28,7 +28,7 @@ from barrel_p2p.net.discovery.lookup import Found
 from barrel_p2p.net.tcp import TcpTransport
 from barrel_p2p.net.tcp_connection import TcpConnection
 from barrel_p2p.options import DEFAULT_COOKIE, Address, Way
-from barrel_p2p.term.node_name import host_of, is_long_name
+from barrel_p2p.term.node_name import have_same_form, host_of, is_long_name
 from barrel_p2p.term.types import Atom
 
 
@@ -103,7 +103,7 @@ class TcpCarrier(Carrier):
                 stack.push_async_callback(self._registration.close)
 
     async def _lookup(self, name: Atom) -> Found:
-        if is_long_name(name) != is_long_name(self._name):
+        if not have_same_form(name, self._name):
             kinds = ("short", "long") if is_long_name(self._name) else ("long", "short")
             raise NotConnected(
                 f"{name} is a {kinds[0]} name and {self._name} a {kinds[1]} one: as in Erlang such nodes don't talk. "

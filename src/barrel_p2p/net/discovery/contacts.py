@@ -3,7 +3,8 @@
 A contact is a node name such as ``seed@10.0.0.1``, or all nodes behind a DNS name. A headless service of Kubernetes,
 for instance, has one DNS name for many hosts:
 
-- ``dns:shop@members.example``: a node ``shop@ADDRESS`` for each IPv4 address of ``members.example``;
+- ``dns:shop@members.example``: a node ``shop@ADDRESS`` for each IPv4 address of ``members.example``, or for each IPv6
+  address if it has no others;
 - ``srv:shop@_barrel-p2p._udp.members.example``: a node ``shop@TARGET`` for each service record, at the record's port.
 
 A node with ``slots`` adds an entry that stands for the workers of its machine.
@@ -84,9 +85,10 @@ class Contacts:
         named: list[tuple[str, tuple[str, int] | None]]
         if kind == "dns":
             hosts = await asyncio.wait_for(resolve_host(host), RESOLVE_TIMEOUT)
-            named = [(address, None) for address in hosts if ipaddress.ip_address(address).version == 4]
+            ipv4 = [address for address in hosts if ipaddress.ip_address(address).version == 4]
+            named = [(address, None) for address in ipv4 or hosts]
             if not named:
-                _report_missing(kind, host, "has no IPv4 address")
+                _report_missing(kind, host, "has no address")
         else:
             assert self._services is not None
             records = await asyncio.wait_for(self._services.lookup(host), RESOLVE_TIMEOUT)

@@ -23,7 +23,7 @@ from barrel_p2p.errors import ConfigError
 from barrel_p2p.options import Address
 from barrel_p2p.support.platform import filesystem, permissions
 from barrel_p2p.support.platform.forks import keep_from_children
-from barrel_p2p.term.node_name import fingerprint_in, has_ephemeral_name
+from barrel_p2p.term.node_name import file_name_of, fingerprint_in, has_ephemeral_name, node_name_of
 from barrel_p2p.term.types import Atom
 
 MAX_ENDPOINT_FILE = 4096  # bytes
@@ -53,11 +53,11 @@ class EndpointFiles:
 
     def path(self, node: Atom) -> Path | None:
         """Return the path of a node's file, or None if the name is too long for one."""
-        return None if len(node) > MAX_NODE_NAME_IN_FILE else self._directory / f"{node}.endpoint"
+        return None if len(node) > MAX_NODE_NAME_IN_FILE else self._directory / f"{file_name_of(node)}.endpoint"
 
     def names(self) -> list[str]:
         """The first thousand nodes with a file."""
-        return [path.stem for path in itertools.islice(self._directory.glob("*.endpoint"), 1000)]
+        return [node_name_of(path.stem) for path in itertools.islice(self._directory.glob("*.endpoint"), 1000)]
 
     def read(self, path: Path) -> tuple[str, int] | str:
         """Return the entry of an endpoint file, or a text that says what is wrong."""

@@ -32,7 +32,7 @@ from barrel_p2p.options import MAX_SLOTS, Options
 from barrel_p2p.support.platform import filesystem
 from barrel_p2p.support.platform.forks import keep_from_children
 from barrel_p2p.support.waiting import wait_until
-from barrel_p2p.term.node_name import host_of, validate_node_name
+from barrel_p2p.term.node_name import file_name_of, host_of, validate_node_name
 from barrel_p2p.term.types import Atom
 
 log = logging.getLogger("barrel_p2p.discovery")
@@ -78,7 +78,7 @@ class Slot:
         self._pattern = pattern
         self._options = options
         self._count = 2 * options.slots
-        self._root = Path(options.data_dir or Path("data") / pattern.replace(SLOT, "slot")).absolute()
+        self._root = Path(options.data_dir or Path("data") / file_name_of(pattern.replace(SLOT, "slot"))).absolute()
         self._locks = self._root / "slots"
         self._order = self._root / "slots.order"  # the numbers of the slots, the one that was in use last first
         self.is_adapter = False
@@ -239,7 +239,9 @@ class Slot:
     # --- the files ----------------------------------------------------------------------------------------------------
 
     def _data_dir(self, number: int) -> Path:
-        return self._root / str(number) if self._options.data_dir else self._root.parent / self._name(number)
+        return (
+            self._root / str(number) if self._options.data_dir else self._root.parent / file_name_of(self._name(number))
+        )
 
     def _has_states(self, number: int) -> bool:
         return os.path.isdir(self._data_dir(number) / "entities")
