@@ -168,6 +168,7 @@ class Library:
             result, module, function, arguments = message
             functions = {
                 ("erlang", "whereis"): self._whereis,
+                ("erlang", "nodes"): lambda: [Atom(each.peer) for each in self._node.links],
                 ("barrel_p2p_streams", "list_acceptors"): self._list,
                 ("barrel_p2p_streams", "register_acceptor"): self._register,
                 ("barrel_p2p", "active_view"): lambda: [Atom(peer) for peer in self.neighbours],

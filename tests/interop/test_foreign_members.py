@@ -2,6 +2,7 @@
 
 import asyncio
 import time
+from contextlib import AsyncExitStack
 
 import pytest
 
@@ -226,3 +227,17 @@ async def test_global_sync_does_not_wait_for_a_python_node(cluster):
         await connect(alice, erl)
         await until(lambda: erl.library.global_synced == {alice.name})
         assert alice.global_.nodes() == []
+
+
+@pytest.mark.slow
+async def test_erlang_members_that_know_only_python_nodes_are_reported_once(cluster, monkeypatch, caplog):
+    monkeypatch.setattr("barrel_p2p.membership.erlang_contacts.JOIN_S", 0)
+    alice = await cluster.node("alice")
+    async with AsyncExitStack() as stack:
+        for number in range(3):
+            erl = await stack.enter_async_context(ForeignNode(f"erl{number}@127.0.0.1", cookie=COOKIE))
+            erl.library.open_map("any")  # so that it answers pings
+            await meet(alice, erl)
+            assert await alice.rpc(erl.name, "erlang", "nodes") == [alice.name]
+        await until(lambda: "erl1@127.0.0.1 isn't connected to any other Erlang member" in caplog.text)
+    assert caplog.text.count("to its contact_nodes") == 1

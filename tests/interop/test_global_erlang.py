@@ -407,3 +407,27 @@ async def test_a_hidden_node_takes_locks_of_programs(net: Net) -> None:
     taken += f"{hidden}), F(); false -> held end end, F()."
     assert await erlang.ask(f"{holder}, {taken}") == "held"
     assert await erlang.ask(f"H ! stop, global:set_lock({{res, x}}, {hidden}).") == "true"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("published", [True, False])
+async def test_locks_exclude_processes_of_both_languages(net: Net, published: bool) -> None:
+    erlang, node = await net.erlang("erl"), await net.python(published=published)
+    await node.connect(erlang.name)
+    async with node.global_.trans((X, self_pid())):
+        assert await erlang.ask("global:set_lock({x, self()}, [node() | nodes()], 0).") == "false"
+    assert await erlang.ask("global:set_lock({x, self()}, [node() | nodes()], 0).") == "true"
+    assert not await node.global_.set_lock((X, self_pid()), retries=1)
+    await erlang.ask("global:del_lock({x, self()}).")
+    assert await node.global_.set_lock((X, self_pid()), retries=0)
+
+
+@pytest.mark.slow
+async def test_a_python_function_settles_a_clash_with_erlang(net: Net) -> None:
+    erlang, node = await net.erlang("erl"), await net.python("alice")
+    assert await erlang.ask("global:register_name(x, self()).") == "yes"
+    assert await node.global_.register_name(X, self_pid(), lambda name, pid, other: other)
+    await node.connect(erlang.name)
+    await node.global_.sync()
+    assert node.global_.whereis_name(X).node == erlang.name
+    assert await erlang.ask("global:whereis_name(x) =:= self().") == "true"

@@ -20,7 +20,7 @@ FILES: dict[str, dict[str, str]] = {
     "cluster/distribution/test_rpc_order.py": {},
     "cluster/entities/test_entities.py": {},
     "cluster/entities/test_reminders.py": {},
-    "cluster/global_names/test_global.py": {},
+    "cluster/global_names/test_global.py": {"test_a_wrong_resolve_is_told_the_choices": "a function is accepted now"},
     "cluster/groups/test_groups.py": {},
     "cluster/maps/test_maps.py": {},
     "cluster/maps/test_maps_kept.py": {},

@@ -3,15 +3,19 @@
 from __future__ import annotations
 
 from _thread import get_ident
+from collections.abc import Iterable
+from contextlib import AbstractAsyncContextManager, nullcontext
 from typing import Any
 
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.global_names.core import AROUND_NAME, MAX_BYTES, is_storable
 from barrel_p2p.global_names.driver import GlobalDriver
 from barrel_p2p.global_names.events import SyncAsked
+from barrel_p2p.global_names.functions import ResolveFunction
 from barrel_p2p.global_names.members.names import MemberNames
 from barrel_p2p.global_names.members.table import Holder
-from barrel_p2p.global_names.wire import METHODS, ResolveName
+from barrel_p2p.global_names.user_locks import Transaction, UserLocks, check_lock, checked_nodes
+from barrel_p2p.global_names.wire import METHODS, PYTHON_FUNCTION, ResolveName
 from barrel_p2p.process.threads import loop_only
 from barrel_p2p.term.size import size_within
 from barrel_p2p.term.types import Atom, Pid
@@ -28,13 +32,18 @@ class Global:
     what Erlang nodes see.
     """
 
-    def __init__(self, context: ServiceContext, driver: GlobalDriver, names: MemberNames) -> None:
+    def __init__(self, context: ServiceContext, driver: GlobalDriver, names: MemberNames, locks: UserLocks) -> None:
         self._context = context
         self._driver = driver
         self._names = names
+        self._locks = locks
 
     async def register_name(
-        self, name: Any, pid: Pid, resolve: ResolveName = "random_exit_name", timeout: float | None = 30.0
+        self,
+        name: Any,
+        pid: Pid,
+        resolve: ResolveName | ResolveFunction = "random_exit_name",
+        timeout: float | None = 30.0,
     ) -> bool:
         """Register a process on all nodes that share names with this one (``global:register_name``).
 
@@ -44,8 +53,8 @@ class Global:
         Args:
             name: Any term. Erlang nodes see a ``str`` as a binary, and ``Atom("leader")`` as ``leader``.
             pid: The process, on any node. A process can only have one name.
-            resolve: Decides which process keeps the name if two nodes meet that both have it. See ``docs/reference/
-                global.md``.
+            resolve: Decides which process keeps the name if two nodes meet that both have it. It is a rule of
+                ``docs/reference/global.md``, or a ``function(name, pid, other)`` that returns the winner or None.
             timeout: Seconds to wait. None waits for ever, as OTP does.
 
         Returns:
@@ -55,13 +64,17 @@ class Global:
             CallTimeout: Not all nodes have agreed in time. The text names the nodes that this node waits
                 for. The name may still be registered later.
             EncodeError: The name is no Erlang term.
-            TypeError: ``pid`` is no pid, or ``resolve`` is a function.
+            TypeError: ``pid`` is no pid, or ``resolve`` is a function and the process is on another node.
             ValueError: The name takes more than 64 KiB, or ``resolve`` is unknown.
         """
         return await self._register(name, pid, resolve, timeout, replace=False)
 
     async def re_register_name(
-        self, name: Any, pid: Pid, resolve: ResolveName = "random_exit_name", timeout: float | None = 30.0
+        self,
+        name: Any,
+        pid: Pid,
+        resolve: ResolveName | ResolveFunction = "random_exit_name",
+        timeout: float | None = 30.0,
     ) -> None:
         """Register a process, and take the name from any other process (``global:re_register_name``).
 
@@ -72,7 +85,7 @@ class Global:
         await self._register(name, pid, resolve, timeout, replace=True)
 
     async def _register(
-        self, name: Any, pid: Pid, resolve: ResolveName, timeout: float | None, *, replace: bool
+        self, name: Any, pid: Pid, resolve: ResolveName | ResolveFunction, timeout: float | None, *, replace: bool
     ) -> bool:
         # All errors must come before the lock is taken: an exception under the lock would leave it locked.
         method = _method(resolve)
@@ -82,8 +95,10 @@ class Global:
         if not is_storable(name, method):
             raise ValueError(f"a global name with its resolve function takes at most {MAX_BYTES} bytes")
         self._context.check_size(size)
-        async with self._names.deadline(f"{name!r}: the lock of all nodes", timeout):
-            return await self._names.register(Holder(name, pid, method), replace=replace)
+        functions = self._driver.resolver.functions
+        with functions.registering(name, pid, resolve) if callable(resolve) else nullcontext():
+            async with self._names.deadline(f"{name!r}: the lock of all nodes", timeout):
+                return await self._names.register(Holder(name, pid, method), replace=replace)
 
     async def unregister_name(self, name: Any, timeout: float | None = 30.0) -> None:
         """Remove a name on all nodes. An unknown name is ignored (``global:unregister_name``).
@@ -134,14 +149,63 @@ class Global:
             await self._driver.operate(SyncAsked)
             await self._names.sync()
 
+    async def set_lock(
+        self,
+        lock: tuple[Any, Any],
+        nodes: Iterable[str] | None = None,
+        retries: int | None = None,
+        timeout: float | None = None,
+    ) -> bool:
+        """Lock a resource for the current process, until ``del_lock`` or its end (``global:set_lock``).
 
-def _method(resolve: ResolveName) -> Any:
+        >>> await node.global_.set_lock(("printer", self_pid()))
+
+        Args:
+            lock: ``(resource, requester)``, both any term. Callers with the same requester share the lock.
+            nodes: The nodes to lock. By default this node, all members, and the connected Python or visible nodes.
+                A node that is down doesn't count.
+            retries: Further attempts if the resource is locked. None retries until it is free.
+            timeout: Seconds to wait. None waits for ever, as OTP does.
+
+        Returns:
+            False if the resource is still locked after the retries.
+
+        Raises:
+            CallTimeout: The lock is not set.
+            NotInProcess: The caller is no process of this node.
+        """
+        check_lock(lock)
+        if retries is not None and not (isinstance(retries, int) and retries >= 0):
+            raise ValueError(f"retries must be None or a whole number from 0, not {retries!r:.80}")
+        async with self._names.deadline(f"the lock of {lock[0]!r}", timeout):
+            return await self._locks.acquire(lock, checked_nodes(nodes), retries)
+
+    async def del_lock(self, lock: tuple[Any, Any], nodes: Iterable[str] | None = None) -> None:
+        """Free a lock of the current process, by default on all its nodes (``global:del_lock``).
+
+        >>> await node.global_.del_lock(("printer", self_pid()))
+        """
+        check_lock(lock)
+        await self._locks.wait(self._locks.release(lock, checked_nodes(nodes)))
+
+    def trans(
+        self, lock: tuple[Any, Any], nodes: Iterable[str] | None = None, timeout: float | None = None
+    ) -> AbstractAsyncContextManager[None]:
+        """Hold a lock during a block (``global:trans``). The arguments and errors are those of ``set_lock``.
+
+        >>> async with node.global_.trans(("printer", self_pid())):
+        ...     await print_page()
+        """
+        chosen = checked_nodes(nodes)
+        return Transaction(self._locks, lock, chosen, lambda: self.set_lock(lock, chosen, timeout=timeout))
+
+
+def _method(resolve: ResolveName | ResolveFunction) -> Any:
+    if callable(resolve):
+        return PYTHON_FUNCTION
     choices = ", ".join(map(repr, METHODS))
     if not isinstance(resolve, str):
-        raise TypeError(
-            f"resolve must be one of {choices}, not {resolve!r}: other nodes can't run a Python function. "
-            "With 'notify_all_name', both processes hear of a conflict and can settle it"
-        )
+        raise TypeError(f"resolve must be a function or one of {choices}, not {resolve!r}")
     if resolve not in METHODS:
         raise ValueError(f"resolve must be one of {choices}, not {resolve!r}")
     return METHODS[resolve]

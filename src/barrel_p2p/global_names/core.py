@@ -142,7 +142,8 @@ class Locks:
             if self._bytes + more > MAX_TOTAL:
                 return False
             self._bytes += more
-            lock.holders[pid] = self._scheduler.monitor(pid, partial(self._delete, key, pid, died=True))
+            died = partial(self._delete, key, pid, died=True)
+            lock.holders[pid] = self._scheduler.monitor(pid, died, is_lasting=key != GLOBAL)
             self.locks[key] = lock
         return True
 

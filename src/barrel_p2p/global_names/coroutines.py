@@ -77,11 +77,11 @@ class Scheduler:
         self._numbers += 1
         return self._numbers
 
-    def monitor(self, pid: Pid, died: Callable[[], None]) -> int:
+    def monitor(self, pid: Pid, died: Callable[[], None], *, is_lasting: bool = False) -> int:
         """Call ``died`` when a process has ended. Returns a number for ``forget``."""
         number = self.number()
         self._awaited[number] = died
-        self.emit(Monitor(number, pid))
+        self.emit(Monitor(number, pid, is_lasting))
         return number
 
     def ended(self, number: int, *answer: Any) -> None:

@@ -31,7 +31,7 @@ from barrel_p2p.errors import BarrelError, CallError
 from barrel_p2p.global_names import events
 from barrel_p2p.global_names.machine import GlobalNames
 from barrel_p2p.global_names.resolve import Resolver
-from barrel_p2p.global_names.wire import WITHDRAW
+from barrel_p2p.global_names.wire import SERVER, WITHDRAW
 from barrel_p2p.membership.lease_table import NodeDead
 from barrel_p2p.membership.peer import PeerChanged
 from barrel_p2p.membership.service import Membership
@@ -52,7 +52,6 @@ from barrel_p2p.term.types import Atom, ImproperList, Pid, Reference
 
 log = logging.getLogger("barrel_p2p.global")
 
-SERVER: Final = Atom("global_name_server")
 MAX_DIALS: Final = 32
 """Nodes that are dialled at once because other nodes know them. Not measured. A node is up in a few milliseconds, and
 names that a member invents take up to ``setup_timeout_ms``."""
@@ -129,6 +128,7 @@ class GlobalDriver(Driver, PeerListener):
         self.resolver = Resolver(kernel, lambda: self.machine.known)
         self._operations: dict[asyncio.Future[bool], None] = {}  # of users who wait
         self._monitors: dict[int, Monitor] = {}  # of ``Call`` and ``Monitor``, by their number
+        self._lasting: set[int] = set()  # the monitors among these that end only with their connection
         self._numbers: dict[bytes, int] = {}  # by the reference of the monitor
         self._resolving: dict[int, asyncio.Task[None]] = {}
         self._connecting: dict[Atom, asyncio.Task[None]] = {}
@@ -285,10 +285,14 @@ class GlobalDriver(Driver, PeerListener):
 
     def node_down(self, event: events.NodeDown) -> None:
         """End the monitors first, as a lost connection does. The connection to a new member stays."""
-        while refs := [monitor.ref for monitor in self._monitors.values() if monitor.node == event.node]:
+        while refs := self._ending_monitors(event.node):
             for ref in refs:
                 self.outcome(ref)
         self.tell_or_log(event)
+
+    def _ending_monitors(self, node: Atom) -> list[Reference]:
+        monitors = self._monitors.items()
+        return [monitor.ref for number, monitor in monitors if monitor.node == node and number not in self._lasting]
 
     def outcome(self, ref: Reference, *answer: Any) -> None:
         """A call was answered, or a monitor fired. An answer to the monitor of a process is forged, and ignored."""
@@ -325,7 +329,9 @@ class GlobalDriver(Driver, PeerListener):
                     send(None, (SERVER, node), ServiceMessage((GEN_CALL, from_, request)))
                 else:
                     self.tell(events.Down(number))
-            case events.Monitor(number, pid):
+            case events.Monitor(number, pid, is_lasting):
+                if is_lasting:
+                    self._lasting.add(number)
                 self._monitor(number, pid, self._runtime.reference())
             case events.Resolve(number):
                 self._resolving[number] = start_task(self._resolve(action), self._runtime.loop)
@@ -339,6 +345,7 @@ class GlobalDriver(Driver, PeerListener):
             case events.Done(operation, value):
                 set_result(operation, value)
             case events.NameChanged():
+                self.resolver.functions.name_changed(action.name, action.pid)
                 self._changed(action)
             case events.Log(level, text):
                 log.log(level, "%s", text)
@@ -358,6 +365,7 @@ class GlobalDriver(Driver, PeerListener):
         self._monitors[number] = self._runtime.monitor(self._process.pid, sink, target, ref)
 
     def _forget(self, number: int) -> None:
+        self._lasting.discard(number)
         monitor = self._monitors.pop(number, None)
         if monitor is not None:
             del self._numbers[monitor.ref._etf]

@@ -153,10 +153,11 @@ class Resolve(Struct, frozen=True):
 
 
 class Monitor(Struct, frozen=True):
-    """Monitor a process."""
+    """Monitor a process. ``is_lasting``: also while its node is connected, but takes no part."""
 
     number: int
     pid: Pid
+    is_lasting: bool = False
 
 
 class Forget(Struct, frozen=True):

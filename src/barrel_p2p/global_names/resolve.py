@@ -14,7 +14,8 @@ from barrel_p2p.distribution.kernel import Kernel
 from barrel_p2p.distribution.remote.rpc import rpc
 from barrel_p2p.errors import BarrelError
 from barrel_p2p.global_names.core import pid_order
-from barrel_p2p.global_names.wire import METHODS, NONE
+from barrel_p2p.global_names.functions import Functions
+from barrel_p2p.global_names.wire import METHODS, NONE, PYTHON_FUNCTION, is_name
 from barrel_p2p.process.reasons import KILL
 from barrel_p2p.term.types import Atom, Export, Fun, Pid
 
@@ -39,6 +40,7 @@ class Resolver:
         self._kernel = kernel
         self._known = known
         self._mesh = kernel.options.over_tcp and kernel.options.published
+        self.functions: Final = Functions(kernel)
         kernel.exports.serve(self.resolve_it, "global", "resolve_it")
 
     async def ask(self, node: Atom, *arguments: Any) -> Any:
@@ -52,6 +54,8 @@ class Resolver:
             return NONE
         if method in METHODS.values():
             return self._run(method, name, pid1, pid2)
+        if method == PYTHON_FUNCTION and is_name(name):
+            return await self.functions.decide(name, pid2, pid1) or NONE
         if isinstance(method, (Export, Fun)):
             for node in [pid1.node, *self._known()][:MAX_ASKED]:
                 if self._is_erlang(node):

@@ -8,8 +8,10 @@ from typing import Any
 from barrel_p2p.distribution.context import NodeService
 from barrel_p2p.distribution.kernel import Kernel
 from barrel_p2p.global_names.api import Global
-from barrel_p2p.global_names.driver import SERVER, GlobalDriver, GlobalNameServer
+from barrel_p2p.global_names.driver import GlobalDriver, GlobalNameServer
 from barrel_p2p.global_names.members.names import MemberNames
+from barrel_p2p.global_names.user_locks import UserLocks
+from barrel_p2p.global_names.wire import SERVER
 from barrel_p2p.process.names import Resolver
 from barrel_p2p.term.types import Pid
 
@@ -25,9 +27,9 @@ async def start_name_server(kernel: Kernel) -> GlobalDriver:
 class GlobalService(NodeService, Resolver):
     forgets_the_dead = True
 
-    def __init__(self, kernel: Kernel, driver: GlobalDriver, names: MemberNames) -> None:
+    def __init__(self, kernel: Kernel, driver: GlobalDriver, names: MemberNames, locks: UserLocks) -> None:
         self._names = names
-        self.api = Global(kernel, driver, self._names)
+        self.api = Global(kernel, driver, names, locks)
         kernel.runtime.name_resolvers["global"] = self
 
     async def stop(self) -> None:

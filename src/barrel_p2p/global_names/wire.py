@@ -26,6 +26,7 @@ MAX_NAMES: Final = 100_000
 MAX_KNOWN: Final = 1024
 """Known nodes. A message that names more is cut. Not measured: a full mesh ends far below."""
 
+SERVER: Final = Atom("global_name_server")
 GLOBAL: Final = Atom("global")
 INSERT: Final = Atom("insert")
 DELETE: Final = Atom("delete")
@@ -44,6 +45,9 @@ METHODS: Final[dict[ResolveName, Any]] = {
     "notify_all_name": Export(GLOBAL, Atom("notify_all_name"), 3),
     "none": NONE,
 }
+
+PYTHON_FUNCTION: Final = Export(Atom("barrel_p2p"), Atom("resolve"), 3)
+"""Travels in place of a program's resolve function. That stays on the node of its process, where OTP runs it too."""
 
 LockId = tuple[Any, Any]
 """``{ResourceId, LockRequesterId}``."""

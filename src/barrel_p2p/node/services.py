@@ -22,15 +22,19 @@ from barrel_p2p.entities.api import Entities
 from barrel_p2p.entities.service import EntitiesService
 from barrel_p2p.global_names.members.names import MemberNames
 from barrel_p2p.global_names.service import GlobalService, start_name_server
+from barrel_p2p.global_names.user_locks import UserLocks
 from barrel_p2p.groups.api import Groups
 from barrel_p2p.groups.service import GroupsService
 from barrel_p2p.maps.api import Maps
 from barrel_p2p.maps.service import MapsService
 from barrel_p2p.membership.erlang_channels import ErlangChannels
+from barrel_p2p.membership.erlang_contacts import ErlangContacts
+from barrel_p2p.membership.erlang_disconnects import ErlangDisconnects
 from barrel_p2p.membership.erlang_invitations import ErlangInvitations
 from barrel_p2p.membership.joining.file import was_used
 from barrel_p2p.membership.joining.service import JoiningService
 from barrel_p2p.membership.service import Membership
+from barrel_p2p.node.erlang_functions import export_erlang_functions
 from barrel_p2p.node.failures import AppFailures
 from barrel_p2p.node.key_admin import KeyAdmin
 from barrel_p2p.node.losses import Losses
@@ -113,14 +117,17 @@ async def assemble(
     # Peers are heard at the next await, when all services are there.
     overlay = add(Overlay(kernel, addresses))
     add(overlay.gossip)
+    export_erlang_functions(kernel, overlay)
     replication = add(Replication(kernel, overlay, clock))
     membership = add(Membership(kernel, overlay, replication))
     add(ErlangChannels(kernel, membership))
+    add(ErlangDisconnects(kernel))
     if not kernel.is_client:
+        add(ErlangContacts(kernel, membership))
         add(ErlangInvitations(kernel, overlay, membership))
     joining = add(JoiningService(kernel, overlay, membership, has_run=has_run))
     member_names = MemberNames(kernel, name_server, replication, membership, joining)
-    global_ = add(GlobalService(kernel, name_server, member_names))
+    global_ = add(GlobalService(kernel, name_server, member_names, UserLocks(kernel, membership, joining)))
     maps = add(MapsService(kernel, overlay, replication, membership, joining, is_ready))
     add(Maps(kernel.runtime, maps))
     registry = add(RegistryService(kernel, overlay, replication, membership))

@@ -295,8 +295,8 @@ async def test_the_first_use_of_global_names_waits_for_those_of_other_nodes(clus
 
 async def test_a_wrong_resolve_is_told_the_choices(cluster: Cluster) -> None:
     alice = await cluster.node("alice")
-    with pytest.raises(TypeError, match=r"random_exit_name.*can't run a Python function"):
-        await alice.global_.register_name("x", self_pid(), lambda name, one, other: one)
+    with pytest.raises(TypeError, match=r"random_exit_name.*not 7"):
+        await alice.global_.register_name("x", self_pid(), 7)
     with pytest.raises(ValueError, match=r"random_exit_name.*not 'oldest'"):
         await alice.global_.re_register_name("x", self_pid(), "oldest")
     assert await alice.global_.register_name("x", self_pid())

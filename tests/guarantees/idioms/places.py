@@ -2,7 +2,8 @@
 
 from functools import partial
 
-from barrel_p2p import call, cast, cast_method, entity, send, spawn, via
+from barrel_p2p import call, cast, cast_method, entity, receive, send, spawn, via
+from barrel_p2p.global_names.wire import PYTHON_FUNCTION
 from guarantees.idioms.program import (
     Life,
     Order,
@@ -88,6 +89,13 @@ async def send_upload(host, caller, way):
         await stream.read()
 
 
+async def clash(host, caller, way):
+    """The caller asks for the verdict as an Erlang node does."""
+    ours, theirs = (spawn(receive, node=node) for node in (host, caller))
+    await host.global_.register_name(way, ours, lambda *_: user_code(Order(way)))
+    caller.rpc_cast(host.name, "global", "resolve_it", [PYTHON_FUNCTION, way, theirs, ours])
+
+
 def rpc(function, host, caller, way):
     return caller.rpc(host.name, "shop", function, [Order(way)], timeout=TIMEOUT_S)
 
@@ -101,6 +109,7 @@ PLACES = {
     "local rpc": lambda host, _, way: rpc("user_code", host, host, way),
     "rpc_cast": lambda host, caller, way: caller.rpc_cast(host.name, "shop", "user_code", [Order(way)]),
     "offload": partial(rpc, "offloading"),
+    "resolver": clash,
     "stream handler": send_upload,
     "map validator": lambda _, caller, way: caller.maps.open("orders").update({way: Order(way)}),
     **{f"{role} {each}": partial(ask, role, each) for role in ("server", "pool", "entity") for each in HANDLERS},

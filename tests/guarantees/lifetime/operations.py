@@ -238,11 +238,20 @@ SERVERS = [
 
 # --- names, groups and messages for many ------------------------------------------------------------------------------
 
+
+async def set_and_delete_lock(bench):
+    lock = ("printer", bench.new_key())
+    await bench.node.global_.set_lock(lock)
+    await bench.node.global_.del_lock(lock)
+
+
 writing = partial(Operation, has_effect=True)
 NAMES = [
     writing("Global.re_register_name", lambda b: b.node.global_.re_register_name("name", b.pid), CallError),
     Operation("Global.unregister_name", lambda b: b.node.global_.unregister_name("worker")),
     Operation("Global.sync", lambda b: b.node.global_.sync(), CallError),
+    of_process("Global.trans", lambda b: within(b.node.global_.trans(("printer", b.new_key()))), NoProc),
+    of_process("Global.del_lock", set_and_delete_lock, NoProc),
     writing("Registry.register", lambda b: b.node.registry.register(b.new_key(), b.pid), NoProc),
     Operation("Registry.whereis", lambda b: b.node.registry.whereis("nobody", 1)),
     Operation("Registry.proxy", lambda b: b.node.registry.proxy("workers")),
@@ -376,6 +385,7 @@ COVERED_BY = {
     "Supervisor.which_children": ["DynamicSupervisor.which_children"],
     "DynamicSupervisor.terminate_child": ["DynamicSupervisor.start_child"],
     "Global.re_register_name": ["Global.register_name", "Registry.global_register"],
+    "Global.del_lock": ["Global.set_lock"],
     "ReplicatedMap.aclear": ["ReplicatedMap.aupdate"],
     "Reminders.remind_after": ["Reminders.remind"],
     "Streams.open": ["Stream.read", "Stream.readexactly", "Stream.write", "Stream.close"],

@@ -248,6 +248,14 @@ take({unregister, {global, Name}}) -> ok(global:unregister_name(Name));
 take({unregister, Name}) -> ok(unregister(Name));
 take({whereis, {global, Name}}) -> global:whereis_name(Name);
 take({whereis, Name}) -> whereis(Name);
+take({Step, Lock, all}) when Step == set_lock; Step == del_lock -> take({Step, Lock, [node() | nodes()]});
+take({set_lock, Lock, Nodes}) -> global:del_lock(Lock, Nodes) andalso global:set_lock(Lock, Nodes, 0);
+take({del_lock, Lock, Nodes}) -> ok(global:del_lock(Lock, Nodes));
+take({trans, Lock}) ->
+    case take({set_lock, Lock, all}) of
+        true -> global:trans(Lock, fun() -> ran end);
+        false -> aborted
+    end;
 take({join, Group}) -> pg:join(Group, self());
 take({leave, Group}) -> pg:leave(Group, self()) == ok;
 take({pg_monitor, Label, Group}) -> bind(Label, element(1, pg:monitor(Group)));

@@ -15,6 +15,7 @@ from barrel_p2p import Atom
 
 NAMES = ["n1", "n2"]
 GLOBALS = [("global", "g1"), ("global", "g2")]
+RESOURCES = ["r1", "r2"]
 GROUPS = ["x", "y"]
 #: Puppets that start when they are needed. The letter is their node. Those with the number 2 are tidy.
 ROOTS = ["a1", "a2", "b1", "b2"]
@@ -28,6 +29,7 @@ THEMES = [
     "rpc probe monitor_node",
     "alias unalias send_alias send_alias",
     "register register unregister whereis send depose",
+    "set_lock set_lock set_lock del_lock trans end",
     "timer cancel_timer outlive_timer",
     "server server call call cast cast stop impatient",
     "join join leave pg_monitor pg_demonitor",
@@ -244,6 +246,11 @@ class _Writer:
                 return [(operation, self.any_name(), pid)]
             case "unregister" | "whereis":
                 return [(operation, self.any_name())]
+            case "set_lock" | "del_lock":
+                nodes = self.one("all", "all", [ref("a")], [ref("b")])
+                return [(operation, (self.one(*RESOURCES), self.one(me, me, "anybody")), nodes)]
+            case "trans":
+                return [(operation, (self.one(*RESOURCES), me))]
             case "depose" if is_near_puppet:
                 return [("register", name, pid), ("exit", pid, self.reason()), ("is_alive", pid), ("whereis", name)]
             case "join" | "leave":

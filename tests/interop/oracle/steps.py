@@ -268,6 +268,20 @@ class Steps:
     def whereis(self, name):
         return b.whereis(address(name)) or "undefined"
 
+    async def set_lock(self, lock, nodes):
+        """ALLOWED: OTP's failed attempt also frees what the process had locked before. So each attempt begins anew."""
+        await self.del_lock(lock, nodes)
+        return await self.node.global_.set_lock(lock, None if nodes == "all" else nodes, retries=0)
+
+    async def del_lock(self, lock, nodes):
+        await self.node.global_.del_lock(lock, None if nodes == "all" else nodes)
+
+    async def trans(self, lock):
+        if not await self.set_lock(lock, "all"):
+            return "aborted"
+        async with self.node.global_.trans(lock):
+            return "ran"
+
     def join(self, group):
         self.node.groups.join(group)
 

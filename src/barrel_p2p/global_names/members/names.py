@@ -38,13 +38,13 @@ from barrel_p2p.distribution.announcement import Feature
 from barrel_p2p.distribution.channel import Channel
 from barrel_p2p.distribution.connect.connections import PeerListener
 from barrel_p2p.distribution.context import ServiceContext
-from barrel_p2p.errors import CallError, CallTimeout
+from barrel_p2p.errors import BarrelError, CallError, CallTimeout
 from barrel_p2p.global_names.driver import GlobalDriver
 from barrel_p2p.global_names.events import ChangeAsked, NameChanged
 from barrel_p2p.global_names.members.requests import CHECKSUM, RETRY, Requests
 from barrel_p2p.global_names.members.table import Holder, NameTable, digest
 from barrel_p2p.global_names.members.waves import WAVE_S, Wave, Waves
-from barrel_p2p.global_names.wire import is_name, is_node
+from barrel_p2p.global_names.wire import PYTHON_FUNCTION, is_name, is_node
 from barrel_p2p.membership.joining.service import JoiningService
 from barrel_p2p.membership.owned_map import EntryChanged
 from barrel_p2p.membership.peer import PeerChanged
@@ -412,17 +412,46 @@ class MemberNames(PeerListener):
                 if (theirs := self._rival(key)) is None:
                     del self._clashes[key]
                 elif key not in self._claims:
-                    ours = self._local[key]
-                    method = (ours if ours.pid.node < theirs.pid.node else theirs).method
-                    clash = (CLASH, key, theirs.pid, ours.pid, method)
-                    if await self._requests.ask_once(theirs.pid.node, clash) is True:
-                        self._resolve(key, ours.pid, theirs.pid, method)
+                    await self._settle(key, self._local[key], theirs)
+
+    async def _settle(self, key: bytes, ours: Holder, theirs: Holder) -> None:
+        """The resolve function of the process on the node with the smaller name decides."""
+        judge = ours if ours.pid.node < theirs.pid.node else theirs
+        if judge.method != PYTHON_FUNCTION:
+            clash = (CLASH, key, theirs.pid, ours.pid, judge.method)
+            if await self._requests.ask_once(theirs.pid.node, clash) is True:
+                self._resolve(key, ours.pid, theirs.pid, judge.method)
+        elif judge is ours or ours.pid.node != self._context.name:  # Else the node with the function sees the clash.
+            await self._settle_by_function(key, ours, theirs.pid)
+
+    async def _settle_by_function(self, key: bytes, ours: Holder, theirs: Pid) -> None:
+        """A function of the program runs once, so the other node only hears whether its process has lost."""
+        node = theirs.node
+        rivals, holders = self._read({node: await self._requests.ask_once(node, (STATUS, key))})
+        if rivals or theirs not in holders:
+            return
+        stamp = self._table.stamp(key, theirs)
+        judge, other = sorted((ours.pid, theirs), key=lambda pid: pid.node)
+        try:
+            winner = await self._driver.resolver.ask(judge.node, PYTHON_FUNCTION, ours.name, other, judge)
+        except BarrelError:
+            return  # If the clash outlasts the failure, it is tried again.
+        if self._local.get(key) is not ours:
+            return
+        if winner != theirs:
+            loser = theirs if stamp is None else (theirs, stamp)
+            status = await self._requests.ask_once(node, (UPDATE, key, [], [loser]))
+            self._read({node: status})
+        if winner != ours.pid:
+            self._driver.withdraw(ours.name, ours.pid)
 
     def _resolve(self, key: bytes, ours: Pid, theirs: Pid, method: Any) -> bool:
         """Apply the resolve function to our process. False: it hasn't the name, or the name is changing hands."""
         holder = self._local.get(key)
         if holder is None or holder.pid != ours or key in self._claims:
             return False
+        if method == PYTHON_FUNCTION and self._nodes.alive(theirs.node):
+            return False  # A node of 0.8.0 asks, which would apply a rule of its own.
         if not self._driver.resolver.keeps(method, holder.name, ours, theirs):
             self._driver.withdraw(holder.name, ours)
         return True

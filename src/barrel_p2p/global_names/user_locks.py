@@ -1,0 +1,180 @@
+"""The locks of programs (``global:set_lock``).
+
+As in OTP, the calling process asks each ``global_name_server`` itself. So that process is the holder, and each node
+frees the lock when the process ends or its connection is lost. The protocol has no queue, so a rival retries.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Hashable, Iterable
+from contextlib import ExitStack
+from typing import Final
+
+from msgspec import Struct
+
+from barrel_p2p.distribution.context import ServiceContext
+from barrel_p2p.errors import NoProc, NotInProcess
+from barrel_p2p.global_names.core import AROUND_NAME, MAX_BYTES, is_storable
+from barrel_p2p.global_names.wire import GLOBAL, SERVER, LockId
+from barrel_p2p.membership.joining.service import JoiningService
+from barrel_p2p.membership.peer import PathState, Peer, PeerChanged, State
+from barrel_p2p.membership.service import Membership
+from barrel_p2p.process.current import caller_in
+from barrel_p2p.process.reasons import NOPROC
+from barrel_p2p.process.requests import Request, answer_of, send_request, wait_for
+from barrel_p2p.support.backoff import Backoff
+from barrel_p2p.term.keys import term_key
+from barrel_p2p.term.node_name import validate_node_name
+from barrel_p2p.term.size import size_within
+from barrel_p2p.term.types import Atom, Pid
+
+SET_LOCK: Final = Atom("set_lock")
+DEL_LOCK: Final = Atom("del_lock")
+RETRY: Final = Backoff(0.05, 1.0)  # The longest random pause. OTP's grows to 8 s, in which a free lock stays unused.
+
+
+class UserLocks:
+    """Each method acts for the current process."""
+
+    def __init__(self, context: ServiceContext, membership: Membership, joining: JoiningService) -> None:
+        self._context = context
+        self._membership = membership
+        self._joining = joining
+        self._held: dict[Pid, dict[Hashable, set[Atom]]] = {}  # the nodes of each lock, because members come and go
+
+    async def acquire(self, lock: LockId, nodes: list[Atom] | None, retries: int | None) -> bool:
+        self._own_locks()
+        if nodes is None:
+            await self._joining.settled()
+        pause = 0.0
+        failures = 0
+        while not await self._try(lock, sorted(self._all_nodes() if nodes is None else nodes)):
+            failures += 1
+            if retries is not None and failures > retries:
+                return False
+            pause = RETRY.after(pause)
+            await self._context.sleep(self._context.rng.uniform(0, pause))
+        return True
+
+    def release(self, lock: LockId, nodes: list[Atom] | None) -> dict[Atom, Request]:
+        """Free a lock without waiting, so that a cancelled task can do it too. ``wait`` takes the result."""
+        locks = self._held.get(self._caller(), {})
+        key = term_key(lock)
+        held = locks.pop(key, set())
+        freed = held if nodes is None else held.intersection(nodes)
+        if kept := held - freed:
+            locks[key] = kept
+        # A node that has lost its channel has freed the lock. But a dial may still bring it the request to set it.
+        requests = self._send(DEL_LOCK, lock, freed)
+        reached = [node for node in requests if node == self._context.name or self._context.is_connected(node)]
+        return {node: requests[node] for node in reached}
+
+    async def wait(self, requests: dict[Atom, Request]) -> None:
+        """Wait until each node has answered, can't be reached, or has died."""
+
+        def peer_changed(change: PeerChanged) -> None:
+            if change.node in requests and _has_died(change.after):
+                requests[change.node].abandon()
+
+        with ExitStack() as waiting:
+            self._membership.watch(peer_changed)
+            waiting.callback(self._membership.unwatch, peer_changed)
+            for node, request in requests.items():
+                waiting.callback(request.abandon)
+                waiting.enter_context(self._membership.paths.waiting_for(node))
+                if _has_died(self._membership.table[node]):
+                    request.abandon()
+            await wait_for(list(requests.values()), None)
+
+    async def _try(self, lock: LockId, nodes: list[Atom]) -> bool:
+        """Ask the last node first, so that rivals meet there. As in OTP, a node that is down doesn't count."""
+        locks = self._own_locks()
+        key = term_key(lock)
+        asked: set[Atom] = set()
+        try:
+            is_set = await self._ask(lock, nodes[-1:], asked) and await self._ask(lock, nodes[:-1], asked)
+            self._own_locks()  # The process may have ended meanwhile.
+            if is_set:
+                locks.setdefault(key, set()).update(asked)
+        finally:
+            undone = self._send(DEL_LOCK, lock, asked.difference(locks.get(key, ())))
+        await self.wait(undone)
+        return is_set
+
+    async def _ask(self, lock: LockId, nodes: list[Atom], asked: set[Atom]) -> bool:
+        """Return whether no node refuses. ``asked`` gets the nodes that may have set the lock, even if cancelled."""
+        asked.update(nodes)
+        requests = self._send(SET_LOCK, lock, nodes)
+        await self.wait(requests)
+        refusing = [node for node, request in requests.items() if answer_of(request) not in (None, (True,))]
+        asked.difference_update(refusing)
+        return not refusing
+
+    def _send(self, order: Atom, lock: LockId, nodes: Iterable[Atom]) -> dict[Atom, Request]:
+        return {node: send_request((SERVER, node), (order, lock)) for node in sorted(nodes)}
+
+    def _all_nodes(self) -> set[Atom]:
+        """Two members may have no common peer, so OTP's ``nodes()`` would not be enough."""
+        table = self._membership.table
+        peers = [
+            node
+            for node, channel in self._context.channels.items()
+            if (channel.is_published or channel.is_python) and not (channel.is_client or channel.is_c_node)
+        ]
+        return {node for node in (self._context.name, *table.members(), *peers) if not _has_died(table[node])}
+
+    def _caller(self) -> Pid:
+        caller = caller_in(self._context.runtime)
+        if caller is None:
+            text = f"a lock belongs to a process of {self._context.name}: use it inside `async with node.process()`"
+            raise NotInProcess(text)
+        return caller.pid
+
+    def _own_locks(self) -> dict[Hashable, set[Atom]]:
+        """Raises NoProc in a task that has outlived its process."""
+        pid = self._caller()
+        if self._context.runtime.find(pid) is None:
+            raise NoProc(NOPROC, f"{pid} has ended, so it can't hold a lock")
+        if pid not in self._held:
+            self._held[pid] = {}
+            self._context.runtime.watch(pid, lambda reason: self._held.pop(pid))
+        return self._held[pid]
+
+
+class Transaction(Struct, frozen=True):
+    """The block of ``trans``. ``asynccontextmanager`` would assign to the program's exception, which may be frozen."""
+
+    locks: UserLocks
+    lock: LockId
+    nodes: list[Atom] | None
+    acquire: Callable[[], Awaitable[bool]]
+
+    async def __aenter__(self) -> None:
+        await self.acquire()
+
+    async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        requests = self.locks.release(self.lock, self.nodes)
+        if kind is None or issubclass(kind, Exception):  # A cancelled task must not wait for a silent node.
+            await self.locks.wait(requests)
+
+
+def check_lock(lock: object) -> None:
+    """Refuse a lock that no node would ever grant."""
+    if not isinstance(lock, tuple) or len(lock) != 2:
+        raise TypeError(f"a lock is a pair (resource, requester), such as ('printer', self_pid()), not {lock!r:.80}")
+    size_within(lock, AROUND_NAME)
+    if not is_storable(*lock):
+        raise ValueError(f"a lock takes at most {MAX_BYTES} bytes")
+    if term_key(lock[0]) == GLOBAL:
+        raise ValueError("the resource 'global' guards the global names: choose another one")
+
+
+def checked_nodes(nodes: Iterable[str] | None) -> list[Atom] | None:
+    if isinstance(nodes, str):
+        raise TypeError(f"nodes is a list of node names, such as [{nodes!r}]")
+    return None if nodes is None else list(dict.fromkeys(map(validate_node_name, nodes)))
+
+
+def _has_died(peer: Peer) -> bool:
+    """The lease alone doesn't tell, because a node that has left the cluster still answers."""
+    return peer.state in (State.DEAD, State.ENDED) and peer.path is not PathState.ANSWERS

@@ -1,0 +1,60 @@
+"""What an Erlang developer meets first: familiar functions, names with IPv6, and a killed Python node."""
+
+import asyncio
+import signal
+
+import pytest
+
+from barrel_p2p.membership import erlang_disconnects
+from harness.distribution.tcp_peer import tcp_node
+from harness.erlang.nodes import Epmd, Erlang
+from harness.internals import kernel_of, service_of
+
+pytestmark = [pytest.mark.newest_erlang, pytest.mark.slow]
+
+
+async def test_familiar_functions_answer_unless_the_program_exports_its_own(node, erlang):
+    await erlang.ask(f"Ask = fun(M, F, Args) -> rpc:call('{node.name}', M, F, Args) end, ok.")
+    await erlang.ask(f"Ended = spawn('{node.name}', erlang, node, []), monitor(process, Ended), receive _ -> ok end.")
+    for match in (
+        f"'{node.name}' = Ask(erlang, node, [])",
+        f"['{erlang.name}'] = Ask(erlang, nodes, [])",
+        "undefined = Ask(erlang, whereis, [nobody])",
+        "true = Ask(erlang, is_process_alive, [Ask(erlang, whereis, [test])])",
+        "false = Ask('Elixir.Process', 'alive?', [Ended])",
+        "{badrpc, {'EXIT', {badarg, _}}} = Ask(erlang, is_process_alive, [self()])",
+        "{badrpc, {'EXIT', {badarg, _}}} = Ask(erlang, whereis, [1])",
+        "[] = Ask(barrel_p2p, active_view, [])",
+    ):
+        assert await erlang.ask(f"{match}, ok.") == "ok"
+    node.export(lambda: 42, module="erlang", name="node")
+    assert await erlang.ask("Ask(erlang, node, []).") == "42"
+
+
+async def test_nodes_with_ipv6_addresses_in_their_names_dial_each_other(tmp_path):
+    with Epmd("::1") as epmd, Erlang(epmd, "app", "-proto_dist", "inet6_tcp") as erlang:
+        async with tcp_node(epmd, tmp_path, "one@::1") as one, tcp_node(epmd, tmp_path, "two@::1"):
+            assert await one.rpc(erlang.name, "erlang", "node") == "app@::1"
+            assert await erlang.ask("rpc:call('two@::1', erlang, node, []).") == "'two@::1'"
+
+
+@pytest.mark.parametrize(
+    ("close_kind", "is_silent", "stays"),
+    [("unreachable", True, False), ("unreachable", False, True), ("timeout", True, True)],
+)
+async def test_erlang_drops_only_a_silent_node_whose_port_is_closed(net, monkeypatch, close_kind, is_silent, stays):
+    """TCP tells Erlang of a kill. So the member is frozen instead, and the test reports the end of its channel."""
+    monkeypatch.setattr(erlang_disconnects, "PROBE_MS", 50 if is_silent else 9000)
+    erlang, member = await net.erlang("erl", "-connect_all", "false"), await net.member("member")
+    node = await net.python(published=False)
+    assert await node.rpc(erlang.name, "net_adm", "ping", [member.name]) == "pong"
+    await node.connect(member.name)
+    channel = kernel_of(node).channels[member.name]
+    node.disconnect(member.name)
+    if is_silent:
+        member.signal(signal.SIGSTOP)
+    channel.close_kind = close_kind
+    service = service_of(node, erlang_disconnects.ErlangDisconnects)
+    service.peer_down(channel, "connection_closed", lost=True)
+    await asyncio.gather(*service._tasks)
+    assert (member.name in await node.rpc(erlang.name, "erlang", "nodes")) == stays

@@ -1,0 +1,123 @@
+"""``set_lock``, ``del_lock`` and ``trans`` among Python nodes."""
+
+import asyncio
+from contextlib import suppress
+
+import pytest
+
+from barrel_p2p import Atom, CallTimeout, ConfigError, EncodeError, exit, self_pid, spawn
+from barrel_p2p.testing.world import World
+from harness.samples import seeds
+from harness.stories import story
+
+
+async def is_free(host):
+    async def attempt():
+        lock = ("printer", self_pid())
+        is_set = await host.node.global_.set_lock(lock, retries=0)
+        await host.node.global_.del_lock(lock)
+        return is_set
+
+    return await host.run(attempt)
+
+
+async def holder_on(host):
+    async def hold():
+        async with host.node.global_.trans(("printer", self_pid())):
+            await asyncio.Future()
+
+    pid = await host.run(spawn, hold)
+    await asyncio.sleep(1)
+    return pid
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", seeds(2))
+def test_members_and_clients_take_turns_also_when_attempts_are_cancelled(seed):
+    inside, turns = [], []
+
+    async def turn(node, rng):
+        async with node.global_.trans(("printer", self_pid())):
+            inside.append(node.name)
+            try:
+                turns.append(len(inside))
+                await asyncio.sleep(rng.random() / 10)
+            finally:
+                inside.remove(node.name)
+
+    async def work(node, rng, done):
+        await turn(node, rng)
+        for _ in range(3):
+            with suppress(TimeoutError):
+                async with asyncio.timeout(rng.random() ** 4):
+                    await turn(node, rng)
+        done.append(node.name)
+        await asyncio.Future()  # Its end would free a forgotten lock.
+
+    async def play(world):
+        hosts = await world.cluster(8)
+        hosts.append(await world.client(contact_nodes=[hosts[0].name]))
+        done = []
+        for host in hosts:
+            await host.run(spawn, work, host.node, world.rng, done)
+        await world.until(lambda: len(done) == len(hosts))
+        await asyncio.sleep(1)
+        assert set(turns) == {1} and await is_free(hosts[0])
+
+    World(seed).play(play)
+
+
+@story
+async def test_a_lock_ends_with_its_process_or_its_node(world):
+    one, other = await world.cluster(2)
+    holder = await holder_on(one)
+    with pytest.raises(CallTimeout, match="the lock of 'printer'"):
+        await other.run(lambda: other.node.global_.set_lock(("printer", 1), timeout=2))
+    await one.run(exit, holder, "kill")
+    await holder_on(other)
+    assert not await is_free(one)
+    other.kill()
+    await asyncio.sleep(3)
+    assert await is_free(one)
+
+
+@story
+async def test_a_lock_stays_when_its_node_becomes_a_member(world):
+    one, other = await world.start("one"), await world.start("other")
+    await one.run(one.node.connect, other.name)
+    await one.run(one.node.global_.sync)
+    await holder_on(one)
+    await one.run(one.node.join, other.name)
+    await asyncio.sleep(5)
+    assert not await other.run(other.node.global_.set_lock, ("printer", 1), [other.name], 0)
+
+
+@story
+async def test_a_hung_member_delays_a_lock_for_its_lease_and_keeps_nothing(world):
+    one, _, hung = await world.cluster(3)
+    hung.block(30)
+
+    async def use():
+        for timeout in (15, 1):
+            async with asyncio.timeout(timeout), one.node.global_.trans(("printer", 1)):
+                pass
+        await asyncio.sleep(30)
+        return await one.node.global_.set_lock(("printer", 2), [hung.name], retries=0)
+
+    assert await one.run(use)
+
+
+@story
+async def test_wrong_arguments_are_refused(world):
+    host = await world.start("one")
+    for error, *arguments in [
+        (TypeError, "printer"),
+        (EncodeError, ("printer", object())),
+        (ValueError, (Atom("global"), 1)),
+        (ValueError, (bytes(100_000), 1)),
+        (TypeError, ("printer", 1), host.name),
+        (ConfigError, ("printer", 1), ["nonsense"]),
+        (ValueError, ("printer", 1), None, -1),
+    ]:
+        with pytest.raises(error):
+            await host.run(host.node.global_.set_lock, *arguments)
