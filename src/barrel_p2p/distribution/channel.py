@@ -294,6 +294,10 @@ class Channel:
         """Whether a process of this node has used the channel."""
         return self.sent_messages > self.sent_system_messages
 
+    def note_system_traffic(self) -> None:
+        """A reply has arrived for a service and not for a process, so the channel may still be idle."""
+        self.system_messages += 1
+
     def note_user_traffic(self) -> None:
         """The last message to a service has carried messages of users, so the channel isn't idle."""
         self.system_messages -= 1

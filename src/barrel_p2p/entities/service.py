@@ -1,4 +1,4 @@
-"""The service behind ``node.entities``: it puts the rooms together, and carries their messages."""
+"""The service behind ``node.entities``: it connects the subpackages, and carries their messages."""
 
 from __future__ import annotations
 

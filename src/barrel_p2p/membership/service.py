@@ -104,8 +104,9 @@ class Membership(PeerListener, NodeService):
         self._instance = replication.open(NODE_LEASES, self._node_leases, notify=self._changed)
         self._erlang_instance = replication.open(ERLANG_LEASES, self._erlang_leases, notify=self._changed)
         self._arrivals = Arrivals(patience_s=context.options.net_ticktime_ms / 1000)
-        self._urgent_tags = overlay.broadcasts.urgent_tags
-        self._urgent_tags.update((NODE_LEASES, ERLANG_LEASES))
+        self._broadcasts = overlay.broadcasts
+        self._broadcasts.set_urgent(NODE_LEASES, True)
+        self._broadcasts.set_urgent(ERLANG_LEASES, True)
         self._heartbeats = HeartbeatExchange(context, self._node_leases, self.table, self._received)
         context.listen(self)
         overlay.listen(self._view_changed)
@@ -188,7 +189,7 @@ class Membership(PeerListener, NodeService):
         if not neighbours:
             return
         # The goodbye follows the last messages of the other services.
-        self._urgent_tags.discard(NODE_LEASES)
+        self._broadcasts.set_urgent(NODE_LEASES, False)
         self._instance.write(Goodbye())
         self._send_heartbeats(Urgency.NONE)
         for _ in range(GOODBYE_LOOKS):

@@ -5,8 +5,9 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable
 from functools import partial
-from typing import Any
+from typing import Any, Final
 
+from msgspec import Struct
 from msgspec.structs import replace
 
 from barrel_p2p.distribution.channel import IN_ORDER, Channel, Urgency
@@ -28,6 +29,7 @@ from barrel_p2p.overlay.plumtree.machine import Plumtree, PlumtreeConfig, new_id
 from barrel_p2p.overlay.plumtree.wire import PROCESS, PlumtreeWire
 from barrel_p2p.process.process import Gate
 from barrel_p2p.process.subscribers import Subscribers
+from barrel_p2p.support.repeat_log import RepeatLog
 from barrel_p2p.term.types import Atom
 
 log = logging.getLogger("barrel_p2p.membership")
@@ -36,7 +38,6 @@ BROADCAST = Atom("plumtree_broadcast")
 Handler = Callable[[Any, str | None], None]
 
 AROUND_BYTES = 100  # of a message beside its payload, roughly
-LOG_PAUSE_S = 10.0  # between two lines about the same kind of loss
 _LOSSES = {
     "overflow": "%s may miss broadcasts: half of send_hard_limit waits for it. Let their senders await now and then",
     "forgotten": "%s may miss broadcasts: it has asked for some that this node no longer keeps",
@@ -44,38 +45,58 @@ _LOSSES = {
 }
 
 
+class TagPolicy(Struct, frozen=True):
+    """How the broadcasts of a tag travel.
+
+    Attributes:
+        is_idempotent: They merge into a state that gets over a lost one. So they are only announced to a busy
+            neighbour, and a later run of a node may get them again.
+        is_urgent: They never wait behind other messages.
+        needs_reverse_path: Their handler answers, so they avoid a silent path, which may work one way only.
+        trim: ``trim(payload, client)`` returns the part of a broadcast that a client gets.
+    """
+
+    is_idempotent: bool = False
+    is_urgent: bool = False
+    needs_reverse_path: bool = False
+    trim: Callable[[Any, Atom], Any] | None = None
+
+
+class _Tag(Struct, frozen=True):
+    handler: Handler | None
+    policy: TagPolicy
+
+
+_PROGRAM_TAG: Final = _Tag(None, TagPolicy())  # It has only subscribers.
+
+
 class BroadcastDriver(PeerDriver):
     """Drives ``Plumtree``, and delivers each broadcast to the handler and the subscribers of its tag.
 
     Attributes:
         pacer: Holds broadcasts back while this node makes many.
-        urgent_tags: Their broadcasts never wait behind other messages.
-        trimmers: By tag. ``trim(payload, client)`` returns the part of a broadcast that a client gets.
         known_since: Returns the earliest time at which a neighbour is known to have run. Membership sets it.
     """
 
     def __init__(self, context: ServiceContext, membership: PeerDriver, is_silent: Callable[[str], bool]) -> None:
-        self._repaired_tags: set[str] = set()
+        self._tags: dict[str, _Tag] = {}
         self.machine = Plumtree(
-            context.name, PlumtreeConfig(), is_leaf=context.is_client, merged_tags=self._repaired_tags
+            context.name, PlumtreeConfig(), is_leaf=context.is_client, is_idempotent=self._is_idempotent
         )
         super().__init__(self.machine, context, PROCESS)
         self._membership = membership
         self._is_silent = is_silent
         self._gates: dict[str, Gate] = {}  # one for each busy channel that senders wait for
         self.wire = PlumtreeWire(context.name, context.codec)
-        self._handlers: dict[str, Handler] = {}
-        self._logged_at: dict[str, float] = {}  # by the reason of a loss
-        self.urgent_tags: set[str] = set()
-        self.trimmers: dict[str, Callable[[Any, Atom], Any]] = {}
+        self._loss_log = RepeatLog(log, logging.WARNING, context.runtime.loop)
         self.known_since: Callable[[Atom], float] = lambda peer: context.now()
-        self._answered_tags: set[str] = set()
         self.subscribers: dict[str, Subscribers] = {}
         self.pacer = Pacer(context, self._neighbours)
 
     def stop(self) -> None:
         self.pacer.flush()
         super().stop()
+        self._loss_log.close()
 
     def hand_over(self) -> None:
         """Send the broadcasts that neighbours would request only after this node has stopped."""
@@ -94,7 +115,7 @@ class BroadcastDriver(PeerDriver):
             channel.needs_flush = True
         decode = self._context.codec.decode
         self.pacer.submit(partial(self.spread, tag, decode(packed), packed), AROUND_BYTES + len(packed))
-        if tag in self.subscribers or tag in self._handlers:
+        if tag in self.subscribers or tag in self._tags:
             self._deliver(tag, decode(packed), None)  # a copy, because they may change it
 
     def spread(self, tag: Atom, payload: Any, packed: bytes | None = None) -> None:
@@ -110,22 +131,22 @@ class BroadcastDriver(PeerDriver):
         channels = (self._context.channel(Atom(peer)) for peer in self.machine.eager + self.machine.lazy)
         return [channel for channel in channels if channel is not None]
 
-    def handle(self, tag: str, handler: Handler | None, *, repairs: bool = True, answers: bool = False) -> None:
-        """Call ``handler(payload, peer)`` for each broadcast of a tag. None ends it.
+    def handle(self, tag: str, handler: Handler | None, policy: TagPolicy) -> None:
+        """Call ``handler(payload, peer)`` for each broadcast of a tag. With None, they are only passed on.
 
-        ``peer`` is the neighbour that the broadcast came from, None if this node made it. A handler that ``repairs``
-        gets over a lost broadcast. Its broadcasts are only announced to a busy neighbour, and don't queue. A handler
-        that ``answers`` does so on the reverse path. Its broadcasts avoid a silent path, which may work one way only.
+        ``peer`` is the neighbour that the broadcast came from, None if this node made it.
         """
-        if answers:
-            self._answered_tags.add(tag)
-        if handler is None:
-            self._handlers.pop(tag, None)
-            self._repaired_tags.discard(tag)
-            return
-        self._handlers[tag] = handler
-        if repairs:
-            self._repaired_tags.add(tag)
+        self._tags[tag] = _Tag(handler, policy)
+
+    def forget(self, tag: str) -> None:
+        self._tags.pop(tag, None)
+
+    def set_urgent(self, tag: str, is_urgent: bool) -> None:
+        known = self._tags[tag]
+        self.handle(tag, known.handler, replace(known.policy, is_urgent=is_urgent))
+
+    def _is_idempotent(self, tag: str) -> bool:
+        return self._tags.get(tag, _PROGRAM_TAG).policy.is_idempotent
 
     def gates(self) -> list[Gate]:
         """A gate for each busy channel that broadcasts go over. It also opens when the channel falls silent."""
@@ -176,10 +197,11 @@ class BroadcastDriver(PeerDriver):
     def _send_message(self, peer: Atom, message: events.Message) -> None:
         urgency = IN_ORDER  # also for an IHave, or the peer would request a broadcast that is still on its way
         if type(message) is events.Gossip:
-            if message.tag in self.urgent_tags:
+            policy = self._tags.get(message.tag, _PROGRAM_TAG).policy
+            if policy.is_urgent:
                 urgency = Urgency.ALWAYS
             else:
-                message = self._form_for(peer, message)
+                message = self._form_for(peer, message, policy)
         count = self._context.telemetry.count
         if type(message) is events.Gossip:
             count(GOSSIP_SENT)
@@ -194,24 +216,22 @@ class BroadcastDriver(PeerDriver):
             log.warning("%s misses a broadcast: %s", peer, error, extra={"peer": peer})
             count(GOSSIP_DROPPED, peer, "too_large")
 
-    def _form_for(self, peer: Atom, message: events.Gossip) -> events.Gossip | events.IHave:
+    def _form_for(self, peer: Atom, message: events.Gossip, policy: TagPolicy) -> events.Gossip | events.IHave:
         """The broadcast, a part of it, or only its announcement."""
-        if message.tag in self._answered_tags and self._is_silent(peer):
+        if policy.needs_reverse_path and self._is_silent(peer):
             return events.IHave(message.id)
         channel = self._context.channel(peer)
         if channel is None:
             return message
-        if channel.gate.closed and not self._queues(channel, message):
+        if channel.gate.closed and (policy.is_idempotent or not self._queues(channel, message)):
             return events.IHave(message.id)  # the peer requests it when it has caught up
-        if message.tag in self.trimmers and channel.is_client:
-            part = self.trimmers[message.tag](self.wire.payload_of(message), peer)
+        if policy.trim is not None and channel.is_client:
+            part = policy.trim(self.wire.payload_of(message), peer)
             return replace(message, payload=part, packed=None)
         return message
 
     def _queues(self, channel: Channel, message: events.Gossip) -> bool:
         """Whether a broadcast waits in a busy channel. In a burst it would leave the cache before it is requested."""
-        if message.tag in self._repaired_tags:
-            return False
         if channel.connection.queued + message.size <= self._context.options.send_hard_limit // 2:
             return True
         self._lost(channel.name, "overflow")
@@ -219,13 +239,10 @@ class BroadcastDriver(PeerDriver):
 
     def _lost(self, peer: str, reason: str) -> None:
         self._context.telemetry.count(GOSSIP_DROPPED, peer, reason)
-        now = self._context.now()
-        if reason not in self._logged_at or now >= self._logged_at[reason] + LOG_PAUSE_S:
-            self._logged_at[reason] = now
-            log.warning(_LOSSES[reason], peer, extra={"peer": peer, "reason": reason})
+        self._loss_log.log(reason, _LOSSES[reason] % peer, extra={"peer": peer, "reason": reason})
 
     def _deliver(self, tag: str, payload: Any, peer: str | None) -> None:
-        handler = self._handlers.get(tag)
+        handler = self._tags.get(tag, _PROGRAM_TAG).handler
         if handler is not None:
             handler(payload, peer)
         subscribers = self.subscribers.get(tag)

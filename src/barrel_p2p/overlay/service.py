@@ -20,7 +20,7 @@ from barrel_p2p.net.discovery.contacts import Contacts
 from barrel_p2p.net.quic_connection import QuicConnection
 from barrel_p2p.options import Address
 from barrel_p2p.overlay.api import Gossip
-from barrel_p2p.overlay.broadcast import BroadcastDriver
+from barrel_p2p.overlay.broadcast import BroadcastDriver, TagPolicy
 from barrel_p2p.overlay.hyparview import events
 from barrel_p2p.overlay.hyparview.machine import HyParView
 from barrel_p2p.overlay.hyparview.wire import PROCESS, HyParViewWire, port_of_sender
@@ -70,8 +70,7 @@ class Overlay(PeerDriver, PeerListener, NodeService):
         self._contact_watchers: list[Callable[[Sequence[Atom]], None]] = []
         self.broadcasts = BroadcastDriver(kernel, self, self._machine.is_silent)
         self._departure_watchers: list[Callable[[Atom], None]] = []
-        self.broadcasts.handle(DEPARTURES, self._departed)
-        self.broadcasts.urgent_tags.add(DEPARTURES)
+        self.broadcasts.handle(DEPARTURES, self._departed, TagPolicy(is_idempotent=True, is_urgent=True))
         self.gossip = Gossip(self.broadcasts, kernel)
         self.idle = IdleChannels(kernel, self._machine.needs)
         self.subscribers = Subscribers()

@@ -1,29 +1,13 @@
 """The processes of one node, with their links, monitors and calls. Nothing here knows the network.
 
-process      the record of a process, and the gates that suspend senders
-bounded      a process whose mailbox has a bound
-steps        runs the coroutine of a process and interrupts it
-signals      links, monitors and exit signals, and what the network must implement (``Remote``)
-reasons      exit reasons
-runtime      the process table: names, sending, spawning, stopping
-current      the process that runs the calling code
+The modules that each operation passes:
 
-api          send, receive, link, monitor, exit, register, ...
-spawning     spawn, spawn_link, spawn_monitor
-timers       send_after, cancel_timer
-names        names that a registry keeps: global_, via
-offload      functions in other OS processes
-workers      these processes
-guard        refuses to start a node in them
-io           printing to the group leader
-incidents    recent crashes and failed calls
-subscribers  processes that get the events of a service
+    spawn:  spawning > runtime (the process table) > process > steps (runs the coroutine)
+    send:   api > runtime > the mailbox in process or bounded, or ``Remote`` for another node
+    call:   call > names (finds the server) > signals (monitors it) > as a send; deadlines has the timeout
+    exit:   steps > reasons > signals (tells links and monitors)
 
-call         call, cast, reply, stop
-requests     calls whose replies are awaited later
-multi_call   calls to many nodes at once
-deadlines    the timeouts of calls
-system       inspects and controls a running server, like OTP's sys
+``Remote`` in signals is what the network must implement.
 """
 
 from barrel_p2p.support.moved import keep_importable

@@ -20,23 +20,24 @@ if TYPE_CHECKING:
 class Timer:
     """A message that ``send_after`` will send."""
 
-    __slots__ = ("_due", "_handle", "_own", "_receiver", "_runtime", "has_fired", "message")
+    __slots__ = ("_due", "_entity_timers", "_handle", "_receiver", "_runtime", "has_fired", "message")
 
     def __init__(self, runtime: Runtime, seconds: float, to: Any, message: Any, setter: Pid | None = None) -> None:
         self._runtime = runtime
         self.message = message
         self.has_fired = False
-        self._own = runtime.own_timers.get(to) if type(to) is Pid and to == setter else None
+        # The timers that an entity sets for itself follow it to other nodes, so they run on the wall clock.
+        self._entity_timers = runtime.own_timers.get(to) if type(to) is Pid and to == setter else None
         self._due = self._now() + seconds
         self._handle: Handle | None = None
         self._receiver: Process | None = None
-        if self._own is None:
+        if self._entity_timers is None:
             if type(to) is Pid and to.node == runtime.name and not self._attach_to(to):
                 return
             self._handle = runtime.loop.call_later(seconds, self._fire, to)
         else:
             self._handle = runtime.calendar.call_at(self._due, self._fire, to)
-            self._own[self] = None
+            self._entity_timers[self] = None
         runtime.timers[self._handle] = None
 
     def _attach_to(self, pid: Pid) -> bool:
@@ -51,7 +52,7 @@ class Timer:
         return True
 
     def _now(self) -> float:
-        return self._runtime.loop.time() if self._own is None else self._runtime.calendar.now()
+        return self._runtime.loop.time() if self._entity_timers is None else self._runtime.calendar.now()
 
     def _fire(self, to: Any) -> None:
         self.has_fired = True
@@ -63,8 +64,8 @@ class Timer:
         if self._handle is not None:
             self._runtime.timers.pop(self._handle, None)
             self._handle = None
-        if self._own is not None:
-            self._own.pop(self, None)
+        if self._entity_timers is not None:
+            self._entity_timers.pop(self, None)
         if self._receiver is not None and self._receiver.timers:
             self._receiver.timers.pop(self, None)
         self._receiver = None

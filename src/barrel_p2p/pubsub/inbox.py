@@ -87,11 +87,17 @@ class Inbox(TableMachine[Arrived, Deliver | Answer]):
     def _offset(self, publisher: _Publisher, frame: Frame, epoch_ms: int) -> float:
         measured, epochs_ms = self._now - frame.sent_at, epoch_ms - frame.epoch_ms
         if abs(epochs_ms) <= SAME_EPOCH_MS and -STEP_S <= measured < MAX_DELAY_S:
-            steps = frame.sent_at / STEP_S
-            return 0.99 * STEP_S if abs(steps - round(steps)) < 0.001 else 0.0  # such a clock rounds down
+            return _rounding_error(frame.sent_at)
         age = self._now - publisher.measured_at
         best = publisher.offset + age * DRIFT
         if measured <= best or age > MEASURE_S or abs(epochs_ms - publisher.epochs_ms) > 2 * SAME_EPOCH_MS:
             publisher.offset, publisher.measured_at, publisher.epochs_ms = measured, self._now, epochs_ms
             best = measured
         return best + 2 * STEP_S
+
+
+def _rounding_error(sent_at: float) -> float:
+    """How much later the true time may be. A whole number of steps comes from a clock that rounds down."""
+    steps = sent_at / STEP_S
+    is_rounded = abs(steps - round(steps)) < 0.001
+    return 0.99 * STEP_S if is_rounded else 0.0

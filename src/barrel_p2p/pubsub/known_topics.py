@@ -23,18 +23,20 @@ from barrel_p2p.term.types import Atom
 
 MAX_KEYS: Final = 1 << 24  # of all nodes, 64 MiB. A node whose topics don't fit gets all messages
 WAIT: Final = Backoff(0.5, 60.0)  # for an answer. Publishers keep all messages for four times the first wait
+ALL_TOPICS: Final = None  # in place of the keys of a node
+ANY_ADDED: Final = None  # in place of its new keys
 
 
 class Topics(Struct, frozen=True):
-    """What a node subscribes to, by a version of its ``Interest``. ``keys`` may have later changes. None: all."""
+    """What a node subscribes to, by a version of its ``Interest``. ``keys`` may have later changes."""
 
     run: Run
     version: int
     taken_at: float
-    keys: TopicSet | None
+    keys: TopicSet | None  # or ``ALL_TOPICS``
 
     def wants(self, key: int) -> bool:
-        return self.keys is None or key in self.keys
+        return self.keys is ALL_TOPICS or key in self.keys
 
 
 class Publishing(Struct, frozen=True):
@@ -47,7 +49,7 @@ class PieceReceived(Struct, frozen=True):
 
 
 class Wanted(Struct, frozen=True):
-    """The topics of a node are new, or the node has come or gone. ``added`` are its new keys. None: any may be."""
+    """The topics of a node are new, or the node has come or gone. ``added`` are its new keys, or ``ANY_ADDED``."""
 
     topics: Topics
     present: bool
@@ -75,7 +77,7 @@ class _Node(Struct):
 
     @property
     def is_behind(self) -> bool:
-        if self.topics.keys is None:
+        if self.topics.keys is ALL_TOPICS:
             return isinstance(self.latest.keys, Change)
         return self.topics.version < self.latest.version
 
@@ -95,7 +97,7 @@ class KnownTopics(TableMachine[Event, Action]):
         self._nodes: dict[Run, _Node] = {}
 
     def all(self) -> list[Wanted]:
-        return [Wanted(node.topics, node.present, None) for node in self._nodes.values()]
+        return [Wanted(node.topics, node.present, ANY_ADDED) for node in self._nodes.values()]
 
     def of(self, run: Run) -> Topics | None:
         node = self._nodes.get(run)
@@ -118,31 +120,35 @@ class KnownTopics(TableMachine[Event, Action]):
 
     def _take(self, node: _Node, interest: Interest) -> bool:
         """Return whether the topics have got a new version."""
-        old, keys = node.topics, interest.keys
+        old = node.topics
         if interest.version <= old.version:
             return False
-        if isinstance(keys, bytes):
-            self._replace(node, interest.version, interest.taken_at, keys)
-        elif keys is not None and old.keys is not None and keys.is_known and interest.version == old.version + 1:
-            if keys.added and self._room() <= 0:
-                self._replace(node, interest.version, interest.taken_at, None)
-                return True
-            old.keys.apply(interest, keys)
-            node.topics, node.has_progress = Topics(old.run, interest.version, interest.taken_at, old.keys), True
-            self._out.append(Wanted(node.topics, node.present, keys_in(keys.added)))
-        elif keys is None or old.keys is None or not old.version or not self._is_needed:
-            self._replace(node, interest.version, interest.taken_at, None)
-        else:
-            return False  # the former topics serve until the missing changes have come
+        if not isinstance(interest.keys, Change):  # It has all the topics.
+            self._replace(node, interest.version, interest.taken_at, interest.keys)
+            return True
+        is_next_change = interest.keys.is_known and interest.version == old.version + 1
+        if is_next_change and old.keys is not ALL_TOPICS:
+            self._apply(node, old.keys, interest, interest.keys)
+            return True
+        can_catch_up = self._is_needed and old.version > 0 and old.keys is not ALL_TOPICS
+        if can_catch_up:
+            return False  # The former topics serve until the missing changes have come.
+        self._replace(node, interest.version, interest.taken_at, ALL_TOPICS)
         return True
 
+    def _apply(self, node: _Node, keys: TopicSet, interest: Interest, change: Change) -> None:
+        if change.added and self._room() <= 0:
+            self._replace(node, interest.version, interest.taken_at, ALL_TOPICS)
+            return
+        keys.apply(interest, change)
+        node.topics = Topics(node.topics.run, interest.version, interest.taken_at, keys)
+        node.has_progress = True
+        self._out.append(Wanted(node.topics, node.present, keys_in(change.added)))
+
     def _replace(self, node: _Node, version: int, taken_at: float, data: bytes | None) -> None:
-        old, keys = node.topics.keys, None if data is None else keys_in(data)
-        node.topics = Topics(node.topics.run, version, taken_at, None if keys is None else TopicSet(keys))
-        added: tuple[int, ...] | None = ()
-        if old is not None:
-            is_few = keys is not None and len(keys) <= MAX_TOPICS
-            added = tuple(key for key in keys or () if key not in old) if is_few else None
+        keys = ALL_TOPICS if data is ALL_TOPICS else keys_in(data)
+        added = _added(node.topics.keys, keys)
+        node.topics = Topics(node.topics.run, version, taken_at, ALL_TOPICS if keys is ALL_TOPICS else TopicSet(keys))
         self._out.append(Wanted(node.topics, node.present, added))
 
     def _room(self) -> int:
@@ -175,7 +181,7 @@ class KnownTopics(TableMachine[Event, Action]):
     def _ask(self, node: _Node, peer: Atom) -> None:
         topics = node.topics
         node.asked, node.has_progress = peer, False
-        self._out.append(Request(peer, Ask(topics.run, 0 if topics.keys is None else topics.version)))
+        self._out.append(Request(peer, Ask(topics.run, 0 if topics.keys is ALL_TOPICS else topics.version)))
         self._out.append(StartTimer(topics.run, self._now + node.wait_s))
 
     def _on_timer_fired(self, event: TimerFired) -> None:
@@ -185,8 +191,8 @@ class KnownTopics(TableMachine[Event, Action]):
         if not node.has_progress:
             node.wait_s = WAIT.after(node.wait_s)
             node.pieces.clear()
-            if node.topics.keys is not None:
-                self._replace(node, node.latest.version, node.latest.taken_at, None)
+            if node.topics.keys is not ALL_TOPICS:
+                self._replace(node, node.latest.version, node.latest.taken_at, ALL_TOPICS)
         if node.pieces:
             node.has_progress = False
             self._out.append(StartTimer(event.timer, self._now + node.wait_s))
@@ -212,8 +218,16 @@ class KnownTopics(TableMachine[Event, Action]):
         node.has_progress = True
         if piece.is_last:
             data, node.pieces = bytes(node.pieces), bytearray()
-            if node.topics.keys is None or piece.version > node.topics.version:
+            if node.topics.keys is ALL_TOPICS or piece.version > node.topics.version:
                 self._replace(node, piece.version, piece.taken_at, data)
                 node.asked = None  # changes may have passed the pieces
                 self._out.append(StopTimer(piece.run))
                 self._check(node)
+
+
+def _added(old: TopicSet | None, new: tuple[int, ...] | None) -> tuple[int, ...] | None:
+    if old is ALL_TOPICS:
+        return ()
+    if new is ALL_TOPICS or len(new) > MAX_TOPICS:
+        return ANY_ADDED
+    return tuple(key for key in new if key not in old)

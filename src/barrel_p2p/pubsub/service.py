@@ -19,6 +19,7 @@ from barrel_p2p.membership.peer import PeerChanged, State
 from barrel_p2p.membership.service import Membership
 from barrel_p2p.metrics.instruments import PUBSUB_DROPPED
 from barrel_p2p.options import MIN_MESSAGE
+from barrel_p2p.overlay.broadcast import TagPolicy
 from barrel_p2p.overlay.hyparview.events import Left, Notification, PeerDown, PeerUp
 from barrel_p2p.overlay.plumtree.wire import AROUND_PAYLOAD
 from barrel_p2p.overlay.service import Overlay
@@ -67,10 +68,10 @@ class PubSubService(PeerDriver, NodeService):
         self._paced = 0  # calls of ``publish``
         self._may_be_lonely = kernel.is_client  # until the first message that needs a cluster
         overlay.listen(self._view_changed)
-        overlay.broadcasts.handle(wire.NAME, self._broadcast_received, repairs=False, answers=True)
         self._trimmer = Trimmer()
-        if not kernel.is_client:  # the clients behind a client need all that it has got
-            overlay.broadcasts.trimmers[wire.NAME] = self._trimmer.trim
+        trim = None if kernel.is_client else self._trimmer.trim  # The clients behind a client need all that it has got.
+        self._policy = TagPolicy(needs_reverse_path=True, trim=trim)
+        overlay.broadcasts.handle(wire.NAME, self._broadcast_received, self._policy)
         membership.watch(self._peer_changed)
 
     async def drain(self) -> None:
@@ -85,7 +86,7 @@ class PubSubService(PeerDriver, NodeService):
                 self._check_joined()
         finally:
             super().stop()
-            self._overlay.broadcasts.handle(wire.NAME, None)
+            self._overlay.broadcasts.handle(wire.NAME, None, self._policy)
             for part in (self._sender, self._receiver, self._topics):
                 if part is not None:
                     part.stop()

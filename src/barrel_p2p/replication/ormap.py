@@ -195,6 +195,7 @@ class ORMap:
             bounded: Whether the map can be full. It can't for what was on disk.
         """
         merged = Merged([], [])
+        # An entry without a node is a tombstone. ``Entry.live`` would cost this loop several calls for each entry.
         for entry in entries:
             mine = self._live.get(entry.index) or self._dead.get(entry.index)
             if mine is None or mine.node is None:

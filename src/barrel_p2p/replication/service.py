@@ -12,6 +12,7 @@ from barrel_p2p.distribution.connect.arbiter_events import DownReason
 from barrel_p2p.distribution.connect.connections import PeerListener
 from barrel_p2p.distribution.context import NodeService, ServiceContext
 from barrel_p2p.errors import ConfigError
+from barrel_p2p.overlay.broadcast import TagPolicy
 from barrel_p2p.overlay.hyparview.events import Left, Notification, PeerDown, PeerUp
 from barrel_p2p.overlay.service import Overlay
 from barrel_p2p.replication import replica_events as events
@@ -83,7 +84,7 @@ class Replication(PeerListener, NodeService):
             joins_deltas=joins_deltas,
         )
         self._replicas[name] = replica
-        self._broadcasts.handle(name, replica.broadcast_received)
+        self._broadcasts.handle(name, replica.broadcast_received, TagPolicy(is_idempotent=True))
         replica.tell(events.Started())
         for peer, python in self._neighbours.items():
             replica.tell(self._peer_up(peer, python))
@@ -93,7 +94,7 @@ class Replication(PeerListener, NodeService):
         """Stop replicating here. Other nodes go on."""
         replica = self._replicas.pop(name, None)
         if replica is not None:
-            self._broadcasts.handle(name, None)
+            self._broadcasts.forget(name)
             replica.stop()
 
     def path_changed(self, peer: Atom, *, answers: bool) -> None:

@@ -12,7 +12,7 @@ from barrel_p2p.process.current import runtime_anywhere, runtime_of
 from barrel_p2p.process.names import ServerName
 from barrel_p2p.process.traced import target_name
 from barrel_p2p.servers.methods import Method, methods_of
-from barrel_p2p.servers.streamed import Stream
+from barrel_p2p.servers.streamed import StreamedReply
 
 Parameters = ParamSpec("Parameters")
 
@@ -115,7 +115,7 @@ def _caller(method: Method) -> Callable[..., Any]:
 
     def stream(self: Handle, /, *arguments: Any, **keywords: Any) -> AsyncIterator[Any]:
         to, timeout, node = self._target
-        return Stream(to, method.request(arguments, keywords), timeout, node, method)
+        return StreamedReply(to, method.request(arguments, keywords), timeout, node, method)
 
     if method.streams:
         return stream

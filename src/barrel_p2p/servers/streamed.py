@@ -58,7 +58,7 @@ class _End(Struct):
 # --- the reader -------------------------------------------------------------------------------------------------------
 
 
-class Stream(AsyncGenerator[Any, None]):
+class StreamedReply(AsyncGenerator[Any, None]):
     """Acts like an async generator, but survives the cancellation of a read. A generator would end in silence.
 
     Only the program refers to this object, so a loop that drops it ends the stream at once.

@@ -39,13 +39,13 @@ class Renamed(enum.IntEnum):
 
 
 class Reading(Struct):
-    """One pass over stored data.
+    """One pass over stored data. The *scan* finds the end of the term, and the *rebuild* makes its objects.
 
     Attributes:
         names: The structs that were objects. None: the data doesn't say.
         kept: The fields that the writer didn't know. None: the data doesn't say.
-        first: The names are not read yet, because they follow the term. This pass only finds its end.
-        postponed: The first pass has left a struct as it is, so a second one is needed.
+        is_scan: The names are not read yet, because they follow the term.
+        postponed: The scan has left a struct as it is, so a rebuild is needed.
         left: The objects that stay structs by their id, with the error unless the reader takes a dict. The codec
             builds parts first, so an error waits until it is clear that the struct isn't in an unknown field.
     """
@@ -53,7 +53,7 @@ class Reading(Struct):
     names: frozenset[str] | None = None
     kept: frozenset[tuple[str, str]] | None = None
     renamed: Renamed = Renamed.OBJECT
-    first: bool = False
+    is_scan: bool = False
     postponed: bool = False
     left: dict[int, tuple[dict[Any, Any], DecodeError | None]] = field(default_factory=dict)
 
@@ -136,7 +136,7 @@ def write(codec: Codec, term: Any, inherited: Mapping[Any, Any]) -> bytes:
 
 def read(codec: Codec, data: Data, renamed: Renamed, convert: Callable[[Any], Any] | None = None) -> Any:
     """Do the same as ``decode``, for a reader that may take dicts, and that has the converter of an annotation."""
-    state = Reading(first=True)
+    state = Reading(is_scan=True)
     term, end = _within(state, codec.decode_prefix, data)
     if state.postponed:
         state = Reading(renamed=renamed)
@@ -150,7 +150,7 @@ def read(codec: Codec, data: Data, renamed: Renamed, convert: Callable[[Any], An
 
 def decode_without_objects(codec: Codec, data: Data) -> Any:
     """The objects of the program stay structs, so none of its code runs."""
-    return _within(Reading(first=True), codec.decode, data)
+    return _within(Reading(is_scan=True), codec.decode, data)
 
 
 def _within(state: Reading, function: Callable[[Any], Any], argument: Any) -> Any:
@@ -241,12 +241,8 @@ def _object(name: Atom, struct: dict[Any, Any], state: Reading) -> Any:
     if any(state.left[each][1] for each in parts):
         return struct
     if state.takes_dict(name, match) or (parts and models.is_model(kind)):  # validation would fill in the defaults
-        if state.renamed is Renamed.UNSTATED and match.may_be_renamed and is_first(kind, "unstated"):
-            text = (
-                "init gets a stored %s as a dict, because %s. If you have dropped that field, add the line "
-                "`%.80s = None` to the class. If you have renamed it, convert the dict in init"
-            )
-            log.warning(text, name, match.difference(), min(map(str, match.unknown)))
+        if state.renamed is Renamed.UNSTATED:
+            _warn_if_renamed(name, kind, match)
         state.left[id(struct)] = (struct, None)
         return struct
     if issubclass(kind, enum.Enum) and not issubclass(kind, enum.Flag):
@@ -254,6 +250,15 @@ def _object(name: Atom, struct: dict[Any, Any], state: Reading) -> Any:
         if isinstance(member, str) and member not in kind.__members__:
             raise Misfit(f"the enum has no member {str(member)!r}. Add it again; it may be an alias of another member")
     return match.build(classes.conversion(kind)[1], is_stored=True)
+
+
+def _warn_if_renamed(name: Atom, kind: type, match: Match) -> None:
+    if match.may_be_renamed and is_first(kind, "unstated"):
+        text = (
+            "init gets a stored %s as a dict, because %s. If you have dropped that field, add the line "
+            "`%.80s = None` to the class. If you have renamed it, convert the dict in init"
+        )
+        log.warning(text, name, match.difference(), min(map(str, match.unknown)))
 
 
 def _maps_in(term: Any) -> Iterator[Any]:

@@ -55,6 +55,7 @@ class Real:
 
 
 def date_out(value: date, exact: bool) -> Struct:
+    # Twin in Rust: `split_date` in rust/src/py/term/standard.rs. Change both.
     return {STRUCT: DATE, CALENDAR: ISO, YEAR: value.year, MONTH: value.month, DAY: value.day}
 
 
@@ -67,6 +68,7 @@ def time_out(value: time, exact: bool) -> Struct:
 
 def datetime_out(value: datetime, exact: bool) -> Struct:
     """A ``NaiveDateTime`` or, with a time zone, a ``DateTime``. Elixir knows UTC by the name ``Etc/UTC``."""
+    # Twin in Rust: `split_naive` and `split_aware` in rust/src/py/term/standard.rs. Change both.
     return struct_in_zone(value, zone_parts(value))
 
 
@@ -129,6 +131,7 @@ def _fraction(microseconds: int) -> tuple[int, int]:
 
 
 def date_in(struct: Struct) -> date:
+    # Twin in Rust: `make_date` in rust/src/py/term/standard.rs. Change both.
     _check(struct, _DATE_FIELDS)
     return Real.date(struct[YEAR], struct[MONTH], struct[DAY])
 
@@ -139,11 +142,13 @@ def time_in(struct: Struct) -> time:
 
 
 def naive_in(struct: Struct) -> datetime:
+    # Twin in Rust: `make_naive` in rust/src/py/term/standard.rs. Change both.
     _check(struct, _NAIVE_FIELDS)
     return Real.datetime(struct[YEAR], struct[MONTH], struct[DAY], *_clock(struct))
 
 
 def datetime_in(struct: Struct) -> datetime:
+    # Twin in Rust: `make_aware` in rust/src/py/term/standard.rs. Change both.
     _check(struct, _DATETIME_FIELDS)
     seconds = struct[UTC_OFFSET] + struct[STD_OFFSET]
     name = as_text(struct[TIME_ZONE])

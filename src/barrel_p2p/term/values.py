@@ -104,7 +104,7 @@ def incoming(struct: dict[Any, Any], exact: bool, keep: bool, none_atom: str = "
         reader = _exact_set_in
     reading = stored.reading.get()
     if reading is not None and (reader is None or name == arrays.ARRAY):
-        if reading.first:
+        if reading.is_scan:
             reading.postponed = True
             return struct
         if reading.was_object(name):
@@ -258,6 +258,7 @@ def _verbatim(read: classes.Reader) -> classes.Reader:
 
 
 def _decimal_out(value: Decimal, exact: bool) -> Any:
+    # Twin in Rust: `split_decimal` in rust/src/py/term/standard.rs. Change both.
     sign, digits, exponent = value.as_tuple()
     coefficient: Any
     if isinstance(exponent, int):
@@ -273,6 +274,7 @@ def _decimal_out(value: Decimal, exact: bool) -> Any:
 
 
 def _decimal_in(struct: dict[Any, Any]) -> Any:
+    # Twin in Rust: `make_decimal` in rust/src/py/term/standard.rs. Change both.
     sign, coefficient, exponent = struct[SIGN], struct[COEF], struct[EXP]
     if len(struct) != 4 or type(sign) is not int or sign not in (1, -1) or type(exponent) is not int:
         return struct
@@ -287,10 +289,12 @@ def _decimal_in(struct: dict[Any, Any]) -> Any:
 
 
 def _uuid_out(value: UUID, exact: bool) -> Any:
+    # Twin in Rust: `split_uuid` in rust/src/py/term/standard.rs. Change both.
     return {STRUCT: UUID_STRUCT, HEX: value.hex} if exact else str(value)
 
 
 def _uuid_in(struct: dict[Any, Any]) -> Any:
+    # Twin in Rust: `make_uuid` in rust/src/py/term/standard.rs. Change both.
     return UUID(hex=struct[HEX]) if len(struct) == 2 else struct
 
 

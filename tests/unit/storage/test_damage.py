@@ -21,7 +21,7 @@ def answers(table):
     try:
         return table.perform([Get(key) for key in KEYS])
     except SqlError:
-        schema.mend(table)
+        schema.rebuild_indexes(table)
         return table.perform([Get(key) for key in KEYS])
 
 

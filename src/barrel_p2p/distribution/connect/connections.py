@@ -64,7 +64,7 @@ class _Away(Struct):
     """An unreachable node that was logged."""
 
     why: str  # the last failure, for the errors of callers
-    fault: str  # what an operator must mend, or empty
+    fault: str  # what an operator must fix, or empty
     lost: int  # queued messages since it was logged
     reason: str = ""  # of the last dial that failed
 
@@ -148,7 +148,7 @@ class Connections(Driver):
         return self.to(name) if name in self._retired else self._channels.get(name)
 
     def refused_by(self, name: Atom) -> bool:
-        """Whether the last dial failed by something that an operator must mend, such as a wrong cookie."""
+        """Whether the last dial failed by something that an operator must fix, such as a wrong cookie."""
         known = self._away.get(name)
         return known is not None and bool(known.fault)
 
@@ -430,7 +430,7 @@ class Connections(Driver):
         """Note that a node is unreachable. Return whether that is news.
 
         The overlay and processes dial a lost node again and again. The log has one line for its absence, one for the
-        first messages that are lost, and one for each fault that an operator must mend.
+        first messages that are lost, and one for each fault that an operator must fix.
         """
         why = why[:MAX_WHY]
         known = self._away.get(name)

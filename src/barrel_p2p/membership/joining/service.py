@@ -144,7 +144,8 @@ class JoiningService(Driver, PeerListener, NodeService):
         before = channel.user_messages
         has_answered = await self._kernel.ping(seed, PROBE_S)
         # The answer is no use by the program. Else a seed would keep a channel for each join.
-        channel.system_messages += min(1, channel.user_messages - before)
+        if channel.user_messages > before:
+            channel.note_system_traffic()
         return has_answered
 
     # --- events -------------------------------------------------------------------------------------------------------

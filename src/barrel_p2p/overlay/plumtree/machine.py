@@ -45,7 +45,7 @@ until its channel is gone.
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Callable, Collection, Container, Iterator
+from collections.abc import Callable, Collection, Iterator
 from dataclasses import dataclass, fields
 from heapq import heappop, heappush
 from itertools import islice, takewhile
@@ -152,7 +152,7 @@ class Plumtree(TableMachine[Event, Action]):
     """The broadcasts of one node.
 
     Args:
-        merged_tags: Their broadcasts are merged into a state, so a later run of a node may get them again.
+        is_idempotent: Whether the broadcasts of a tag merge into a state, so a node's later run may get them again.
     """
 
     def __init__(
@@ -162,14 +162,14 @@ class Plumtree(TableMachine[Event, Action]):
         *,
         is_leaf: bool = False,
         has_lossy_links: bool = False,
-        merged_tags: Container[str] = (),
+        is_idempotent: Callable[[str], bool] = lambda tag: False,
     ) -> None:
         super().__init__()
         self.name = name
         self.config = config
         self._is_leaf = is_leaf
         self._has_lossy_links = has_lossy_links  # as with the simulator's datagrams, where a request may get lost
-        self._merged_tags = merged_tags
+        self._is_idempotent = is_idempotent
         self._has_joined = False
         self._known_since: dict[str, float] = {}  # the start of each neighbour's run, as in ``PeerUp``
         self._answered_at: dict[str, float] = {}  # when each neighbour last sent a payload that we may have requested
@@ -274,7 +274,7 @@ class Plumtree(TableMachine[Event, Action]):
     def _on_broadcast_requested(self, event: Gossip) -> None:
         if event.id in self._seen:
             return
-        if not self._is_leaf and event.tag not in self._merged_tags:
+        if not self._is_leaf and not self._is_idempotent(event.tag):
             self._ensure_branch()
         self._take(event, None, self._now)
 
@@ -299,7 +299,7 @@ class Plumtree(TableMachine[Event, Action]):
         age_ms = 2 * self.config.graft_ms  # the peer's wait, and as much for the way
         bytes_left = HAND_OVER_BYTES
         for cached in self._latest(age_ms):
-            if cached.message.tag not in self._merged_tags and cached.message.size <= bytes_left:
+            if not self._is_idempotent(cached.message.tag) and cached.message.size <= bytes_left:
                 bytes_left -= cached.message.size
                 yield cached
 
@@ -356,7 +356,7 @@ class Plumtree(TableMachine[Event, Action]):
                 self._make_eager(other)
         announcement = IHave(message.id)
         skipped: Collection[str | None] = (peer,)
-        if heard_at < self._now and message.tag not in self._merged_tags:
+        if heard_at < self._now and not self._is_idempotent(message.tag):
             skipped = (peer, *self._started_after(heard_at))
         if self._is_leaf:
             branches = self._branches_of_leaf(is_origin=peer is None)

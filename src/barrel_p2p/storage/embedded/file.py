@@ -361,7 +361,7 @@ class StateFile:
         assert self._store is not None
         try:
             with self._store.database(writes=True) as database, self._store.transaction():
-                schema.mend(database)
+                schema.rebuild_indexes(database)
         except StoreError:
             return False
         return True

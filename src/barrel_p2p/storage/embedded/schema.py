@@ -40,7 +40,7 @@ _TABLES: Final = (
     UNIQUE (id, version))""",
     "CREATE TABLE IF NOT EXISTS ended (roster INTEGER NOT NULL UNIQUE)",  # see ``_end_rosters``
 )
-#: All indexes of ``states``, by name. ``mend`` builds them again.
+#: All indexes of ``states``, by name. ``rebuild_indexes`` builds them again.
 _INDEXES: Final = {
     "keys": "CREATE UNIQUE INDEX IF NOT EXISTS keys ON states (id)",
     "spare_keys": "CREATE UNIQUE INDEX IF NOT EXISTS spare_keys ON states (id)",
@@ -93,7 +93,7 @@ def set_aside(floor: int, kept: tuple[int, ...]) -> list[Statement]:
     return [Statement(copy), Statement(f"DELETE FROM {rows}")]
 
 
-def mend(database: Database) -> None:
+def rebuild_indexes(database: Database) -> None:
     """Build the indexes again. This reads the whole file. The caller has begun a transaction.
 
     A key is in its row and in two indexes, so two of them outvote the third.

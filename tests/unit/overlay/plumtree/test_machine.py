@@ -37,7 +37,7 @@ class Node:
     """The broadcasts of one node. Time passes in ``fire`` only."""
 
     def __init__(self, *eager: str, lazy: tuple[str, ...] = (), kind: Kind = "python", **settings: Any) -> None:
-        self.machine = Plumtree("me", PlumtreeConfig(**settings), merged_tags={"map"})
+        self.machine = Plumtree("me", PlumtreeConfig(**settings), is_idempotent=lambda tag: tag == "map")
         self.now = 100.0
         self.timers: dict[str, float] = {}
         self.actions: list[Action] = []
@@ -368,7 +368,7 @@ def test_a_late_payload_goes_to_no_run_that_has_begun_since_its_announcement() -
 def test_a_late_change_of_a_table_also_goes_to_a_new_run() -> None:
     """That run may have copied the table from this node before the change arrived."""
     node = Node()
-    node.machine = Plumtree("me", PlumtreeConfig(), merged_tags={"tag"})
+    node.machine = Plumtree("me", PlumtreeConfig(), is_idempotent=lambda tag: tag == "tag")
     node.tell(PeerUp("c"))
     node.receive("c", IHave(ONE))
     node.now += 0.1
