@@ -48,7 +48,7 @@ options! {
     watched_keep_alive_ms = 10_000;
     /// 0: ask peers on this host for signs of life, even if the kernel can report their end.
     watch_ports = 1;
-    /// How long the kernel must say "port unreachable" before a peer on this host is dead. Not measured. It leaves a
+    /// How long the kernel must say "port unreachable" before a peer on this host is dead. It leaves a
     /// peer time to move to a new socket, and keeps detection below a second.
     unreachable_ms = 250;
     /// The same for a peer on another host, or three round trips if they take longer. Anybody can forge such a report,
@@ -71,7 +71,7 @@ options! {
     /// Packets that may begin a connection and are read, and answered if necessary. Each takes some 10 us, so all take
     /// a quarter of a core at most.
     first_packets_per_second = 25_000;
-    /// Refused dialers that are told so. The others get no answer. Not measured. It is low because refusals of forged
+    /// Refused dialers that are told so. The others get no answer. It is low because refusals of forged
     /// packets go to third parties.
     refusals_per_second = 64;
     /// Handshakes that an address may have begun at once without success.
@@ -94,14 +94,14 @@ options! {
     /// The budget for unread bytes of all user streams: see `grants/ledger.rs`.
     max_unread_bytes = 512 << 20;
     /// User streams of a peer without grants that may have a whole window waiting in quinn, without taking room from
-    /// the messages. Not measured: Erlang lets a peer open 100 streams and uses 17 itself.
+    /// the messages. Erlang lets a peer open 100 streams and uses 17 itself.
     roomy_streams = 64;
     /// User streams of a peer whose tag is incomplete. More are refused. The Erlang library has the same number.
     max_preambles = 64;
     /// A tag must be complete within this time. The Erlang library has no limit; this is its auth_handshake_timeout.
     preamble_timeout_ms = 10_000;
     /// How long a connection still reads its old socket after the new path works, because packets to the old address
-    /// are on their way. Not measured: several round trips round the world.
+    /// are on their way. It is several round trips round the world.
     linger_ms = 1_000;
     /// 1 tells peers not to move (disable_active_migration of RFC 9000). For tests.
     refuse_migration = 0;

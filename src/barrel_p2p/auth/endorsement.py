@@ -32,10 +32,10 @@ KEY_SIZE = 32
 SIGNATURE_SIZE = 64
 LINK_SIZE = 2 * KEY_SIZE + 8 + 2 * SIGNATURE_SIZE
 CONTEXT = b"barrel_p2p: this node changes its Ed25519 key, version 1\x00"
-MAX_LINKS = 16  # in a chain; not measured; chosen to allow a change each month of the lifetime
+MAX_LINKS = 16  # in a chain; to allow a change each month of the lifetime
 _DAY_MS = 24 * 3_600_000
 LIFETIME_MS = 365 * _DAY_MS  # a peer may be away for this long; chosen as the lifetime of a certificate
-MAX_AHEAD_MS = _DAY_MS  # the signer's clock may have been ahead of ours by this; not measured; chosen to be generous
+MAX_AHEAD_MS = _DAY_MS  # the signer's clock may have been ahead of ours by this; generous
 
 Sign = Callable[[bytes], bytes]
 

@@ -29,7 +29,7 @@ from barrel_p2p.auth.wire import (
 from barrel_p2p.net.byte_machine import Bad, ByteMachine, Failed
 from barrel_p2p.term.types import Atom
 
-ENDORSEMENT_SECONDS = 2.0  # for an endorsement, or the answer to ours; not measured; chosen as many round trips
+ENDORSEMENT_SECONDS = 2.0  # for an endorsement, or the answer to ours; many round trips
 
 
 class AuthConfig(Struct, frozen=True):

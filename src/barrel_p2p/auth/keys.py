@@ -58,8 +58,8 @@ from barrel_p2p.term.types import Atom
 TrustMode = Literal["tofu", "strict"]
 
 MAX_NAME_ON_DISK = 240  # bytes; with its suffixes such a name still fits a file name
-MAX_PINS = 100_000  # every new node adds a pin in tofu mode; not measured; chosen to bound the keys to 3 MB
-UNUSED_DAYS = 7  # before a pin can make room; not measured; longer than most maintenance, and 14,000 new names a day
+MAX_PINS = 100_000  # every new node adds a pin in tofu mode; to bound the keys to 3 MB
+UNUSED_DAYS = 7  # before a pin can make room; longer than most maintenance, and 14,000 new names a day
 DAY = 86_400.0
 
 _log = logging.getLogger("barrel_p2p.keys")

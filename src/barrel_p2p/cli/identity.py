@@ -30,7 +30,7 @@ from barrel_p2p.node.client import own_address
 from barrel_p2p.support.platform import permissions
 from barrel_p2p.support.platform.machine import data_home
 
-SEATS = 64  # commands of one user at the same time; not measured, a bound on the directories that they make
+SEATS = 64  # commands of one user at the same time; a bound on the directories that they make
 
 
 def home() -> Path:

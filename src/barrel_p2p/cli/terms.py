@@ -26,7 +26,7 @@ from barrel_p2p import Atom
 from barrel_p2p.cli import python_values
 from barrel_p2p.cli.exits import Usage
 
-MAX_DEPTH = 100  # levels of brackets; not measured, far more than anybody types and far fewer than Python's recursion
+MAX_DEPTH = 100  # levels of brackets; far more than anybody types and far fewer than Python's recursion
 
 _ATOM = re.compile(r":([a-zA-Z_][\w@.]*[?!]?)")
 _NUMBER = re.compile(r"-?\d+(\.\d+)?([eE][+-]?\d+)?")

@@ -15,7 +15,7 @@ from barrel_p2p.contrib.layer import Layer
 
 __all__ = ["Manager"]
 
-CAPACITY: Final = 100_000  # messages that wait for a server which lags behind; not measured
+CAPACITY: Final = 100_000  # messages that wait for a server which lags behind
 EXPIRY_S: Final = 60.0
 
 

@@ -23,10 +23,10 @@ from barrel_p2p.disk.threads import SerialExecutor
 
 log = logging.getLogger("barrel_p2p.disk")
 
-LOG_BYTES: Final = 64 << 20  # not measured; chosen so that writers rarely wait
-ATTEMPTS: Final = 50  # to take the write lock between two writes; not measured
+LOG_BYTES: Final = 64 << 20  # so that writers rarely wait
+ATTEMPTS: Final = 50  # to take the write lock between two writes
 PAUSE_SECONDS: Final = 0.001  # between two attempts; as SQLite's own first pause
-RETRY_SECONDS: Final = 1.0  # until the thread comes back to a log that it couldn't empty; not measured
+RETRY_SECONDS: Final = 1.0  # until the thread comes back to a log that it couldn't empty
 
 
 class Checkpoints:

@@ -23,7 +23,7 @@ from barrel_p2p.support.platform import filesystem, permissions
 
 log = logging.getLogger("barrel_p2p.disk")
 
-# Seconds to wait for a lock, not measured: in a directory that other users can read and lock, and in one of our own.
+# Seconds to wait for a lock: in a directory that other users can read and lock, and in one of our own.
 LOCK_WAIT = 2.0
 OWN_LOCK_WAIT = 60.0
 #: Ends the error about a file without a version, in which a later layout looks like damage.

@@ -30,7 +30,7 @@ log = logging.getLogger("barrel_p2p.connect")
 NOBODY = Atom("barrel_p2p_nobody")
 CHECKS = 4  # in one tick time, like OTP's ticks
 MAX_PACKETS = 7_000_000  # on one connection; leaves room for one more check at 80,000 packets a second
-MOVING = 4096  # bytes sent between two checks; not measured, but more than acknowledgements and pings
+MOVING = 4096  # bytes sent between two checks; more than acknowledgements and pings
 
 
 class ErlangKeepalive:

@@ -32,7 +32,7 @@ log = logging.getLogger("barrel_p2p.keys")
 
 NAME = Atom("barrel_p2p_keys")
 ROTATED = Atom("rotated")
-MAX_CHANGES: Final = 16  # of a peer's key on one channel; not measured, but each costs a write to the disk
+MAX_CHANGES: Final = 16  # of a peer's key on one channel; each costs a write to the disk
 
 
 class KeyRotation(PeerListener):

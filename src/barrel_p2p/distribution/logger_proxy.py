@@ -20,7 +20,7 @@ from barrel_p2p.term.types import Pid
 
 log = logging.getLogger("barrel_p2p.erlang")
 
-MAX_TEXT: Final = 10_000  # characters of one event; not measured, it bounds the log
+MAX_TEXT: Final = 10_000  # characters of one event; it bounds the log
 
 LEVELS: Final = {
     "emergency": logging.CRITICAL,

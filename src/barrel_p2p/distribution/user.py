@@ -33,7 +33,6 @@ from barrel_p2p.term.types import Atom, Pid
 
 log = logging.getLogger("barrel_p2p.io")
 
-# These bounds are not measured.
 MAX_WAITING = 1_000  # requests in the mailbox
 MAX_BATCH = 64  # requests that are written at once
 MAX_BATCH_S = 0.002  # of work for them. The event loop frees them together, which takes long for large terms

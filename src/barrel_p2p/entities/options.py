@@ -24,13 +24,13 @@ OF_CLASS: Final[Any] = Marker("OF_CLASS")
 class KindOptions(Struct, frozen=True):
     """How this node runs a kind. ``Entities.register`` describes the fields."""
 
-    idle_timeout: float | None = 300.0  # not measured; long beside a pause in a conversation
+    idle_timeout: float | None = 300.0  # long beside a pause in a conversation
     always: Sequence[Any] = ()
     copies: int | None = None
     quorum: int | None = None
     store: str | Store | None = None
     on_partition: str = "wait"
-    drain_timeout: float = 60.0  # not measured; a long answer of a language model
+    drain_timeout: float = 60.0  # a long answer of a language model
 
 
 DEFAULTS: Final = structs.asdict(KindOptions())

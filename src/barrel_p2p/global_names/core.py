@@ -24,20 +24,20 @@ from barrel_p2p.term.size import fits, weigh
 from barrel_p2p.term.types import Atom, Pid
 
 MAX_LOCKS: Final = 10_000
-"""Locked resources, and holders of one of them. Further ones are refused. Not measured."""
+"""Locked resources, and holders of one of them. Further ones are refused."""
 MAX_BYTES: Final = 64 << 10
-"""Size of a name with its resolve function, and of a lock id. Not measured; it is the limit of service names, too."""
+"""Size of a name with its resolve function, and of a lock id. It is the limit of service names, too."""
 AROUND_NAME: Final = 8
 """Levels that a message puts around a name, with a margin."""
 MAX_TOTAL: Final = 128 << 20
-"""Memory for all names, and for all locks, in bytes. Not measured."""
+"""Memory for all names, and for all locks, in bytes."""
 MONITORED: Final = 300
 """Bytes of a name's entry or of a holder of a lock, with its monitor."""
 MAX_CHANGES: Final = 256
 """Changes of names that are remembered in case the node that made them dies. At most one batch (``locking``) can be on
 its way, because each lock needs all nodes. The rest is a margin for deaths that others notice earlier."""
 CALL_SECONDS: Final = 10.0
-"""The timeout after which a node's silence counts as a refusal. Not measured: OTP waits for the net tick, 60 s."""
+"""The timeout after which a node's silence counts as a refusal. OTP waits for the net tick, 60 s."""
 
 
 class Entry(Struct):

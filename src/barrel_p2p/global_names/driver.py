@@ -53,7 +53,7 @@ from barrel_p2p.term.types import Atom, ImproperList, Pid, Reference
 log = logging.getLogger("barrel_p2p.global")
 
 MAX_DIALS: Final = 32
-"""Nodes that are dialled at once because other nodes know them. Not measured. A node is up in a few milliseconds, and
+"""Nodes that are dialled at once because other nodes know them. A node is up in a few milliseconds, and
 names that a member invents take up to ``setup_timeout_ms``."""
 
 

@@ -34,11 +34,11 @@ from barrel_p2p.global_names.wire import CHECKS_TAGS, GLOBAL, WITHDRAW, LockId
 from barrel_p2p.term.types import Atom, Pid
 
 AGREE_SECONDS: Final = 30.0
-"""Not measured: the peer's own locks take at most three times ``CALL_SECONDS``."""
+"""The peer's own locks take at most three times ``CALL_SECONDS``."""
 SETTLE_SECONDS: Final = 5.0
-"""From the loss of a node until its changes are finished. Not measured: the others report a loss at once."""
+"""From the loss of a node until its changes are finished. The others report a loss at once."""
 BATCH: Final = 64
-"""Changes under one lock. Not measured: the limit gives other nodes a turn."""
+"""Changes under one lock. The limit gives other nodes a turn."""
 
 
 class PeerLocker(Struct, frozen=True):

@@ -34,9 +34,9 @@ from barrel_p2p.term.keys import term_key
 from barrel_p2p.term.types import Atom, Pid
 
 SILENT_SECONDS: Final = 0.25
-"""How long a node must be silent to be named in an error. Not measured: many round trips."""
+"""How long a node must be silent to be named in an error. It is many round trips."""
 MAX_SYNCS: Final = 1024
-"""Calls of ``sync`` that wait at the same time. Not measured."""
+"""Calls of ``sync`` that wait at the same time."""
 
 
 class GlobalNames:

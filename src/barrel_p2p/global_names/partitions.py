@@ -34,14 +34,14 @@ from barrel_p2p.term.types import Atom
 REMEMBER_SECONDS: Final = 3600.0
 """How long a report is remembered, to detect duplicates (OTP's value)."""
 INSIST_SECONDS: Final = 5.0
-"""Then this node closes a connection that the peer was asked to close. Not measured."""
+"""Then this node closes a connection that the peer was asked to close."""
 MAX_REPORTS: Final = 4096
-"""Reports remembered. The oldest goes first. Not measured: it is the number of pairs that lose each other in an
+"""Reports remembered. The oldest goes first. It is the number of pairs that lose each other in an
 hour."""
 RELAY_SECONDS: Final = 10.0
-"""How long others may report the losses of a node that is gone. Not measured: they pass a report on at once."""
+"""How long others may report the losses of a node that is gone. They pass a report on at once."""
 MAX_PARTINGS: Final = 8
-"""Nodes that this one leaves on the word of another one, in ``REMEMBER_SECONDS``. Not measured. A node that loses more
+"""Nodes that this one leaves on the word of another one, in ``REMEMBER_SECONDS``. A node that loses more
 nodes, all of which this one reaches, is most likely the one with the fault."""
 
 

@@ -22,9 +22,9 @@ from barrel_p2p.term.types import Atom, Export, Fun, Pid
 log = logging.getLogger("barrel_p2p.global")
 
 RESOLVE_SECONDS: Final = 10.0
-"""For a resolve function on another node. Not measured: it must be below the limit of the whole session."""
+"""For a resolve function on another node. It must be below the limit of the whole session."""
 MAX_ASKED: Final = 3
-"""Erlang nodes that are asked to run a fun. Not measured: the nodes of one release all can, or none can."""
+"""Erlang nodes that are asked to run a fun. The nodes of one release all can, or none can."""
 
 _CONFLICT: Final = Atom("global_name_conflict")
 

@@ -49,7 +49,7 @@ from barrel_p2p.term.keys import term_key
 from barrel_p2p.term.types import Atom, Pid
 
 SESSION_SECONDS: Final = 30.0
-"""From the lock to the end of a session. Not measured: resolve functions run in it, one after the other."""
+"""From the lock to the end of a session. Resolve functions run in it, one after the other."""
 GRACE_SECONDS: Final = 5.0
 
 

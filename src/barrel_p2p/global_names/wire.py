@@ -24,7 +24,7 @@ connect to this one. A known node has version 0 if its version is unknown."""
 MAX_NAMES: Final = 100_000
 """The most names in the table. Further names are refused. A full table takes some 90 MB."""
 MAX_KNOWN: Final = 1024
-"""Known nodes. A message that names more is cut. Not measured: a full mesh ends far below."""
+"""Known nodes. A message that names more is cut. A full mesh ends far below."""
 
 SERVER: Final = Atom("global_name_server")
 GLOBAL: Final = Atom("global")

@@ -14,7 +14,7 @@ from msgspec import Struct
 from barrel_p2p.net.connection import Connection
 from barrel_p2p.term.types import Atom
 
-#: The bytes per check that indicate a backlog; not measured. Ticks are smaller, as are the refused heartbeats of a
+#: The bytes per check that indicate a backlog. Ticks are smaller, as are the refused heartbeats of a
 #: node with a wrong clock.
 BACKLOG: Final = 4096
 

@@ -33,8 +33,8 @@ from barrel_p2p.term.types import Atom, Pid
 log = logging.getLogger("barrel_p2p.connect")
 
 CAUSE: Final = "erlang_channels"
-DIAL_AFTER_S: Final = 1.0  # The delay of a dial; not measured. The peer may dial first, or be a Python node.
-SPREAD_S: Final = 0.1  # The jitter per living node; not measured. A new Erlang node gets about ten dials per second.
+DIAL_AFTER_S: Final = 1.0  # The delay of a dial. The peer may dial first, or be a Python node.
+SPREAD_S: Final = 0.1  # The jitter per living node. A new Erlang node gets about ten dials per second.
 REDIAL_S: Final = 8.0  # The retry delay of a failed dial. By then the lease of a dead node has expired.
 HOLD_AFTER_S: Final = 5.0  # the Erlang library refuses streams in the first second, and disconnects after minutes
 HOLD_TIMEOUT_S: Final = 10.0

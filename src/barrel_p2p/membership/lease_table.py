@@ -9,7 +9,7 @@ from msgspec import Struct
 from barrel_p2p.replication.crdt import Applied
 from barrel_p2p.term.types import Atom
 
-MAX_NODES: Final = 4096  # The size limit of the table, well above what heartbeat gossip can carry; not measured.
+MAX_NODES: Final = 4096  # The size limit of the table, well above what heartbeat gossip can carry.
 
 
 class NodeAlive(Struct, frozen=True):

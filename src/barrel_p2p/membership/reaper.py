@@ -14,7 +14,7 @@ from barrel_p2p.membership.peer import PeerChanged
 from barrel_p2p.membership.service import Membership
 from barrel_p2p.support.clock import Timers
 
-REAP_AFTER_S: Final = (1.0, 5.0)  # The range of a random delay, so that usually only one node reaps; not measured.
+REAP_AFTER_S: Final = (1.0, 5.0)  # The range of a random delay, so that usually only one node reaps.
 
 
 class Reaper:

@@ -23,8 +23,8 @@ from barrel_p2p.term.node_name import has_ephemeral_name
 
 log = logging.getLogger("barrel_p2p.metrics")
 
-#: Sets of attribute values of one instrument. Further peers count together as "other", as clients do. Not measured;
-#: it bounds the memory here and the number of time series in the user's database.
+#: Sets of attribute values of one instrument. Further peers count together as "other", as clients do.
+#: It bounds the memory here and the number of time series in the user's database.
 MAX_SERIES: Final = 1_024
 OTHER: Final = "other"
 

@@ -29,7 +29,7 @@ ACCEPTED: Final = b"\x06"
 RECEIPT: Final = 0x2B5D_9E37_79B9_7F4A
 #: Most bytes of one read. 1 MiB was no faster.
 READ_SIZE: Final = 256 << 10
-#: Bytes after which a reader lets other tasks run, even if more data waits. Not measured; chosen as two full reads.
+#: Bytes after which a reader lets other tasks run, even if more data waits. Chosen as two full reads.
 TURN_BYTES: Final = 512 << 10
 #: Writers wait while this many bytes are queued on their stream (``stream_high_water`` of the extension).
 HIGH_WATER: Final = 1 << 20

@@ -31,13 +31,13 @@ from barrel_p2p.support.platform.sockets import error_text
 log = logging.getLogger("barrel_p2p.tcp")
 
 BACKLOG = 128  # connections that wait to be accepted; OTP's
-ACCEPTS_PER_TURN = 32  # not measured; chosen so that a flood of connections doesn't block the event loop
+ACCEPTS_PER_TURN = 32  # so that a flood of connections doesn't block the event loop
 TURNED_AWAY = {
     "refused_load": "too many other handshakes were not over",
     "refused_address": "too many handshakes from their addresses had failed",
     "gave_way": "their addresses had the most unfinished handshakes, and others came",
 }
-NO_DESCRIPTOR_PAUSE = 1.0  # seconds; not measured; chosen to give the process time to close some descriptors
+NO_DESCRIPTOR_PAUSE = 1.0  # seconds; to give the process time to close some descriptors
 
 
 class TcpTransport(Transport):

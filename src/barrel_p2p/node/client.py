@@ -40,7 +40,7 @@ LOOPBACK: Final = "127.0.0.1"
 ELSEWHERE: Final = "192.0.2.1"  # an address of RFC 5737 that belongs to nobody: packets to it take the default route
 ELSEWHERE_IPV6: Final = "2001:db8::1"  # the same, of RFC 3849
 PREFIX: Final = "barrel-p2p-client-"  # of temporary directories
-JOIN_S: Final = 10  # enough for nodes that start at the same time; not measured
+JOIN_S: Final = 10  # enough for nodes that start at the same time
 RETRY_MS: Final = 1_000  # until the contacts are tried again
 NEW_S: Final = 60  # a client locks its directory much sooner
 

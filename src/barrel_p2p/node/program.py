@@ -33,7 +33,7 @@ from barrel_p2p.term.types import Atom, Reference
 log = logging.getLogger("barrel_p2p.program")
 
 STOP: Final = Atom("barrel_stop")
-THREADS_S: Final = 2.0  # for functions of ``asyncio.to_thread``, once the node has stopped; not measured
+THREADS_S: Final = 2.0  # for functions of ``asyncio.to_thread``, once the node has stopped
 PROGRAM: Final = "program"  # the label of the process that waits for the end
 Result = TypeVar("Result")
 Main = Callable[[Node], Awaitable[Result]]

@@ -21,8 +21,8 @@ from barrel_p2p.registry.search import PROCESS as SEARCH
 from barrel_p2p.replication.service import Replication
 from barrel_p2p.term.node_name import has_ephemeral_name
 
-#: Closed channels whose counts are kept apart, by peer. The peers that were lost first count together as "other". Not
-#: measured; it bounds the number of time series.
+#: Closed channels whose counts are kept apart, by peer. The peers that were lost first count together as "other".
+#: This bounds the number of time series.
 MAX_PEERS: Final = 256
 
 #: Healthy nodes refuse such entries when others stop, restart or join.

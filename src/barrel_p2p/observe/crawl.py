@@ -37,7 +37,7 @@ from barrel_p2p.support.shown import printable
 from barrel_p2p.term.node_name import MAX_NAME, has_ephemeral_name, is_node_name
 from barrel_p2p.term.types import Atom, Pid
 
-MAX_AT_ONCE: Final = 16  # requests; not measured: enough to hide round trips, and little work for the first node
+MAX_AT_ONCE: Final = 16  # requests; enough to hide round trips, and little work for the first node
 MAX_BUCKETS: Final = 64  # of a histogram
 CLIENT: Final = "a client"  # why it has no snapshot; this is normal, unlike the other reasons
 NOT_OBSERVABLE: Final = "not observable"

@@ -23,7 +23,7 @@ from msgspec import Struct
 from barrel_p2p.support.machine import StartTimer, StopTimer, TimerFired
 from barrel_p2p.term.types import Atom
 
-PATIENCE = 2.0  # seconds to wait for an answer; not measured, many round trips
+PATIENCE = 2.0  # seconds to wait for an answer; many round trips
 
 Answer = Literal["agreed", "refused"]
 

@@ -24,9 +24,9 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger("barrel_p2p.process")
 
-#: Bytes of other nodes' messages that fill a mailbox with a bound. Its backlog may take as much again. Not measured.
+#: Bytes of other nodes' messages that fill a mailbox with a bound. Its backlog may take as much again.
 MAX_BYTES: Final = 64 << 20
-#: Bytes that a message in the backlog takes beside its content, such as the monitor of a call. Not measured.
+#: Bytes that a message in the backlog takes beside its content, such as the monitor of a call.
 OVERHEAD: Final = 256
 #: Seconds without progress after which an overflowing entity sheds load. It is below the default timeout of a call.
 STALL_S: Final = 3.0

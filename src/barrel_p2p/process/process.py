@@ -31,8 +31,7 @@ RUNNING: Final = 0
 EXITING: Final = 1  # the exit reason is fixed, and the coroutine is unwinding
 DEAD: Final = 2
 
-#: Messages that a process may receive before it yields to the others, like Erlang's reductions. The number is not
-#: measured.
+#: Messages that a process may receive before it yields to the others, like Erlang's reductions.
 REDUCTIONS: Final = 500
 #: Seconds after which it yields in any case. Otherwise a backlog of blocking jobs would add up to one long pause.
 SLICE_S: Final = 0.1

@@ -29,9 +29,9 @@ NOCATCH: Final = Atom("nocatch")
 
 #: An atom has at most 255 characters (external term format). A longer text stays a binary.
 MAX_ATOM: Final = 255
-#: Frames of a stack that are kept: enough to find the fault, few enough to send. Not measured.
+#: Frames of a stack that are kept: enough to find the fault, few enough to send.
 MAX_FRAMES: Final = 32
-#: Characters of an exception's message that are kept. Not measured.
+#: Characters of an exception's message that are kept.
 MAX_MESSAGE: Final = 4096
 #: The directory of this library, to tell its code from that of users.
 OURS: Final = f"{Path(__file__).parents[1]}{os.sep}"

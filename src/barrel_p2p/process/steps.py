@@ -42,11 +42,11 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger("barrel_p2p.process")
 
-#: How often a coroutine may swallow its exit before it is abandoned. Not measured.
+#: How often a coroutine may swallow its exit before it is abandoned.
 TRIES: Final = 10
 #: The awaits without a wait that a killed coroutine may pass. It ends a loop around ``sleep(0)``.
 MAX_YIELDS: Final = 100
-#: Seconds for a killed process to reach its next await point. Then it counts as dead. Not measured.
+#: Seconds for a killed process to reach its next await point. Then it counts as dead.
 HARD_GRACE: Final = 1.0
 
 

@@ -33,8 +33,8 @@ ERROR: Final = Atom("error")
 NOT_ALLOWED: Final = Atom("not_allowed")
 #: A request that no server knows. The error in reply shows that the server has worked through its mailbox.
 PROBE: Final = Atom("barrel_p2p_probe")
-MAX_DEPTH: Final = 20  # levels that ``sendable`` looks into: deeper ones become text; not measured
-MAX_TEXT: Final = 1_000  # characters of such a text; not measured
+MAX_DEPTH: Final = 20  # levels that ``sendable`` looks into: deeper ones become text
+MAX_TEXT: Final = 1_000  # characters of such a text
 
 
 # --- asking -----------------------------------------------------------------------------------------------------------

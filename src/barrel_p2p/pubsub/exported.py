@@ -29,7 +29,7 @@ log = logging.getLogger("barrel_p2p.pubsub")
 MODULE: Final = "barrel_p2p_pubsub"
 MAX_SUBSCRIPTIONS: Final = 10_000  # of the processes of one node; a relay takes a few kilobytes
 MAX_TOPIC: Final = 1024  # bytes, so that these subscriptions take 10 MiB at most
-MAX_WAITING: Final = 1000  # messages in one relay; not measured
+MAX_WAITING: Final = 1000  # messages in one relay
 FINISH_S: Final = 5.0  # that a stopping node waits for its relays; as long as for an acknowledgement
 POLL_INTERVAL_S: Final = 0.01  # while it waits for them
 

@@ -34,7 +34,7 @@ from barrel_p2p.support.machine import StartTimer, TableMachine, TimerFired
 from barrel_p2p.support.tables import add_count, remove_inner
 from barrel_p2p.term.types import Atom
 
-PAUSE_S: Final = 0.02  # between two floods of one node, so that many changes share one; not measured
+PAUSE_S: Final = 0.02  # between two floods of one node, so that many changes share one
 BROADCAST_PAUSE_S: Final = 0.1  # the same for broadcasts, which cost more
 FORGET_S: Final = 60.0  # after which an absent node without a connection is forgotten, with its messages
 MESSAGE_BYTES: Final = 3 * (MAX_TOPICS * KEY_BYTES + 400)  # of the interests in one message: below any ``max_message``

@@ -33,7 +33,7 @@ from barrel_p2p.term.types import Atom
 
 log = logging.getLogger("barrel_p2p.pubsub")
 
-COLLECT_S: Final = 0.01  # for which acknowledgements wait for others that go the same way; not measured
+COLLECT_S: Final = 0.01  # for which acknowledgements wait for others that go the same way
 MAX_HOPS: Final = 64  # ends a circle, which ways of different broadcasts can form for a moment
 ACKS_AT_ONCE: Final = 100  # fit the lowest ``max_message``
 

@@ -42,7 +42,7 @@ from barrel_p2p.term.types import Atom
 
 log = logging.getLogger("barrel_p2p.pubsub")
 
-LINGER_S: Final = 0.25  # from the last message to the stop, for interests that are under way; not measured
+LINGER_S: Final = 0.25  # from the last message to the stop, for interests that are under way
 PING_S: Final = 1.0  # The timeout for a neighbour to confirm that it has sent all interests.
 UNJOINED_S: Final = 5.0  # from the message of a client to the warning that it has not joined; a join takes less
 PER_TURN: Final = 250  # messages after which ``publish`` lets other tasks run: about a millisecond

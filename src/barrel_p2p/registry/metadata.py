@@ -17,7 +17,7 @@ from barrel_p2p.term.size import fits
 from barrel_p2p.term.types import Atom, Pid
 
 LOOKUP: Final = ("barrel_p2p", "lookup")
-WAIT_S: Final = 2.0  # for a new connection and one round trip; not measured
+WAIT_S: Final = 2.0  # for a new connection and one round trip
 
 
 class Metadata:

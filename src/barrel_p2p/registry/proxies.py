@@ -39,7 +39,7 @@ from barrel_p2p.term.types import Atom, Pid
 
 logger = logging.getLogger("barrel_p2p.registry")
 
-MAX_WAITING: Final = 10_000  # messages in a proxy that waits for a busy channel; then its senders wait; not measured
+MAX_WAITING: Final = 10_000  # messages in a proxy that waits for a busy channel; then its senders wait
 RELAY_TIMEOUT_S: Final = 10.0  # as in the Erlang library
 
 _UNREGISTERED: Final = Atom("service_unregistered")

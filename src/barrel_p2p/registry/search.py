@@ -33,7 +33,7 @@ from barrel_p2p.term.types import Atom, Pid, Reference
 PROCESS: Final = Atom("barrel_p2p_router")  # the name that requests are sent to
 
 TTL: Final = 5  # hops from the origin, as in the Erlang library
-RACE: Final = 3  # neighbours that are asked at the same time; not measured
+RACE: Final = 3  # neighbours that are asked at the same time
 WAIT_S: Final = 5.0  # The timeout of a whole search. The Erlang library has this timeout per neighbour.
 HOP_WAIT_S: Final = 0.9  # times the hops that are left: at most 3.6 s, and Erlang nodes wait for 5
 MAX_SEARCHES: Final = 256  # for other nodes at the same time, router_max_in_flight of the Erlang library

@@ -59,7 +59,7 @@ KIND: Final = {
     ServiceUnregistered: Atom("service_unregistered"),
     ServiceDown: Atom("service_down"),
 }
-TELL_AFTER_S: Final = 1.0  # an Erlang node may first forget the services of our former creation; not measured
+TELL_AFTER_S: Final = 1.0  # an Erlang node may first forget the services of our former creation
 ENDED_AT_ONCE: Final = 200  # services that end together; takes up to five milliseconds on a slow machine
 
 _IMMUTABLE: Final = frozenset({int, str, bytes, Atom, float, bool, type(None), Pid})

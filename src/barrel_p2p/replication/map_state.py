@@ -65,7 +65,7 @@ MARGIN_MS: Final = 3_600_000  # by which our stamps stay below the limit of othe
 OVERLAP_MS: Final = 2 * MAX_AHEAD_MS  # of two runs: stamps follow a fast clock, and a clock is set back as far
 MAX_REWRITES: Final = 16  # one for each node that knows a later time
 RECENT_MS: Final = 3_600_000  # after our start; by then we have met a node that knows
-MAX_RECENT: Final = 10_000  # keys; not measured
+MAX_RECENT: Final = 10_000  # keys
 
 
 class MapFull(ValueError):

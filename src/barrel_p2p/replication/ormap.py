@@ -30,7 +30,7 @@ from barrel_p2p.support.tables import add_count, remove_inner
 from barrel_p2p.term.keys import term_key
 from barrel_p2p.term.types import Atom
 
-MAX_BYTES: Final = 1 << 30  # not measured
+MAX_BYTES: Final = 1 << 30
 SECOND_SHIFT: Final = 32 + 10  # turns a stamp into units of 1024 ms
 SAMPLE: Final = 2000  # tombstones that are sorted to find the oldest ones
 

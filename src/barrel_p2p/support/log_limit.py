@@ -24,7 +24,6 @@ from barrel_p2p.support.shown import harmless
 
 log = logging.getLogger("barrel_p2p.log")
 
-# These bounds are not measured.
 PERIOD_S: Final = 60
 PEER_BYTES: Final = 1 << 16  # of lines about one peer in a period: some 400 lines
 PLACE_BYTES: Final = 1 << 18  # of lines of one place without a peer

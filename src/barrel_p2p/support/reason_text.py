@@ -20,11 +20,11 @@ from typing import Any, Final
 
 from barrel_p2p.support.shown import printable, shown
 
-#: Levels of reasons within reasons that are explained: a supervisor within a supervisor, and so on. Not measured.
+#: Levels of reasons within reasons that are explained: a supervisor within a supervisor, and so on.
 MAX_NESTED: Final = 8
 MAX_NAME: Final = 255  # characters of an atom
 MAX_LINE: Final = 1 << 32
-MAX_FIELDS: Final = 8  # of an exception of Elixir that are shown; not measured
+MAX_FIELDS: Final = 8  # of an exception of Elixir that are shown
 ELIXIR: Final = "Elixir."
 HIDDEN: Final = ("__struct__", "__exception__", "message")  # fields of an exception that are not its own
 

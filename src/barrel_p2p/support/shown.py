@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from msgspec import Struct
 
-MAX_DEPTH: Final = 20  # levels that are shown; not measured
+MAX_DEPTH: Final = 20  # levels that are shown
 MAX_BITS: Final = 2_000  # of an integer in decimal: Python can be configured to refuse more than 640 digits
 _TUPLE_REPR: Final[Any] = tuple.__repr__
 _STRUCT_REPR: Final[Any] = Struct.__repr__  # any other is the program's own

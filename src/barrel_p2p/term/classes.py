@@ -27,7 +27,7 @@ from barrel_p2p.term.types import STRUCT, Atom
 
 log = logging.getLogger("barrel_p2p.term")
 
-MAX_COMBINATIONS: Final = 4096  # of the flags of a class that are made for peers; not measured
+MAX_COMBINATIONS: Final = 4096  # of the flags of a class that are made for peers
 _DROPS_UNKNOWN_BITS: Final = vars(enum.Flag)["_boundary_"] is enum.CONFORM
 NAME, VALUE = Atom("name"), Atom("value")
 ORIGINAL_CLASS: Final = "__orig_class__"  # an attribute that ``Box[int]()`` sets, and that doesn't travel

@@ -29,7 +29,7 @@ from barrel_p2p.term.types import Atom, BitString, Export, Fun, ImproperList, Na
 from barrel_p2p.term.values import outgoing
 
 MAX_DEPTH: Final = 200  # levels that are written; each takes a frame of Python's stack
-MAX_TEXT: Final = 1 << 20  # characters of one text, far more than people read; not measured
+MAX_TEXT: Final = 1 << 20  # characters of one text, far more than people read
 MAX_WORK: Final = 2 * MAX_TEXT  # for one message: 0.1 to 0.2 s
 PART: Final = 16  # the work for a part of a term or of a format, beside its characters: one takes about a microsecond
 

@@ -36,7 +36,7 @@ from barrel_p2p.term.keys import term_key, term_map
 from barrel_p2p.term.size import fits
 from barrel_p2p.term.types import Atom, Pid
 
-MAX_CANDIDATES: Final = 20_000  # of all nodes, with those that resigned; not measured
+MAX_CANDIDATES: Final = 20_000  # of all nodes, with those that resigned
 MAX_BYTES: Final = 64 << 20  # of memory for them
 SHARES: Final = 16  # each node may take a sixteenth
 MAX_FENCES: Final = 10_000  # names whose greatest token is remembered

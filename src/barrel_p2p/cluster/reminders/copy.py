@@ -43,7 +43,7 @@ from barrel_p2p.term.types import Atom
 log = logging.getLogger("barrel_p2p.reminders")
 
 REMINDERS: Final = Atom("barrel_p2p_reminder_replica")  # the replicated instance, shared with Erlang nodes
-MAX_REMINDERS: Final = 200_000  # with those that have fired in the last hour; not measured
+MAX_REMINDERS: Final = 200_000  # with those that have fired in the last hour
 MAX_BYTES: Final = 256 << 20  # of memory for them
 MAX_PAYLOAD: Final = 1 << 16  # each travels through every node, and stays on its disk
 NEXT_MS_S: Final = 0.002  # a sleep that ends in a later millisecond, although uvloop rounds its clock
@@ -51,7 +51,7 @@ NEXT_MS_S: Final = 0.002  # a sleep that ends in a later millisecond, although u
 COMPARE: Final = Backoff(1.0, 30.0)
 HAND_OVER_S: Final = (0.25, 0.75, 2.0)  # for each comparison of a node that stops
 POLL_S: Final = 0.005  # between two looks whether that has ended
-INDEXED_AT_ONCE: Final = 1000  # reminders in one turn of the event loop; not measured
+INDEXED_AT_ONCE: Final = 1000  # reminders in one turn of the event loop
 RECENT_MS: Final = 1_200_000  # within which a vector has heard of each living node: four of its periods
 
 

@@ -21,7 +21,7 @@ from barrel_p2p.membership.service import Membership
 from barrel_p2p.term.types import Atom
 
 MODULE: Final = "barrel_p2p_reminders"
-DEADLINE_MS: Final = 3000  # for the way to the member, and the difference of the clocks; not measured
+DEADLINE_MS: Final = 3000  # for the way to the member, and the difference of the clocks
 ANSWER_S: Final = 5.0  # includes the member's flush
 MAX_MEMBERS: Final = 3  # that are asked for one write
 MAX_PENDING: Final = 100  # requests of one client; a longer queue at the member would miss the deadlines

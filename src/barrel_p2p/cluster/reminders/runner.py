@@ -49,7 +49,7 @@ DAY_MS: Final = 86_400_000
 MARK_MS: Final = 7 * DAY_MS  # for which a kind belongs to functions after the last one has gone; longer than an outage
 REVIEW_S: Final = 3600.0
 FINISH_S: Final = 20.0  # for running functions when the node stops; Kubernetes kills after 30 s
-CHANGES_AT_ONCE: Final = 200  # that the machine hears of in one turn of the event loop; not measured
+CHANGES_AT_ONCE: Final = 200  # that the machine hears of in one turn of the event loop
 
 
 @dataclass(frozen=True)

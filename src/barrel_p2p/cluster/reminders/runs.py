@@ -26,15 +26,15 @@ from barrel_p2p.support.backoff import Backoff
 from barrel_p2p.support.machine import StartTimer, TableMachine, TimerFired
 from barrel_p2p.support.tables import remove_inner
 
-HANDOVER_S: Final = 5.0  # news of a node travels up to a second per hop; not measured
+HANDOVER_S: Final = 5.0  # news of a node travels up to a second per hop
 RETRY_S: Final = 1.0  # between two looks at due reminders that wait for something
 LOOK_MS: Final = 60_000  # at most, between two looks at the wall clock, which may be set
 PER_TURN: Final = 50  # reminders that run in one turn of the event loop; takes some 3 ms
 TURN_S: Final = 0.002  # until the next ones
 STALE: Final = 1000  # alarms of replaced reminders that are kept beside those of the present ones
-MAX_RUNNING: Final = 100  # functions of one kind on one node; not measured
+MAX_RUNNING: Final = 100  # functions of one kind on one node
 CLAIM_S: Final = 1.0  # a run is claimed after one or two such periods, well within ``HANDOVER_S``
-BACKOFF: Final = Backoff(1.0, 300.0)  # after a job has failed; not measured
+BACKOFF: Final = Backoff(1.0, 300.0)  # after a job has failed
 
 
 class Job(Struct, frozen=True):

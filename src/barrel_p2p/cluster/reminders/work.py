@@ -26,7 +26,7 @@ log = logging.getLogger("barrel_p2p.reminders")
 PARK_MS: Final = 2000  # after a write and before its time; parking must not overwrite a ``cancel`` that follows at once
 FIRST_RUNS_MS: Final = 60_000  # a new schedule makes up the runs for which its node was still joining
 SLOW_PERIODS: Final = 2  # after which a run gets a warning
-MIN_SLOW_S: Final = 10.0  # shorter delays are soon made up; not measured
+MIN_SLOW_S: Final = 10.0  # shorter delays are soon made up
 
 
 class Call(Struct, frozen=True):

@@ -55,8 +55,8 @@ from barrel_p2p.support.machine import StartTimer, StopTimer, TableMachine, Time
 from barrel_p2p.support.shown import shown
 from barrel_p2p.term.types import Atom
 
-MAX_DIALS: Final = 4  # for one queue. Not measured; each further dial needs an attempt of the peer that failed as well
-MAX_WANTED: Final = 1024  # names at once. Not measured; a peer can make us send to any name (``From`` of a call)
+MAX_DIALS: Final = 4  # for one queue. Each further dial needs an attempt of the peer that failed as well
+MAX_WANTED: Final = 1024  # names at once. A peer can make us send to any name (``From`` of a call)
 
 
 class _Wanted(Struct):

@@ -54,8 +54,8 @@ _LOST: Final = ("connection_closed", "net_tick_timeout")
 
 MAX_AWAY: Final = 1024  # unreachable nodes that are remembered, so that each is logged once
 MAX_AWAY_CLIENTS: Final = 32  # of these
-MAX_WHY: Final = 1000  # characters of the reason that is remembered of each; not measured
-PROBE_SECONDS: Final = 1.0  # not measured; chosen as many round trips, yet short for a peer that waits to be let in
+MAX_WHY: Final = 1000  # characters of the reason that is remembered of each
+PROBE_SECONDS: Final = 1.0  # many round trips, yet short for a peer that waits to be let in
 FOLLOW_SECONDS: Final = 1.0  # for the same reason
 ARRIVAL_STEP: Final = 0.005  # seconds between two looks at handshakes, which take a few milliseconds
 

@@ -46,7 +46,7 @@ from barrel_p2p.term.node_name import is_node_name
 from barrel_p2p.term.types import Atom
 
 SETUP_TIME = 7.0  # seconds for each step; OTP's net_setuptime
-PAUSE = 0.005  # seconds between two messages over QUIC; not measured; chosen so that Erlang's reader surely wakes
+PAUSE = 0.005  # seconds between two messages over QUIC; so that Erlang's reader surely wakes
 FIRST_CREATION = 4  # lower ones are those of OTP 22 and older
 MAX_BUFFER = 1024  # bytes that a peer may send before its turn; the longest message before the proofs has 274
 TLS_RECORDS = (b"\x15\x03", b"\x16\x03")  # how an alert and a hello begin; as lengths they would be far too large

@@ -14,7 +14,7 @@ from barrel_p2p.support.waiting import wait_until
 from barrel_p2p.term.types import Atom
 
 CAUSE: Final = "kept_peers"
-REDIAL_S: Final = 2.0  # short beside the start of a program, and one cheap dial for it; not measured
+REDIAL_S: Final = 2.0  # short beside the start of a program, and one cheap dial for it
 
 
 class KeptPeers(PeerListener):

@@ -47,9 +47,9 @@ NAME: Final = Atom("barrel_p2p_paths")
 MIGRATE: Final = Atom("migrate")
 OK: Final = Atom("ok")
 ERROR: Final = Atom("error")
-MAX_WAITING: Final = 16  # requests of one peer at once; not measured; all of them wait for the same move
+MAX_WAITING: Final = 16  # requests of one peer at once; all of them wait for the same move
 FOLLOW_SECONDS: Final = 5.0  # for a move to a new address of this host; the next change begins another one
-MAX_SECONDS: Final = 60.0  # the longest timeout of a peer; not measured; limits how long a peer can keep us busy
+MAX_SECONDS: Final = 60.0  # the longest timeout of a peer; limits how long a peer can keep us busy
 
 _ERRORS: Final[dict[str, type[MigrationError]]] = {
     "timeout": MigrationTimeout,

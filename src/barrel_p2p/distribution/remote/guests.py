@@ -16,7 +16,7 @@ from barrel_p2p.term.types import Pid
 
 log = logging.getLogger("barrel_p2p.spawn")
 
-#: Live processes of one peer, and of all old-style calls together. Not measured; it bounds the memory.
+#: Live processes of one peer, and of all old-style calls together. It bounds the memory.
 MAX_GUESTS = 10_000
 
 

@@ -17,7 +17,7 @@ from barrel_p2p.term.types import Atom, Pid
 log = logging.getLogger("barrel_p2p.dispatch")
 
 MAX_WAITING: Final = 10_000
-"""Messages in the mailbox of a service. Then nothing is read from their senders. Not measured."""
+"""Messages in the mailbox of a service. Then nothing is read from their senders."""
 
 
 def admit(source: Atom, message: Any) -> Any:

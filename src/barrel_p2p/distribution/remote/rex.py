@@ -32,7 +32,7 @@ BADRPC: Final = Atom("badrpc")
 EXIT: Final = Atom("EXIT")
 SYSTEM_LIMIT: Final = Atom("system_limit")
 
-MAX_BLOCKED = 1_000  # block calls that wait for their turn; not measured, it bounds the memory
+MAX_BLOCKED = 1_000  # block calls that wait for their turn; it bounds the memory
 MAX_BLOCKED_BYTES = 64 << 20  # of all these calls
 
 

@@ -50,7 +50,7 @@ from barrel_p2p.support.machine import StartTimer, TableMachine, TimerFired
 from barrel_p2p.term.types import Atom, Pid
 
 MAX_WANTED: Final = 100_000  # The most keys that wait for a process. The callers of further keys retry.
-RESTART_S: Final = 1.0  # The restart delay of a process that should always run. It is not measured.
+RESTART_S: Final = 1.0  # The restart delay of a process that should always run.
 SLICE: Final = 64  # The number of keys handled per turn of the event loop.
 END_SLICE: Final = 16  # The initial number of processes that are asked to end per turn.
 MANY_ENDING: Final = 64  # The number of ending processes from which the next slice waits.

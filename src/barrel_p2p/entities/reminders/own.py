@@ -27,7 +27,7 @@ from barrel_p2p.term import stored
 from barrel_p2p.term.types import Atom
 
 MAX_NAME: Final = 200  # The longest name of a reminder, in characters.
-SKEW_MS: Final = 5000  # The tolerated clock skew of the node that wakes an entity. It is not measured.
+SKEW_MS: Final = 5000  # The tolerated clock skew of the node that wakes an entity.
 
 
 def is_reminder(request: Any) -> bool:

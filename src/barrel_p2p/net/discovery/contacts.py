@@ -26,7 +26,7 @@ from barrel_p2p.net.discovery.slots import SLOTS, Slot
 from barrel_p2p.term.node_name import is_node_name, validate_node_name
 from barrel_p2p.term.types import Atom
 
-MAX_CONTACTS = 64  # of one DNS name; not measured; chosen as plenty, since one contact is enough to join
+MAX_CONTACTS = 64  # of one DNS name; plenty, since one contact is enough to join
 
 _log = logging.getLogger("barrel_p2p.discovery")
 

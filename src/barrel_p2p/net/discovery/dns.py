@@ -23,8 +23,8 @@ SERVICE = "_barrel-p2p._udp"  # Kubernetes makes such a record for a port named 
 # (resolv.conf(5)), and gives up by itself. So this only ends a lookup that hangs.
 RESOLVE_TIMEOUT = 60.0
 LOOKUP_SECONDS = 10.0  # for one name of the search list: as long as the system's resolver waits for one server
-MAX_RECORDS = 64  # of one answer; not measured; chosen to bound the dials that an answer can cause
-MAX_LOOKUPS = 64  # host names at the same time, each with a thread; not measured
+MAX_RECORDS = 64  # of one answer; to bound the dials that an answer can cause
+MAX_LOOKUPS = 64  # host names at the same time, each with a thread
 
 
 class Unanswered(OSError):

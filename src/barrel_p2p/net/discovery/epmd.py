@@ -29,9 +29,9 @@ log = logging.getLogger("barrel_p2p.epmd")
 
 DEFAULT_PORT = 4369
 OWN_HOST = "127.0.0.1"  # a node registers with the epmd of its own host, as in OTP
-RETRY = Backoff(0.25, 5.0)  # before another registration; not measured; chosen as brief
+RETRY = Backoff(0.25, 5.0)  # before another registration; brief
 CLOSE_SECONDS = 2.0  # for epmd to free a name; it is on this host
-START_SECONDS = 5.0  # until an epmd that we started must answer; not measured; chosen for slow machines
+START_SECONDS = 5.0  # until an epmd that we started must answer; for slow machines
 MAX_ANSWER = 64 << 10  # bytes; the list of names is the longest answer
 
 _ALIVE2_REQ = b"x"

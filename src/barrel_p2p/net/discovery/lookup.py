@@ -38,8 +38,8 @@ from barrel_p2p.term.types import Atom
 Resolver = Callable[[str], Awaitable[list[str]]]
 
 DEFAULT_PORT = 4433  # the Erlang library's
-BACKEND_TIMEOUT = 5.0  # seconds for the user's function; not measured
-MAX_ADDRESSES = 64  # of one answer; not measured; chosen to bound the dials that an answer can cause
+BACKEND_TIMEOUT = 5.0  # seconds for the user's function
+MAX_ADDRESSES = 64  # of one answer; to bound the dials that an answer can cause
 
 NAME = "its name"  # the last place
 

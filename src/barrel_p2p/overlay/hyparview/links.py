@@ -38,7 +38,7 @@ from barrel_p2p.support.machine import StartTimer, TableMachine
 
 Purpose = Literal["join", "promote", "accept", "rejoin", "renew"]
 
-# Seconds, unless something else is said. They are not measured, unless a source is given.
+# Seconds, unless something else is said.
 NEIGHBOR_TIMEOUT: Final = 5.0  # for the reply of a connected peer: many round trips
 NAME_ROUNDS: Final = 3  # how often a full Erlang contact is asked for names; it knows more than fit into one reply
 NAME_ROUND: Final = 2.0  # for connecting to the names of one reply

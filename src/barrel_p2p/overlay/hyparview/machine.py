@@ -116,7 +116,7 @@ from barrel_p2p.overlay.hyparview.wire import MAX_NAMES
 from barrel_p2p.support.machine import StartTimer, StopTimer, TimerFired
 from barrel_p2p.term.node_name import has_ephemeral_name
 
-WALKS_INTERVAL: Final = 1.0  # seconds between two JOINs of a peer that start random walks; not measured
+WALKS_INTERVAL: Final = 1.0  # seconds between two JOINs of a peer that start random walks
 MAX_NAMES_TOLD: Final = NAME_ROUNDS * MAX_NAMES  # names of a contact that are remembered while we join
 SHUFFLED_ACTIVE: Final = 3  # active peers in a shuffle; the paper's value
 

@@ -16,7 +16,7 @@ MIN_BURIAL: Final = 60.0  # seconds; with a few shuffle periods, nodes would tak
 MAX_BACKOFF: Final = 300.0  # seconds; the Erlang library's value
 MAX_BURIED: Final = 256  # forgotten names to remember: in a larger cluster a name seldom comes twice
 MAX_LOST: Final = 8  # lost neighbours to remember: more than an active view has, fewer than a passive one
-REJOIN_WAIT: Final = 60.0  # seconds until a lost neighbour is tried again; not measured
+REJOIN_WAIT: Final = 60.0  # seconds until a lost neighbour is tried again
 
 
 class PassiveView:

@@ -86,7 +86,7 @@ HAND_OVER_BYTES: Final = 128 << 10  # A stop waits for these payloads, which are
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PlumtreeConfig:
-    """Settings, which only tests and the simulator change. Unless a source is given, the default is not measured."""
+    """Settings, which only tests and the simulator change."""
 
     graft_ms: int = 1_000
     """The most time from the first announcement of a broadcast until it is requested. The Erlang library's value."""

@@ -3,6 +3,9 @@
 Version 1 had the version and the state in one column of ``rows``. Version 2 had the table ``states`` with one index and
 one checksum. The tables have row ids, because SQLite gives a long row of a table without them a page of its own.
 
+A row's *promise* is the lowest epoch that may still write it. A key without a row has the *floor* as its promise (see
+``collection.py``). The *ancestry* of a state is its last version under each earlier roster (see ``versions.py``).
+
 SQLite has no checksums, so version 3 protects each part of a row:
 
 - ``sum`` covers the state. ``seal`` covers the rest, so a row's version can be trusted without reading its state.

@@ -20,7 +20,7 @@ from barrel_p2p.support.waiting import raise_next_turn
 
 log = logging.getLogger("barrel_p2p.storage")
 
-# These bounds are not measured. They keep a statement far below the time that it may take.
+# These bounds keep a statement far below the time that it may take.
 BATCH_REQUESTS: Final = 256
 BATCH_BYTES: Final = 4 << 20
 RETRY: Final = Backoff(0.05, 1.0)  # The backoff between attempts to connect.
