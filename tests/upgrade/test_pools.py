@@ -65,3 +65,11 @@ def test_keywords_and_rpc_have_the_forms_that_the_peer_knows(programs):
         server.ask("offer_by_name")
         assert caller.ask("use_keywords_and_rpc", server.name) == [3, 2]
         assert not [line for line in server.complaints() if "control message" in line]
+
+
+def test_an_idempotent_call_survives_an_old_instance(programs):
+    old, new = programs
+    for program in programs:
+        program.ask("offer_tally")
+    assert new.ask("outlive", old.name) == [new.name, new.name]
+    old.kill()

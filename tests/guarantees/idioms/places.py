@@ -2,7 +2,7 @@
 
 from functools import partial
 
-from barrel_p2p import call, cast, cast_method, entity, receive, send, spawn, via
+from barrel_p2p import Atom, call, cast, cast_method, entity, receive, send, spawn, via
 from barrel_p2p.global_names.wire import PYTHON_FUNCTION
 from guarantees.idioms.program import (
     Batcher,
@@ -70,6 +70,10 @@ async def ask(role, handler, host, caller, way):
         case ["streamed", "method"]:
             async for _ in handle.streamed(Order(way)):
                 pass
+        case ["exported", "method"]:
+            host.pools.export(to)
+            arguments = [to.name, (Atom("limited"), Order(way)), TIMEOUT_S * 1000]
+            await caller.rpc(host.name, "barrel_p2p_pool", "call", arguments, TIMEOUT_S)
         case [name, "cast"]:
             cast_method(getattr(handle, name), Order(way))
         case [name, "method"]:
@@ -122,6 +126,8 @@ PLACES = {
     "map validator": lambda _, caller, way: caller.maps.open("orders").update({way: Order(way)}),
     **{f"{role} {each}": partial(ask, role, each) for role in ("server", "pool", "entity") for each in HANDLERS},
     **{f"{role} batched method": partial(ask_for_batch, role) for role in ("server", "pool", "entity")},
+    "pool idempotent method": partial(ask, "pool", "idempotent method"),
+    "pool exported method": partial(ask, "pool", "exported method"),
     "pool cast of limited method": partial(ask, "pool", "limited cast"),
     "entity cast of plain method": partial(ask, "entity", "plain cast"),
     "pool middleware of serial method": partial(ask, "pool", "plain method"),

@@ -151,6 +151,10 @@ class Server(GenServer):
     async def streamed(self, order):
         yield await user_code(order)
 
+    @method(max_concurrency=2, idempotent=True)
+    async def idempotent(self, order):
+        await user_code(order)
+
 
 class Batcher(GenServer):
     @method(max_concurrency=4, cancellable=True)

@@ -29,6 +29,10 @@ class Worker(bp.GenServer):
     async def work(self):
         await asyncio.sleep(MOMENT_S)
 
+    @method(concurrent=True, idempotent=True)
+    async def look_up(self):
+        await asyncio.sleep(MOMENT_S)
+
     @method
     async def count(self):
         for number in range(2):
@@ -176,6 +180,7 @@ class Bench:
         bp.unlink(await Supervisor.start_link([ChildSpec("child", Worker)], name="static"))
         for name in ("worker", POOL, global_("worker")):
             await Worker.start(name=name, node=peer)
+        peer.pools.export(POOL)
 
     def start_task(self, coroutine, *, in_process):
         """Run a plain task. With ``in_process`` it inherits the process of ``async with Node``."""

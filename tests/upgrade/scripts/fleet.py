@@ -1,6 +1,7 @@
 """A node that offers a service, and calls it."""
 
 import asyncio
+import os
 from contextlib import suppress
 
 from commands import PATIENCE, obey, settings, until
@@ -21,6 +22,12 @@ class Tally(GenServer):
     async def add(self, amount, times=1):
         self.total += amount * times
         return self.total
+
+    @method
+    async def survive(self, victim):
+        if self_pid().node == victim:
+            os._exit(1)
+        return self_pid().node
 
 
 class Fleet:
@@ -61,6 +68,17 @@ class Fleet:
 
     async def offer_tally(self):
         await Tally.start(name=via("pool", "work"))
+
+    async def outlive(self, victim):
+        """Make a call to each of two instances, of which one dies. Return who has answered."""
+
+        class Interface(GenServer):
+            @method(idempotent=True)  # since 0.9.0
+            async def survive(self, victim): ...
+
+        await until(lambda: len(self.node.registry.lookup("work")) == 2)
+        pool = Interface.at(via("pool", "work"), timeout=PATIENCE)
+        return await asyncio.gather(pool.survive(victim), pool.survive(victim))
 
     async def cast_to_tally(self):
         from barrel_p2p import cast_method  # since 0.8.0
