@@ -27,7 +27,7 @@ from harness.term.versions import release as release
 from upgrade.scripts.same_terms import Box, Model, damaged, described, random_type
 
 MARK = b"\x84"
-PADDING = bytes(128)  # texts, constants and dicts are abbreviated only behind it
+PADDING = bytes(1024)  # texts, constants and maps are abbreviated only behind it
 BERLIN = ZoneInfo("Europe/Berlin")
 NOON = datetime(2026, 7, 1, 12)
 OBJECTS = [UUID(int=1), Decimal("-1.50"), NOON.date(), *(NOON.replace(tzinfo=zone) for zone in (None, UTC, BERLIN))]
@@ -153,12 +153,12 @@ def test_a_zone_with_other_rules_arrives_as_its_struct_does(name, standard_s):
 
 
 def test_what_exceeds_the_tables_stays_ordinary(release):
-    check([Model(content=1, part=None), *({f"key {n}": None} for n in range(80)), *SAMPLES] * 2)
+    check([PADDING, Model(content=1, part=None), *({f"key {n}": None} for n in range(80)), *SAMPLES] * 2)
     check([NOON.replace(tzinfo=timezone(timedelta(minutes=n))) for n in range(80)] * 2)
     for count in range(253, 257):
         fields = {f"field{n}": None for n in range(count)}
         wide = sendable("Compact.Wide")(make_dataclass("Wide", fields, repr=False, eq=False))
-        check([wide(**fields), fields] * 2)
+        check([PADDING, wide(**fields), fields] * 2)
 
 
 def test_a_registered_class_of_python_travels_as_the_program_says(release):
@@ -284,14 +284,16 @@ def test_the_deepest_term_fits_a_small_stack(wrap, levels):
     codec, value, arrived = compact(max_depth=1024), None, []
     for _ in range(levels):
         value = wrap(value)
-    thread = threading.Thread(target=lambda: arrived.append(codec.decode_payload(codec.encode_payload([value])[0])))
+    thread = threading.Thread(
+        target=lambda: arrived.append(codec.decode_payload(codec.encode_payload([PADDING, value])[0]))
+    )
     before = threading.stack_size(needs.SMALL_STACK)
     try:
         thread.start()
     finally:
         threading.stack_size(before)
     thread.join()
-    assert codec.encode(arrived[0]) == codec.encode([value])
+    assert codec.encode(arrived[0]) == codec.encode([PADDING, value])
 
 
 def batch_of(messages, has_header):

@@ -28,7 +28,7 @@ def arrivals(value, codec=CODEC):
     return [
         codec.decode(codec.encode(value)),
         codec.decode_stored(codec.encode_stored(value)),
-        compact.decode_payload(compact.encode_payload(value)[0]),
+        compact.decode_payload(compact.encode_payload((bytes(2000), value))[0])[1],
     ]
 
 

@@ -6,9 +6,7 @@ use crate::etf::{tag, Apart, Builder, Fail, Fault};
 
 /// What a compact payload has said so far.
 #[derive(Default)]
-pub struct Abbreviations {
-    /// The bytes that further abbreviations may save.
-    savings: usize,
+pub struct Tables {
     shapes: Vec<Shape>,
     zones: Vec<KnownZone>,
 }
@@ -46,7 +44,7 @@ impl<'a> Reader<'a> {
         b.inflated(saved);
         self.key_work += saved * KEY_READINGS;
         self.key_atoms += saved * KEY_ATOMS_PER_BYTE;
-        self.abbreviations.savings = saved;
+        self.savings = saved;
         self.may_abbreviate = true;
         let term = self.term(b)?;
         match self.u8()? {
@@ -77,12 +75,16 @@ impl<'a> Reader<'a> {
         b.atom(compact::CONSTANTS[usize::from(tag - compact::CONSTANT)], at)
     }
 
+    #[inline]
+    fn tables(&mut self) -> &mut Tables {
+        self.tables.get_or_insert_default()
+    }
+
     /// Accounts for the bytes from `at` on, which take at least `size` bytes in an ordinary term.
     #[inline]
     fn stands_for(&mut self, size: usize, at: usize) -> Result<(), Fail> {
-        let savings = &mut self.abbreviations.savings;
-        match savings.checked_sub(size - (self.pos - at)) {
-            Some(left) => *savings = left,
+        match self.savings.checked_sub(size - (self.pos - at)) {
+            Some(left) => self.savings = left,
             None => return Err(Fault::new(at, "the term is larger than it claims")),
         }
         Ok(())
@@ -141,7 +143,7 @@ impl<'a> Reader<'a> {
             compact::NEW_STRUCT => self.new_shape(b, true, at)?,
             _ => return Err(Fault::new(at, "expected a shape")),
         };
-        let Some(&shape) = self.abbreviations.shapes.get(number) else {
+        let Some(&shape) = self.tables().shapes.get(number) else {
             return Err(Fault::new(at, "unknown shape"));
         };
         self.stands_for(shape.ordinary_size, at)?;
@@ -157,7 +159,7 @@ impl<'a> Reader<'a> {
         at: usize,
     ) -> Result<usize, Fail> {
         let n = self.u8()? as usize;
-        if self.abbreviations.shapes.len() == compact::MAX_SHAPES {
+        if self.tables().shapes.len() == compact::MAX_SHAPES {
             return Err(Fault::new(at, "too many shapes"));
         }
         if is_struct && n < 2 {
@@ -174,13 +176,14 @@ impl<'a> Reader<'a> {
             b.keep(key);
         }
         b.key_end();
-        let shapes = &mut self.abbreviations.shapes;
+        let ordinary_size = compact::MAP_HEAD + self.pos - keys_at;
+        let shapes = &mut self.tables().shapes;
         let first = shapes.last().map_or(0, |shape| shape.end);
         shapes.push(Shape {
             first,
             end: first + n,
             is_struct,
-            ordinary_size: compact::MAP_HEAD + self.pos - keys_at,
+            ordinary_size,
         });
         Ok(shapes.len() - 1)
     }
@@ -240,7 +243,7 @@ impl<'a> Reader<'a> {
 
     fn known_zone(&mut self, at: usize) -> Result<KnownZone, Fail> {
         let number = self.u8()? as usize;
-        let zone = self.abbreviations.zones.get(number).copied();
+        let zone = self.tables().zones.get(number).copied();
         zone.ok_or_else(|| Fault::new(at, "unknown time zone"))
     }
 
@@ -253,11 +256,11 @@ impl<'a> Reader<'a> {
             standard_s: self.u32()? as i32,
             saving_s: self.u32()? as i32,
         };
-        let Some(known) = zone.numbered(self.abbreviations.zones.len()) else {
+        let Some(known) = zone.numbered(self.tables().zones.len()) else {
             return Err(Fault::new(at, "too many time zones"));
         };
         b.keep_zone(zone)?;
-        self.abbreviations.zones.push(known);
+        self.tables().zones.push(known);
         Ok(known)
     }
 

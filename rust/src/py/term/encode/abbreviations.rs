@@ -15,8 +15,9 @@ use crate::py::term::object::Obj;
 use crate::py::term::plans::Split;
 use crate::py::term::zones::SentZones;
 
-/// Texts, constants and dicts stay ordinary within this many bytes. A short message would lose time, and gain little.
-pub const ORDINARY_START: usize = 128;
+/// Texts, constants and maps stay ordinary within this many bytes. A message that fits into a packet would gain
+/// nothing, and a shape takes time unless it repeats.
+pub const ORDINARY_START: usize = 1024;
 
 /// The levels that the encoder takes for the struct of a datetime.
 const LEAF_DEPTH: u32 = 3;
@@ -26,11 +27,9 @@ type Tried = Result<bool, Box<Refusal>>;
 
 /// What a compact payload has said so far.
 #[derive(Default)]
-pub struct Abbreviations<'py> {
-    /// By how many bytes the ordinary term is longer. Each abbreviation saves some.
-    pub saved: usize,
+pub struct Tables<'py> {
     /// The values with abbreviations in the open ordinary maps. The search for equal keys skips them.
-    pub spans: Vec<Range<usize>>,
+    spans: Vec<Range<usize>>,
     shapes: Vec<Shape>,
     /// The keys and values of the open dicts that have a shape.
     pairs: Vec<(Obj, Obj)>,
@@ -51,13 +50,38 @@ enum Owner {
 }
 
 impl<'py> Encoder<'_, 'py> {
-    /// Whether an object may be abbreviated here. Keys are compared as bytes.
+    #[inline]
+    fn tables(&mut self) -> &mut Tables<'py> {
+        self.tables.get_or_insert_default()
+    }
+
+    /// Notes that the value of a pair, from `start` on, has abbreviations.
+    #[inline(never)]
+    pub(super) fn add_span(&mut self, start: usize) {
+        let end = self.out.len();
+        self.tables().spans.push(start..end);
+    }
+
+    /// Those of the open map whose pairs begin at `first`.
+    pub(super) fn spans_from(&self, first: usize) -> &[Range<usize>] {
+        let spans = self.tables.as_ref().map_or(&[][..], |tables| &tables.spans);
+        &spans[spans.partition_point(|span| span.start < first)..]
+    }
+
+    #[inline]
+    pub(super) fn drop_spans_from(&mut self, first: usize) {
+        if let Some(tables) = &mut self.tables {
+            while tables.spans.pop_if(|span| span.start >= first).is_some() {}
+        }
+    }
+
+    /// Whether a leaf may be abbreviated here. Keys are compared as bytes.
     #[inline]
     pub(super) fn abbreviates(&self) -> bool {
         self.compact_from != usize::MAX && self.cost.open_keys == 0
     }
 
-    /// The same for a text, a constant or a dict.
+    /// The same for a text, a constant or a map.
     #[inline]
     pub(super) fn abbreviates_all(&self) -> bool {
         self.out.len() >= self.compact_from && self.cost.open_keys == 0
@@ -66,13 +90,13 @@ impl<'py> Encoder<'_, 'py> {
     /// Marks the whole term, which begins at `start`, if it has abbreviations.
     #[inline]
     pub(super) fn enclose(&mut self, start: usize) -> Done {
-        if self.abbreviations.saved == 0 {
+        if self.saved == 0 {
             return Ok(());
         }
         if self.out.try_reserve_exact(compact::HEADER + 1).is_err() {
             return Err(no_memory());
         }
-        compact::enclose(self.out, start, self.abbreviations.saved as u32);
+        compact::enclose(self.out, start, self.saved as u32);
         if let Some(apart) = &mut self.apart {
             apart.at += compact::HEADER;
         }
@@ -82,7 +106,7 @@ impl<'py> Encoder<'_, 'py> {
     /// Accounts for the bytes from `start` on, which take `size` bytes in an ordinary term.
     #[inline]
     fn stands_for(&mut self, size: usize, start: usize) {
-        self.abbreviations.saved += size - (self.out.len() - start);
+        self.saved += size - (self.out.len() - start);
     }
 
     #[inline]
@@ -114,7 +138,7 @@ impl<'py> Encoder<'_, 'py> {
             return Ok(false);
         }
         let start = self.out.len();
-        let zones = &mut self.abbreviations.zones;
+        let zones = &mut self.tables.get_or_insert_default().zones;
         let leaf = match classes.leaves.write(value, zones, self.out) {
             Ok(Some(leaf)) => leaf,
             Ok(None) => return Ok(false),
@@ -132,7 +156,7 @@ impl<'py> Encoder<'_, 'py> {
     /// Writes all of a struct but its parts.
     #[inline(never)]
     pub(super) unsafe fn struct_shape(&mut self, split: &Split<'py>) -> Tried {
-        let shapes = &self.abbreviations.shapes;
+        let shapes = &self.tables().shapes;
         let fits = |shape: &Shape| match &shape.owner {
             Owner::Plan { name, keys } => {
                 keys.ptr() == split.keys.as_ptr() && name.ptr() == split.name.as_ptr()
@@ -164,21 +188,21 @@ impl<'py> Encoder<'_, 'py> {
         dict: *mut ffi::PyObject,
         original: *mut ffi::PyObject,
     ) -> Tried {
-        let first = self.abbreviations.pairs.len();
+        let first = self.tables().pairs.len();
         let has_shape = self.hold_pairs(dict) && self.dict_shape(first)?;
         if has_shape {
-            let held = first..self.abbreviations.pairs.len();
+            let held = first..self.tables().pairs.len();
             self.enter(original)?;
             self.cost.map(held.len());
             for i in held {
-                let (key, value) = &self.abbreviations.pairs[i];
+                let (key, value) = &self.tables().pairs[i];
                 let (key, value) = (key.ptr(), value.ptr());
                 self.term(value)
                     .map_err(|refusal| refusal.at(Step::Value(Obj::share(key))))?;
             }
             self.room += 1;
         }
-        self.abbreviations.pairs.truncate(first);
+        self.tables().pairs.truncate(first);
         Ok(has_shape)
     }
 
@@ -194,14 +218,14 @@ impl<'py> Encoder<'_, 'py> {
         if !are_texts || !(1..=MAX_KEYS).contains(&names.len()) || self.room == 0 {
             return Ok(false);
         }
-        let first = self.abbreviations.pairs.len();
+        let first = self.tables().pairs.len();
         for name in names {
             let pair = (Obj::share(name.as_ptr()), Obj::share(ffi::Py_None()));
-            self.abbreviations.pairs.push(pair);
+            self.tables().pairs.push(pair);
         }
         self.out.push(compact::KEYS);
         let has_shape = self.dict_shape(first)?;
-        self.abbreviations.pairs.truncate(first);
+        self.tables().pairs.truncate(first);
         if has_shape {
             self.cost.memory += LIST + ITEM * names.len();
         } else {
@@ -220,7 +244,7 @@ impl<'py> Encoder<'_, 'py> {
                 return false;
             }
             let pair = (Obj::share(key), Obj::share(value));
-            self.abbreviations.pairs.push(pair);
+            self.tables().pairs.push(pair);
         }
         true
     }
@@ -228,7 +252,7 @@ impl<'py> Encoder<'_, 'py> {
     /// Writes the shape of the pairs from `first` on.
     #[inline(never)]
     unsafe fn dict_shape(&mut self, first: usize) -> Tried {
-        let Abbreviations { shapes, pairs, .. } = &self.abbreviations;
+        let Tables { shapes, pairs, .. } = &*self.tables();
         let own_keys = || pairs[first..].iter().map(|(key, _)| key.ptr());
         // A text remembers its hash, so the search is quick even if no two dicts are alike.
         let own_hash = own_keys().fold(0isize, |hash, key| {
@@ -260,7 +284,8 @@ impl<'py> Encoder<'_, 'py> {
     fn known_shape(&mut self, number: usize) {
         let start = self.out.len();
         self.out.push(compact::SHAPE + number as u8);
-        self.stands_for(self.abbreviations.shapes[number].ordinary_size, start);
+        let size = self.tables().shapes[number].ordinary_size;
+        self.stands_for(size, start);
     }
 
     #[inline(never)]
@@ -276,7 +301,7 @@ impl<'py> Encoder<'_, 'py> {
         self.cost.open_keys -= 1;
         let ordinary_size = compact::MAP_HEAD + self.out.len() - keys_at;
         self.stands_for(ordinary_size, start);
-        self.abbreviations.shapes.push(Shape {
+        self.tables().shapes.push(Shape {
             owner,
             ordinary_size,
         });
