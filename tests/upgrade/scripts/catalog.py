@@ -77,7 +77,8 @@ class Catalog:
         return await self.node.entities.state(Stock, Article(name))
 
     async def states(self):
-        return sorted([[key.name, state] async for key, state in self.node.entities.states(Stock)])
+        """A row has the texts of a key as binaries."""
+        return sorted([[key.name.decode(), state] async for key, state in self.node.entities.states(Stock)])
 
     async def backup(self):
         return await self.node.entities.backup(Stock, "stock.backup")
