@@ -141,8 +141,8 @@ def _pool_load(rows: list[Document]) -> str:
 
 
 def payloads(document: Document) -> str:
-    def of_figure(corner: str, figure: str) -> str:
-        rows = [row for row in document["rows"] if row["figure"] == figure]
+    def of_figure(corner: str, figure: str, run: Document = document) -> str:
+        rows = [row for row in run["rows"] if row["figure"] == figure]
         return _by_system(corner, rows, "work", {row["work"]: row["work"] for row in rows}, PACKERS)
 
     parts = [
@@ -152,6 +152,13 @@ def payloads(document: Document) -> str:
         _sizes_and_stalls([row for row in document["rows"] if "kb" in row and row["route"] is None]),
         of_figure("CPU time with 50 callers, in µs", "operation_us"),
     ]
+    if any(row["figure"] == "link_ms" for row in document["rows"]):
+        parts.append(of_figure("time of a call over a link of 100 Mbit/s, in ms", "link_ms"))
+    if newest := document.get("newest"):
+        parts.append(of_figure(f"on Python {newest['python']}: CPU time of both sides, in ms", "payload_ms", newest))
+        parts.append(
+            of_figure(f"on Python {newest['python']}: CPU time with 50 callers, in µs", "operation_us", newest)
+        )
     return "\n\n".join(parts)
 
 
@@ -164,7 +171,7 @@ def _sizes_and_stalls(rows: list[Document]) -> str:
 
 
 def payload_targets(document: Document) -> str:
-    medians = {(row["work"], row["system"]): row["median"] for row in document["rows"]}
+    medians = {(row["work"], row["system"]): row["median"] for row in document["rows"] if row["figure"] == "payload_ms"}
     verdicts = []
     for work in (work for work, system in medians if system == "ours"):
         # The target of a payload holds on each route.

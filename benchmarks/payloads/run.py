@@ -1,6 +1,6 @@
 """What a call costs with the data of real programs, beside pickle, msgspec, gRPC and Erlang/OTP.
 
-    python -m benchmarks payloads [--only WORD] [--scale 1] [--rounds 5] [--seconds 0.03] [--json PATH]
+    python -m benchmarks payloads [--only WORD ...] [--scale 1] [--rounds 5] [--seconds 0.03] [--json PATH]
 
 A server in a second OS process returns what it gets, over loopback. A figure is the CPU time of both processes for one
 call. The systems take turns in each round, after a warm-up. One further call gives the bytes of the request, and the
@@ -9,6 +9,8 @@ longest stall of either event loop. Its result is compared with the payload.
 pickle and msgspec pack the same objects, and send the bytes by the same route. gRPC has a connection of its own without
 TLS, and converts between the objects and protobuf. Erlang nodes send the same terms over TLS, and make no objects.
 Everyday operations have tiny arguments and 50 callers.
+
+A run without ``--only`` also times orders over a slow link (``link.py``), and repeats a few rows on the newest Python.
 """
 
 from __future__ import annotations
@@ -16,6 +18,10 @@ from __future__ import annotations
 import argparse
 import asyncio
 import gc
+import json
+import os
+import subprocess
+import sys
 import tempfile
 import time
 from collections.abc import Awaitable, Callable
@@ -27,9 +33,10 @@ from typing import Any, Final
 
 import numpy
 
+import barrel_p2p
 from barrel_p2p import Node, global_, receive, spawn, stop, via
 from benchmarks import page
-from benchmarks.payloads import rivals
+from benchmarks.payloads import link, rivals
 from benchmarks.payloads.data import PAYLOADS
 from benchmarks.payloads.otp import OTP, PATIENCE_S, Erlang
 from benchmarks.payloads.server import SERVER, Local, Saver, Server, StallWatch, new_node
@@ -42,6 +49,8 @@ CALLERS: Final = 50
 CALLS_EACH: Final = 4  # so that the start of a caller's task counts little
 ON_EACH_ROUTE: Final = ("documents", "orders as dataclasses")
 ERLANG_WORKS: Final = {"a plain call": "echo_call", "rpc": "echo_rpc"}
+NEWEST_PYTHON: Final = Path(sys.prefix, "newest/bin/python")  # ``make bench-payloads`` creates it
+ON_NEWEST_PYTHON: Final = ("orders as", "a plain call", "keyword", "concurrent", "rpc")
 
 Call = Callable[[], Awaitable[Any]]
 Sampler = Callable[[], Awaitable[float]]  # returns the CPU seconds of one call
@@ -76,12 +85,15 @@ class Bench:
         for title, operation in self._operations().items():
             await self._operation(title, operation)
 
+    def _is_wanted(self, title: str) -> bool:
+        return any(word in title for word in self._options.only or [""])
+
     async def _payload(self, payload: str, times: int, route: str | None = None) -> None:
         items = PAYLOADS[payload].items(times * self._options.scale)
         title = f"{len(items):,} {payload}"
         if route is not None:
             title += f", through {route}"
-        if self._options.only not in title:
+        if not self._is_wanted(title):
             return
         calls = self._calls(payload, items, route)
         samplers: dict[str, Sampler] = {system: partial(self._cpu_s, call) for system, call in calls.items()}
@@ -148,6 +160,7 @@ class Bench:
             "a plain call": partial(self._server.add, 1, 2),
             "a call with keyword arguments": partial(self._server.add, a=1, b=2),
             "a call of a concurrent method": partial(self._server.add_concurrently, 1, 2),
+            "a call of a concurrent method that awaits": partial(self._server.add_after_a_turn, 1, 2),
             "a call to a pool": partial(self._handles["a pool"].add, 1, 2),
             "a call by a name in the registry": partial(Server.at(via("registry", "service")).add, 1, 2),
             "a call by a global name": partial(Server.at(global_("global")).add, 1, 2),
@@ -169,7 +182,7 @@ class Bench:
             crowd_s = await self._cpu_s(lambda: asyncio.gather(*(caller() for _ in range(CALLERS))))
             return crowd_s / (CALLERS * CALLS_EACH)
 
-        if self._options.only not in title:
+        if not self._is_wanted(title):
             return
         samplers: dict[str, Sampler] = {"ours": sample}
         if self._erlang is not None and title in ERLANG_WORKS:
@@ -227,9 +240,23 @@ async def measure(options: argparse.Namespace, programs: ExitStack, figures: dic
         figures["rows"] = bench.rows
 
 
+def measure_on_newest_python(options: argparse.Namespace, figures: dict[str, Any]) -> None:
+    if not NEWEST_PYTHON.exists():
+        figures["left_out"]["the newest Python"] = "it needs `make bench-payloads`"
+        return
+    sizes = [f"--{name}={getattr(options, name)}" for name in ("scale", "rounds", "seconds")]
+    environment = os.environ | {"PYTHONPATH": str(Path(barrel_p2p.__file__).parents[1])}  # one extension serves both
+    with tempfile.TemporaryDirectory() as directory:
+        file = Path(directory, "newest.json")
+        command = [NEWEST_PYTHON, "-m", "benchmarks", "payloads", *sizes, "--json", file, "--only", *ON_NEWEST_PYTHON]
+        subprocess.run(command, check=True, env=environment, stdout=subprocess.DEVNULL)
+        newest = json.loads(file.read_text())
+    figures["newest"] = {"python": newest["python"], "rows": [row for row in newest["rows"] if not row.get("route")]}
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description="Measures calls with records, beside pickle, msgspec and gRPC.")
-    parser.add_argument("--only", default="", metavar="WORD", help="the rows whose title contains this text")
+    parser.add_argument("--only", nargs="+", metavar="WORD", help="the rows whose title contains one of these texts")
     parser.add_argument("--scale", type=float, default=1, help="multiplies the number of items")
     parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--seconds", type=float, default=0.03, help="the caller's least CPU time for one sample")
@@ -240,6 +267,9 @@ def main() -> None:
     figures = {"runs": options.rounds, "versions": versions, "left_out": {}}
     with ExitStack() as programs:
         event_loop.run(measure(options, programs, figures))
+    if not options.only:
+        link.measure(figures, options.scale, options.rounds)
+        measure_on_newest_python(options, figures)
     print(page.payloads(figures), page.payload_targets(figures), sep="\n\n")
     record.write(figures)
 

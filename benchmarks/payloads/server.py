@@ -75,6 +75,11 @@ class Server(Methods, GenServer):
         return a + b
 
     @method(concurrent=True)
+    async def add_after_a_turn(self, a: int, b: int) -> int:
+        await asyncio.sleep(0)
+        return a + b
+
+    @method(concurrent=True)
     async def tokens(self, count: int) -> AsyncIterator[str]:
         for _ in range(count):
             yield "tea"
@@ -103,10 +108,11 @@ class Saver(Methods, Entity):
         return value
 
 
-def new_node(name: str, directory: str) -> Node:
+def new_node(name: str, directory: str, address: str = "127.0.0.1") -> Node:
     """It doesn't poll before it sleeps, because that would count as CPU time."""
     logging.disable(logging.WARNING)  # about the stalls that are measured here
-    return Node(name, cookie="a benchmark", data_dir=f"{directory}/{name}", discovery_dir=None, busy_wait_us=0)
+    data_dir = f"{directory}/{name}"
+    return Node(name, cookie="a benchmark", data_dir=data_dir, listen_host=address, discovery_dir=None, busy_wait_us=0)
 
 
 async def answer_publications(node: Node) -> None:
@@ -131,8 +137,8 @@ def grpc_server() -> Any:
     )
 
 
-async def serve(directory: str) -> None:
-    async with new_node(SERVER, directory) as node:
+async def serve(directory: str, address: str = "127.0.0.1") -> None:
+    async with new_node(SERVER, directory, address) as node:
         for name in ("plain", via("pool", "pool"), via("registry", "service"), global_("global")):
             await Server.start(name=name)
         await Server.start(name="bounded", max_mailbox=100)
@@ -144,7 +150,7 @@ async def serve(directory: str) -> None:
         grpc_port = 0
         if rivals.HAS_GRPC:
             rival = grpc_server()
-            grpc_port = rival.add_insecure_port("127.0.0.1:0")
+            grpc_port = rival.add_insecure_port(f"{address}:0")
             await rival.start()
         gc.freeze()
         print("ready", node.listen_address[1], grpc_port, flush=True)
@@ -152,4 +158,4 @@ async def serve(directory: str) -> None:
 
 
 if __name__ == "__main__":
-    event_loop.run(serve(sys.argv[1]))
+    event_loop.run(serve(*sys.argv[1:]))

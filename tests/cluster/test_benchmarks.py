@@ -108,7 +108,7 @@ def test_each_payload_is_measured_beside_pickle(tmp_path: Path) -> None:
     rows = measured("payloads", "--scale", "0.01", "--rounds", "1", "--seconds", "0", into=tmp_path / "p.json")["rows"]
     counts = Counter((row["figure"], row["system"]) for row in rows if row["median"] > 0)
     assert counts["payload_ms", "ours"] == counts["payload_ms", "pickle"] == 37
-    assert counts["operation_us", "ours"] == 13
+    assert counts["operation_us", "ours"] == 14
 
 
 def test_a_pool_is_measured_with_one_caller_and_with_fifty(tmp_path: Path) -> None:
