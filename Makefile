@@ -177,7 +177,7 @@ bench-quick: setup erlang  ## A short run beside the rivals that are installed, 
 bench-pool: optimized bench-rivals  ## Calls to a pool of three workers beside gRPC and NATS, also under load (some seven minutes)
 	$(BIN)/python -m benchmarks pool
 
-bench-payloads: optimized erlang $(VENV)/.rivals  ## Calls with records beside pickle, msgspec and gRPC (under three minutes)
+bench-payloads: optimized erlang $(VENV)/.rivals $(VENV)/.newest-rivals  ## Calls with records beside pickle, msgspec and gRPC (some three minutes)
 	$(BIN)/python -m benchmarks payloads
 
 bench-tables: optimized newest  ## Maps, the registry and broadcasts on three hosts, beside Mnesia and pg (some five minutes)
@@ -321,6 +321,11 @@ bench-rivals: erlang $(VENV)/.rivals
 restate: $(VENV)/.rivals  # without the install scripts, which would send analytics
 	@npm install --prefix .cache/restate --silent --ignore-scripts --no-audit --no-fund @restatedev/restate-server@1.8.1 \
 	    || echo "the benchmark goes on without Restate, which needs npm"
+
+$(VENV)/.newest-rivals: $(VENV)/.packages | newest  # apart from the packages that the tests of the newest Python have
+	$(or $(TEST_NEWEST),.cache/newest)/python/bin/python -m venv --clear --system-site-packages --without-pip $(VENV)/newest
+	$(VENV)/newest/bin/python -m pip install --quiet --only-binary :all: numpy pydantic grpcio protobuf \
+	    && touch $@ || rm -r $(VENV)/newest
 
 $(VENV)/.rivals: pyproject.toml $(VENV)/.packages  # where they can't be had, the benchmark names them and goes on
 	@echo "installing the rivals of the benchmark into $(VENV)"
