@@ -125,3 +125,7 @@ def context_for_log(error: BaseException, own: Context) -> Context | None:
         return None
     failure.is_logged = True
     return failure.variables
+
+
+def is_first_to_log(error: BaseException) -> bool:
+    return context_for_log(error, copy_context()) is not None

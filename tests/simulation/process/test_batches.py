@@ -12,6 +12,7 @@ from barrel_p2p import (
     CallTimeout,
     GenServer,
     Refused,
+    Stop,
     batched,
     cast_method,
     entity,
@@ -80,6 +81,8 @@ class Upper(GenServer):
             events.append("ended")
         if "crash" in texts:
             raise OSError("the model is broken")
+        if "stop" in texts:
+            raise Stop("out of memory")
         errors = {"refused": Refused("no"), "wrong": ValueError("no")}
         return [errors.get(text, text.upper()) for text in texts if text != "skipped"]
 
@@ -169,12 +172,15 @@ async def test_an_exception_among_the_results_fails_only_its_call(world, role):
 
 
 @each_role
-@pytest.mark.parametrize(("text", "error"), [("crash", "the model is broken"), ("skipped", "2 results for 3 items")])
+@pytest.mark.parametrize(
+    ("text", "error"),
+    [("crash", "the model is broken"), ("skipped", "2 results for 3 items"), ("stop", "out of memory")],
+)
 @story
 async def test_a_raised_exception_fails_the_batch_and_is_logged_once(world, role, text, error):
     service = await Service().start(world, role)
     assert await service.together(["a", text, "b"]) == [CallError] * 3
-    if role != "server":
+    if role == "entity" or (role == "pool" and text != "stop"):
         assert await service.call("upper", "c") == "C"
     await service.host.stop()  # It logs the counts of repeated lines.
     assert len(logged(world, error, logging.ERROR)) == 1
@@ -282,7 +288,6 @@ async def test_a_pool_keeps_nine_tenths_of_its_goodput_at_twice_its_capacity(wor
             requests.create_task(request())
             await asyncio.sleep(world.rng.expovariate(2 * capacity))
     goodput = sum(4 <= moment < 16 for moment in answered_at) / 12  # The queues have filled by then.
-    print(f"{goodput / capacity:.0%} of the capacity")
     assert goodput >= 0.9 * capacity
 
 
