@@ -3,11 +3,12 @@
 import asyncio
 import math
 from collections import deque
+from statistics import fmean
 
-from barrel_p2p import Entity, GenServer, cast, entity, method, via
+from barrel_p2p import Entity, GenServer, batched, cast, entity, method, via
 from barrel_p2p.storage.contract import Claim, Store
 from harness.recovery.load import Load
-from harness.recovery.plans import MAX_CONCURRENCY, Traffic
+from harness.recovery.plans import BATCH_SIZE, MAX_CONCURRENCY, Traffic
 
 RUSH = 3  # times the capacity
 SLOWDOWN = 10  # of a slow dependency or store
@@ -78,6 +79,15 @@ class Worker(GenServer):
     @method(max_concurrency=MAX_CONCURRENCY)
     async def limited(self, seconds):
         await self.plain(seconds)
+
+    @method(max_concurrency=2 * BATCH_SIZE, cancellable=True)
+    async def shared(self, seconds):
+        await self._shared(seconds)
+
+    @batched(BATCH_SIZE)
+    async def _shared(self, jobs):
+        await self.plain(fmean(jobs))
+        return jobs
 
     async def handle_cast(self, request):
         number, seconds = request

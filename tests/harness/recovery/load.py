@@ -5,10 +5,11 @@ import itertools
 import math
 from collections import Counter, defaultdict
 from random import Random
+from statistics import fmean
 
 from barrel_p2p import BarrelError
 from barrel_p2p.testing.world import World
-from harness.recovery.plans import JOB_TIMES, MAX_CONCURRENCY
+from harness.recovery.plans import BATCH_SIZE, JOB_TIMES, MAX_CONCURRENCY
 
 MODEL_ROUNDS = 8
 ROUND_TRIP_S = 0.008  # the longest one in the simulator
@@ -89,6 +90,23 @@ class Load:
                 return
 
 
+class _Batches:
+    """The batches of one worker of the model. The oldest waiting job runs the next one."""
+
+    def __init__(self):
+        self.slots = asyncio.Semaphore(2 * BATCH_SIZE)
+        self._turn = asyncio.Lock()
+        self._waiting = {}
+
+    async def run(self, seconds):
+        job = object()
+        self._waiting[job] = seconds
+        async with self._turn:
+            if job in self._waiting:
+                batch = list(self._waiting)[:BATCH_SIZE]
+                await asyncio.sleep(fmean(map(self._waiting.pop, batch)))
+
+
 class _Model:
     """Plain queues without any node. A call to a pool goes where its caller has the fewest open calls, and stays."""
 
@@ -98,6 +116,7 @@ class _Model:
         self._open = Counter()
         self._mailboxes = defaultdict(asyncio.Lock)
         self._slots = defaultdict(lambda: asyncio.Semaphore(MAX_CONCURRENCY))
+        self._batches = defaultdict(_Batches)
         self._worst_s = 0
 
     async def worst_latency_s(self):
@@ -115,6 +134,11 @@ class _Model:
                 async with self._mailboxes[worker]:
                     pass  # It begins between two plain handlers.
                 await asyncio.sleep(seconds)
+        elif traffic.method == "shared":
+            async with self._batches[worker].slots:
+                async with self._mailboxes[worker]:
+                    pass
+                await self._batches[worker].run(seconds)
         else:
             async with self._mailboxes[worker]:
                 await asyncio.sleep(seconds)

@@ -5,8 +5,10 @@ from dataclasses import dataclass, field
 from random import Random
 
 MAX_CONCURRENCY = 2  # of the method `limited`
+BATCH_SIZE = 4  # of the method `shared`. A batch takes the mean time of its jobs.
 TIGHT = 1.2  # With this headroom, one wrong estimate or unlucky pick can fail a call even without a disturbance.
 SLOW_STORE_EVERY = 10  # seeds
+BATCHES_EVERY = 5  # seeds, unless they have a slow store
 DISTURBANCES = ("slow job", "slow dependency", "rush", "hang", "kill", "deploy", "outage")
 #: Each has a mean of about 1.
 JOB_TIMES = {
@@ -51,7 +53,7 @@ class Plan:
     @property
     def slots(self):
         """The jobs of the main traffic that can run at once."""
-        return self.workers * (MAX_CONCURRENCY if self.main.method == "limited" else 1)
+        return self.workers * {"limited": MAX_CONCURRENCY, "shared": BATCH_SIZE}.get(self.main.method, 1)
 
     @property
     def capacity(self):
@@ -95,6 +97,8 @@ def draw(seed):
 def _add_traffic(plan, pick, is_crowd):
     methods = ["plain", "cancellable"] if plan.blocks else ["plain", "plain", "cancellable", "limited", "limited"]
     main = Traffic(pick(methods), attempts=pick([1, 1, 2, 3]), headroom=pick([TIGHT, 1.5, 2, 3]))
+    if plan.seed % BATCHES_EVERY == 0 and not plan.blocks:
+        main.method = "shared"
     plan.traffic.append(main)
     if is_crowd:
         main.users = pick([70, 100])
@@ -109,7 +113,7 @@ def _add_traffic(plan, pick, is_crowd):
         Traffic(main.method, load=0.05, headroom=pick([0.1, 0.5])),
         Traffic("cast", load=0.02, job_size=0.2, headroom=4),
     ]
-    if main.users and main.method != "limited":
+    if main.users and main.method not in ("limited", "shared"):
         others.append(Traffic("quick", users=pick([1, 3]) * plan.slots, job_size=0.5, headroom=pick([1.5, 4])))
     plan.traffic += [each for each in others if pick([False, False, True])]
 

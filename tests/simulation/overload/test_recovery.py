@@ -18,6 +18,7 @@ from harness.samples import seeds
 
 HARD_SEEDS = [
     40,  # Saves take most of their timeout.
+    55,  # A pool with batches is deployed anew.
     187,  # The only worker blocks beyond its lease, beside a spare that has hung.
     913,  # A pool just fits.
     1018,  # Callers retry beside long jobs that block.
