@@ -1,7 +1,7 @@
 //! Sockets on Linux and macOS.
 
 use super::RawFd;
-use socket2::Socket;
+use socket2::{Domain, Socket, Type};
 use std::io::{self, ErrorKind};
 use std::net::{SocketAddr, UdpSocket};
 use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd};
@@ -26,7 +26,12 @@ pub fn socket_pair() -> io::Result<(PairedSocket, PairedSocket)> {
 
 /// A socket that shares its address with no other socket.
 pub fn bind_udp(address: SocketAddr) -> io::Result<UdpSocket> {
-    UdpSocket::bind(address)
+    let socket = Socket::new(Domain::for_address(address), Type::DGRAM, None)?;
+    if address.is_ipv6() {
+        socket.set_only_v6(false)?; // whatever `net.ipv6.bindv6only` says
+    }
+    socket.bind(&address.into())?;
+    Ok(socket.into())
 }
 
 pub fn fd_of(socket: &impl AsRawFd) -> RawFd {

@@ -35,6 +35,36 @@ with socket.socket(socket.AF_INET, socket.SOCK_RAW, socket.IPPROTO_ICMP) as raw:
         time.sleep(0.01)
 """
 
+BEHIND_NAT = """
+import socket
+from barrel_p2p import Node, Way
+
+loop = asyncio.get_running_loop()
+
+def port(forward):
+    made = socket.socket(type=socket.SOCK_DGRAM)
+    made.bind((node.name.partition("@")[2], 0))
+    loop.add_reader(made, lambda: forward(*made.recvfrom(65536)))
+    return made
+
+def outwards(packet, source):
+    if source not in table:
+        table[source] = port(lambda answer, _: inside.sendto(answer, source))
+    table[source].sendto(packet, (server.partition("@")[2], 9100))
+
+def forget():
+    _, outside = table.popitem()
+    loop.remove_reader(outside)
+    outside.close()
+
+table, inside, own = {}, port(outwards), socket.socket(type=socket.SOCK_DGRAM)
+own.bind(("10.99.0.9", 0))
+options = {"cookie": "test cookie", "data_dir": f"{node.options.data_dir}-device", "discovery_dir": None}
+device = Node("device@10.99.0.9", on_address=lambda *_: Way(inside.getsockname(), own), **options)
+await device.start()
+await device.connect(server)
+"""
+
 
 def node(host: Host, directory: Path, peers: dict[str, tuple[str, int]]) -> Python:
     options = {
@@ -63,6 +93,22 @@ def test_a_process_that_is_killed_on_another_host_is_noticed_soon(tmp_path: Path
         left.eval(f"await node.connect('{right.name}'); node.monitor_nodes()")
         right.kill()
         assert "nodedown" in left.eval("await receive(timeout=20)"), "the tick time is a minute"
+
+
+@pytest.mark.slow
+def test_a_feed_survives_a_nat_that_forgets_its_table(tmp_path: Path) -> None:
+    """The NAT refuses the feed until the silent receiver pings from its new port."""
+    with pair(tmp_path) as (wire, left, right):
+        wire.give_address(wire.left, "10.99.0.9")
+        left.eval(f"server = '{right.name}'\n{BEHIND_NAT}")
+        right.eval("device = 'device@10.99.0.9'; await node.ping(device); node.monitor_nodes()")
+        left.eval("await asyncio.sleep(0.5); await device.ping(server); await asyncio.sleep(0.1); forget()")
+        right.eval(
+            "while device in node.nodes() and not node.path_stats(device).migrations:\n"
+            "    send(('feed', device), 1); await asyncio.sleep(0.02)"
+        )
+        assert right.eval("device in node.nodes() and await node.ping(device)") == "True"
+        left.eval("await device.stop()")
 
 
 def test_forged_reports_end_no_living_connection(tmp_path: Path) -> None:

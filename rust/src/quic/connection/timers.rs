@@ -101,13 +101,17 @@ impl Connection {
             let patience = Duration::from_millis(options.far_unreachable_ms);
             patience.max(self.quic.rtt() * 3)
         };
+        // A NAT that has forgotten a dialer closes its port too. Only the dialer's next ping shows the new port.
+        let keep_alive = Duration::from_millis(options.keep_alive_ms);
+        let may_have_nat = !self.same_host && self.quic.side().is_server();
+        let awaits_ping = may_have_nat && now < self.heard + keep_alive + unreachable;
         let Some(suspicion) = &mut self.suspicion else {
             return;
         };
         if frames != suspicion.frames_then {
             self.suspicion = None;
         } else if (handshaking && (self.same_host || suspicion.reports >= 2))
-            || (suspicion.reports >= 3 && now >= suspicion.since + unreachable)
+            || (suspicion.reports >= 3 && now >= suspicion.since + unreachable && !awaits_ping)
         {
             let text = if handshaking {
                 "nobody listens on that port (the machine says: port unreachable)"
