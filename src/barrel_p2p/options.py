@@ -193,6 +193,8 @@ class Options(MembershipOptions):
     published: bool | None = None
     """Appear in ``nodes()`` of Erlang nodes. None: yes over QUIC, where the Erlang library needs it, and no over
     TCP."""
+    erlang_global: bool = False
+    """Share global names with nodes of the Erlang library over QUIC. Over TCP, ``published`` does that."""
     send_high_water: int = 1 << 20
     """A connection with more unsent bytes is busy: its senders wait at their next await point. The default is a few
     milliseconds of traffic on one machine."""

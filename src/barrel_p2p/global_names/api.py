@@ -64,6 +64,7 @@ class Global:
             CallTimeout: Not all nodes have agreed in time. The text names the nodes that this node waits
                 for. The name may still be registered later.
             EncodeError: The name is no Erlang term.
+            NotSupported: With ``erlang_global``, an Erlang node runs an unknown version of ``global``.
             TypeError: ``pid`` is no pid, or ``resolve`` is a function and the process is on another node.
             ValueError: The name takes more than 64 KiB, or ``resolve`` is unknown.
         """

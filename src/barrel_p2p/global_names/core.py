@@ -16,7 +16,7 @@ from msgspec import Struct
 
 from barrel_p2p.global_names.coroutines import TIMEOUT, Answers, Scheduler
 from barrel_p2p.global_names.events import Call, Cast, Forget, Log, NameChanged, Send
-from barrel_p2p.global_names.wire import GLOBAL, MAX_KNOWN, MAX_NAMES, WITHDRAW, LockId, is_name, lock_id
+from barrel_p2p.global_names.wire import GLOBAL, MAX_KNOWN, MAX_NAMES, SERVER, WITHDRAW, LockId, is_name, lock_id
 from barrel_p2p.support.bounded import put_newest
 from barrel_p2p.support.tables import remove_inner
 from barrel_p2p.term.keys import term_key
@@ -191,6 +191,10 @@ class Core(Scheduler):
         self.connected: dict[Atom, bool] = {}  # whether it is a node of this library
         self.pending: dict[Atom, int] = {}  # with its version
         self.known: dict[Atom, int] = {}  # likewise
+        self.erlang: dict[Atom, None] = {}  # the nodes of ``ErlangUp``. They count as connected once they are joined
+        self.unjoined: dict[Atom, None] = {}  # those among them whose names are awaited
+        #: Whether the word of Erlang nodes counts for the names of a node's processes.
+        self.is_foreign: Callable[[Atom], bool] = lambda node: node != me
         self.removing: dict[Atom, None] = {}
         self.silent: dict[Atom, float] = {}  # asked for a lock at that time, and not answered since
         self.names = Names(self)
@@ -199,6 +203,10 @@ class Core(Scheduler):
         self.owner_told: Callable[[Any, Pid], None]
         self._changes: dict[Hashable, tuple[Any, Atom | None]] = {}  # names, and who changed them; None: it is gone
         self._told_full = False
+
+    @property
+    def joined(self) -> list[Atom]:
+        return [node for node in self.erlang if node in self.connected]
 
     def cast(self, node: Atom, message: Any) -> None:
         self.emit(Cast(node, message))
@@ -222,7 +230,7 @@ class Core(Scheduler):
 
     # --- requests -----------------------------------------------------------------------------------------------------
 
-    def call(self, nodes: list[Atom], request: Any) -> Answers:
+    def call(self, nodes: list[Atom], request: Any, server: Atom = SERVER) -> Answers:
         """Call the ``global_name_server`` of each node, this one too, at once. Only the replies are awaited."""
         calls = Answers(CALL_SECONDS)
         for node in nodes:
@@ -231,8 +239,13 @@ class Core(Scheduler):
             else:
                 number = self.number()
                 calls.missing[number] = node
-                self.emit(Call(number, node, request))
+                self.emit(Call(number, node, request, server))
         return calls
+
+    def apply(self, nodes: list[Atom], module: str, function: str, *args: Any) -> Answers:
+        """Run a function on Erlang nodes."""
+        request = (Atom("call"), Atom(module), Atom(function), list(args), Atom("user"))
+        return self.call(nodes, request, Atom("rex"))
 
     def serve(self, request: Any, caller: Pid) -> Any:
         """Change names or locks as a call asks. Returns the reply, or None for another request."""
@@ -259,7 +272,7 @@ class Core(Scheduler):
     @property
     def boss(self) -> Atom:
         """The node whose lock is taken first, so that all who compete meet there. All nodes choose the same one."""
-        return max([self.me, *self.known])
+        return max(self.joined or [self.me, *self.known])
 
     async def acquire(self, lock: LockId, *groups: list[Atom]) -> list[Atom]:
         """Set a lock on one group of nodes after the other.
@@ -291,7 +304,7 @@ class Core(Scheduler):
         for node in sorted(nodes):
             if node == self.me:
                 self.locks.delete(*lock, self.pid)
-            elif node in self.connected or (self.mesh and node in self.known):
+            elif node in self.connected or node in self.erlang or (self.mesh and node in self.known):
                 number = self.number()
                 self.emit(Call(number, node, (Atom("del_lock"), lock)))
                 self.emit(Forget(number))
@@ -383,7 +396,7 @@ class Core(Scheduler):
         for pid in (before, after):
             if pid is not None and pid.node == self.me and by != self.me:
                 self.owner_told(name, pid)
-        if before is not None and before.node in self.connected and before.node != by:
+        if before is not None and before.node in self.connected and before.node not in (by, *self.erlang):
             self.cast(before.node, (WITHDRAW, name, before))
 
 

@@ -35,6 +35,7 @@ from barrel_p2p.global_names.wire import SERVER, WITHDRAW
 from barrel_p2p.membership.lease_table import NodeDead
 from barrel_p2p.membership.peer import PeerChanged
 from barrel_p2p.membership.service import Membership
+from barrel_p2p.options import Options
 from barrel_p2p.process.api import process_flag
 from barrel_p2p.process.bounded import BoundedProcess
 from barrel_p2p.process.call import GEN_CALL, GEN_CAST, alias_tag, reply_address
@@ -112,6 +113,11 @@ def _admit(source: Atom, message: Any) -> Any:
             return events.Received(source, other)
 
 
+def has_stock_peers(options: Options) -> bool:
+    """Whether Erlang peers use OTP's own distribution, and not the Erlang library."""
+    return options.over_tcp
+
+
 class GlobalDriver(Driver, PeerListener):
     """Runs the machine of one node, whose ``global_name_server`` is ``process``."""
 
@@ -121,11 +127,13 @@ class GlobalDriver(Driver, PeerListener):
         self._runtime = runtime = kernel.runtime
         self._process = process
         self._published = bool(options.published)
-        self._tcp = options.over_tcp
+        self._tcp = has_stock_peers(options)
         self.mesh = mesh = self._tcp and self._published
+        self.joins_erlang = options.erlang_global and self._published and not self._tcp
+        self.erlang_peers: dict[Atom, None] = {}  # the connected, visible nodes of the Erlang library
         self.machine = GlobalNames(kernel.name, process.pid, runtime.creation, mesh=mesh, rng=kernel.rng)
         super().__init__(self.machine, kernel)
-        self.resolver = Resolver(kernel, lambda: self.machine.known)
+        self.resolver = Resolver(kernel, lambda: self.machine.known, mesh=mesh)
         self._operations: dict[asyncio.Future[bool], None] = {}  # of users who wait
         self._monitors: dict[int, Monitor] = {}  # of ``Call`` and ``Monitor``, by their number
         self._lasting: set[int] = set()  # the monitors among these that end only with their connection
@@ -162,6 +170,11 @@ class GlobalDriver(Driver, PeerListener):
         """Take a name from a process at once. The nodes that take part hear of it soon."""
         self.tell(events.CastIn(self._kernel.name, (WITHDRAW, name, pid)))
 
+    def confirm(self, name: Any, pid: Pid) -> None:
+        """Tell the Erlang nodes that a process has kept its name in a clash of members. They may list the loser."""
+        if self.machine.joined and pid.node == self._kernel.name:
+            self.tell(events.ChangeAsked(None, name, pid))
+
     async def operate(self, event: Callable[[Any], events.Event]) -> bool:
         """Give an operation of a user to the machine, and wait until it is done. Raises CallError if the node stops."""
         await self.awake()
@@ -170,7 +183,7 @@ class GlobalDriver(Driver, PeerListener):
         with waiting_in(self._operations) as done:
             try:
                 operation = event(done)
-                if isinstance(operation, events.SyncAsked):
+                if isinstance(operation, (events.SyncAsked, events.JoinAsked)):
                     self._process.put(operation)  # behind the nodes that have just come up
                 else:
                     self.tell(operation)
@@ -194,8 +207,8 @@ class GlobalDriver(Driver, PeerListener):
     def peer_up(self, channel: Channel) -> None:
         """Share names with a peer, unless it takes no part.
 
-        Over QUIC, the nodes of this library take part. Over TCP, published nodes share names with each other, and
-        hidden nodes of this library do.
+        Over QUIC, the nodes of this library take part, and with ``erlang_global`` Erlang nodes too. Over TCP, published
+        nodes share names with each other, and hidden nodes of this library do.
         """
         python, visible = channel.is_python, channel.is_published
         takes_part = visible == self._published and (python or visible) if self._tcp else python
@@ -207,6 +220,10 @@ class GlobalDriver(Driver, PeerListener):
             self._asleep[channel.name] = None
         elif not self._tcp and visible and self._published:
             self._excuse_from_sync(channel.name)
+            self.erlang_peers[channel.name] = None
+            if self.joins_erlang:
+                self._taking_part[channel.name] = None
+                self._process.put(events.ErlangUp(channel.name))
 
     def _excuse_from_sync(self, peer: Atom) -> None:
         """Erlang's ``global:sync()`` waits for each visible node, until that node says ``in_sync``.
@@ -216,6 +233,7 @@ class GlobalDriver(Driver, PeerListener):
         self._kernel.send(peer, SERVER, (GEN_CAST, (Atom("in_sync"), self._kernel.name, True)))
 
     def peer_down(self, channel: Channel, reason: DownReason, *, lost: bool) -> None:
+        self.erlang_peers.pop(channel.name, None)
         self._end_with(channel.name)
 
     def _is_member(self, peer: Atom) -> bool:
@@ -249,6 +267,8 @@ class GlobalDriver(Driver, PeerListener):
 
     def wake_up(self) -> bool:
         """Somebody here uses global names: speak to all nodes that are connected. Return whether any were asleep."""
+        if self.joins_erlang and not self._awake:
+            self._process.put(events.JoinAsked(None))
         self._awake = True
         asleep, self._asleep = self._asleep, {}
         for peer in asleep:
@@ -321,12 +341,12 @@ class GlobalDriver(Driver, PeerListener):
             case events.Send(node, message):
                 if node in self._taking_part:
                     send(None, (SERVER, node), ServiceMessage(message))
-            case events.Call(number, node, request):
+            case events.Call(number, node, request, server):
                 if self._in_reach(node):
                     ref = self._runtime.alias(self._process, reply=True)
-                    self._monitor(number, (SERVER, node), ref)
+                    self._monitor(number, (server, node), ref)
                     from_ = (self._process.pid, alias_tag(ref))
-                    send(None, (SERVER, node), ServiceMessage((GEN_CALL, from_, request)))
+                    send(None, (server, node), ServiceMessage((GEN_CALL, from_, request)))
                 else:
                     self.tell(events.Down(number))
             case events.Monitor(number, pid, is_lasting):

@@ -9,6 +9,7 @@ from typing import Any
 
 from msgspec import Struct
 
+from barrel_p2p.global_names.wire import SERVER
 from barrel_p2p.support.machine import StartTimer, StopTimer, TimerFired
 from barrel_p2p.term.types import Atom, Pid
 
@@ -20,6 +21,12 @@ class NodeUp(Struct, frozen=True):
 
     node: Atom
     python: bool = False  # a node of this library
+
+
+class ErlangUp(Struct, frozen=True):
+    """An Erlang node is connected that this node joins by itself (``erlang``). Ends in ``NodeDown``."""
+
+    node: Atom
 
 
 class NodeDown(Struct, frozen=True):
@@ -85,6 +92,12 @@ class SyncAsked(Struct, frozen=True):
     op: Any
 
 
+class JoinAsked(Struct, frozen=True):
+    """A user of this node needs the names of the Erlang nodes. Ends in ``Done``, unless ``op`` is None."""
+
+    op: Any
+
+
 class Abandoned(Struct, frozen=True):
     """Nobody waits for an operation any more. It is dropped unless it has begun."""
 
@@ -93,6 +106,7 @@ class Abandoned(Struct, frozen=True):
 
 Event = (
     NodeUp
+    | ErlangUp
     | NodeDown
     | Called
     | CastIn
@@ -102,6 +116,7 @@ Event = (
     | Connected
     | ChangeAsked
     | SyncAsked
+    | JoinAsked
     | Abandoned
     | TimerFired
 )
@@ -131,11 +146,12 @@ class Send(Struct, frozen=True):
 
 
 class Call(Struct, frozen=True):
-    """Call the ``global_name_server`` of another node."""
+    """Call a server of another node."""
 
     number: int
     node: Atom
     request: Any
+    server: Atom = SERVER
 
 
 class Resolve(Struct, frozen=True):

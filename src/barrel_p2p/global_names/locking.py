@@ -29,6 +29,7 @@ from msgspec import Struct
 
 from barrel_p2p.global_names.core import CALL_SECONDS, Core, pid_order
 from barrel_p2p.global_names.coroutines import TIMEOUT, Answers, Receive, sleep
+from barrel_p2p.global_names.erlang import holders
 from barrel_p2p.global_names.events import ChangeAsked, Done
 from barrel_p2p.global_names.wire import CHECKS_TAGS, GLOBAL, WITHDRAW, LockId
 from barrel_p2p.term.types import Atom, Pid
@@ -198,8 +199,8 @@ class Registrar:
                     break
                 change = self._waiting.popleft()
                 if change.op is None:
-                    self._tell(change, nodes)
-                elif await self._is_possible(change, nodes):
+                    await self._tell(change, nodes)
+                elif await self._is_possible(change, nodes) and await self._clear_at_erlang(change):
                     # The replies needn't be awaited under the lock: each node makes the change before it is unlocked.
                     core.start(self._finish(change, self._make(change, nodes)))
                 else:
@@ -220,11 +221,13 @@ class Registrar:
 
     async def _lock_known(self, lock: LockId) -> list[Atom]:
         core = self._core
+        if core.unjoined:
+            return []
         # Without a mesh, this takes in nodes whose session hasn't ended: a change must reach the node of its process.
         others = core.known if core.mesh else core.connected
         nodes = [core.me, *others]
         held = await core.acquire(lock, [core.boss], nodes)
-        if held and any(node not in nodes for node in others):
+        if held and (core.unjoined or any(node not in nodes for node in others)):
             core.release(lock, held)
             return []
         return nodes if held else []
@@ -237,11 +240,23 @@ class Registrar:
             return False
         return core.mesh or not await self._taken_elsewhere(change, nodes)
 
+    async def _clear_at_erlang(self, change: ChangeAsked) -> bool:
+        """Displace the holders that the Erlang nodes list. False if the change must respect one."""
+        core = self._core
+        if not core.joined:
+            return True
+        listed = await holders.other_holders(core, change.name)
+        if change.pid is not None and not change.replace:
+            return not any(core.is_foreign(pid.node) for pid in listed)
+        for pid, node in listed.items():
+            await holders.displace(core, change.name, pid, node)
+        return True
+
     def _make(self, change: ChangeAsked, nodes: list[Atom]) -> Answers:
         if change.pid is not None:
             return self._core.call(nodes, (Atom("register"), change.name, change.pid, change.method))
         is_known = self._core.where(change.name) is not None
-        return self._core.call(nodes if is_known else [], (Atom("unregister"), change.name))
+        return self._core.call(nodes if is_known else self._core.joined, (Atom("unregister"), change.name))
 
     async def _finish(self, change: ChangeAsked, answers: Answers) -> None:
         replies = await answers
@@ -250,9 +265,10 @@ class Registrar:
     async def _taken_elsewhere(self, change: ChangeAsked, nodes: list[Atom]) -> bool:
         """Whether a neighbour knows a holder of the name that this node can't see.
 
-        This only happens without a mesh. All neighbours are nodes of this library then.
+        This only happens without a mesh. Only nodes of this library know the request.
         """
-        replies = await self._core.call(nodes, (Atom("whereis_name"), change.name))
+        python_nodes = [node for node in nodes if node not in self._core.erlang]
+        replies = await self._core.call(python_nodes, (Atom("whereis_name"), change.name))
         return any(isinstance(reply, Pid) and reply != change.pid for reply in replies.values())
 
     async def finish_for(self, lost: Atom) -> None:
@@ -266,7 +282,7 @@ class Registrar:
         for name in names:
             self.ask(ChangeAsked(None, name, None))
 
-    def _tell(self, change: ChangeAsked, nodes: list[Atom]) -> None:
+    async def _tell(self, change: ChangeAsked, nodes: list[Atom]) -> None:
         """Tell other nodes who has a name: all nodes if a lost node changed the name, and neighbours of ``pid``."""
         core, name, pid = self._core, change.name, change.pid
         if pid is None and not core.finish(name):
@@ -281,8 +297,13 @@ class Registrar:
                 nodes = [entry.pid.node]  # which tells its neighbours
         elif pid is not None:
             request = (WITHDRAW, name, pid)
+            if core.joined:
+                nodes = [node for node in nodes if node not in core.erlang]
+                await holders.withdraw(core, name, pid)
         elif core.mesh:
             request = (Atom("unregister"), name)
         else:
             return  # the node of the process was told at once
-        core.call([node for node in nodes if node != core.me], request)
+        calls = core.call([node for node in nodes if node != core.me], request)
+        if core.joined:
+            await calls  # The next change reads Erlang's tables through another process.

@@ -2,7 +2,7 @@
 
 ``core`` has the tables of names, locks and nodes. ``sessions`` exchanges names with a node that connects, and tells the
 other nodes. ``locking`` takes the lock for that, and changes names on all nodes. ``partitions`` leaves nodes that
-others have lost.
+others have lost. ``erlang`` takes the place of sessions with nodes of the Erlang library.
 
 Every change of a name happens under the lock ``global`` of all known nodes. So a name is unique while the nodes are
 connected to each other. Two nodes that were apart may both have a name. When they meet, the resolve function that was
@@ -24,6 +24,7 @@ from typing import Any, Final
 
 from barrel_p2p.global_names import events, wire
 from barrel_p2p.global_names.core import Core
+from barrel_p2p.global_names.erlang.joins import Joins
 from barrel_p2p.global_names.locking import LockSet, Registrar
 from barrel_p2p.global_names.partitions import Partitions
 from barrel_p2p.global_names.sessions import Sessions
@@ -54,6 +55,7 @@ class GlobalNames:
         self._core = core = Core(me, pid, mesh=mesh, rng=rng)
         self._sessions = Sessions(core, self._synced)
         self._registrar = Registrar(core)
+        self._joins = Joins(core, self._sessions.apply)
         self._partitions = Partitions(core, creation, self._leave)
         self._syncs: list[tuple[Callable[[], None], dict[Atom, None]]] = []  # with the nodes that are missing
         self._in_sync: dict[Atom, None] = {}
@@ -66,6 +68,10 @@ class GlobalNames:
         core.run()
         actions, core.out = core.out, []
         return actions
+
+    def tell_foreign_by(self, is_foreign: Callable[[Atom], bool]) -> None:
+        """See ``Core.is_foreign``."""
+        self._core.is_foreign = is_foreign
 
     # --- what can be asked at any time --------------------------------------------------------------------------------
 
@@ -81,6 +87,16 @@ class GlobalNames:
         """The nodes that share names with this one."""
         return list(self._core.known)
 
+    @property
+    def joined(self) -> list[Atom]:
+        """The Erlang nodes among them that this node has joined by itself."""
+        return self._core.joined
+
+    @property
+    def unsupported(self) -> list[str]:
+        """Why Erlang nodes can't be joined."""
+        return list(self._joins.unsupported.values())
+
     def obstacles(self, now: float) -> list[str]:
         """What keeps users of this node waiting, for the text of an error."""
         core, lock = self._core, self._core.locks.get(GLOBAL)
@@ -88,7 +104,7 @@ class GlobalNames:
         return [
             *(f"{node} does not answer, it may be stopped or blocked" for node in silent),
             *(f"{pid.node} holds the lock" for pid in (lock.holders if lock else ()) if pid.node != core.me),
-            *(f"the names of {node} are missing" for node in core.connected if node not in self._in_sync),
+            *(f"the names of {node} are missing" for node in (*self._unsynced(), *core.unjoined)),
         ]
 
     @property
@@ -108,6 +124,8 @@ class GlobalNames:
                 source,
             ):
                 core.log(logging.DEBUG, f"global: {source} speaks for another node: {shown(message)}")
+            case events.CastIn(source, message) | events.Received(source, message) if source in core.erlang:
+                self._joins.heard(source, message)
             case events.CastIn(_, message):
                 self._cast_in(message)
             case events.Received(source, message):
@@ -122,20 +140,28 @@ class GlobalNames:
                 self._registrar.ask(event)
             case events.SyncAsked(op):
                 self._sync(list(core.connected), lambda: core.emit(events.Done(op, True)))
+            case events.JoinAsked(op):
+                self._joins.ask(op)
             case events.Abandoned(op):
+                self._joins.abandon(op)
                 self._registrar.abandon(op)
             case events.NodeUp(node, python):
                 core.connected[node] = python
                 core.removing.pop(node, None)
                 self._sessions.begin(node)
+            case events.ErlangUp(node):
+                self._joins.node_up(node)
             case events.NodeDown(node):
+                self._joins.node_down(node)
                 self._gone(node, python=core.connected.pop(node, False))
             case events.Connected(node, ok):
                 self._connected(node, ok)
 
     def _connected(self, node: Atom, ok: bool) -> None:
         core = self._core
-        if ok and node in core.connected:
+        if not core.mesh:
+            self._joins.dialled(node)
+        elif ok and node in core.connected:
             core.cast(node, (Atom("in_sync"), core.me, True))
         elif node not in core.connected and node in core.known:
             core.log(logging.WARNING, f"global: no connection to {node}, which others are connected to")
@@ -159,8 +185,14 @@ class GlobalNames:
 
     # --- sync ---------------------------------------------------------------------------------------------------------
 
+    def _unsynced(self) -> list[Atom]:
+        """The nodes whose sessions haven't ended."""
+        core = self._core
+        return [node for node in core.connected if node not in self._in_sync and node not in core.erlang]
+
     def _sync(self, nodes: list[Any], done: Callable[[], None]) -> None:
-        missing = {node: None for node in nodes if node in self._core.connected and node not in self._in_sync}
+        unsynced = set(self._unsynced())
+        missing = {node: None for node in nodes if node in unsynced}
         if not missing:
             done()
         elif len(self._syncs) < MAX_SYNCS:
@@ -219,7 +251,7 @@ class GlobalNames:
         A node that takes no part must not wait for our locks, nor this node for its locks. But a program may set its
         own locks on nodes that it names (``global:set_lock/3``). Without an answer it would wait for ever.
         """
-        if caller.node == self._core.me or caller.node in self._core.connected:
+        if caller.node == self._core.me or caller.node in self._core.connected or caller.node in self._core.erlang:
             return True
         match request:
             case ("set_lock" | "del_lock", lock) if lock_id(lock) is not None:

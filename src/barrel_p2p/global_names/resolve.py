@@ -36,10 +36,10 @@ class Resolver:
     With one, two parts of the cluster may be about to meet, so their nodes are dialled.
     """
 
-    def __init__(self, kernel: Kernel, known: Callable[[], list[Atom]]) -> None:
+    def __init__(self, kernel: Kernel, known: Callable[[], list[Atom]], *, mesh: bool) -> None:
         self._kernel = kernel
         self._known = known
-        self._mesh = kernel.options.over_tcp and kernel.options.published
+        self._mesh = mesh
         self.functions: Final = Functions(kernel)
         kernel.exports.serve(self.resolve_it, "global", "resolve_it")
 

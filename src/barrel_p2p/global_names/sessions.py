@@ -157,7 +157,7 @@ class Sessions:
             for other, version in peer.known:
                 if core.learn(other, version):
                     core.emit(Connect(other))
-            self._apply(peer, lock)
+            self.apply(peer, lock)
 
     def in_sync(self, node: Atom) -> None:
         """A third node has exchanged the names between this node and a node of another partition."""
@@ -200,6 +200,8 @@ class Sessions:
             entry = core.names.find(name)
             if entry is None:
                 mine.append((INSERT, (name, pid, method)))
+            elif entry.pid.node in core.erlang:
+                continue  # The peer settles that with Erlang, if it shares names with Erlang at all.
             elif entry.pid == pid:
                 if pid.node != core.me and pid.node not in core.known:
                     mine.append((INSERT, (name, pid, method)))  # other nodes of our partition may have lost it
@@ -237,7 +239,7 @@ class Sessions:
         version = core.pending.pop(node)
         others = [pair for pair in peer.known if pair[0] not in (core.me, node)] if core.mesh else []
         both = Resolution([*ops, *peer.ops], [(node, version), *others], peer.external)
-        self._apply(both, lock)
+        self.apply(both, lock)
         for other, _ in others:
             core.emit(Connect(other))
             core.pending.pop(other, None)
@@ -256,7 +258,7 @@ class Sessions:
             nodes = both.known if its_version >= MIN_VERSION else [other for other, _ in both.known]
             self._core.cast(node, (Atom("new_nodes"), self._core.me, both.ops, both.external, nodes, extra))
 
-    def _apply(self, what: Resolution, lock: LockId | None) -> None:
+    def apply(self, what: Resolution, lock: LockId | None) -> None:
         registrars = {(term_key(name), pid): node for name, pid, node in what.external}
         for kind, value in what.ops:
             if kind == INSERT:

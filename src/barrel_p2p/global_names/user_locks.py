@@ -137,8 +137,11 @@ class UserLocks:
             raise NoProc(NOPROC, f"{pid} has ended, so it can't hold a lock")
         if pid not in self._held:
             self._held[pid] = {}
-            self._context.runtime.watch(pid, lambda reason: self._held.pop(pid))
+            self._context.runtime.watch(pid, lambda reason: self._forget(pid))
         return self._held[pid]
+
+    def _forget(self, pid: Pid) -> None:
+        del self._held[pid]
 
 
 class Transaction(Struct, frozen=True):

@@ -14,7 +14,7 @@ from barrel_p2p.term.keys import term_key
 from barrel_p2p.term.types import Atom, Export, Pid
 
 VERSION: Final = 8
-"""The protocol of OTP 25.2 to 28."""
+"""The protocol of OTP 25.2 to 29."""
 CHECKS_TAGS: Final = 8
 """The first protocol that checks the tags of a session."""
 MIN_VERSION: Final = 7
@@ -120,7 +120,7 @@ def resolution(ops: Any, known: Any, external: Any) -> Resolution | None:
     if not isinstance(ops, list):
         return None
     return Resolution(
-        [item for item in ops[:MAX_NAMES] if _is_operation(item)], _known_nodes(known), name_list(external) or []
+        [item for item in ops[:MAX_NAMES] if _is_operation(item)], known_nodes(known), name_list(external) or []
     )
 
 
@@ -136,7 +136,7 @@ def session_lock(extra: Any) -> LockId | None:
     return None
 
 
-def _known_nodes(term: Any) -> list[tuple[Atom, int]]:
+def known_nodes(term: Any) -> list[tuple[Atom, int]]:
     nodes: list[tuple[Atom, int]] = []
     for item in term if isinstance(term, list) else []:
         if len(nodes) >= MAX_KNOWN:

@@ -43,6 +43,7 @@ class NodeOptions(TypedDict, total=False):
     setup_timeout_ms: int
     net_ticktime_ms: int
     published: bool | None
+    erlang_global: bool
     send_high_water: int
     send_hard_limit: int
     max_unread_bytes: int

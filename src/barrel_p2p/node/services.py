@@ -20,6 +20,7 @@ from barrel_p2p.entities.admin.initialization import Initialization
 from barrel_p2p.entities.admin.service import StateAdmin
 from barrel_p2p.entities.api import Entities
 from barrel_p2p.entities.service import EntitiesService
+from barrel_p2p.global_names.erlang.nodes import ErlangNodes
 from barrel_p2p.global_names.members.names import MemberNames
 from barrel_p2p.global_names.service import GlobalService, start_name_server
 from barrel_p2p.global_names.user_locks import UserLocks
@@ -126,7 +127,8 @@ async def assemble(
         add(ErlangContacts(kernel, membership))
         add(ErlangInvitations(kernel, overlay, membership))
     joining = add(JoiningService(kernel, overlay, membership, has_run=has_run))
-    member_names = MemberNames(kernel, name_server, replication, membership, joining)
+    erlang_nodes = ErlangNodes(kernel, name_server, membership.table)
+    member_names = MemberNames(kernel, name_server, replication, membership, joining, erlang_nodes)
     global_ = add(GlobalService(kernel, name_server, member_names, UserLocks(kernel, membership, joining)))
     maps = add(MapsService(kernel, overlay, replication, membership, joining, is_ready))
     add(Maps(kernel.runtime, maps))

@@ -40,6 +40,7 @@ from barrel_p2p.distribution.connect.connections import PeerListener
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.errors import BarrelError, CallError, CallTimeout
 from barrel_p2p.global_names.driver import GlobalDriver
+from barrel_p2p.global_names.erlang.nodes import ErlangNodes
 from barrel_p2p.global_names.events import ChangeAsked, NameChanged
 from barrel_p2p.global_names.members.requests import CHECKSUM, RETRY, Requests
 from barrel_p2p.global_names.members.table import Holder, NameTable, digest
@@ -83,6 +84,7 @@ class MemberNames(PeerListener):
         replication: Replication,
         membership: Membership,
         joining: JoiningService,
+        erlang: ErlangNodes,
     ) -> None:
         self._context = context
         self._driver = driver
@@ -90,7 +92,8 @@ class MemberNames(PeerListener):
         self._membership = membership
         self._nodes = membership.table
         self._joining = joining
-        self._local: dict[bytes, Holder] = {}  # the names in the machine
+        self._erlang = erlang
+        self._local: dict[bytes, Holder] = {}  # the names in the machine, but not those of joined Erlang nodes
         self._stamps: dict[bytes, int] = {}  # of their registrations. A disputed entry is written again later
         self._claims: set[bytes] = set()
         self._turns: WeakValueDictionary[bytes, asyncio.Lock] = WeakValueDictionary()
@@ -123,7 +126,8 @@ class MemberNames(PeerListener):
 
     def names(self) -> list[Any]:
         others = {} if self._driver.mesh else self._table.names()
-        return self._driver.machine.registered + [name for key, name in others.items() if key not in self._local]
+        machine = self._driver.machine
+        return machine.registered + [name for name in others.values() if machine.whereis(name) is None]
 
     def nodes(self) -> list[Atom]:
         members = [] if self._driver.mesh else self._nodes.python_nodes()
@@ -163,7 +167,9 @@ class MemberNames(PeerListener):
                 self._searching.add_done_callback(lambda _: self._news.set())
             self._news.clear()
             await self._news.wait()
-        return pid
+        if pid is None:
+            await self._erlang.join()
+        return self.whereis(name)
 
     async def _search(self) -> None:
         await self._joining.met_cluster()
@@ -177,6 +183,7 @@ class MemberNames(PeerListener):
         if self._driver.mesh:
             return
         await self._joining.settled()
+        await self._erlang.join()
         arrivals = self._arrivals
         checksums = await self._waves.ask_all(CHECKSUM)
         await self._pull_differing(checksums)
@@ -216,6 +223,9 @@ class MemberNames(PeerListener):
             return await self._driver.operate(change)
         await self._joining.settled()  # a member that this node is about to meet may have the name
         await self._driver.awake()
+        await self._erlang.join()
+        if self._is_erlang(holder.pid):
+            return await self._erlang.register_there(*holder, replace=replace)
         if (forwarded := await self._forward(holder, replace)) is not None:
             return forwarded
         key = digest(holder.name)
@@ -228,6 +238,7 @@ class MemberNames(PeerListener):
 
     async def unregister(self, name: Any) -> None:
         await self._driver.awake()
+        await self._erlang.join()
         if self.whereis(name) is None and self._synced_at < self._arrivals:
             await self.sync()
         pid = self.whereis(name)
@@ -237,7 +248,10 @@ class MemberNames(PeerListener):
         elif pid is not None:
             async with AsyncExitStack() as turn:
                 await self._take_turn(digest(name), turn)
-                await self._commit(digest(name), change, [pid], turn)
+                await self._commit(digest(name), change, [] if self._is_erlang(pid) else [pid], turn)
+
+    def _is_erlang(self, pid: Pid) -> bool:
+        return pid.node in self._driver.machine.joined
 
     async def _take_turn(self, key: bytes, turn: AsyncExitStack) -> None:
         """Wait for this node's earlier changes of a name. The end of ``turn`` drops the claim, and lets the next in."""
@@ -328,7 +342,7 @@ class MemberNames(PeerListener):
 
     def _machine_changed(self, change: NameChanged) -> None:
         key = digest(change.name)
-        if change.pid is None:
+        if change.pid is None or self._is_erlang(change.pid):
             self._local.pop(key, None)
         else:
             self._local[key] = Holder(change.name, change.pid, change.method)
@@ -411,6 +425,7 @@ class MemberNames(PeerListener):
             for key in due:
                 if (theirs := self._rival(key)) is None:
                     del self._clashes[key]
+                    self._confirm(key)
                 elif key not in self._claims:
                     await self._settle(key, self._local[key], theirs)
 
@@ -454,4 +469,9 @@ class MemberNames(PeerListener):
             return False  # A node of 0.8.0 asks, which would apply a rule of its own.
         if not self._driver.resolver.keeps(method, holder.name, ours, theirs):
             self._driver.withdraw(holder.name, ours)
+        self._confirm(key)
         return True
+
+    def _confirm(self, key: bytes) -> None:
+        if (holder := self._local.get(key)) is not None:
+            self._driver.confirm(holder.name, holder.pid)
