@@ -31,7 +31,7 @@ demo: extension  ## Twelve nodes on this machine, step by step (under 30 s once 
 
 test: extension  ## The quick tests of Python and Rust, and each feature on real nodes (ONLY=pools: all tests of one feature)
 ifdef ONLY
-	@$(MAKE) $(BESIDE) setup erlang-if-root
+	@$(MAKE) $(BESIDE) $(VENV)/.packages erlang-if-root
 	$(PYTEST) --only $(ONLY) $(call workers,3)
 	@echo "Left out: other features, and tests that lack a program. \`make test-all\` runs them."
 else
@@ -256,7 +256,7 @@ lint-rust: setup
 	@# clippy links nothing, so it is spared the build of libFuzzer
 	CUSTOM_LIBFUZZER_PATH=/dev/null cargo clippy --locked --release --manifest-path rust/fuzz/Cargo.toml --target-dir rust/target -- -D warnings
 
-test-rust: extension
+test-rust: $(VENV)/.built
 	MAKEFLAGS= cargo test --profile quick --locked --quiet --manifest-path rust/Cargo.toml
 
 build-rust-tests: extension
