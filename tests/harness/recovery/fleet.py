@@ -5,7 +5,7 @@ import math
 from collections import deque
 from statistics import fmean
 
-from barrel_p2p import Entity, GenServer, batched, cast, entity, method, via
+from barrel_p2p import Entity, GenServer, NodeDown, batched, cast, entity, method, via
 from barrel_p2p.storage.contract import Claim, Store
 from harness.recovery.load import Load
 from harness.recovery.plans import BATCH_SIZE, MAX_CONCURRENCY, Traffic
@@ -95,6 +95,15 @@ class Worker(GenServer):
         self.fleet.handled_casts[number].set()
 
 
+class IdempotentWorker(GenServer):
+    """The interface for callers that let the pool retry."""
+
+    @method(idempotent=True)
+    async def plain(self, seconds): ...
+
+    quick = cancellable = limited = shared = plain
+
+
 class Saver(Entity):
     kind = "work"
 
@@ -115,6 +124,7 @@ class Fleet:
         self.plan = plan
         self.dependency = Dependency(world)
         self.handled_casts = []
+        self.lost_calls = 0
         self.last_used = None  # a host
         self._saves = plan.main.method == "saving"
         self._callers = []
@@ -199,5 +209,10 @@ class Fleet:
             await caller.run(cast, address, (number, seconds))
             await asyncio.wait_for(handled.wait(), traffic.timeout)
         else:
-            handle = (Saver if self._saves else Worker).at(address, timeout=traffic.timeout)
-            await caller.run(getattr(handle, traffic.method), seconds)
+            interface = IdempotentWorker if self.plan.is_idempotent else Worker
+            handle = (Saver if self._saves else interface).at(address, timeout=traffic.timeout)
+            try:
+                await caller.run(getattr(handle, traffic.method), seconds)
+            except NodeDown:
+                self.lost_calls += 1
+                raise

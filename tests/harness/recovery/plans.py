@@ -44,6 +44,7 @@ class Plan:
     length: float  # of the disturbance, in timeouts of the main traffic
     blocks: bool = False  # Jobs block their event loop.
     has_hung_spare: bool = False  # A further worker hangs for good, and counts as dead.
+    is_idempotent: bool = False  # The pool retries a call whose worker is lost.
     traffic: list[Traffic] = field(default_factory=list)
 
     @property
@@ -91,6 +92,7 @@ def draw(seed):
     if blocks and target == "pool" and workers <= 2:  # Virtual time is costly in larger fleets.
         plan.job_s = pick([0.25, 1, 4])
     _add_traffic(plan, pick, is_crowd)
+    plan.is_idempotent = target == "pool" and pick([False, True])
     return plan
 
 

@@ -21,6 +21,7 @@ pytestmark = pytest.mark.slow
 HARD_SEEDS = [
     40,  # Saves take most of their timeout.
     55,  # A pool with batches is deployed anew.
+    51,  # A worker is killed with idempotent calls.
     187,  # The only worker blocks beyond its lease, beside a spare that has hung.
     913,  # A pool just fits.
     1018,  # Callers retry beside long jobs that block.
@@ -83,6 +84,8 @@ async def run_with_disturbance(world, plan, most_failures, fewest_answers):
             assert round_ - first < rounds_to_recover(plan), f"stuck with {set(load.failures[round_])}"
         if good_rounds == rounds_to_compare(plan):
             break
+    if plan.is_idempotent and plan.disturbance == "kill" and plan.workers > 1:
+        assert fleet.lost_calls == 0
     if plan.disturbance in HARMLESS_TO_NODES:
         assert_the_hung_spare_got_no_call(load)
 
