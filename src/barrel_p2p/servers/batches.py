@@ -40,7 +40,8 @@ TURNS_PER_CALL: Final = 6
 Server = TypeVar("Server", bound="GenServer")
 Item = TypeVar("Item")
 Result = TypeVar("Result")
-ForMany = Callable[[Server, list[Item]], Awaitable[Iterable[Result | Exception]]]
+# Pyright takes only the very classes that are named here out of the result, and not their subclasses.
+ForMany = Callable[[Server, list[Item]], Awaitable[Iterable[Result | Refused | Exception]]]
 ForOne = Callable[[Server, Item], Coroutine[Any, Any, Result]]
 
 
