@@ -8,6 +8,9 @@ LOCK   := .ci/constraints.txt
 PIP    := $(BIN)/python -m pip install --quiet --disable-pip-version-check --no-compile
 BESIDE := --no-print-directory --jobs=3  # for downloads and compilers, which can overlap. `MAKEFLAGS=` lets cargo use all cores.
 
+# Optimizing our own crate would take longer than its tests do without.
+CARGO_TEST := cargo test --profile quick --config profile.quick.package.barrel_p2p_native.opt-level=0 --locked --quiet --manifest-path rust/Cargo.toml
+
 # How each stage starts pytest. The markers are in pyproject.toml.
 PYTEST               := $(BIN)/python -m pytest
 PYTEST_QUICK         := $(PYTEST) -m "not slow"
@@ -257,10 +260,10 @@ lint-rust: setup
 	CUSTOM_LIBFUZZER_PATH=/dev/null cargo clippy --locked --release --manifest-path rust/fuzz/Cargo.toml --target-dir rust/target -- -D warnings
 
 test-rust: $(VENV)/.built
-	MAKEFLAGS= cargo test --profile quick --locked --quiet --manifest-path rust/Cargo.toml
+	MAKEFLAGS= $(CARGO_TEST)
 
 build-rust-tests: extension
-	cargo test --profile quick --locked --quiet --manifest-path rust/Cargo.toml --no-run
+	$(CARGO_TEST) --no-run
 
 test-slow: test-slow-cpu-bound test-slow-real-time
 

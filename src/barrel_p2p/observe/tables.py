@@ -96,7 +96,7 @@ def processes(looks: Iterable[tuple[Snapshot, Snapshot]], sort: str, *, ours: bo
 
 
 def _state(process: Snapshot) -> str:
-    place = process["waits_at"]
+    place = process.get("waits_at")
     if isinstance(place, str) and place:
         return f"{process['state']} at {safe_text(place[:MAX_TEXT])}"
     return str(process["state"])
