@@ -6,7 +6,7 @@ from pathlib import Path
 import numpy
 import onnxruntime
 from huggingface_hub import snapshot_download
-from tokenizers import Tokenizer
+from tokenizers import Padding, Tokenizer, Truncation
 
 NAME = "Xenova/all-MiniLM-L6-v2"
 TOKENIZER = "tokenizer.json"
@@ -26,9 +26,10 @@ def model_folder() -> Path:
 class Model:
     def __init__(self) -> None:
         folder = model_folder()
-        self.tokenizer = Tokenizer.from_file(str(folder / TOKENIZER))
-        self.tokenizer.enable_truncation(MAX_TOKENS)
-        self.tokenizer.enable_padding()  # to the longest text of a batch
+        tokenizer = Tokenizer.from_file(str(folder / TOKENIZER))
+        tokenizer.truncation = Truncation(MAX_TOKENS)
+        tokenizer.padding = Padding()  # to the longest text of a batch
+        self.tokenizer = tokenizer.compile()
         options = onnxruntime.SessionOptions()
         options.intra_op_num_threads = 1  # Each core has a worker of its own.
         self.session = onnxruntime.InferenceSession(folder / WEIGHTS, options)
