@@ -142,7 +142,7 @@ class Options(MembershipOptions):
     """Directory in which the nodes of one machine publish their ports, as in the Erlang library. Set None to switch
     this off."""
     peers: Mapping[str, Address] = field(default_factory=dict)
-    """Static addresses by node name. They come before all other ways to find a node."""
+    """Static addresses by node name. An address in ``connect`` or ``contact_nodes`` comes before them."""
     discover: Backend | None = None
     """Function that finds nodes which are not in ``peers``. It gets the name of a node and returns a list of
     ``(host, port)``, or None for an unknown node. It may be async. Not used over TCP, where epmd knows the
@@ -209,8 +209,7 @@ class Options(MembershipOptions):
     ``loss_tolerant`` does so only if round trips have grown, or if more than 5 % of the packets are lost."""
     busy_wait_us: int = 250
     """The longest time to poll for more messages before the event loop sleeps. Polling shortens round trips with near
-    peers, and costs CPU time. A node stops it if answers take more than twice as long as its own work on them. 0
-    switches it off."""
+    peers, and costs CPU time. Polling stops when replies are slow. 0 switches it off."""
     entity_store: str | None = field(default=None, repr=False)
     """Where entities save their states, unless ``register`` names a store: a ``postgresql://`` URL. None: on the disks
     of their hosts."""
