@@ -76,7 +76,6 @@ nav:
       - Glossary: overview/glossary.md
   - Tutorials:
       - Workers on two machines: tutorials/two-machines.md
-      - A web service that survives a crash: tutorials/web-service.md
       - Python in a Phoenix program: tutorials/phoenix.md
   - How to:
       - Connect:
@@ -93,16 +92,13 @@ nav:
           - Replicate a data type of your own: how-to/own-crdt.md
       - Operate:
           - Run in production: how-to/production.md
-          - Set the secrets: how-to/secrets.md
+          - Secrets and keys: how-to/secrets.md
           - Run a fleet of workers: how-to/fleet.md
           - Deploy your own code: how-to/deploy.md
-          - Operate entities: how-to/saved-states.md
-          - Keep states in PostgreSQL: how-to/postgres.md
           - Open the dashboard: how-to/dashboard.md
           - Observe a cluster: how-to/observe.md
           - Troubleshoot: how-to/troubleshoot.md
           - Upgrade: how-to/upgrade.md
-          - Change keys and certificates: how-to/rotate-keys.md
   - Concepts:
       - Processes: concepts/processes.md
       - Connections: concepts/connections.md
@@ -110,7 +106,6 @@ nav:
       - Gossip: concepts/gossip.md
       - Replication: concepts/replication.md
       - Security: concepts/security.md
-      - Entities: concepts/entities.md
   - Reference:
       - Processes:
           - Typed methods: reference/methods.md
@@ -131,9 +126,6 @@ nav:
           - Election: reference/election.md
           - Placement: reference/placement.md
           - Reminders: reference/reminders.md
-          - Subscribers to reminders: reference/reminder-subscribers.md
-          - Entities: reference/entities.md
-          - Atomic methods: reference/atomic.md
       - Nodes:
           - Node: reference/node.md
           - Configuration: reference/configuration.md
@@ -143,7 +135,13 @@ nav:
           - Limits: reference/limits.md
           - Compatibility with Erlang: reference/compatibility.md
           - Calls from Erlang: reference/from-erlang.md
-          - Deprecated names: reference/deprecated.md
+  - Entities:
+      - How entities work: concepts/entities.md
+      - A web service that survives a crash: tutorials/web-service.md
+      - Reference: reference/entities.md
+      - Atomic methods: reference/atomic.md
+      - Operate entities: how-to/saved-states.md
+      - Keep states in PostgreSQL: how-to/postgres.md
   - API:
       - api/index.md
       - Node: api/node.md
@@ -155,7 +153,10 @@ nav:
       - Blocking code, tests, metrics, tracing: api/modules.md
   - Internals:
       - Design: internals/design.md
-      - Thresholds and rare cases: internals/thresholds.md
+      - Thresholds: internals/thresholds.md
+      - Rare cases: internals/rare-cases.md
+      - Rare cases with Erlang nodes: internals/erlang-peers.md
+      - Wheels and platforms: internals/platforms.md
       - Files and formats: internals/files.md
       - Upgrade from older releases: internals/older-releases.md
       - The handshake: internals/handshake.md
@@ -170,3 +171,4 @@ nav:
       - The overlay: internals/overlay.md
       - Maps and their files: internals/maps.md
       - Tests with Erlang: internals/erlang-tests.md
+      - The tests behind security claims: internals/security-tests.md

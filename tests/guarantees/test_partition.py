@@ -21,7 +21,7 @@ VOTED = [("voted", name) for name in NAMES[:4]]
 @promise("election", "partition", "partition-quorum", "tokens", "token-after-partition")
 @promise("placement", "changing-owner")
 @promise("reminders", "split-cluster")
-@promise("reminder-subscribers", "token")
+@promise("from-erlang", "token")
 @promise("maps", "convergence")
 @promise("pubsub", "at-most-once")
 @pytest.mark.machines(3)

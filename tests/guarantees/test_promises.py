@@ -17,7 +17,7 @@ NO_PROMISE = {
     "pubsub": ["alternatives"],
 }
 #: Limits of nodes that run the Erlang library, which these tests don't start.
-OF_THE_ERLANG_LIBRARY = {"election": ["erlang-failover"], "reminder-subscribers": ["erlang-listeners"]}
+OF_THE_ERLANG_LIBRARY = {"election": ["erlang-failover"], "from-erlang": ["erlang-listeners"]}
 
 
 def checked():

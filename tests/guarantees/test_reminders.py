@@ -27,7 +27,7 @@ async def all_fire(hosts, keys):
 
 
 @promise("reminders", "exactly-once", "concurrent-writers")
-@promise("reminder-subscribers", "no-listener", "unfinished-work")
+@promise("from-erlang", "no-listener", "unfinished-work")
 @pytest.mark.machines(4)
 async def test_each_reminder_fires_once_while_a_node_joins(site):
     *listeners, deaf = hosts = await site.cluster(3)
@@ -58,7 +58,7 @@ async def test_each_reminder_fires_once_while_a_node_joins(site):
 
 
 @promise("reminders", "at-least-once", "lateness")
-@promise("reminder-subscribers", "no-listener")
+@promise("from-erlang", "no-listener")
 @pytest.mark.machines(3)
 async def test_reminders_outlive_their_owner_and_then_the_whole_cluster(site):
     *survivors, writer = await site.cluster(3)
@@ -110,7 +110,7 @@ async def test_clocks_decide_who_wins_and_when_a_reminder_is_due(site):
     assert (early[0], "of the fast clock") in [details[:2] for details in fast.heard["reminder"]]
 
 
-@promise("reminder-subscribers", "unfinished-work", "unread")
+@promise("from-erlang", "unfinished-work", "unread")
 async def test_the_documented_recipe_finishes_all_work_across_a_graceful_stop(site):
     staying, stopped = await site.cluster(2)
     await stopped.do(program.work_on_reminders, stuck=True)

@@ -1,4 +1,7 @@
-"""What the attackers of ``docs/concepts/security.md`` try, and what becomes of it. CONTRIBUTING.md names the tests."""
+"""What the attackers of ``docs/concepts/security.md`` try, and what becomes of it.
+
+``docs/internals/security-tests.md`` names the tests.
+"""
 
 from __future__ import annotations
 

@@ -84,7 +84,7 @@ def test_examples_that_start_a_node_beyond_loopback_set_a_secret() -> None:
 
 @pytest.mark.slow
 def test_the_tests_that_security_claims_rest_on_exist() -> None:
-    text = (ROOT / "CONTRIBUTING.md").read_text().split("### The tests behind security claims")[1].split("\n## ")[0]
+    text = (ROOT / "docs/internals/security-tests.md").read_text()
     tests = "".join(path.read_text() for path in ROOT.glob("tests/**/test_*.py"))
     named = set(re.findall(r"\b(test_\w+?)(?:_\.\.\.)?`", text))
     functions = {name for name in named if not list(ROOT.glob(f"tests/**/{name}.py"))}

@@ -1,4 +1,4 @@
-"""Keeps the names and values of earlier releases working. ``docs/reference/deprecated.md`` lists them."""
+"""Keeps the names and values of earlier releases working. ``docs/how-to/upgrade.md`` lists them."""
 
 from __future__ import annotations
 

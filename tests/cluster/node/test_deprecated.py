@@ -1,4 +1,4 @@
-"""The names and values in ``docs/reference/deprecated.md`` work, and warn at the line that uses them."""
+"""The names and values in ``docs/how-to/upgrade.md`` work, and warn at the line that uses them."""
 
 from __future__ import annotations
 
