@@ -64,8 +64,21 @@ class Isolation:
         except RecursionError:  # the codec takes deeper values than Python does
             return copy
 
-    def snapshot(self, value: Any, levels: int = _ENVELOPE_LEVELS) -> Any:
-        """A copy that is only sent on. It shares what can't change, such as the bytes among the arguments of a cast."""
+    def snapshot(self, value: Any) -> Any:
+        """A copy that is only sent on. It shares what can't change, such as the bytes among the arguments of a cast.
+
+        A value that can't be sent is returned itself. A local entity may get it, and nobody would rebuild its objects.
+        """
+        if type(value) not in (tuple, list, dict):
+            return self.copy(value)
+        copy = self._copy_by_parts(value, _ENVELOPE_LEVELS)
+        try:
+            self._codec.encode(copy)
+        except EncodeError:
+            return value
+        return copy
+
+    def _copy_by_parts(self, value: Any, levels: int) -> Any:
         kind = type(value)
         if kind in _LEAVES or kind is Pid:
             return value
@@ -76,7 +89,7 @@ class Isolation:
         parts = value.values() if kind is dict else value
         if not levels or len(parts) > _ENVELOPE_PARTS or any(isinstance(part, Refused) for part in parts):
             return self.copy(value)  # A refusal has another form as a part than as a whole value.
-        copies = [self.snapshot(part, levels - 1) for part in parts]
+        copies = [self._copy_by_parts(part, levels - 1) for part in parts]
         return dict(zip(value, copies, strict=True)) if kind is dict else kind(copies)
 
     def _with_classes(self, value: Any, copy: Any) -> Any:

@@ -1,5 +1,8 @@
 """The copy of a thread's message shares all that can't change, and nothing else."""
 
+from dataclasses import dataclass
+from threading import Event
+
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -42,3 +45,14 @@ def test_a_later_change_does_not_reach_the_copy(value):
 def test_the_bytes_of_a_cast_are_shared(job):
     _, (_, copy) = snapshot((GEN_CAST, ("cut", job)))
     assert copy[0] is IMAGE
+
+
+@dataclass
+class Job:
+    number: int
+
+
+@pytest.mark.parametrize("unsendable", [Event(), "\ud800", {Event(): 1}], ids=["object", "text", "key"])
+def test_a_message_that_can_only_stay_on_its_node_keeps_its_objects(unsendable):
+    message = (GEN_CAST, ("run", Job(1), unsendable))
+    assert snapshot(message) is message
