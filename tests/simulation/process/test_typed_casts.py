@@ -206,3 +206,21 @@ async def test_max_mailbox_bounds_the_casts_that_wait(world, monkeypatch):
     (host,) = await world.cluster(1)
     await host.run(spawn, program)
     await world.until(lambda: len(done) == 30)
+
+
+@pytest.mark.parametrize("role", ["server", "pool", "entity"])
+@story
+async def test_a_full_server_refuses_a_call_although_casts_of_its_method_wait(world, role, monkeypatch):
+    async def program():
+        notes = {"server": Notes.at("notes"), "pool": Notes.at(NOTES), "entity": Diary.ref(1)}[role]
+        await notes.home()
+        for number in range(4):
+            cast_method(notes.concurrent, number, 1)
+        with pytest.raises(Refused, match="2 calls are running"):
+            await notes.concurrent(4)
+        await asyncio.sleep(3)
+
+    monkeypatch.setattr(method_calls, "MAX_RUNNING", 2)
+    (host,) = await world.cluster(1, serve)
+    await host.run(program)
+    assert sorted(done) == [0, 1, 2, 3]
