@@ -1,9 +1,12 @@
-"""Starts the tasks of concurrent calls, eagerly where that overtakes nothing.
+"""Starts the tasks of concurrent calls, eagerly if they queue together.
 
 An ordinary task begins in the next turn of the event loop, and the server waits for that. So each call would take a
 turn, and each answer a packet. But the turn also lets earlier causes take effect, such as the cancellation of another
 call, or an event that a handler has set. So only the first call of a *series* waits. The concurrent calls that are
 queued directly behind it begin at once. Any other message ends the series, and so does the cancellation of a call.
+
+What a call of a series schedules runs only after the series, and after the plain handlers directly behind it. The
+series can't end at such a call, because no event loop has a public way to tell whether a callback is due.
 """
 
 from __future__ import annotations
