@@ -216,6 +216,12 @@ async def test_all_that_can_be_called_before_anything_is_exported(epmd: Epmd, tm
             "barrel_p2p:lookup",
             "barrel_p2p_service_proxy:relay",
             "gen_server:cast",
+            "erlang:node",
+            "erlang:nodes",
+            "erlang:whereis",
+            "erlang:is_process_alive",
+            "Elixir.Process:alive?",
+            "barrel_p2p:active_view",
             # These refuse each pool, kind and topic that the program has not exported.
             "barrel_p2p_pool:call",
             "barrel_p2p_entity:call",

@@ -22,7 +22,9 @@ FILES: dict[str, dict[str, str]] = {
     "cluster/entities/test_reminders.py": {},
     "cluster/global_names/test_global.py": {"test_a_wrong_resolve_is_told_the_choices": "a function is accepted now"},
     "cluster/groups/test_groups.py": {},
-    "cluster/maps/test_maps.py": {},
+    "cluster/maps/test_maps.py": {
+        "test_a_lost_broadcast_is_made_good_by_anti_entropy": "reads an internal table, which is gone",
+    },
     "cluster/maps/test_maps_kept.py": {},
     "cluster/node/test_turns.py": {},
     "cluster/process/test_exiting_names.py": {},

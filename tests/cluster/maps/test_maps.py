@@ -188,11 +188,11 @@ async def test_a_lost_broadcast_is_made_good_by_anti_entropy(cluster: Cluster) -
     alice, bob = await cluster.neighbours("alice", "bob")
     m, other = (node.maps.open(NAME, anti_entropy_ms=200) for node in (alice, bob))
     tag = REPLICA
-    heard = bob.gossip._driver._handlers[tag]
-    bob.gossip._driver.handle(tag, None)  # whatever is broadcast passes bob by
+    heard = bob.gossip._driver._tags[tag]
+    bob.gossip._driver.forget(tag)  # whatever is broadcast passes bob by
     m[KEY] = 1
     await until(lambda: other.get(KEY) == 1, 5)
-    bob.gossip._driver.handle(tag, heard)
+    bob.gossip._driver.handle(tag, heard.handler, heard.policy)
 
 
 async def test_errors_come_before_any_change(cluster: Cluster) -> None:

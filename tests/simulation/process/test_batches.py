@@ -268,7 +268,7 @@ async def test_the_metrics_count_each_batch_once(world):
     assert (values["barrel_p2p_batch_size_count"], values["barrel_p2p_batch_size_sum"]) == (4, 11)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("timeout", [0.5, 2])
 @story
 async def test_a_pool_keeps_nine_tenths_of_its_goodput_at_twice_its_capacity(world, timeout):
