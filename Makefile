@@ -43,7 +43,7 @@ else
 	@echo "Left out: the slow tests, and those that need Elixir, PostgreSQL or another program. \`make test-all\` runs them."
 endif
 
-embeddings: extension $(VENV)/.embeddings  ## Serve a real model: a FastAPI front and two workers (ELIXIR=1 PORT=8000)
+embeddings: extension $(VENV)/.embeddings  ## Serve a real model: a FastAPI front and two workers (PORT=8000; ELIXIR=1 adds a call from Elixir)
 	@$(BIN)/python examples/embeddings/run.py $(if $(ELIXIR),--elixir) $(if $(PORT),--port $(PORT))
 
 setup: extension $(VENV)/.packages  ## Make .venv, with the extension and all tools of development

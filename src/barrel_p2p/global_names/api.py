@@ -194,7 +194,7 @@ class Global:
     ) -> AbstractAsyncContextManager[None]:
         """Hold a lock during a block (``global:trans``). The arguments and errors are those of ``set_lock``.
 
-        >>> async with node.global_.trans(("printer", self_pid())):
+        >>> async with node.global_.trans((Atom("printer"), uuid4())):
         ...     await print_page()
         """
         chosen = checked_nodes(nodes)
