@@ -22,6 +22,7 @@ from barrel_p2p import (
     receive,
     send,
 )
+from barrel_p2p.overlay.broadcast import TagPolicy
 from harness.cluster import Cluster, new_cluster
 from harness.waiting import until
 
@@ -57,7 +58,8 @@ def listen(nodes: list[Node], tag: str) -> dict[str, list[Any]]:
     """What each node gets of a tag, from now on."""
     got: dict[str, list[Any]] = {node.name: [] for node in nodes}
     for node in nodes:
-        node.gossip._driver.handle(tag, lambda payload, peer, name=node.name: got[name].append(payload))
+        policy = TagPolicy(is_idempotent=True)
+        node.gossip._driver.handle(tag, lambda payload, peer, name=node.name: got[name].append(payload), policy)
     return got
 
 
