@@ -61,7 +61,11 @@ class Writers:
 
     async def has(self, counts):
         """Return the reasons of the crashes that this node has heard of."""
-        await until(lambda: self.counts() == counts, f"the counts are {counts}")
+        try:
+            await until(lambda: self.counts() == counts, f"the counts are {counts}")
+        except AssertionError as error:
+            error.add_note(f"They are {self.counts()}.")
+            raise
         return self.reasons
 
 
