@@ -271,7 +271,7 @@ test-slow-cpu-bound: setup programs
 	$(PYTEST) -m "cpu_bound and slow" $(call workers,auto)
 
 test-slow-real-time: setup programs
-	$(PYTEST) -m "slow and not cpu_bound" $(call workers,6)
+	$(PYTEST) -m "slow and not cpu_bound" $(call workers,4)
 
 test-newest-erlang: setup newest
 	$(PYTEST_NEWEST_ERLANG) $(call workers,4)
