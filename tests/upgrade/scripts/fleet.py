@@ -76,7 +76,7 @@ class Fleet:
             @method(idempotent=True)  # since 0.9.0
             async def survive(self, victim): ...
 
-        await until(lambda: len(self.node.registry.lookup("work")) == 2)
+        await until(lambda: len(self.node.registry.lookup("work")) == 2, "both instances are known")
         pool = Interface.at(via("pool", "work"), timeout=PATIENCE)
         return await asyncio.gather(pool.survive(victim), pool.survive(victim))
 
