@@ -80,7 +80,7 @@ test-slow-path: setup programs  ## The tests of processes and calls with the fas
 test-newest: test-newest-erlang test-newest-python  ## Tests with the newest Erlang, Elixir and Python of conda-forge (needs micromamba)
 
 test-upgrade: releases erlang  ## Build the releases from the history; check their programs, their files and a rolling upgrade
-	@$(PYTEST_UPGRADE) $(call workers,6)
+	@$(PYTEST_UPGRADE) $(call workers,3)
 
 test-released: releases postgres  ## The last release's own tests of its public API, on today's code
 	@$(BIN)/python tests/upgrade/released.py $(call workers,4)
