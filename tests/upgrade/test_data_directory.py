@@ -14,6 +14,7 @@ from random import Random
 
 import pytest
 
+from barrel_p2p.auth.endorsement import MAX_LINKS
 from harness.storage.postgres import Postgres
 from harness.waiting import block_until
 from upgrade.releases import COMMITS, TODAY, V0_1_0_FIRST, built
@@ -107,8 +108,8 @@ def test_keys_pins_endorsements_and_the_certificate_stay(history, start, tmp_pat
     shop.stop()
     for commit in history:  # the warehouse misses these changes, so only the endorsements can convince it
         shop = start(built(commit))
-        shop.ask("rotate")
-        shop.ask("rotate")
+        for _ in range(MAX_LINKS // len(history)):  # as many as a peer may miss
+            shop.ask("rotate")
         identity = shop.ask("identity")
         shop.stop()
     assert len(identity["pins"]) == 2 and pinned["pins"][SHOP] != identity["key"]
