@@ -138,6 +138,7 @@ class Kernel:
             if isinstance(process, BoundedProcess) and process.admit is None:
                 process.admit = own_answers.admit
         self.listen_address = await self.carrier.start(self.runtime.creation, self.connections, self._make_channel)
+        self.runtime.cork = self.carrier.cork or self.runtime.cork
         keys = self.carrier.keys
         key = f"key {keys.fingerprint}" if keys is not None else self.options.proto_dist
         log.info("%s listens on %s:%d, %s", self.name, *self.listen_address, key)

@@ -273,7 +273,7 @@ class QuicTransport(Transport):
         """Flush when the receivers have run, so that their answers share a packet with the acknowledgement."""
         # Twin in Rust: `answer` in rust/src/py/fast/packets.rs. Change both.
         if self._messages_came and not resumed:
-            self.loop.call_soon(self._flush)
+            self.wake()
         else:
             self._flush()
         if self._messages_came:
@@ -289,6 +289,8 @@ class QuicTransport(Transport):
         """
         if at_once:
             self._flush()
+        elif self.cork.holds:
+            self.cork.flush_soon(self._flush)
         else:
             self.loop.call_soon(self._flush)
 

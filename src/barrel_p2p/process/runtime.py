@@ -33,6 +33,7 @@ from barrel_p2p.process.task import new_task
 from barrel_p2p.process.traced import Tracing
 from barrel_p2p.support.clock import Clock, LoopClock, precise_clock
 from barrel_p2p.support.clock import Timer as Handle
+from barrel_p2p.support.cork import Cork
 from barrel_p2p.support.once_log import OnceLog
 from barrel_p2p.support.reason_text import reason_text
 from barrel_p2p.support.shown import Shown
@@ -127,6 +128,8 @@ class Runtime(Signals):
         self.loop: Final = asyncio.get_running_loop()
         self.now: Final = precise_clock(self.loop)
         self.calendar: Clock = LoopClock(self.loop)  # the clock of ``own_timers``
+        #: Lets the replies of queued calls share packets. The node sets that of its transport.
+        self.cork = Cork(self.loop)
         self.deadlines: Final = Deadlines(self.loop)
         self.incidents: Final = Incidents(self.loop.time)
         #: The thread that runs the event loop.

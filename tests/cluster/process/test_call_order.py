@@ -1,14 +1,14 @@
-"""Concurrent calls keep their order with all else, whether or not Python can start their tasks eagerly."""
+"""Concurrent calls keep their order with all else, although their replies share packets."""
 
 import asyncio
 import sys
 from contextvars import ContextVar
+from math import inf
 
 import pytest
 
 from barrel_p2p import CallError, GenServer, method
-from barrel_p2p.process.process import REDUCTIONS
-from barrel_p2p.servers.call_tasks import HAS_EAGER_TASKS
+from barrel_p2p.support import cork
 from barrel_p2p.testing import LocalCluster
 
 pytestmark = pytest.mark.newest_python
@@ -20,6 +20,10 @@ class Runner(GenServer):
     @method(concurrent=True)
     async def beside(self, function, *arguments):
         return await function(*arguments)
+
+    @method(concurrent=True)
+    async def echo(self, number: int) -> int:
+        return number
 
     @method(max_concurrency=2)
     async def limited(self, function, *arguments):
@@ -117,7 +121,19 @@ async def test_a_call_that_a_handler_has_woken_goes_on_before_the_next_begins(cl
     assert log == ["entered", "next"]
 
 
-async def test_queued_calls_share_turns_of_the_event_loop_but_leave_some_to_others(cluster):
+async def test_a_task_that_a_call_has_started_runs_before_the_next_call(cluster):
+    tasks = []
+
+    async def begin(number):
+        log.append(number)
+        tasks.append(asyncio.create_task(log.note(-number)))
+
+    runner, log = await start(cluster)
+    await asyncio.gather(*(runner.beside(begin, number) for number in (1, 2, 3)), runner.beside(log.note, "last"))
+    assert log == [1, -1, 2, -2, 3, -3, "last"]
+
+
+async def test_each_queued_call_has_its_own_turn_of_the_event_loop(cluster):
     async def tick():
         while True:
             log.append(" ")
@@ -125,11 +141,57 @@ async def test_queued_calls_share_turns_of_the_event_loop_but_leave_some_to_othe
 
     runner, log = await start(cluster)
     ticking = asyncio.create_task(tick())
-    await asyncio.gather(*(runner.beside(log.note, "x") for _ in range(REDUCTIONS + 50)))
+    await asyncio.gather(*(runner.beside(log.note, "x") for _ in range(50)))
     ticking.cancel()
-    most_in_a_turn = max(map(len, "".join(log).split()))
-    assert (most_in_a_turn > 1) == HAS_EAGER_TASKS
-    assert most_in_a_turn <= REDUCTIONS + 2
+    assert "".join(log).split() == ["x"] * 50
+
+
+async def turns_with_replies(cluster, calls):
+    """In how many turns of the event loop the replies to a burst of remote calls arrive."""
+    turn = 0
+    turns = set()
+
+    async def tick():
+        nonlocal turn
+        while True:
+            turn += 1
+            await asyncio.sleep(0)
+
+    async def ask(number):
+        assert await runner.echo(number) == number
+        turns.add(turn)
+
+    worker = await cluster.node("worker")
+    pid = await Runner.start()
+    web = await cluster.node("web")
+    await web.connect(worker.name)
+    runner = Runner.at(pid, timeout=None)
+    ticking = asyncio.create_task(tick())
+    await asyncio.gather(*map(ask, range(calls)))
+    ticking.cancel()
+    return len(turns)
+
+
+@pytest.mark.usefixtures("carrier")
+async def test_the_replies_to_queued_calls_share_packets(cluster, monkeypatch):
+    monkeypatch.setattr(cork, "MAX_HOLD_S", inf)
+    assert await turns_with_replies(cluster, 30) < 10
+
+
+@pytest.mark.usefixtures("carrier")
+async def test_slow_calls_hold_no_reply_back(cluster, monkeypatch):
+    monkeypatch.setattr(cork, "MAX_HOLD_S", 0)
+    assert await turns_with_replies(cluster, 30) > 10
+
+
+async def test_a_hold_that_is_not_renewed_postpones_no_flush():
+    log = []
+    held = cork.Cork(asyncio.get_running_loop())
+    held.hold()
+    held.flush_soon(lambda: log.append("flush"))
+    await asyncio.sleep(0)
+    assert log == ["flush"]
+    assert not held.holds
 
 
 async def test_each_call_has_its_own_task_variables_and_timeouts(cluster):

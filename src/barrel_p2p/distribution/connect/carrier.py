@@ -36,6 +36,7 @@ from barrel_p2p.net.quic import QuicTransport
 from barrel_p2p.net.tcp import TcpTransport
 from barrel_p2p.net.transport import listen_ip
 from barrel_p2p.options import DEFAULT_COOKIE, Address, Options, Way
+from barrel_p2p.support.cork import Cork
 from barrel_p2p.term.node_name import has_ephemeral_name, host_of
 from barrel_p2p.term.types import Atom
 
@@ -90,6 +91,11 @@ class Carrier(ABC):
         """Shares the time of the event loop between peers and lengthy work. It exists once ``start`` was called."""
         assert self._transport is not None
         return self._transport.scheduler
+
+    @property
+    def cork(self) -> Cork | None:
+        """Postpones the flushes of the transport. A simulated carrier has none."""
+        return None if self._transport is None else self._transport.cork
 
     async def dial(self, attempt: Attempt) -> Dialing:
         """Connect to a node and begin the handshake. Raises NotConnected, or OSError if no socket can be opened."""
