@@ -11,6 +11,8 @@ import asyncio
 import logging
 from collections import defaultdict
 from functools import partial
+from inspect import getattr_static
+from types import MemberDescriptorType
 from typing import Any, Final
 
 from msgspec import Struct
@@ -70,7 +72,7 @@ class Isolation:
         A value that can't be sent is returned itself. A local entity may get it, and nobody would rebuild its objects.
         """
         if type(value) not in (tuple, list, dict):
-            return self.copy(value)
+            return self._copy_object(value)
         copy = self._copy_by_parts(value, _ENVELOPE_LEVELS)
         try:
             self._codec.encode(copy)
@@ -83,7 +85,7 @@ class Isolation:
         if kind in _LEAVES or kind is Pid:
             return value
         if kind not in (tuple, list, dict):
-            return self.copy(value)
+            return self._copy_object(value)
         if holds_only(value, _LEAVES):
             return kind(value)
         parts = value.values() if kind is dict else value
@@ -91,6 +93,13 @@ class Isolation:
             return self.copy(value)  # A refusal has another form as a part than as a whole value.
         copies = [self._copy_by_parts(part, levels - 1) for part in parts]
         return dict(zip(value, copies, strict=True)) if kind is dict else kind(copies)
+
+    def _copy_object(self, value: Any) -> Any:
+        """Only the codec knows how an object travels. So the copy gets the original's bytes back afterwards."""
+        copy = self.copy(value)
+        if type(copy) is dict:
+            _share_bytes(value, copy)
+        return copy
 
     def _with_classes(self, value: Any, copy: Any) -> Any:
         """Give the parts of a copy the classes of the original's named tuples and ``defaultdict``."""
@@ -111,6 +120,32 @@ class Isolation:
         if not holds_only(copy, _LEAVES):
             copy = plain(map(self._with_classes, value, copy))
         return value._make(copy) if plain is tuple and hasattr(value, "_make") else copy
+
+
+def _share_bytes(value: object, struct: dict[Any, Any]) -> None:
+    """Put the ``bytes`` in the fields of an object into its struct, and those of nested objects into theirs."""
+    pending = [(value, struct)]  # The codec takes deeper values than a recursion would.
+    while pending:
+        owner, fields = pending.pop()
+        for name, part in fields.items():
+            if type(name) is not Atom or type(part) not in (bytes, dict):
+                continue
+            original = _field_of(owner, name)
+            if type(part) is dict and original is not None:
+                pending.append((original, part))
+            elif type(original) is bytes and original == part:  # A class may send another value than it holds.
+                fields[name] = original
+
+
+def _field_of(owner: object, name: str) -> object:
+    """The value that an object stores under a name, or None. No property of the program runs."""
+    found = getattr_static(owner, name, None)
+    if type(found) is not MemberDescriptorType:
+        return found
+    try:
+        return found.__get__(owner)
+    except (AttributeError, TypeError):  # The slot is empty, or belongs to another class.
+        return None
 
 
 def _with_factory(value: dict[Any, Any], copy: dict[Any, Any]) -> dict[Any, Any]:

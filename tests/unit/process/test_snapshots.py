@@ -3,6 +3,7 @@
 from dataclasses import dataclass
 from threading import Event
 
+import msgspec
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -56,3 +57,33 @@ class Job:
 def test_a_message_that_can_only_stay_on_its_node_keeps_its_objects(unsendable):
     message = (GEN_CAST, ("run", Job(1), unsendable))
     assert snapshot(message) is message
+
+
+@dataclass
+class Tile:
+    image: object
+
+
+@dataclass(frozen=True, slots=True)
+class SlottedTile:
+    image: object
+
+
+class StructTile(msgspec.Struct):
+    image: object
+
+
+@pytest.mark.parametrize("kind", [Tile, SlottedTile, StructTile])
+def test_the_bytes_in_the_fields_of_an_object_are_shared(kind):
+    assert snapshot(kind(IMAGE))["image"] is IMAGE
+    _, (_, copy) = snapshot((GEN_CAST, ("cut", kind(kind(IMAGE)))))
+    assert copy["image"]["image"] is IMAGE
+
+
+def test_a_later_change_of_an_object_does_not_reach_the_copy():
+    tile = Tile(Tile(bytearray(IMAGE)))
+    sent = CODEC.encode(tile)
+    copy = snapshot(tile)
+    tile.image.image.clear()
+    tile.image = None
+    assert CODEC.encode(copy) == sent
