@@ -22,6 +22,7 @@ Kind = Literal["counter", "gauge", "histogram"]
 #: Upper bounds of the buckets. They cover times from a round trip on one host up to a timeout.
 MILLISECONDS: Final = (1.0, 2.0, 5.0, 10.0, 20.0, 50.0, 100.0, 200.0, 500.0, 1_000.0, 2_000.0, 5_000.0, 10_000.0)
 SECONDS: Final = tuple(bound / 1000 for bound in MILLISECONDS)
+_MAP_PREFIX: Final = "barrel_p2p_map_replica$"  # ``PREFIX`` of maps/map.py, which this layer can't import
 
 
 class Instrument(Struct, frozen=True, eq=False):
@@ -43,11 +44,17 @@ class Instrument(Struct, frozen=True, eq=False):
     bounds: tuple[float, ...] = ()
 
     def labels(self, values: Iterable[str]) -> dict[str, str]:
-        """The exported attributes of a series. Prometheus overwrites ``instance``, so ``table`` repeats its value."""
+        """The exported attributes of a series. Prometheus overwrites ``instance``, so ``table`` says the same."""
         labels = dict(zip(self.attributes, map(str, values), strict=True))
         if "instance" in labels:
-            labels["table"] = labels["instance"]
+            labels["table"] = _table_of(labels["instance"])
         return labels
+
+
+def _table_of(instance: str) -> str:
+    """A map has the name that its program gave it, unless that could merge its series with those of another table."""
+    name = instance.removeprefix(_MAP_PREFIX)
+    return instance if name.startswith("barrel_p2p_") else name
 
 
 def _counter(name: str, unit: str, text: str, *attributes: str) -> Instrument:
