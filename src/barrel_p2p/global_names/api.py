@@ -11,7 +11,7 @@ from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.global_names.core import AROUND_NAME, MAX_BYTES, is_storable
 from barrel_p2p.global_names.driver import GlobalDriver
 from barrel_p2p.global_names.events import SyncAsked
-from barrel_p2p.global_names.functions import ResolveFunction
+from barrel_p2p.global_names.functions import ResolveFunction, check_signature
 from barrel_p2p.global_names.members.names import MemberNames
 from barrel_p2p.global_names.members.table import Holder
 from barrel_p2p.global_names.user_locks import Transaction, UserLocks, check_lock, checked_nodes
@@ -65,7 +65,8 @@ class Global:
                 for. The name may still be registered later.
             EncodeError: The name is no Erlang term.
             NotSupported: With ``erlang_global``, an Erlang node runs an unknown version of ``global``.
-            TypeError: ``pid`` is no pid, or ``resolve`` is a function and the process is on another node.
+            TypeError: ``pid`` is no pid, ``resolve`` is a function and the process is on another node, or the function
+                can't take three arguments.
             ValueError: The name takes more than 64 KiB, or ``resolve`` is unknown.
         """
         return await self._register(name, pid, resolve, timeout, replace=False)
@@ -197,12 +198,16 @@ class Global:
         >>> async with node.global_.trans((Atom("printer"), uuid4())):
         ...     await print_page()
         """
+        if callable(nodes) and not isinstance(nodes, Iterable):
+            advice = "call it inside `async with node.global_.trans(lock):`"
+            raise TypeError(f"trans takes no function, unlike Erlang's global:trans: {advice}")
         chosen = checked_nodes(nodes)
         return Transaction(self._locks, lock, chosen, lambda: self.set_lock(lock, chosen, timeout=timeout))
 
 
 def _method(resolve: ResolveName | ResolveFunction) -> Any:
     if callable(resolve):
+        check_signature(resolve)
         return PYTHON_FUNCTION
     choices = ", ".join(map(repr, METHODS))
     if not isinstance(resolve, str):

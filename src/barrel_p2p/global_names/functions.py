@@ -16,6 +16,7 @@ from barrel_p2p.process.reasons import KILL
 from barrel_p2p.support.futures import set_result
 from barrel_p2p.support.shown import Shown
 from barrel_p2p.support.tables import remove_inner
+from barrel_p2p.term.hints import signature_of
 from barrel_p2p.term.keys import term_key
 from barrel_p2p.term.types import Pid
 
@@ -97,6 +98,19 @@ class Functions:
         winner.add_done_callback(lambda _: timer.cancel())
         runtime.watch(pid, lambda reason: set_result(winner, None))
         return winner
+
+
+def check_signature(function: ResolveFunction) -> None:
+    """Refuse a function that would fail at the first clash, when both processes would lose the name."""
+    try:
+        signature = signature_of(function, follow_wrapped=False)  # A decorator may change the arguments.
+    except (TypeError, ValueError):  # Some built-in functions have no signature.
+        return
+    try:
+        signature.bind("name", "pid", "other")
+    except TypeError as error:
+        text = f"the resolve function must take (name, pid, other), but this one can't: {error}. Change its parameters"
+        raise TypeError(text) from None
 
 
 async def _resolve_clash(registration: _Registration, other: Pid, winner: asyncio.Future[Pid | None]) -> None:

@@ -175,6 +175,8 @@ def check_lock(lock: object) -> None:
 def checked_nodes(nodes: Iterable[str] | None) -> list[Atom] | None:
     if isinstance(nodes, str):
         raise TypeError(f"nodes is a list of node names, such as [{nodes!r}]")
+    if nodes is not None and not isinstance(nodes, Iterable):
+        raise TypeError(f"nodes is a list of node names, or None for all nodes, not {nodes!r:.80}")
     return None if nodes is None else list(dict.fromkeys(map(validate_node_name, nodes)))
 
 

@@ -1,6 +1,7 @@
 """A function as ``resolve`` runs once for a clash, and all nodes agree afterwards."""
 
 import asyncio
+from functools import partial, wraps
 
 import pytest
 
@@ -47,3 +48,33 @@ async def test_a_function_for_a_process_of_another_node_is_refused(world):
     here, there = await world.cluster(2)
     with pytest.raises(TypeError, match="on its own node"):
         await here.run(here.node.global_.register_name, "boss", await there.run(spawn, idle), print)
+
+
+def takes_two(pid, other):
+    return pid
+
+
+async def takes_four(name, pid, other, rank):
+    return pid
+
+
+@pytest.mark.parametrize("register", ["register_name", "re_register_name"])
+@story
+async def test_a_function_that_cannot_take_the_arguments_is_refused_at_once(world, register):
+    host = await world.start("one")
+    pid = await host.run(spawn, idle)
+    for function in takes_two, takes_four, lambda name, pid, *, other: pid:
+        with pytest.raises(TypeError, match=r"must take \(name, pid, other\)"):
+            await host.run(getattr(host.node.global_, register), "boss", pid, function)
+    assert host.node.global_.registered_names() == []
+
+
+@story
+async def test_a_function_that_may_take_the_arguments_is_accepted(world):
+    @wraps(takes_two)
+    def without_name(name, pid, other):
+        return takes_two(pid, other)
+
+    host = await world.start("one")
+    for name, function in enumerate([without_name, partial(takes_four, rank=1), max]):  # ``max`` has no signature.
+        assert await host.run(host.node.global_.register_name, name, await host.run(spawn, idle), function)

@@ -121,3 +121,12 @@ async def test_wrong_arguments_are_refused(world):
     ]:
         with pytest.raises(error):
             await host.run(host.node.global_.set_lock, *arguments)
+
+
+@story
+async def test_the_arguments_of_otp_get_advice(world):
+    host = await world.start("one")
+    with pytest.raises(TypeError, match=r"takes no function.*async with node.global_.trans\(lock\)"):
+        host.node.global_.trans(("printer", 1), print)
+    with pytest.raises(TypeError, match=r"nodes is a list of node names.*not 3"):
+        await host.run(host.node.global_.set_lock, ("printer", 1), 3)
