@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from barrel_p2p import Atom, ConfigError, Node, Refused, RemoteError, global_
+from barrel_p2p import Atom, ConfigError, GenServer, Node, Refused, RemoteError, global_, method
 from harness.pools import POOL, Worker, fleet
 from harness.stories import story
 
@@ -45,6 +45,23 @@ async def test_timeouts_and_errors_are_those_of_entities(world):
     for wrong in (Worker, global_("work")):
         with pytest.raises(ConfigError, match="takes the name"):
             door.node.pools.export(wrong)
+
+
+class Greeter(GenServer):
+    @method
+    async def greet(self, name="you"):
+        return name
+
+
+@pytest.mark.parametrize("request_", [b"greet", (b"greet", b"secret"), (b"secret", 1)], ids=repr)
+@story
+async def test_a_binary_in_place_of_a_method_gets_advice(world, request_):
+    door, caller = await world.cluster(2)
+    await door.run(Greeter.start, name=POOL)
+    door.node.pools.export(POOL)
+    with pytest.raises(Refused, match=r"Greeter has no @method.*the caller must send .* as an atom") as refusal:
+        await ask(caller, door, b"work", request_)
+    assert "secret" not in str(refusal.value)
 
 
 def test_a_program_may_have_an_attribute_of_the_same_name():
