@@ -21,7 +21,6 @@ from barrel_p2p.process.call import call, cast
 from barrel_p2p.process.current import current
 from barrel_p2p.support.private_frames import private_frames
 from barrel_p2p.support.threads import make_way
-from barrel_p2p.support.traces import leave_trace
 from barrel_p2p.support.waiting import wait_until
 
 __all__ = ["Client", "client"]
@@ -41,7 +40,7 @@ def client(**options: Unpack[NodeOptions]) -> Client:
         cluster = barrel_p2p.sync.client(cookie="secret")
         total = cluster.call(("counter", "bob@127.0.0.1"), "total")
 
-    Its node starts with the context variables of this call. In async code, use ``barrel_p2p.client`` instead.
+    In async code, use ``barrel_p2p.client`` instead.
 
     Args:
         options: The options of ``barrel_p2p.client``.
@@ -70,11 +69,6 @@ class Client:
         # By OS process. A forked child keeps its parent's entry untouched, so that no finalizer of that node runs.
         # Changes of the dictionary are atomic. A lock could be held by another thread at the moment of a fork.
         self._threads: dict[int, _NodeThread] = {}
-        self._variables = self._start_variables()
-
-    def __getstate__(self) -> dict[str, Any]:
-        """Context variables can't be pickled, but an unused client can go to a worker process."""
-        return vars(self) | {"_variables": None}
 
     def __enter__(self) -> Self:
         return self
@@ -131,13 +125,6 @@ class Client:
         if (thread := self._threads.get(os.getpid())) is not None:
             thread.close()
 
-    def _start_variables(self) -> Context | None:
-        """Those of the code that makes the client. The first use would keep the variables of one request for all."""
-        variables = copy_context()
-        variables.run(current.set, None)
-        variables.run(leave_trace)
-        return variables
-
     def _new_node(self) -> Node:
         return AsyncClient(**self._options) if self._name is None else Node(self._name, **self._options)
 
@@ -145,8 +132,7 @@ class Client:
         process = os.getpid()
         thread = self._threads.get(process)
         if thread is None:
-            variables = Context() if self._variables is None else self._variables.copy()
-            new = _NodeThread(self._new_node, variables, on_end=lambda: self._threads.pop(process))
+            new = _NodeThread(self._new_node, on_end=lambda: self._threads.pop(process))
             thread = self._threads.setdefault(process, new)
             if thread is new:
                 new.begin()
@@ -176,9 +162,6 @@ class Client:
 class _AdapterClient(Client):
     """The client of ``contrib``. Its node hosts no entities, so it leaves the slots with states to the hosts."""
 
-    def _start_variables(self) -> None:
-        """A framework may make its adapter during a request, whose variables must end with it."""
-
     def _new_node(self) -> Node:
         node = super()._new_node()
         if node._slot is not None:
@@ -189,12 +172,11 @@ class _AdapterClient(Client):
 class _NodeThread(threading.Thread):
     """One run of a node, with its event loop. It is a daemon, so that the program can exit without ``close``."""
 
-    def __init__(self, new_node: Callable[[], Node], variables: Context, on_end: Callable[[], object]) -> None:
+    def __init__(self, new_node: Callable[[], Node], on_end: Callable[[], object]) -> None:
         super().__init__(name="barrel_p2p-client", daemon=True)
         #: All threads that wait for the start share its outcome.
         self.started: Future[Node] = Future()
         self._new_node = new_node
-        self._variables = variables
         self._on_end = on_end
         self._lock = threading.Lock()  # no work may reach the loop after the request to stop
         self._loop: asyncio.AbstractEventLoop | None = None  # while it takes work
@@ -209,7 +191,7 @@ class _NodeThread(threading.Thread):
 
     def run(self) -> None:
         try:
-            _in_os_thread(lambda: self._variables.run(asyncio.run, self._serve()))
+            _in_os_thread(lambda: Context().run(asyncio.run, self._serve()))
         except BaseException as error:
             self._end(error)
         else:

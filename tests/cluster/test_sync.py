@@ -3,14 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-import copy
 import subprocess
 import sys
 import threading
 from collections.abc import AsyncIterator
 from concurrent.futures import ThreadPoolExecutor
-from contextvars import ContextVar
-from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
@@ -29,7 +26,6 @@ from barrel_p2p import (
     receive,
     reply,
     self_pid,
-    sendable,
 )
 from barrel_p2p.node import client as client_module
 from barrel_p2p.testing import LocalCluster
@@ -38,16 +34,6 @@ from harness.async_tests import async_fixture
 from harness.waiting import LIMIT, until
 
 DESK = ("desk", "node1@127.0.0.1")
-currency: ContextVar[str] = ContextVar("currency", default="none")
-
-
-@sendable("Desk.Price")
-@dataclass
-class Price:
-    currency: str = ""
-
-    def __post_init__(self) -> None:
-        self.currency = currency.get()
 
 
 class Desk(GenServer):
@@ -145,24 +131,6 @@ async def test_a_coroutine_runs_as_a_process(options: dict[str, Any]) -> None:
                 waiting.result(LIMIT)
 
     await asyncio.to_thread(program)
-
-
-async def test_validators_get_the_variables_of_the_code_that_made_the_client(options: dict[str, Any]) -> None:
-    def program() -> None:
-        currency.set("of the program")
-        cluster = barrel_p2p.sync.client(**options)
-        currency.set("of the first request")
-        with cluster:
-            cluster.cast(DESK, Price())
-            (price,) = cluster.call(DESK, "notes", LIMIT)
-        assert price.currency == "of the program"
-
-    await asyncio.to_thread(program)
-
-
-def test_an_unused_client_can_be_copied_as_for_a_worker_process(tmp_path: Path) -> None:
-    with copy.deepcopy(barrel_p2p.sync.client(cookie=COOKIE, discovery_dir=tmp_path)) as cluster:
-        assert cluster.run(asyncio.sleep(0, "on")) == "on"
 
 
 @pytest.mark.parametrize("kind", [SystemExit, KeyboardInterrupt])
