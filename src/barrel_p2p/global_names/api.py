@@ -160,7 +160,8 @@ class Global:
     ) -> bool:
         """Lock a resource for the current process, until ``del_lock`` or its end (``global:set_lock``).
 
-        >>> await node.global_.set_lock(("printer", self_pid()))
+        >>> lock = (Atom("printer"), uuid4())
+        >>> await node.global_.set_lock(lock)
 
         Args:
             lock: ``(resource, requester)``, both any term. Callers with the same requester share the lock.
@@ -185,7 +186,7 @@ class Global:
     async def del_lock(self, lock: tuple[Any, Any], nodes: Iterable[str] | None = None) -> None:
         """Free a lock of the current process, by default on all its nodes (``global:del_lock``).
 
-        >>> await node.global_.del_lock(("printer", self_pid()))
+        >>> await node.global_.del_lock(lock)
         """
         check_lock(lock)
         await self._locks.wait(self._locks.release(lock, checked_nodes(nodes)))
@@ -193,7 +194,7 @@ class Global:
     def trans(
         self, lock: tuple[Any, Any], nodes: Iterable[str] | None = None, timeout: float | None = None
     ) -> AbstractAsyncContextManager[None]:
-        """Hold a lock during a block (``global:trans``). The arguments and errors are those of ``set_lock``.
+        """Hold a lock during a block (``global:trans``). It waits and fails as ``set_lock`` does without ``retries``.
 
         >>> async with node.global_.trans((Atom("printer"), uuid4())):
         ...     await print_page()

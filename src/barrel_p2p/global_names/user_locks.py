@@ -164,7 +164,7 @@ class Transaction(Struct, frozen=True):
 def check_lock(lock: object) -> None:
     """Refuse a lock that no node would ever grant."""
     if not isinstance(lock, tuple) or len(lock) != 2:
-        raise TypeError(f"a lock is a pair (resource, requester), such as ('printer', self_pid()), not {lock!r:.80}")
+        raise TypeError(f"a lock is a pair (resource, requester), such as ('printer', uuid4()), not {lock!r:.80}")
     size_within(lock, AROUND_NAME)
     if not is_storable(*lock):
         raise ValueError(f"a lock takes at most {MAX_BYTES} bytes")
