@@ -176,7 +176,7 @@ pubsub-million: setup  ## A million published messages to three hosts, of which 
 
 ##@ Benchmarks
 
-optimized: $(VENV)/.optimized  ## Build the extension as fast as that of a wheel, with a profile (some five minutes)
+optimized: $(VENV)/.optimized  ## Build the extension as fast as that of a wheel, with a profile (five to fifteen minutes)
 
 bench: optimized bench-rivals  ## Messages beside OTP, between machines (as root) and on loopback (some eight minutes); writes benchmarks/results
 	$(BIN)/python -m benchmarks messages
@@ -326,7 +326,7 @@ $(VENV)/.compiled: | $(VENV)/.test  # else all workers would compile the same te
 	@touch $@
 
 $(VENV)/.optimized: $(VENV)/.packages $(RUST) .ci/train.py
-	@echo "building the Rust extension with profile-guided optimization (some five minutes)"
+	@echo "building the Rust extension with profile-guided optimization (five to fifteen minutes)"
 	@rm -f $(VENV)/.built
 	@! command -v rustup > /dev/null || rustup -q component add llvm-tools
 	@$(BIN)/maturin develop --pgo --locked > $(VENV)/build.log 2>&1 || { cat $(VENV)/build.log; exit 1; }
