@@ -27,6 +27,7 @@ from barrel_p2p.net.connection import GAVE_WAY, STOPPING, CloseKind, CloseReason
 from barrel_p2p.net.quic_connection import REPORTS, QuicConnection
 from barrel_p2p.net.transport import NO_DESCRIPTOR, Transport, cannot_bind, listen_ip
 from barrel_p2p.support import fast
+from barrel_p2p.support.cork import Cork
 from barrel_p2p.support.futures import set_exception
 from barrel_p2p.support.platform.forks import keep_from_children, keep_loop_from_children
 from barrel_p2p.support.platform.readers import Readers
@@ -84,6 +85,7 @@ class QuicTransport(Transport):
             known = ", ".join(sorted(_native.QUIC_OPTIONS))
             raise ConfigError(f"unknown QUIC option {', '.join(sorted(unknown))}; known options: {known}")
         super().__init__(codec, exact_codec, busy_wait_us, log)
+        self.cork = Cork(self.loop)
         self._identity = {
             "certificate": certificate,
             "private_key": private_key,

@@ -2,6 +2,9 @@
 
 A transport flushes once in each turn. A server begins one concurrent call in each turn, so that whatever a call starts,
 wakes or cancels runs before the next one. Without the cork, each reply would therefore take a packet of its own.
+
+Only QUIC obeys the cork. If a later call blocks the event loop, its watcher thread sends what was held. TCP has no such
+thread.
 """
 
 from __future__ import annotations

@@ -2,12 +2,14 @@
 
 import asyncio
 import sys
-from contextvars import ContextVar
+import threading
+from contextvars import Context, ContextVar
 from math import inf
 
 import pytest
 
-from barrel_p2p import CallError, GenServer, method
+from barrel_p2p import CallError, GenServer, Node, method
+from barrel_p2p.process.current import current_process
 from barrel_p2p.support import cork
 from barrel_p2p.testing import LocalCluster
 
@@ -24,6 +26,10 @@ class Runner(GenServer):
     @method(concurrent=True)
     async def echo(self, number: int) -> int:
         return number
+
+    @method
+    async def block(self) -> bool:
+        return self.released.wait(30)
 
     @method(max_concurrency=2)
     async def limited(self, function, *arguments):
@@ -172,16 +178,41 @@ async def turns_with_replies(cluster, calls):
     return len(turns)
 
 
-@pytest.mark.usefixtures("carrier")
 async def test_the_replies_to_queued_calls_share_packets(cluster, monkeypatch):
     monkeypatch.setattr(cork, "MAX_HOLD_S", inf)
     assert await turns_with_replies(cluster, 30) < 10
 
 
-@pytest.mark.usefixtures("carrier")
 async def test_slow_calls_hold_no_reply_back(cluster, monkeypatch):
     monkeypatch.setattr(cork, "MAX_HOLD_S", 0)
     assert await turns_with_replies(cluster, 30) > 10
+
+
+@pytest.mark.usefixtures("carrier")
+async def test_a_handler_that_blocks_the_event_loop_holds_no_earlier_reply_back(cluster):
+    class Blocking(Runner):
+        released = threading.Event()
+
+    async def ask():
+        async with Node("web@127.0.0.1", **cluster.options("web")) as web:
+            await web.connect(worker.name)
+            runner = Runner.at(pid, timeout=None)
+            replies = [asyncio.create_task(runner.echo(number)) for number in range(6)]
+            blocking = asyncio.create_task(runner.block())
+            await replies[0]
+            Blocking.released.set()
+            await asyncio.gather(*replies)
+            return await blocking
+
+    worker = await cluster.node("worker")
+    pid = await Blocking.start()
+    assert await asyncio.to_thread(Context().run, asyncio.run, ask())
+
+
+async def test_local_calls_hold_no_message_back(cluster):
+    runner, _ = await start(cluster)
+    await asyncio.gather(*map(runner.echo, range(5)))
+    assert not current_process().runtime.cork.holds
 
 
 async def test_a_hold_that_is_not_renewed_postpones_no_flush():

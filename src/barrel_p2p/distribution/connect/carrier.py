@@ -53,10 +53,12 @@ class Carrier(ABC):
         former_addresses: Where nodes listened once. Over QUIC they are tried in place of a guessed port.
         is_client: The role that this node announces.
         slot: The slot of this node, which knows the other workers and their ports.
+        cork: Postpones the flushes of a QUIC transport, once ``start`` was called.
     """
 
     migrates: ClassVar[bool] = False  # its connections can move to another address
     slot: Slot | None = None
+    cork: Cork | None = None
     _dialing: ClassVar[type[Dialing]]
     _accepting: ClassVar[type[Accepting]]
     _transport: QuicTransport | TcpTransport | None
@@ -91,11 +93,6 @@ class Carrier(ABC):
         """Shares the time of the event loop between peers and lengthy work. It exists once ``start`` was called."""
         assert self._transport is not None
         return self._transport.scheduler
-
-    @property
-    def cork(self) -> Cork | None:
-        """Postpones the flushes of the transport. A simulated carrier has none."""
-        return None if self._transport is None else self._transport.cork
 
     async def dial(self, attempt: Attempt) -> Dialing:
         """Connect to a node and begin the handshake. Raises NotConnected, or OSError if no socket can be opened."""

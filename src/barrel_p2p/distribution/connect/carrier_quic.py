@@ -90,6 +90,7 @@ class QuicCarrier(Carrier):
             busy_wait_us=options.busy_wait_us,
             congestion_control=CONTROLLERS[options.congestion_control],
         )
+        self.cork = self._transport.cork
         address = await self._transport.listen(await self._listen_host(), options.listen_port)
         self._discovery.publish(self._name, address)
         self._published = address
