@@ -1,10 +1,11 @@
-"""What an Erlang developer meets first: familiar functions, names with IPv6, and a killed Python node."""
+"""What an Erlang developer meets first: familiar functions, names with IPv6, and a killed node."""
 
 import asyncio
 import signal
 
 import pytest
 
+from barrel_p2p import Atom
 from barrel_p2p.membership import erlang_disconnects
 from harness.distribution.tcp_peer import tcp_node
 from harness.erlang.nodes import Epmd, Erlang
@@ -42,12 +43,16 @@ async def test_nodes_with_ipv6_addresses_in_their_names_dial_each_other(tmp_path
     ("close_kind", "is_silent", "stays"),
     [("unreachable", True, False), ("unreachable", False, True), ("timeout", True, True)],
 )
-async def test_erlang_drops_only_a_silent_node_whose_port_is_closed(net, monkeypatch, close_kind, is_silent, stays):
+@pytest.mark.parametrize("language", ["python", "erlang"])
+async def test_erlang_drops_only_a_silent_node_whose_port_is_closed(
+    net, monkeypatch, language, close_kind, is_silent, stays
+):
     """TCP tells Erlang of a kill. So the member is frozen instead, and the test reports the end of its channel."""
     monkeypatch.setattr(erlang_disconnects, "PROBE_MS", 50 if is_silent else 9000)
-    erlang, member = await net.erlang("erl", "-connect_all", "false"), await net.member("member")
+    erlang = await net.erlang("erl", "-connect_all", "false")
+    member = await (net.member("member") if language == "python" else net.erlang("member", "-connect_all", "false"))
     node = await net.python(published=False)
-    assert await node.rpc(erlang.name, "net_adm", "ping", [member.name]) == "pong"
+    assert await node.rpc(erlang.name, "net_adm", "ping", [Atom(member.name)]) == "pong"
     await node.connect(member.name)
     channel = kernel_of(node).channels[member.name]
     node.disconnect(member.name)

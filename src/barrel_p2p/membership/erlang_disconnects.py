@@ -1,4 +1,4 @@
-"""Makes nodes of the Erlang library disconnect a Python node that was killed.
+"""Makes nodes of the Erlang library disconnect a node that was killed, whether it ran Python or Erlang.
 
 They ignore a closed port, so ``global:trans`` and other calls of all their ``nodes()`` would wait for minutes.
 
@@ -37,7 +37,7 @@ class ErlangDisconnects(PeerListener, NodeService):
         await cancel_and_wait(*self._tasks)
 
     def peer_down(self, channel: Channel, reason: DownReason, *, lost: bool) -> None:
-        if self._is_stopped or not channel.is_python or channel.close_kind != "unreachable":
+        if self._is_stopped or channel.close_kind != "unreachable":
             return
         for other in self._context.channels.values():
             if not other.is_python and not other.is_c_node:
