@@ -39,7 +39,7 @@ ifdef ONLY
 	@echo "Left out: other features, and tests that lack a program. \`make test-all\` runs them."
 else
 	@$(MAKE) $(BESIDE) test-rust $(VENV)/.compiled erlang-if-root
-	$(PYTEST_QUICK) $(call workers,3)
+	$(PYTEST_QUICK) $(call workers,4)
 	@echo "Left out: the slow tests, and those that need Elixir, PostgreSQL or another program. \`make test-all\` runs them."
 endif
 
@@ -72,7 +72,7 @@ help-all:  ## List all targets: more tests, simulations, benchmarks and releases
 test-all: test test-slow  ## `make test`, and then the slow tests. As root, it installs their programs
 
 test-quick: setup  ## Only the Python tests of `make test`
-	@$(PYTEST_QUICK) $(call workers,3)
+	@$(PYTEST_QUICK) $(call workers,4)
 
 test-slow-path: setup programs  ## The tests of processes and calls with the fast path off, so that its twins in Python do all the work
 	@$(PYTEST_SLOW_PATH) $(call workers,6)
@@ -268,6 +268,7 @@ build-rust-tests: extension
 test-slow: test-slow-cpu-bound test-slow-real-time
 
 test-slow-cpu-bound: setup programs
+	$(CARGO_TEST) -- --ignored
 	$(PYTEST) -m "cpu_bound and slow" $(call workers,auto)
 
 test-slow-real-time: setup programs

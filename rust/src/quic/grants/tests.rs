@@ -236,6 +236,7 @@ impl World {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_stream_that_is_read_gets_all_its_bytes_whatever_the_others_do() {
     for seed in 0..SEEDS {
         let mut world = World::after_random_use(seed);
@@ -252,6 +253,7 @@ fn a_stream_that_is_read_gets_all_its_bytes_whatever_the_others_do() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_writer_gets_a_whole_window_ahead_unless_unread_bytes_fill_the_budget() {
     for seed in 0..SEEDS {
         let mut world = World::after_random_use(seed);
@@ -272,6 +274,7 @@ fn a_writer_gets_a_whole_window_ahead_unless_unread_bytes_fill_the_budget() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_budget_is_whole_once_all_streams_are_read_or_closed() {
     for seed in 0..SEEDS {
         let mut world = World::after_random_use(seed);
