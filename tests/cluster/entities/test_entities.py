@@ -258,7 +258,8 @@ async def test_a_live_entity_gives_the_collector_less_than_twice_the_objects_of_
     async def objects_of(start):
         gc.collect()
         before = len(gc.get_objects())
-        await asyncio.gather(*map(start, range(500)))
+        for key in range(500):  # A burst of calls would queue, and its throttle keeps some of them for a while.
+            await start(key)
         await asyncio.sleep(0)
         gc.collect()
         return len(gc.get_objects()) - before
