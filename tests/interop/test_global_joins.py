@@ -17,6 +17,20 @@ pytestmark = [pytest.mark.newest_erlang, pytest.mark.slow]
 
 X = Atom("x")
 KNOWN = "gen_server:call(global_name_server, get_known)"
+# The table in which the Erlang library notes the channels that it will close. It is public there too.
+NOTE_CHANNELS = """Shell = self(), spawn(fun() ->
+    ets:new(barrel_p2p_dist_gc_ages, [named_table, public]),
+    register(barrel_p2p_dist_gc, self()),
+    net_kernel:monitor_nodes(true),
+    Shell ! noting,
+    (fun Loop() ->
+        receive
+            {nodeup, Node} -> ets:insert(barrel_p2p_dist_gc_ages, {Node, 0});
+            {system, From, get_state} -> gen:reply(From, {ok, none})
+        end,
+        Loop()
+    end)()
+end), receive noting -> ok end.""".replace("\n", " ")
 
 
 @pytest.fixture(autouse=True)
@@ -159,6 +173,22 @@ async def test_the_tables_agree_after_a_lost_channel_and_after_restarts(net):
     await theirs[1].ask(f"yes = global:register_name(y, self()), pong = net_adm:ping('{theirs[0].name}').")
     await until(lambda: all(each.global_.whereis_name(Atom("y")) for each in ours))
     await all_show(ours, theirs, pid)
+
+
+@pytest.mark.parametrize("meet_first", [True, False])
+async def test_the_channels_between_erlang_nodes_are_exempt_from_their_sweep(net, meet_first):
+    first, second = theirs = [await net.erlang("erl0"), await net.erlang("erl1")]
+    node = await member(net, "py")
+    for erlang in theirs:
+        await erlang.ask(NOTE_CHANNELS)
+        await node.connect(erlang.name)
+    if not meet_first:
+        await node.global_.sync()
+    await second.ask(f"pong = net_adm:ping('{first.name}'), global:sync().")
+    await node.global_.sync()
+    for erlang in theirs:
+        await erlang.ask("sys:get_state(barrel_p2p_dist_gc).")
+        await until_erlang(erlang, f"ets:tab2list(barrel_p2p_dist_gc_ages) =:= [{{'{node.name}', 0}}]")
 
 
 async def test_a_node_without_connect_all_is_left_out(net, caplog):

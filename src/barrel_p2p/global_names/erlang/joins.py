@@ -25,6 +25,7 @@ from typing import Any, Final
 from barrel_p2p.global_names import wire
 from barrel_p2p.global_names.core import Core, Entry
 from barrel_p2p.global_names.coroutines import TIMEOUT, Answers, Receive, Task, sleep
+from barrel_p2p.global_names.erlang.channels import keep_connected
 from barrel_p2p.global_names.erlang.holders import displace, withdraw
 from barrel_p2p.global_names.erlang.internals import INFO, PYTHON_VERSION, TABLE, Row, server_state, table_rows
 from barrel_p2p.global_names.events import Connect, Done, Resolve
@@ -173,6 +174,7 @@ class Joins:
         for node, rows in tables.items():
             await self._give_names(node, rows)
         core.release(lock, held)
+        await keep_connected(core)
         for node in tables.keys() & self._attempt.keys():
             self._end_join(node)
 
