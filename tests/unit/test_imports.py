@@ -12,10 +12,10 @@ from types import ModuleType
 import pytest
 
 import barrel_p2p
-from barrel_p2p import testing
+from barrel_p2p import storage, testing
 
 
-@pytest.mark.parametrize("package", [barrel_p2p, testing], ids=lambda package: package.__name__)
+@pytest.mark.parametrize("package", [barrel_p2p, storage, testing], ids=lambda package: package.__name__)
 def test_editors_see_the_names_that_programs_get(package: ModuleType) -> None:
     stub = ast.parse(Path(str(package.__file__)).with_suffix(".pyi").read_text())
     homes = {name.name: node.module for node in stub.body if isinstance(node, ast.ImportFrom) for name in node.names}
@@ -43,7 +43,7 @@ def test_a_name_that_does_not_exist_is_an_error() -> None:
         ("from barrel_p2p import GenServer, Supervisor, call", {"cryptography", "sqlite3", "barrel_p2p.net.quic"}),
         (
             "from barrel_p2p import Node",
-            {"cryptography.x509", "importlib.metadata", "multiprocessing", "starlette"},
+            {"barrel_p2p.storage.postgres", "cryptography.x509", "importlib.metadata", "multiprocessing", "starlette"},
         ),
     ],
 )

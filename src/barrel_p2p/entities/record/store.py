@@ -10,6 +10,7 @@ from functools import partial
 from math import inf
 from typing import Any, Final
 
+from barrel_p2p import storage
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.entities.keys import describe, ledger_kind, probe_row
 from barrel_p2p.entities.options import KindOptions
@@ -21,7 +22,6 @@ from barrel_p2p.storage.contract import Store, unavailable
 from barrel_p2p.storage.due import DueIndex
 from barrel_p2p.storage.embedded.due import ReplicaIndexes
 from barrel_p2p.storage.embedded.kind import KindStore
-from barrel_p2p.storage.postgres import PostgresStore
 from barrel_p2p.storage.service import Stores, mark, refuse_marked
 from barrel_p2p.support.once_log import OnceLog
 from barrel_p2p.support.tasks import Tasks
@@ -81,7 +81,7 @@ class StateStore:
         self.layout.on_records.append(settings_changed)
         self.index: DueIndex | None = None
         self.due_changed: Callable[[bytes, int | None], None] = lambda row, due_ms: None
-        if isinstance(store, PostgresStore):
+        if store is not None and isinstance(store, storage.PostgresStore):
             self.index = store.due_index()
             self._tasks.start(self._collect(store))
         if store is None:
@@ -115,7 +115,7 @@ class StateStore:
             await mark(self.context.disk, self.kind, check.identity)
         self._is_in_use = True
 
-    async def _collect(self, store: PostgresStore) -> None:
+    async def _collect(self, store: storage.PostgresStore) -> None:
         """Remove the rows of deleted keys. The row of the probe stays, as the evidence that the kind is in use here."""
         await self.context.sleep(FIRST_COLLECTION_S)
         while True:
