@@ -23,13 +23,9 @@ WATCH_S: Final = 2.0
 
 
 class Record:
-    """The file of one run: ``results/NAME.json``, or ``path``. Create it before the run starts any program.
+    """The file of one run: ``results/NAME.json``, or ``path``. Create it before the run starts any program."""
 
-    A run that only counts, and so is not timed, may share its machine.
-    """
-
-    def __init__(self, name: str, path: Path | None, *, full_size: bool, is_timed: bool = True) -> None:
-        self._is_timed = is_timed
+    def __init__(self, name: str, path: Path | None, *, full_size: bool) -> None:
         self.path = path or RESULTS / f"{name}.json"
         if not full_size and self.path.resolve().parent == RESULTS:
             self.path = LOCAL / self.path.name
@@ -38,7 +34,7 @@ class Record:
 
     def check(self) -> None:
         """Call it between the rounds of a long run. One refusal holds for the whole run."""
-        self.path = destination(self.path, is_timed=self._is_timed)
+        self.path = destination(self.path)
 
     def write(self, figures: dict[str, Any], *, part: str | None = None) -> None:
         """Write the figures with their conditions. A ``part`` replaces only its own entry in the file."""
@@ -55,9 +51,9 @@ def has_defaults(parser: argparse.ArgumentParser, options: argparse.Namespace, *
     return all(value == parser.get_default(name) for name, value in vars(options).items() if name not in ("json", *but))
 
 
-def destination(path: Path, *, is_timed: bool = True) -> Path:
+def destination(path: Path) -> Path:
     """Where figures for this path may be written. Ask before and after a run, while none of its programs is up."""
-    if path.resolve().parent != RESULTS or not (why := objection(commit(), busy_cores() if is_timed else 0.0)):
+    if path.resolve().parent != RESULTS or not (why := objection(commit(), busy_cores())):
         return path
     LOCAL.mkdir(exist_ok=True)
     print(f"refusing to write results/{path.name}: {why}. The figures go into results/local/.", flush=True)
