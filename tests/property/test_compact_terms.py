@@ -8,7 +8,7 @@ from datetime import UTC, date, datetime, timedelta, timezone, tzinfo
 from decimal import Decimal
 from random import Random
 from uuid import UUID
-from zoneinfo import ZoneInfo
+from zoneinfo import ZoneInfo, reset_tzpath
 
 import pytest
 from hypothesis import given
@@ -150,6 +150,18 @@ def test_a_zone_with_other_rules_arrives_as_its_struct_does(name, standard_s):
     arrived = CODEC.decode_payload(enclosed(term))
     assert described(arrived, {}) == described(CODEC.decode(ordinary), {})
     assert CODEC.encode(arrived) == ordinary
+
+
+@pytest.mark.parametrize(("name", "content"), [("Zone-was-lost", None), ("Zone-is-short", b"TZif2" + bytes(25))])
+def test_a_zone_whose_file_is_unreadable_arrives_as_its_offset(name, content, tmp_path, monkeypatch, request):
+    moment = NOON.replace(tzinfo=BERLIN)
+    data, _ = CODEC.encode_payload([moment] * 2)
+    if content is not None:
+        (tmp_path / name).write_bytes(content)
+    monkeypatch.setattr(times, "_names", lambda: {name})
+    request.addfinalizer(reset_tzpath)
+    reset_tzpath([tmp_path])
+    assert CODEC.decode_payload(data.replace(b"Europe/Berlin", name.encode())) == [moment] * 2
 
 
 def test_what_exceeds_the_tables_stays_ordinary(release):

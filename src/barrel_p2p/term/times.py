@@ -224,7 +224,7 @@ def _names() -> frozenset[str]:
 def _load(name: str) -> tzinfo | None:
     try:
         return zoneinfo.ZoneInfo(name)
-    except (ValueError, OSError):  # another file of the same folder
+    except Exception:  # The file is gone, damaged or no zone, and ``zoneinfo`` has no common error for that.
         return None
 
 
