@@ -43,8 +43,8 @@ class ErlangContacts(NodeService):
         others = self._other_members(node)
         if others and isinstance(connected, list) and not any(other in connected for other in others):
             text = (
-                "the Erlang node %s isn't connected to any other Erlang member, so they split when the Python nodes "
-                "stop. Add an Erlang node, such as %s, to its contact_nodes"
+                "the Erlang node %s isn't connected to any other Erlang member, so they share no global names, and "
+                "split when the Python nodes stop. Add an Erlang node, such as %s, to its contact_nodes"
             )
             self._once.warning(text, node, others[0], extra={"peer": node})
 
