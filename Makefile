@@ -131,7 +131,7 @@ sim-long: setup  ## The long forms, for a release: 200 whole nodes, a day beside
 	$(BIN)/barrel sim tests/simulation/overlay/malicious_day.toml
 	TEST_NODES=100 TEST_SEEDS=200 $(PYTEST) -n auto tests/simulation/membership/test_distant_nodes.py tests/simulation/global_names/test_global_names.py
 
-sim-seeds: setup  ## All seeds of the random stories, of which CI runs only the first (some three minutes of CPU time)
+sim-seeds: setup  ## All seeds of the random stories, of which CI runs only the first (some fifteen minutes of CPU time)
 	TEST_SEEDS=release $(PYTEST) -n auto $$(grep -rl --include='test_*.py' for_release= tests)
 
 sim-sick: setup  ## Each feature beside a sick node, and after random faults (SEEDS=200: some twenty minutes of CPU time)

@@ -203,6 +203,7 @@ def test_a_zone_costs_calls_in_python_only_once():
         moments = [NOON.replace(month=month, tzinfo=BERLIN) for month in (1, 7)] * count
         return work_of(lambda: CODEC.decode_payload(CODEC.encode_payload(moments)[0])).calls
 
+    calls(1)  # The first zone of an OS process also lists the files of all zones.
     assert calls(100) < calls(1) + 100
 
 
