@@ -258,9 +258,13 @@ def idle(document: Document) -> str:
         "messages_s": "messages per second",
         "kb_s": "traffic, kB/s",
         "heartbeats_kb_s": "of which heartbeats",
+        "cpu_percent": "CPU time, % of a core",
     }
     lines = [[show(row[column]) for column in columns] for row in document["rows"]]
-    about = "Each figure is for one simulated node, shortly after all have joined. The traffic doesn't include QUIC."
+    about = (
+        "Each figure is for one simulated node, shortly after all have joined. "
+        "The figures don't include QUIC, system calls or garbage collection."
+    )
     return f"{markdown(list(columns.values()), lines)}\n\n{about}"
 
 
