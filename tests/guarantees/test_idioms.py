@@ -129,6 +129,7 @@ async def play(place, ways):
             await until(lambda: runs[-1].objects)
             if way != ways[-1]:
                 await await_end(place, runs[-1], calling)
+        await asyncio.sleep(0)  # The code may have begun in this very turn, and enters its ``try`` in the next.
         await host.stop()
         runs.append(Run(""))  # A program would end here, and its remaining tasks with it.
 
