@@ -23,6 +23,7 @@ import pytest
 
 from barrel_p2p import client
 from harness import needs
+from harness.os_process import wait_until_frozen
 from harness.paths import ROOT
 from harness.waiting import block_until
 
@@ -168,6 +169,7 @@ def test_the_chat_goes_on_in_a_browser_while_the_node_of_its_room_is_killed(prog
         expect(ann.locator("#online")).to_have_text("ann, ben")
 
         programs.running[home].send_signal(signal.SIGSTOP)  # so that a call is under way when the node dies
+        wait_until_frozen(programs.running[home].pid)
         say(ben, "still there?")
         programs.kill(home)
         for page in (ann, ben):

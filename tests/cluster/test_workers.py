@@ -17,6 +17,7 @@ from itertools import count
 
 import pytest
 
+from harness.os_process import wait_until_frozen
 from harness.paths import ROOT
 from harness.waiting import block_until
 
@@ -117,6 +118,7 @@ class Shop:
     def kill_worker(self, pid):
         """Pause the server meanwhile. If its ping met the dying worker, uvicorn would wait for its whole timeout."""
         self.server.send_signal(signal.SIGSTOP)
+        wait_until_frozen(self.server.pid)
         self.add()  # gives the worker the time to answer a ping that is under way
         with open(os.pidfd_open(pid), "rb") as end:
             os.kill(pid, signal.SIGKILL)

@@ -18,7 +18,7 @@ from contextlib import nullcontext, suppress
 from pathlib import Path
 from typing import Any, Self
 
-from harness.waiting import Stuck
+from harness.waiting import Stuck, block_until
 
 if sys.platform == "win32":
     processes = multiprocessing.get_context("spawn")
@@ -26,6 +26,20 @@ else:
     # The fork server imports what a node needs. The imports take most of a node's start.
     processes = multiprocessing.get_context("forkserver")
     processes.set_forkserver_preload(["barrel_p2p.node.node", "barrel_p2p.distribution.connect.carrier_quic"])
+
+
+def state_and_parent(task: Path) -> list[str]:
+    """Of a process or a thread in /proc. One that is gone counts as a zombie."""
+    try:
+        return (task / "stat").read_text().rpartition(")")[2].split()[:2]
+    except OSError:
+        return ["Z", ""]
+
+
+def wait_until_frozen(pid: int) -> None:
+    """Linux gives SIGSTOP to one thread. Until that one gets a core, the others still answer messages."""
+    threads = Path(f"/proc/{pid}/task")
+    block_until(lambda: all(state_and_parent(thread)[0] in "TZ" for thread in threads.glob("*")))
 
 
 class Command:
@@ -91,6 +105,8 @@ class Command:
 
     def signal(self, number: signal.Signals) -> None:
         self.process.send_signal(number)
+        if number.name == "SIGSTOP":  # Windows lacks it
+            wait_until_frozen(self.process.pid)
 
     def stop(self) -> None:
         """Stop it gracefully, by ending its input."""
@@ -137,6 +153,8 @@ class Fork:
 
     def signal(self, number: signal.Signals) -> None:
         os.kill(self._process.pid, number)
+        if number == signal.SIGSTOP:
+            wait_until_frozen(self._process.pid)
         if number == signal.SIGKILL:
             self._process.join()  # it holds its port and its data directory until the kernel has ended it
 

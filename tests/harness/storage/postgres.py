@@ -23,6 +23,7 @@ from typing import Self
 
 from harness import needs
 from harness.net.ports import reserve_port
+from harness.os_process import state_and_parent
 from harness.waiting import block_until
 
 if sys.platform != "win32":
@@ -125,10 +126,10 @@ class Postgres:
         pid = self._process.pid
         os.kill(pid, signal.SIGSTOP)  # so that it starts no more children
         os.waitid(os.P_PID, pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT)
-        children = [int(path.name) for path in Path("/proc").glob("[0-9]*") if _status(path.name)[1] == str(pid)]
+        children = [path for path in Path("/proc").glob("[0-9]*") if state_and_parent(path)[1] == str(pid)]
         for child in children:
-            os.kill(child, signal.SIGKILL)
-        block_until(lambda: all(_status(str(child))[0] == "Z" for child in children), LIMIT)
+            os.kill(int(child.name), signal.SIGKILL)
+        block_until(lambda: all(state_and_parent(child)[0] == "Z" for child in children), LIMIT)
         self._end(signal.SIGKILL)
 
     @contextlib.contextmanager
@@ -205,11 +206,3 @@ def _run(command: list[str]) -> str:
     done = subprocess.run(command, capture_output=True, text=True, cwd="/", timeout=LIMIT)
     assert done.returncode == 0, done.stderr
     return done.stdout.strip()
-
-
-def _status(pid: str) -> list[str]:
-    """The state and the parent of a process. A process that is gone counts as a zombie."""
-    try:
-        return Path("/proc", pid, "stat").read_text().rpartition(")")[2].split()[:2]
-    except OSError:
-        return ["Z", ""]
