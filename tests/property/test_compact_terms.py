@@ -1,6 +1,8 @@
 """A compact payload means the same as its ordinary term, and meets the same bounds."""
 
 import socket
+import subprocess
+import sys
 import threading
 from contextlib import closing
 from dataclasses import make_dataclass
@@ -16,6 +18,7 @@ from hypothesis import strategies as st
 
 from barrel_p2p import Atom, DecodeError, EncodeError, MessageTooLarge, sendable
 from barrel_p2p._native import Backlog, DistStream
+from barrel_p2p.net.inbox import MANY_TERMS
 from barrel_p2p.term import times
 from barrel_p2p.term.annotations import converter_for
 from barrel_p2p.term.codec import Codec
@@ -162,6 +165,24 @@ def test_a_zone_whose_file_is_unreadable_arrives_as_its_offset(name, content, tm
     request.addfinalizer(reset_tzpath)
     reset_tzpath([tmp_path])
     assert CODEC.decode_payload(data.replace(b"Europe/Berlin", name.encode())) == [moment] * 2
+
+
+MOCKED_ZONES = """
+import datetime, unittest.mock, {imported}
+moments = [datetime.datetime(2026, 7, 1, tzinfo=zoneinfo.ZoneInfo("Europe/Berlin"))] * 2
+with unittest.mock.patch("zoneinfo.ZoneInfo", autospec={autospec}):
+    from barrel_p2p.term.codec import Codec
+    codec = Codec(exact_empty_str=True).with_compact_payloads()
+    assert codec.decode_payload(codec.encode_payload(moments)[0]) == moments
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("autospec", [None, True])
+@pytest.mark.parametrize("imported", ["zoneinfo", "zoneinfo, barrel_p2p.node.node"])
+def test_datetimes_travel_while_a_program_mocks_their_zones(imported, autospec):
+    program = MOCKED_ZONES.format(imported=imported, autospec=autospec)
+    subprocess.run([sys.executable, "-c", program], check=True, timeout=60)
 
 
 def test_what_exceeds_the_tables_stays_ordinary(release):
@@ -332,5 +353,5 @@ def test_a_turn_of_the_loop_decodes_by_the_ordinary_size(has_header):
 
 
 def test_a_thread_decodes_many_objects_however_few_their_bytes_are():
-    assert not batch_of([SAMPLES * 400], True).is_heavy()
-    assert batch_of([[*SAMPLES, *[Box(None)] * 7000]], True).is_heavy()
+    assert not batch_of([SAMPLES * 400], True).next_exceeds(MANY_TERMS)
+    assert batch_of([[*SAMPLES, *[Box(None)] * 7000]], True).next_exceeds(MANY_TERMS)

@@ -26,6 +26,7 @@ from typing import Any, Final, Protocol
 
 from barrel_p2p._native import Backlog
 from barrel_p2p.support.threads import make_way
+from barrel_p2p.term import validators
 
 log = logging.getLogger("barrel_p2p.connect")
 
@@ -36,6 +37,8 @@ SHORT_WAIT: Final = 0.0005  # doesn't count, because it is mostly the work that 
 LONG_SLICE: Final = 0.01  # with its last step, a slice must not block the event loop for 20 ms
 MIXED: Final = 0.1  # seconds for which the slices stay short after such a message
 HANDLED_S: Final = 0.1  # for which the thread waits until the event loop has handled a message
+MANY_TERMS: Final = 32_768  # take up to 4 ms to decode. The thread adds half to the CPU time of a smaller call
+MANY_VALIDATED_TERMS: Final = 8_192  # about 1,000 small records, each of which may run the program's code
 _DONE: Final = object()
 
 Batch = list[tuple[tuple[Any, ...], Any]]
@@ -45,6 +48,13 @@ Work = Callable[[], bool | None]
 
 Piece = tuple[Batch, bool, str | None]
 """What ``Backlog.take`` returns."""
+
+
+def is_heavy(backlog: Backlog) -> bool:
+    """Whether a thread should decode the next message."""
+    if not backlog.next_exceeds(MANY_VALIDATED_TERMS):
+        return False
+    return backlog.next_exceeds(MANY_TERMS) or validators.exist()
 
 
 class Receiver(Protocol):
@@ -251,7 +261,7 @@ class Inbox:
         if isinstance(item, Backlog):
             if self._receiver.closed:
                 self._waiting.popleft()
-            elif item.is_heavy() and self._scheduler.offload(partial(self._decode, item)):
+            elif is_heavy(item) and self._scheduler.offload(partial(self._decode, item)):
                 self._is_decoding = True
             else:
                 self.put_back(self._unpack(item.take()))  # decoding may have used up the slice

@@ -223,9 +223,10 @@ def _names() -> frozenset[str]:
 @functools.cache  # of a bounded number of names
 def _load(name: str) -> tzinfo | None:
     try:
-        return zoneinfo.ZoneInfo(name)
+        zone = zoneinfo.ZoneInfo(name)
     except Exception:  # The file is gone, damaged or no zone, and ``zoneinfo`` has no common error for that.
         return None
+    return zone if issubclass(type(zone), tzinfo) else None  # a program's test may have mocked ``ZoneInfo``
 
 
 def _fixed(offset: timedelta, name: str) -> timezone:

@@ -14,12 +14,27 @@ type Any<'py> = Bound<'py, PyAny>;
 /// What Python knows about time zones.
 pub struct ZoneRules {
     fixed: Class,
-    named: Class,
-    /// The methods of `ZoneInfo` from which the parts follow.
-    questions: [Py<PyAny>; 3],
+    /// `None` if a program's test had replaced `ZoneInfo` with a mock. Then Python is asked about each datetime.
+    named: Option<NamedZones>,
     zone_parts: Py<PyAny>,
     zone_for: Py<PyAny>,
     zoned_in: Py<PyAny>,
+}
+
+struct NamedZones {
+    class: Class,
+    /// The methods of `ZoneInfo` from which the parts follow.
+    questions: [Py<PyAny>; 3],
+}
+
+impl NamedZones {
+    fn new(class: Any<'_>) -> PyResult<NamedZones> {
+        let method = |name| class.getattr(name).map(Bound::unbind);
+        Ok(NamedZones {
+            questions: [method("utcoffset")?, method("dst")?, method("tzname")?],
+            class: Class::new(class)?,
+        })
+    }
 }
 
 impl ZoneRules {
@@ -27,11 +42,9 @@ impl ZoneRules {
         let times = py.import("barrel_p2p.term.times")?;
         let values = py.import("barrel_p2p.term.values")?;
         let named = py.import("zoneinfo")?.getattr("ZoneInfo")?;
-        let method = |name| named.getattr(name).map(Bound::unbind);
         Ok(ZoneRules {
-            questions: [method("utcoffset")?, method("dst")?, method("tzname")?],
             fixed: Class::new(times.getattr("timezone")?)?,
-            named: Class::new(named)?,
+            named: NamedZones::new(named).ok(),
             zone_parts: times.getattr("zone_parts")?.unbind(),
             zone_for: times.getattr("zone_for")?.unbind(),
             zoned_in: values.getattr("zoned_in")?.unbind(),
@@ -39,10 +52,13 @@ impl ZoneRules {
     }
 
     fn period_of<'py>(&self, value: &Any<'py>, tzinfo: &Any<'py>) -> PyResult<Period<'py>> {
-        let ask = |i: usize| self.questions[i].bind(value.py()).call1((tzinfo, value));
-        Ok(match tzinfo.get_type_ptr() {
-            kind if kind == self.fixed.ptr => Period::Fixed(tzinfo.clone()),
-            kind if kind == self.named.ptr => {
+        let kind = tzinfo.get_type_ptr();
+        if kind == self.fixed.ptr {
+            return Ok(Period::Fixed(tzinfo.clone()));
+        }
+        Ok(match &self.named {
+            Some(named) if kind == named.class.ptr => {
+                let ask = |i: usize| named.questions[i].bind(value.py()).call1((tzinfo, value));
                 Period::Named([tzinfo.clone(), ask(0)?, ask(1)?, ask(2)?])
             }
             _ => Period::Unknown,
