@@ -6,13 +6,13 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 from barrel_p2p.errors import NoProc
-from barrel_p2p.process.current import current_process
+from barrel_p2p.process.current import current, current_process
+from barrel_p2p.process.process import RUNNING, Process
 from barrel_p2p.process.threads import loop_only
 from barrel_p2p.support.clock import Timer as Handle
 from barrel_p2p.term.types import Pid
 
 if TYPE_CHECKING:
-    from barrel_p2p.process.process import Process
     from barrel_p2p.process.runtime import Runtime
 
 
@@ -70,12 +70,17 @@ class Timer:
             self._receiver.timers.pop(self, None)
         self._receiver = None
 
+    def _has_receiver_ended(self) -> bool:
+        """For others, a process ends with its exit signal, as ``is_alive`` says. Its cleanup still sees its timers."""
+        receiver = self._receiver
+        return receiver is not None and receiver.status != RUNNING and receiver is not current.get()
+
     def cancel(self) -> float | None:
         """Don't send the message. The result is as for ``cancel_timer``."""
         handle = self._handle
         if handle is None or handle not in self._runtime.timers:  # a node that stops cancels all
             return None
-        left = max(0.0, self._due - self._now())
+        left = None if self._has_receiver_ended() else max(0.0, self._due - self._now())
         handle.cancel()
         self._forget()
         return left

@@ -314,6 +314,28 @@ async def test_timers(as_process: None) -> None:
     send_after(60, self_pid(), "left to runtime.stop")
 
 
+async def test_only_its_own_cleanup_sees_the_timers_of_an_exiting_process(as_process: None) -> None:
+    me = self_pid()
+
+    async def worker() -> None:
+        own = send_after(60, self_pid(), "tick")
+        try:
+            send(me, "ready")
+            await receive()
+        finally:
+            send(me, cancel_timer(own))
+
+    pid = spawn(worker)
+    assert await receive() == "ready"
+    before = send_after(60, pid, "tick")
+    exit(pid, "shutdown")
+    after = send_after(60, pid, "tick")
+    assert not is_alive(pid)
+    assert cancel_timer(before) is None
+    assert cancel_timer(after) is None
+    assert await receive() > 0
+
+
 async def test_a_bounded_mailbox_makes_senders_wait(as_process: None) -> None:
     sent: list[int] = []
     taken: list[int] = []
