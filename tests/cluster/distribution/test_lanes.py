@@ -7,7 +7,7 @@ from unittest.mock import patch
 import pytest
 from msgspec.structs import replace
 
-from barrel_p2p import call, monitor, receive, register, self_pid, send, spawn
+from barrel_p2p import call, monitor, receive, self_pid, send, spawn
 from barrel_p2p.distribution.channel import Urgency
 from barrel_p2p.distribution.connect import carrier as carriers
 from barrel_p2p.distribution.control import reg_send
@@ -61,7 +61,6 @@ async def test_no_message_passes_an_urgent_one(cluster):
 
 async def test_an_overflowing_mailbox_stops_urgent_messages_only_over_tcp(cluster, carrier, monkeypatch):
     async def reader():
-        register("full")
         await go_on.wait()
         for _ in range(3):
             await receive()
@@ -69,7 +68,7 @@ async def test_an_overflowing_mailbox_stops_urgent_messages_only_over_tcp(cluste
     monkeypatch.setattr("barrel_p2p.process.bounded.MAX_BYTES", 1)
     alice, bob, got = await pair(cluster)
     go_on, channel = asyncio.Event(), kernel_of(bob).channel(alice.name)
-    spawn(reader, node=bob, max_mailbox=1)
+    spawn(reader, name="full", node=bob, max_mailbox=1)
     for number in range(3):
         send(("full", bob.name), number)
     await until(lambda: channel.waiting_for)
