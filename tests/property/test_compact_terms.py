@@ -174,6 +174,7 @@ with unittest.mock.patch("zoneinfo.ZoneInfo", autospec={autospec}):
     from barrel_p2p.term.codec import Codec
     codec = Codec(exact_empty_str=True).with_compact_payloads()
     assert codec.decode_payload(codec.encode_payload(moments)[0]) == moments
+assert codec.decode_payload(codec.encode_payload(moments)[0])[0].tzinfo is moments[0].tzinfo
 """
 
 

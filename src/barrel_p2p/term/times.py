@@ -9,6 +9,7 @@ from __future__ import annotations
 import functools
 import os
 import zoneinfo
+from collections.abc import Callable
 from datetime import UTC, date, datetime, time, timedelta, timezone, tzinfo
 from typing import Any, Final
 
@@ -207,7 +208,7 @@ def time_zone(name: str) -> tzinfo | None:
 
     Names that don't exist are refused without a look at the disk, because a peer could send any number of them.
     """
-    return _load(name) if name in _names() else None
+    return _load(zoneinfo.ZoneInfo, name) if name in _names() else None
 
 
 @functools.cache
@@ -221,12 +222,13 @@ def _names() -> frozenset[str]:
 
 
 @functools.cache  # of a bounded number of names
-def _load(name: str) -> tzinfo | None:
+def _load(zone_class: Callable[[str], tzinfo], name: str) -> tzinfo | None:
+    """A program's test may mock ``ZoneInfo``. The class is an argument, so that the mock's answers end with it."""
     try:
-        zone = zoneinfo.ZoneInfo(name)
+        zone = zone_class(name)
     except Exception:  # The file is gone, damaged or no zone, and ``zoneinfo`` has no common error for that.
         return None
-    return zone if issubclass(type(zone), tzinfo) else None  # a program's test may have mocked ``ZoneInfo``
+    return zone if issubclass(type(zone), tzinfo) else None
 
 
 def _fixed(offset: timedelta, name: str) -> timezone:
