@@ -12,16 +12,19 @@ def exist() -> bool:
     if classes.own_loads:
         return True
     registered = list(classes.names)  # another thread may register a class
-    return any(_is_deferred(kind) or _runs_code(kind) for kind in registered)
+    try:
+        return any(_is_deferred(kind) or _runs_code(kind) for kind in registered)
+    except Exception:  # A class that can't be inspected must not keep other messages from arriving.
+        return True
 
 
 def _is_deferred(kind: type) -> bool:
-    """A look at such a model would make pydantic build it, which may fail."""
-    return not vars(kind).get("__pydantic_complete__", True)
+    """A look at such a model would make pydantic build it, before the program has defined its parts."""
+    return not getattr(kind, "__pydantic_complete__", True)
 
 
 @lru_cache(1024)
 def _runs_code(kind: type) -> bool:
     if models.is_model(kind):
-        return not simple_models.is_simple(kind) or models.has_validators(kind)
+        return not simple_models.is_simple(kind) or models.has_validators(kind) or models.calls_discriminator(kind)
     return plain_classes.runs_code(kind) and not plain_classes.is_only_validated(kind)

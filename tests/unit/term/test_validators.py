@@ -51,6 +51,17 @@ class Unfinished(pydantic.BaseModel):
     part: "Undefined"  # noqa: F821
 
 
+class LikeSchema(pydantic.BaseModel):
+    options: dict = {"type": "no-info"}
+
+
+class Choice(pydantic.BaseModel):
+    part: Annotated[
+        Annotated[int, pydantic.Tag("int")] | Annotated[str, pydantic.Tag("str")],
+        pydantic.Discriminator(lambda part: type(part).__name__),
+    ]
+
+
 @pydantic.dataclasses.dataclass
 class Validated:
     number: int
@@ -71,7 +82,8 @@ def no_classes(monkeypatch):
     ("kind", "options", "has_code"),
     [
         *((kind, {}, False) for kind in (Data, Struct, Model, Validated, Color)),
-        *((kind, {}, True) for kind in (DataWithCode, StructWithCode, ModelWithCode, Outer, Unfinished)),
+        *((kind, {}, True) for kind in (DataWithCode, StructWithCode, ModelWithCode, Outer, Choice)),
+        *((kind, {}, True) for kind in (Unfinished, LikeSchema)),  # can't be inspected
         (Data, {"dump": vars, "load": lambda attributes: Data(**attributes)}, True),
     ],
 )
