@@ -49,11 +49,12 @@ class Lifespan:
             async with limit:
                 await self._resume()
         except BaseException as error:
-            is_late = isinstance(error, TimeoutError) and limit.expired()
-            if is_late or (is_killed(process) and is_unwinding(error, process, cancels)):
+            if isinstance(error, TimeoutError) and limit.expired():
+                self._warn_of_cut(error.__context__ or error)  # Python 3.11.2 sets no ``__cause__``
+                return
+            if is_killed(process) and is_unwinding(error, process, cancels):
                 self._warn_of_cut(error.__cause__ or error)
-            if not is_late:
-                raise
+            raise
 
     async def _resume(self) -> None:
         with suppress(StopAsyncIteration):

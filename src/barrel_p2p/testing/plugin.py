@@ -54,7 +54,8 @@ def barrel_cluster() -> Callable[..., Any]:
                             timer.reschedule(None)
             except TimeoutError as error:
                 if timer.expired():  # the traceback of the cancellation shows where the story was waiting
-                    raise TimeoutError(f"the story took longer than its limit of {limit:g} s") from error.__cause__
+                    cancellation = error.__context__  # Python 3.11.2 sets no ``__cause__``
+                    raise TimeoutError(f"the story took longer than its limit of {limit:g} s") from cancellation
                 raise
 
         if asyncio._get_running_loop() is not None:

@@ -108,7 +108,7 @@ class Locks(NodeService):
                     yield fence
             except TimeoutError as error:
                 if block.expired():
-                    raise self._lost(name) from error.__cause__
+                    raise self._lost(name) from error.__context__  # Python 3.11.2 sets no ``__cause__``
                 raise
             finally:
                 turn.block = None
