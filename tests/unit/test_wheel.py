@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 import runpy
+import shutil
 import subprocess
 import sys
 import tarfile
@@ -14,6 +15,7 @@ from pathlib import Path
 import pytest
 
 from barrel_p2p import _native
+from harness import needs
 from harness.paths import ROOT
 
 pytestmark = pytest.mark.slow
@@ -73,6 +75,14 @@ def test_the_symbols_of_a_profile_are_found_in_both_manglings(symbol: str) -> No
     assert SCRIPT["QUINN_SYMBOL"].findall(f"Counters:\n  {symbol}:\n  _ZN4core3fmt5write17h0123E:\n") == [symbol]
 
 
+@pytest.fixture
+def cargo() -> None:
+    """The user of ``make test-as-user`` gets the built extension, and no Rust."""
+    if shutil.which("cargo") is None:
+        needs.lacking("Cargo")
+
+
+@pytest.mark.usefixtures("cargo")
 def test_the_source_archive_has_what_a_build_needs_and_no_relative_link(tmp_path: Path, monkeypatch) -> None:
     make = SCRIPT["make_source_archive"]
     monkeypatch.setitem(make.__globals__, "DIST", tmp_path)
@@ -85,6 +95,7 @@ def test_the_source_archive_has_what_a_build_needs_and_no_relative_link(tmp_path
             assert f"]({HOME}/raw/HEAD/docs/images/views.svg)" in page
 
 
+@pytest.mark.usefixtures("cargo")
 def test_the_package_has_a_notice_for_each_crate() -> None:
     crates = runpy.run_path(str(ROOT / ".ci" / "notices.py"))["crates"]()
     notices = distribution("barrel-p2p").read_text("licenses/THIRD-PARTY-NOTICES")
