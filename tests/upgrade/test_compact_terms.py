@@ -1,12 +1,12 @@
-"""Records and attrs classes between today's code and 0.8.0, which has only ordinary terms."""
+"""Records and attrs classes between today's code and earlier releases."""
 
-from upgrade.releases import TODAY
+from upgrade.releases import TODAY, V0_8_0, built
 from upgrade.running import Program, addresses
 
 OLD, NEW, NEXT = "old@127.0.0.1", "new@127.0.0.1", "next@127.0.0.1"
 
 
-def test_each_hop_has_the_form_that_both_ends_know_also_after_a_rollback(tmp_path, last_release):
+def test_each_hop_is_compact_also_after_a_rollback(tmp_path, last_release):
     peers = addresses([OLD, NEW, NEXT])
 
     def start(release, name):
@@ -15,15 +15,15 @@ def test_each_hop_has_the_form_that_both_ends_know_also_after_a_rollback(tmp_pat
     with start(last_release, OLD) as old, start(TODAY, NEW) as new:
         with start(TODAY, NEXT):
             assert new.ask("send_orders", [NEXT, OLD]) < 150_000
-            assert old.ask("send_orders", [NEW, NEXT]) > 300_000
+            assert old.ask("send_orders", [NEW, NEXT]) < 150_000
         with start(last_release, NEXT):
-            assert new.ask("send_orders", [NEXT, OLD]) > 300_000
+            assert new.ask("send_orders", [NEXT, OLD]) < 150_000
         assert new.ask("finds_article", [OLD])
         assert old.ask("finds_article", [NEW])
 
 
-def test_a_state_under_a_key_with_caches_is_listed_backed_up_and_moved(tmp_path, last_release):
-    with Program(last_release, "catalog.py", tmp_path, OLD, listen_port=0) as old:
+def test_a_state_under_a_key_with_caches_is_listed_backed_up_and_moved(tmp_path):
+    with Program(built(V0_8_0), "catalog.py", tmp_path, OLD, listen_port=0) as old:
         old.ask("host")
         old.ask("put", "tea", 3)
     with Program(TODAY, "catalog.py", tmp_path, OLD, listen_port=0) as new:

@@ -53,7 +53,7 @@ async def pair(cluster, is_short=True):
     alice = await cluster.node("alice")
     await alice.connect(bob.name)
     if not is_short:
-        kernel_of(alice).channel(bob.name).lacks |= {Feature.RPC_CALLS, Feature.NAMED_CALLS}
+        kernel_of(alice).channel(bob.name).lacks |= {Feature.RPC_CALLS}
     return alice, bob
 
 
@@ -63,7 +63,7 @@ def signals_between(alice, bob):
 
 
 @both_forms
-async def test_only_a_peer_that_announces_them_gets_the_short_forms(cluster, is_short):
+async def test_only_a_peer_that_announces_it_gets_the_short_rpc(cluster, is_short):
     alice, bob = await pair(cluster, is_short)
     for server in Calculator, Swapped:
         before = signals_between(alice, bob)
@@ -71,7 +71,7 @@ async def test_only_a_peer_that_announces_them_gets_the_short_forms(cluster, is_
         assert signals_between(alice, bob) - before == (2 if is_short else 3)
         before = signals_between(alice, bob)
         assert await server.at(("calculator", bob.name), timeout=LIMIT).subtract(a=5, b=3) == 2
-        assert signals_between(alice, bob) - before == (2 if is_short else 4)
+        assert signals_between(alice, bob) - before == 2
 
 
 @both_forms

@@ -465,8 +465,6 @@ class MemberNames(PeerListener):
         holder = self._local.get(key)
         if holder is None or holder.pid != ours or key in self._claims:
             return False
-        if method == PYTHON_FUNCTION and self._nodes.alive(theirs.node):
-            return False  # A node of 0.8.0 asks, which would apply a rule of its own.
         if not self._driver.resolver.keeps(method, holder.name, ours, theirs):
             self._driver.withdraw(holder.name, ours)
         self._confirm(key)
