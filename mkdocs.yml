@@ -123,6 +123,7 @@ nav:
           - Publish/subscribe: reference/pubsub.md
       - Shared state and work:
           - Replicated maps: reference/maps.md
+          - Watches and listeners: reference/watches.md
           - Election: reference/election.md
           - Placement: reference/placement.md
           - Reminders: reference/reminders.md

@@ -109,6 +109,7 @@ TITLES: Final = {
     "ours_quic": "barrel_p2p",
     **OTHER_BUILDS,
     "ours_typed": "barrel_p2p, typed calls",
+    "ours_listen": "barrel_p2p with listen",
     "ours_tcp": "barrel_p2p over TCP",
     "otp_tls": "OTP over TLS",
     "otp_tcp": "OTP over TCP",
@@ -152,6 +153,7 @@ class Target:
 #: README.md gives the reason for each target.
 HOST_TARGETS: Final = (
     Target("pubsub_msg_s", "ours_quic", "nats", 2.0),
+    Target("pubsub_msg_s", "ours_listen", "ours_quic", 0.8),
     *(
         Target(row, "ours_quic", "otp_tls", 1.0)
         for row in ("pingpong_p50_us", "call_1", "message_16kib_mb_s", "message_1mib_mb_s", "call_50", "oneway_1")

@@ -102,6 +102,9 @@ from barrel_p2p.servers.supervisor import Supervisor as Supervisor
 from barrel_p2p.process.timers import Timer as Timer, cancel_timer as cancel_timer, send_after as send_after
 from barrel_p2p.replication.crdt import Applied as Applied, Comparable as Comparable, Replicated as Replicated
 from barrel_p2p.maps.map import MapStatistics as MapStatistics, ReplicatedMap as ReplicatedMap
+from barrel_p2p.maps.watches import MapChange as MapChange
+from barrel_p2p.membership.watches import MemberChange as MemberChange
+from barrel_p2p.process.watch import Watch as Watch
 from barrel_p2p.registry.state import Service as Service
 from barrel_p2p.replication.user_replica import Replica as Replica
 from barrel_p2p.streams.stream import Stream as Stream

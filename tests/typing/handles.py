@@ -13,8 +13,14 @@ from barrel_p2p import (
     ChildSpec,
     Entity,
     GenServer,
+    MapChange,
+    MemberChange,
     Node,
+    Pid,
     Refused,
+    ReplicatedMap,
+    Service,
+    Watch,
     batched,
     cast_method,
     method,
@@ -154,3 +160,22 @@ class Lengths(GenServer):
     @batched(16, wait=0.01)
     async def _checked(self, texts: list[str]) -> list[int | Refused]:
         return [len(text) or Refused("empty") for text in texts]
+
+
+async def watches(node: Node, bare: ReplicatedMap) -> None:
+    prices: ReplicatedMap[str, int] = node.maps.open("prices")
+    prices["apple"] = "three"  # type: ignore[assignment]
+    prices.watch(1)  # type: ignore[arg-type]
+    assert_type(prices.get("apple"), int | None)
+    assert_type(prices.get("apple", 0), int)
+    assert_type(prices.watch("apple"), Watch[int | None])
+    assert_type(bare["apple"], Any)
+    bare.get("apple").bit_length()
+    async for change in prices.watch_all():
+        assert_type(change, MapChange[str, int])
+    assert_type(await anext(node.registry.watch("resize")), list[Service])
+    assert_type(await anext(node.groups.watch("workers")), list[Pid])
+    assert_type(await anext(node.election.watch("feed")), Pid | None)
+    assert_type(await anext(node.watch_members()), MemberChange)
+    async with node.pubsub.listen("prices", max_mailbox=10, when_full="drop") as messages:
+        assert_type(messages, AsyncIterator[Any])

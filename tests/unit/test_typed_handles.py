@@ -23,7 +23,7 @@ WRONG = {number for number, line in enumerate(SOURCE.splitlines(), 1) if "# type
 
 @pytest.fixture
 def program(tmp_path: Path) -> Path:
-    assert len(WRONG) == 17
+    assert len(WRONG) == 19
     path = tmp_path / "handles.py"
     path.write_text(re.sub(r"# type: ignore.*", "", SOURCE))
     return path

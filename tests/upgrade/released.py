@@ -11,7 +11,7 @@ import subprocess
 import sys
 import tempfile
 
-from releases import COMMITS, built
+from releases import COMMITS, ROOT, built
 
 #: The files, each with its excluded tests and their reasons.
 FILES: dict[str, dict[str, str]] = {
@@ -77,6 +77,8 @@ FILES: dict[str, dict[str, str]] = {
     "unit/process/test_supervisor.py": {},
     "unit/term/test_what_travels.py": {},
 }
+#: It implements the internal interface between a runtime and its network, so it must match today's code.
+NETWORK = "tests/harness/process/processes.py"
 
 
 if __name__ == "__main__":
@@ -86,4 +88,5 @@ if __name__ == "__main__":
     command = [sys.executable, "-m", "pytest", "-p", "no:cacheprovider", *files, *excluded, *sys.argv[1:]]
     with tempfile.TemporaryDirectory() as tree:
         shutil.copytree(built(COMMITS[-1]).tree, tree, dirs_exist_ok=True)
+        shutil.copy(ROOT / NETWORK, f"{tree}/{NETWORK}")
         sys.exit(subprocess.call(command, cwd=tree))

@@ -1,6 +1,6 @@
 """One of three of our nodes that share a topic. ``topic.py`` has the commands, and this program has one more.
 
-publisher|subscriber NAME PORT PUBLISHER PUBLISHER_PORT DATA_DIR COOKIE
+publisher|subscriber|listener NAME PORT PUBLISHER PUBLISHER_PORT DATA_DIR COOKIE
 
 flood MILLISECONDS BYTES -> result SEND_HARD_LIMIT   publishes twice that limit, or for so long
 """
@@ -27,6 +27,12 @@ class Ours(Client):
             await publish(TOPIC, payload)
 
     async def listen(self, subscribed: asyncio.Event) -> None:
+        async with self._node.pubsub.listen(TOPIC) as messages:
+            subscribed.set()
+            async for _ in messages:
+                self.take()
+
+    async def subscribe(self, subscribed: asyncio.Event) -> None:
         self._node.pubsub.subscribe(TOPIC)
         subscribed.set()
         while True:
@@ -42,13 +48,14 @@ class Ours(Client):
 
 
 async def main(role: str, name: str, port: str, publisher: str, its_port: str, data_dir: str, cookie: str) -> None:
-    peers = {publisher: (publisher.partition("@")[2], int(its_port))} if role == "subscriber" else {}
+    peers = {publisher: (publisher.partition("@")[2], int(its_port))} if role != "publisher" else {}
     node = Node(name, listen_port=int(port), peers=peers, data_dir=data_dir, cookie=cookie, discovery_dir=None)
     async with node:
         client = Ours(node)
-        if role == "subscriber":
+        if role != "publisher":
             await node.join(publisher)
-            spawn_link(client.listen, subscribed := asyncio.Event())
+            read = client.listen if role == "listener" else client.subscribe
+            spawn_link(read, subscribed := asyncio.Event())
             await subscribed.wait()
         await client.obey()
 

@@ -63,6 +63,13 @@ class OursTopic(Ours):
         return _our_trio(self.network, directory)
 
 
+class OursListen(OursTopic):
+    name = "ours_listen"
+
+    def start(self, directory: Path) -> Trio:
+        return _our_trio(self.network, directory / self.name, ("publisher", "listener", "listener"))
+
+
 class OursStuck(Ours):
     name = "ours_quic"
     works = ("stuck",)
@@ -93,13 +100,13 @@ class Stuck:
         """Nothing stays between two works."""
 
 
-def _our_trio(network: Network, directory: Path) -> Trio:
+def _our_trio(network: Network, directory: Path, roles: tuple[str, ...] = ROLES) -> Trio:
     names = [f"bench_{number}@{host.address}" for number, host in enumerate(network.hosts)]
     ports = [str(port) for port in free_udp_ports(len(ROLES))]
     program = python("messages.ours.pubsub")
     commands = [
         [*host.inside, *program, role, name, port, names[0], ports[0], str(directory / name), COOKIE]
-        for host, role, name, port in zip(network.hosts, ROLES, names, ports, strict=True)
+        for host, role, name, port in zip(network.hosts, roles, names, ports, strict=True)
     ]
     return Trio("ours_quic", commands)
 
@@ -150,6 +157,7 @@ def systems(network: Network) -> list[OursTopic | OursStuck | Broker]:
     redis_py = (("redis", "redis"), ("hiredis", "hiredis"))
     return [
         OursTopic(network),
+        OursListen(network),
         OursStuck(network),
         Broker("nats", "nats-server", nats, "Server is ready", (("nats-py", "nats"),), network),
         Broker("redis", "redis-server", redis, "Ready to accept connections", redis_py, network),

@@ -13,6 +13,7 @@ from barrel_p2p.groups.service import DEFAULT, GroupsService
 from barrel_p2p.process.current import current_process
 from barrel_p2p.process.reasons import NOPROC
 from barrel_p2p.process.threads import loop_only
+from barrel_p2p.process.watch import Watch
 from barrel_p2p.term.size import fits
 from barrel_p2p.term.types import Atom, Pid, Reference
 
@@ -101,6 +102,16 @@ class Groups:
     def which(self, *, scope: str = DEFAULT) -> list[Any]:
         """Return the groups that have members (``pg:which_groups``)."""
         return self._service.members.groups(self._started(scope))
+
+    def watch(self, group: Any, *, scope: str = DEFAULT) -> Watch[list[Pid]]:
+        """Follow a group: get what ``members(group)`` returns, now and whenever that changes.
+
+        ::
+
+            async for workers in node.groups.watch("workers"):
+                print(len(workers), "workers")
+        """
+        return self._service.open_watch(scope, group)
 
     # --- monitors -----------------------------------------------------------------------------------------------------
 

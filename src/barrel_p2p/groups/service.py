@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Hashable, Iterable, Sequence
+from functools import partial
 from typing import Any, Final
 
 from msgspec import Struct, field
@@ -18,6 +19,7 @@ from barrel_p2p.membership.owned_map import EntryChanged
 from barrel_p2p.membership.peer import OnRun
 from barrel_p2p.membership.service import Membership
 from barrel_p2p.process.signals import Monitor
+from barrel_p2p.process.watch import Latest, Watch, Watches
 from barrel_p2p.replication.service import Replication
 from barrel_p2p.replication.wire import delta_slices
 from barrel_p2p.support.slices import in_slices
@@ -51,6 +53,7 @@ class GroupsService(NodeService):
         )
         self.members = Members()
         self.monitors = Monitors(context.runtime)
+        self._watches: Watches[Latest[list[Pid]]] = Watches(context.runtime)
         self._ours: dict[Pid, _Ours] = {}
         self._replica = replication.open(
             GROUPS, self._state, notify=self._changed, slices=delta_slices, joins_deltas=True
@@ -107,6 +110,11 @@ class GroupsService(NodeService):
 
     # --- what happens -------------------------------------------------------------------------------------------------
 
+    def open_watch(self, scope: str, group: Any) -> Watch[list[Pid]]:
+        key = group_key(self.scope(scope).name, group)
+        feed = Latest(partial(self.members.of, key), list.copy)
+        return self._watches.open(feed, key)
+
     def scope(self, name: str) -> Scope:
         """The scope of that name. It starts with its first use."""
         key = Atom(name)
@@ -133,8 +141,14 @@ class GroupsService(NodeService):
     def _update(self, source: int, told: Iterable[tuple[Name, int]]) -> None:
         changes: list[Change] = self.members.update(source, told)
         self.monitors.tell(changes)
+        if self._watches.by_key:
+            for change in changes:
+                self._watches.wake(group_key(change.scope, change.group))
 
     # --- stopping -----------------------------------------------------------------------------------------------------
+
+    def stop(self) -> None:
+        self._watches.end()
 
     async def withdraw(self) -> bool:
         """Let all processes of this node leave, because it stops. Return whether there were any."""

@@ -7,19 +7,21 @@ and a str has its UTF-8 bytes.
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Iterable, Iterator, Mapping, MutableMapping
+from collections.abc import Hashable, Iterable, Iterator, Mapping, MutableMapping, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass
-from typing import Any, Final, NoReturn
+from typing import Any, Final, Never, NoReturn, TypeVar, overload
 
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.errors import MapClosed
 from barrel_p2p.maps.disk import MapFile
 from barrel_p2p.maps.former import FormerEntries
 from barrel_p2p.maps.syncing import Syncing
+from barrel_p2p.maps.watches import Key, MapChange, MapWatches, Value
 from barrel_p2p.process.current import current_process
 from barrel_p2p.process.subscribers import Subscribers
 from barrel_p2p.process.threads import loop_only
+from barrel_p2p.process.watch import Watch
 from barrel_p2p.replication.entry import Entry
 from barrel_p2p.replication.map_state import MapState, Remove
 from barrel_p2p.replication.ormap import Change
@@ -40,6 +42,8 @@ STEP: Final = 50
 #: Immutable types, whose values need no copy.
 _FIXED: Final = frozenset({int, str, bytes, Atom, float, bool, type(None), Pid, Reference, Port})
 
+Default = TypeVar("Default")
+
 
 @dataclass(frozen=True, slots=True)
 class MapStatistics:
@@ -57,16 +61,16 @@ class MapStatistics:
 
 
 @loop_only("_context.runtime", but="get statistics")
-class ReplicatedMap(MutableMapping[Any, Any]):
+class ReplicatedMap(MutableMapping[Key, Value]):
     """A map that is shared by all nodes that open it. ``node.maps.open`` returns one.
 
     ::
 
-        m = node.maps.open("prices")
+        m: ReplicatedMap[str, int] = node.maps.open("prices")
         m["apple"] = 3
         m.get("pear", 0)
 
-    It differs from a dict in these points:
+    The types are optional, and only type checkers read them. A map differs from a dict in these points:
 
     - Keys are compared as Erlang terms. ``1``, ``1.0`` and ``True`` are three keys. ``"a"`` and ``b"a"`` are one.
     - Values are copied when they are put and when they are read. ``m["k"].append(1)`` therefore changes nothing.
@@ -90,6 +94,7 @@ class ReplicatedMap(MutableMapping[Any, Any]):
         self._codec = context.codec
         self._view: Mapping[Hashable, Entry] = state.map.view
         self._subscribers = Subscribers()
+        self._watches: MapWatches | None = None  # until the first watch, so that writes pay nothing for them
         self._file = file
         self._syncing = syncing
         self._context = context
@@ -108,16 +113,33 @@ class ReplicatedMap(MutableMapping[Any, Any]):
 
     # --- reading ------------------------------------------------------------------------------------------------------
 
-    def __getitem__(self, key: Any) -> Any:
-        kind = key.__class__  # A call of ``_index`` would take a quarter of the time.
-        index = key.encode() if kind is str else (encode_number(key),) if kind is int else self._index(key)
+    def __getitem__(self, key: Key) -> Value:
+        index: Hashable
+        if type(key) is str:  # A call of ``_index`` would take a quarter of the time.
+            index = key.encode()  # type: ignore[attr-defined]
+        elif type(key) is int:
+            index = (encode_number(key),)
+        else:
+            index = self._index(key)
         try:
-            value = self._view[index].value
+            value: Value = self._view[index].value
         except KeyError:
             raise KeyError(key) from None
         return value if value.__class__ in _FIXED else self._copy(value)
 
-    def get(self, key: Any, default: Any = None) -> Any:
+    @overload  # Only ``Any`` matches ``Never``. A map without types must return ``Any``, and not ``Any | None``.
+    def get(self: ReplicatedMap[Any, Never], key: Key, default: Any = None) -> Any: ...
+
+    @overload
+    def get(self, key: Key, default: None = None) -> Value | None: ...
+
+    @overload
+    def get(self, key: Key, default: Value) -> Value: ...
+
+    @overload
+    def get(self, key: Key, default: Default) -> Value | Default: ...
+
+    def get(self, key: Key, default: Any = None) -> Any:
         """Return the value of a key, or ``default``."""
         entry = self._view.get(self._index(key))
         return default if entry is None else self._copy(entry.value)
@@ -137,7 +159,7 @@ class ReplicatedMap(MutableMapping[Any, Any]):
     def __len__(self) -> int:
         return len(self._view)
 
-    def __iter__(self) -> Iterator[Any]:
+    def __iter__(self) -> Iterator[Key]:
         """Iterate over the keys in the order in which this node learned of them.
 
         As with a dict, the map must not change meanwhile. A loop that awaits needs ``list(m)``.
@@ -156,7 +178,7 @@ class ReplicatedMap(MutableMapping[Any, Any]):
 
     # --- writing ------------------------------------------------------------------------------------------------------
 
-    def __setitem__(self, key: Any, value: Any) -> None:
+    def __setitem__(self, key: Key, value: Value) -> None:
         """Set a key: on disk if the map is persistent, then here, and soon on all nodes.
 
         After an error nothing has changed anywhere.
@@ -173,13 +195,13 @@ class ReplicatedMap(MutableMapping[Any, Any]):
         else:
             self._put(self._copy(key), self._copy(value))
 
-    def __delitem__(self, key: Any) -> None:
+    def __delitem__(self, key: Key) -> None:
         """Remove a key. Raises KeyError if it has no value here."""
         if key not in self:
             raise KeyError(key)
         self.discard(key)
 
-    def discard(self, key: Any) -> None:
+    def discard(self, key: Key) -> None:
         """Remove a key, even if it has no value here. A value on its way from another node is removed, too."""
         key = self._copy(key)
         self._remove_key(key, term_key(key))
@@ -190,7 +212,7 @@ class ReplicatedMap(MutableMapping[Any, Any]):
             self._put(former.key, former.value)
         self._delete(key)
 
-    def popitem(self) -> tuple[Any, Any]:
+    def popitem(self) -> tuple[Key, Value]:
         """Remove the pair that came last to this node, and return it."""
         if not self._view:
             raise KeyError("the map is empty")
@@ -280,6 +302,46 @@ class ReplicatedMap(MutableMapping[Any, Any]):
 
     # --- events -------------------------------------------------------------------------------------------------------
 
+    def watch(self, key: Key) -> Watch[Value | None]:
+        """Follow a key: get what ``get(key)`` returns, now and after each write of any node.
+
+        ::
+
+            async for config in settings.watch("model"):
+                await reload(config)
+
+        A missing key gives ``None``, but only once the map has caught up, as for ``synced``. A slow reader skips to
+        the latest value. The loop ends when the map is closed, or the node stops.
+
+        Raises:
+            MapClosed: The map is closed already.
+        """
+        return self._open_watches().watch(self._copy(key), self._find)
+
+    def watch_all(self) -> Watch[MapChange[Key, Value]]:
+        """Follow the whole map: get a change for each present key, and then for each write of any node.
+
+        ::
+
+            async for change in prices.watch_all():
+                print(change.key, "is gone" if change.removed else change.value)
+
+        A slow reader gets only the latest change of each key. The loop ends when the map is closed, or the node stops.
+
+        Raises:
+            MapClosed: The map is closed already.
+        """
+        return self._open_watches().watch_all(self._view)
+
+    def _open_watches(self) -> MapWatches:
+        self._check_open()
+        if self._watches is None:
+            self._watches = MapWatches(self._context, self.name, self._replica, self._syncing, self._copy)
+        return self._watches
+
+    def _find(self, key: Key) -> Entry | None:
+        return self._view.get(self._index(key))
+
     def subscribe(self) -> None:
         """Send the current process a message for each write of any node from now on.
 
@@ -293,7 +355,9 @@ class ReplicatedMap(MutableMapping[Any, Any]):
         """Send the current process no more messages."""
         self._subscribers.remove(current_process())
 
-    def _changed(self, changes: Iterable[Change]) -> None:
+    def _changed(self, changes: Sequence[Change]) -> None:
+        if self._watches is not None:
+            self._watches.changed(changes)
         if not self._subscribers:
             return
         for change in changes:
@@ -330,6 +394,8 @@ class ReplicatedMap(MutableMapping[Any, Any]):
         return MapStatistics(len(self), self._state.map.tombstones, dict(self._replica.machine.refused))
 
     def _close(self) -> None:
+        if self._watches is not None:
+            self._watches.end()
         self._announce()
         self._replication.close(Atom(PREFIX + self.name))
         self._view = _Closed(self.name)

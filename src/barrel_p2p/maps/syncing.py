@@ -11,6 +11,7 @@ import asyncio
 import logging
 from contextlib import suppress
 from typing import Final
+from weakref import WeakSet
 
 from barrel_p2p.distribution.announcement import Feature
 from barrel_p2p.distribution.kernel import Kernel
@@ -38,6 +39,7 @@ class Syncing:
     Attributes:
         news: Set it when records of peers, neighbours or maps have changed.
         is_stopped: The node has closed its maps. A map that is opened later has nobody to catch up with.
+        caught_up_with_peers: The copies that have caught up, and not just because their node was alone.
     """
 
     def __init__(
@@ -58,6 +60,7 @@ class Syncing:
         self._holders = holders
         self.news = asyncio.Event()
         self.is_stopped = False
+        self.caught_up_with_peers: WeakSet[ReplicaDriver] = WeakSet()
 
     @property
     def has_joined(self) -> bool:
@@ -124,6 +127,8 @@ class Syncing:
             if not missing:
                 self._warn_if_incomplete(name, incomplete_from)
                 replica.tell(CaughtUp())
+                if merged:
+                    self.caught_up_with_peers.add(replica)
                 return
             if untried := [node for node in missing if node not in failed]:
                 await self._pull_some(name, replica, untried, merged, failed)

@@ -2,27 +2,31 @@
 
 from __future__ import annotations
 
+from collections.abc import AsyncIterator
 from typing import Any
 
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.distribution.limits import own_limits
 from barrel_p2p.overlay.broadcast import BroadcastDriver
 from barrel_p2p.overlay.plumtree.wire import AROUND_PAYLOAD
+from barrel_p2p.process.bounded import WhenFull
 from barrel_p2p.process.current import caller_in, current_process
+from barrel_p2p.process.listener import listening
 from barrel_p2p.process.subscribers import Subscribers
 from barrel_p2p.process.threads import loop_only
+from barrel_p2p.support.blocks import asynccontextmanager
 from barrel_p2p.term.types import Atom
 
 
-@loop_only("_context.runtime")
+@loop_only("_context.runtime", but="listen")
 class Gossip:
     """Broadcasts reach every node of the overlay once.
 
     ::
 
-        node.gossip.subscribe("prices")
-        node.gossip.broadcast("prices", {"apple": 3})   # on any node
-        await receive()                                  # (plumtree_broadcast, (prices, {"apple": 3})), here as well
+        async with node.gossip.listen("prices") as payloads:
+            node.gossip.broadcast("prices", {"apple": 3})   # on any node
+            await anext(payloads)                           # {"apple": 3}
 
     Don't use broadcasts for state that nodes share: a node that was away doesn't get them later. Use a replicated map.
     """
@@ -56,6 +60,37 @@ class Gossip:
             for gate in self._driver.gates():
                 process.suspend(gate)
 
+    @asynccontextmanager
+    async def listen(
+        self, tag: str, *, max_mailbox: int | None = None, when_full: WhenFull = "wait"
+    ) -> AsyncIterator[AsyncIterator[Any]]:
+        """Get the payloads of a tag within an ``async with`` block, as ``node.pubsub.listen`` does for a topic.
+
+        ::
+
+            async with node.gossip.listen("alarms") as alarms:
+                async for alarm in alarms:
+                    print(alarm)
+
+        Args:
+            max_mailbox: The bound of the queue in messages. Default: no bound.
+            when_full: ``drop`` skips messages, and ``exit`` ends the block. With ``wait`` the queue grows past its
+                bound, because a broadcast waits for no subscriber.
+
+        Raises:
+            Exit: The queue was full, and ``when_full`` is ``exit``. The block is cancelled first.
+        """
+        by_tag = self._driver.subscribers
+        with listening(self._context.runtime, max_mailbox, when_full, _payload_of) as listener:
+            subscribers = by_tag.setdefault(Atom(tag), Subscribers())
+            subscribers.add(listener.process)
+            try:
+                yield listener
+            finally:
+                subscribers.remove(listener.process)
+                if not by_tag.get(tag):
+                    by_tag.pop(tag, None)
+
     def subscribe(self, tag: str) -> None:
         """Send ``(plumtree_broadcast, (tag, payload))`` to the current process for each broadcast."""
         self._driver.subscribers.setdefault(Atom(tag), Subscribers()).add(current_process())
@@ -84,3 +119,8 @@ class Gossip:
     def dropped(self) -> dict[str, int]:
         """How many messages of peers were dropped, by reason."""
         return dict(self._driver.wire.dropped)
+
+
+def _payload_of(message: tuple[Atom, tuple[Atom, Any]]) -> Any:
+    _, (_, payload) = message
+    return payload

@@ -7,7 +7,7 @@ import logging
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, Literal
 
 from barrel_p2p._native import Waiter
 from barrel_p2p.errors import EncodeError
@@ -32,6 +32,8 @@ OVERHEAD: Final = 256
 STALL_S: Final = 3.0
 #: Seconds between two warnings about the messages that one mailbox drops.
 DROP_WARNING_S: Final = 60.0
+
+WhenFull = Literal["wait", "drop", "exit"]
 
 
 class BoundedProcess(Process):

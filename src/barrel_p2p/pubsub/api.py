@@ -21,9 +21,9 @@ class PubSub(Topics):
 
     ::
 
-        node.pubsub.subscribe("prices")
-        node.pubsub.broadcast("prices", {"apple": 3})   # on any node
-        await receive()                                  # {"apple": 3}
+        async with node.pubsub.listen("prices") as messages:
+            node.pubsub.broadcast("prices", {"apple": 3})   # on any node
+            await anext(messages)                           # {"apple": 3}
 
     Messages arrive once, and in the order of their node. ``docs/reference/pubsub.md`` has the guarantees.
     """

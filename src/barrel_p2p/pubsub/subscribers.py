@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 from bisect import bisect_left
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Callable
 from contextvars import Context
 from functools import partial
 from typing import Any
@@ -14,12 +14,14 @@ from msgspec import Struct, field
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.errors import EncodeError
 from barrel_p2p.metrics.instruments import PUBSUB_DROPPED
-from barrel_p2p.process.bounded import BoundedProcess
+from barrel_p2p.process.bounded import BoundedProcess, WhenFull
 from barrel_p2p.process.current import current_process
+from barrel_p2p.process.listener import listening
 from barrel_p2p.process.process import DEAD, Gate, Process
 from barrel_p2p.process.runtime import Runtime
 from barrel_p2p.process.signals import Monitor
 from barrel_p2p.process.threads import loop_only
+from barrel_p2p.support.blocks import asynccontextmanager
 from barrel_p2p.support.tables import remove_inner
 from barrel_p2p.term.types import Atom
 
@@ -118,13 +120,40 @@ class Subscribers:
         return process.put
 
 
-@loop_only("_runtime")
+@loop_only("_runtime", but="listen")
 class Topics:
     """The public methods that ``node.pubsub`` and a Phoenix.PubSub have in common."""
 
     def __init__(self, runtime: Runtime, subscribers: Subscribers) -> None:
         self._runtime = runtime
         self._subscribers = subscribers
+
+    @asynccontextmanager
+    async def listen(
+        self, topic: str | bytes, *, max_mailbox: int | None = None, when_full: WhenFull = "wait"
+    ) -> AsyncIterator[AsyncIterator[Any]]:
+        """Get the messages of a topic within an ``async with`` block, in any task of the node's event loop.
+
+        ::
+
+            async with node.pubsub.listen("prices") as messages:
+                async for message in messages:
+                    await socket.send_json(message)
+
+        Each block has a queue of its own, with the guarantees of ``subscribe``. A cancelled ``anext`` loses nothing.
+        When the node stops, the loop ends after the queued messages.
+
+        Args:
+            max_mailbox: The bound of the queue in messages. Default: no bound.
+            when_full: ``wait`` slows the publishers, ``drop`` skips messages, and ``exit`` ends the block.
+
+        Raises:
+            Exit: The queue was full, and ``when_full`` is ``exit``. The block is cancelled first.
+        """
+        key = topic_key(topic)
+        with listening(self._runtime, max_mailbox, when_full) as listener:
+            self._subscribers.subscribe(key, listener.process)
+            yield listener
 
     def subscribe(self, topic: str | bytes) -> None:
         """Send the current process each message of a topic, until it unsubscribes or ends.

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, Final
+from functools import wraps
+from typing import Any, Final, TypeVar, cast
 
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.errors import CallError, CallTimeout, NameTaken, NoProc
@@ -16,19 +17,36 @@ from barrel_p2p.process.current import current_process
 from barrel_p2p.process.names import Resolver
 from barrel_p2p.process.reasons import NOPROC
 from barrel_p2p.process.threads import loop_only
+from barrel_p2p.process.watch import Watch
 from barrel_p2p.registry.service import RegistryService, Services, copied, for_program, name_key
 from barrel_p2p.registry.state import Service
 from barrel_p2p.registry.subscribers import ALL_NAMES, Filter
+from barrel_p2p.support import deprecated
 from barrel_p2p.support.backoff import Backoff
-from barrel_p2p.support.deprecated import aliases
 from barrel_p2p.support.waiting import wait_until
 from barrel_p2p.term.types import Pid
 
 RETRY: Final = Backoff(0.1, 2.0)  # before a lookup is retried; as in the Erlang library
 RETRIES: Final = 3  # likewise
 
+Method = TypeVar("Method", bound=Callable[..., Any])
 
-@loop_only("_runtime", but="lookup lookup_local list")
+
+def _also_takes_callback(watch: Method) -> Method:
+    """Keep the deprecated ``watch(watcher)`` working, without showing it to editors and type checkers."""
+
+    @wraps(watch)
+    def either(self: Registry, *args: Any, **keywords: Any) -> Any:
+        watcher = args[0] if args else keywords.get("watcher")
+        if not callable(watcher):
+            return watch(self, *args, **keywords)
+        deprecated.warn("node.registry.watch(function)", "use node.registry.subscribe(), or watch a name")
+        return self._service.watch(watcher)
+
+    return cast("Method", either)
+
+
+@loop_only("_runtime", but="lookup lookup_local list watch")
 class Registry:
     """Services by name. Each node offers at most one service of a name, and every node finds all of them.
 
@@ -52,9 +70,6 @@ class Registry:
         self.refused = service.search.refused
         self._global = global_
         context.runtime.name_resolvers["registry"] = _Names(self, context, service)
-
-    if not TYPE_CHECKING:
-        __getattr__ = aliases("node.registry", "use node.registry.subscribe()", watch=lambda self: self._service.watch)
 
     # --- offering -----------------------------------------------------------------------------------------------------
 
@@ -163,6 +178,17 @@ class Registry:
         return [copied(name) for name in self._service.names()]
 
     # --- events -------------------------------------------------------------------------------------------------------
+
+    @_also_takes_callback
+    def watch(self, name: Any) -> Watch[Services]:
+        """Follow a service: get what ``lookup(name)`` returns, now and whenever that changes.
+
+        ::
+
+            async for services in node.registry.watch("resize"):
+                workers = [service.pid for service in services]
+        """
+        return self._service.open_watch(copied(name))
 
     def subscribe(self, name: Any = None, *, pattern: str | None = None) -> None:
         """Send the current process ``(barrel_p2p_service_event, What)`` when a service comes or goes on any node.

@@ -24,6 +24,7 @@ from barrel_p2p.overlay.service import Overlay
 from barrel_p2p.process.current import caller_in
 from barrel_p2p.process.process import RUNNING
 from barrel_p2p.process.signals import Monitor
+from barrel_p2p.process.watch import Latest, Watch, Watches
 from barrel_p2p.registry.metadata import Metadata
 from barrel_p2p.registry.meters import Meters
 from barrel_p2p.registry.proxies import Proxies
@@ -91,6 +92,8 @@ class RegistryService(PeerListener, NodeService):
         self.found: dict[Any, Services] = {}  # the results of look-ups, until they change
         self._internal: set[Atom] = set()  # the names of the library's own services
         self.subscribers = ServiceSubscribers()
+        self._watches: Watches[Latest[Services]] = Watches(context.runtime)
+        self._omitted: dict[tuple[Hashable, Atom], Service] = {}  # what look-ups took for outdated, by name and node
         self._watchers: list[Watcher] = []
         self._internal_watchers: list[Watcher] = []
         self._replica = replication.open(
@@ -225,7 +228,12 @@ class RegistryService(PeerListener, NodeService):
         return copies
 
     def _find(self, name: Any) -> Services:
-        found = [service for service in self.state.lookup(name) if not self.is_outdated(service.pid)]
+        found = []
+        for service in self.state.lookup(name):
+            if self.is_outdated(service.pid):
+                self._note_omitted(service)
+            else:
+                found.append(service)
         mine = self._withdrawn.get(name_key(name)) if self._withdrawn else None
         if mine is not None and self._runtime.runs(mine.pid):
             found.insert(0, mine)
@@ -234,6 +242,26 @@ class RegistryService(PeerListener, NodeService):
         if found and get_ident() == self._runtime.thread:  # in another thread it may be outdated by now
             self.found[name_key(name)] = found
         return found.copy()
+
+    def _note_omitted(self, service: Service) -> None:
+        """The connection may be the outdated one. Whoever has looked must then hear when the service shows."""
+        if get_ident() == self._runtime.thread:
+            self._omitted[name_key(service.name), service.node] = service
+        else:
+            self._runtime.call_from_thread(self._note_omitted, service)
+            self._runtime.call_from_thread(self._announce_omitted)
+
+    def _announce_omitted(self) -> None:
+        """Report the omitted services that ``lookup`` shows by now."""
+        changes = []
+        for key, service in list(self._omitted.items()):
+            if self.is_outdated(service.pid):
+                continue
+            del self._omitted[key]
+            if any(shown.node == service.node for shown in self.state.lookup(service.name)):
+                changes.append(ServiceRegistered(service.name, service.node))
+        if changes:
+            self._changed(changes)
 
     async def ask_others(self, name: Any, *, is_frugal: bool = False) -> Where | None:
         """Search the overlay for a service. This node knows best what it offers itself."""
@@ -253,6 +281,10 @@ class RegistryService(PeerListener, NodeService):
 
     # --- events -------------------------------------------------------------------------------------------------------
 
+    def open_watch(self, name: Any) -> Watch[Services]:
+        feed = Latest(partial(self.lookup, name), lambda services: [for_program(service) for service in services])
+        return self._watches.open(feed, name_key(name))
+
     def watch(self, watcher: Watcher) -> None:
         """Call ``watcher`` with each batch of changes."""
         self._watchers.append(watcher)
@@ -266,6 +298,10 @@ class RegistryService(PeerListener, NodeService):
         for change in changes:
             if self.found:
                 self.found.pop(name_key(change.name), None)
+            if self._omitted:
+                self._omitted.pop((name_key(change.name), change.node), None)
+            if self._watches.by_key:
+                self._watches.wake(name_key(change.name))
             if is_internal(change.name):
                 self._note_internal(change.name)
                 internal.append(change)
@@ -309,6 +345,8 @@ class RegistryService(PeerListener, NodeService):
     def _peer_changed(self, change: PeerChanged) -> None:
         if change.before.lost_at != change.after.lost_at:
             self._look_up_again(change.node)
+        if not change.after.is_connected or change.after.creation != change.before.creation:
+            self._announce_omitted()
         if change.before.is_responsive and not change.after.is_responsive:
             self.search.tell(PeerLost(change.node))
         if change.has_arrived:
@@ -324,11 +362,17 @@ class RegistryService(PeerListener, NodeService):
             self._replica.send([node], self.state.entries.own_entries())
 
     def _look_up_again(self, node: Atom) -> None:
-        if self.state.entries.of_node(node):
-            self.found.clear()
+        entries = self.state.entries.of_node(node)
+        if not entries:
+            return
+        self.found.clear()
+        for key in self._watches.by_key:
+            if key in entries:
+                self._watches.wake(key)
 
     async def stop(self) -> None:
         self.stopped.set()
+        self._watches.end()
         self.search.stop()
         self._reaper.stop()
         self._tellings.close()

@@ -34,6 +34,12 @@ _HARMLESS: Final = (
     *(list, dict, set, frozenset, tuple, bytearray, bytes, str, int, float, bool, deque, Counter, OrderedDict, Decimal),
     *(uuid4, time.time, datetime.now, date.today),
 )
+#: The library's own classes that travel, so that a streamed method can pass a watch on. These names are on the wire.
+_ITEMS_OF_WATCHES: Final = (
+    "barrel_p2p.maps.watches:MapChange",
+    "barrel_p2p.membership.watches:MemberChange",
+    "barrel_p2p.registry.state:Service",
+)
 
 
 def name_of(kind: type) -> str:
@@ -61,7 +67,7 @@ def is_data(kind: type) -> bool:
 @functools.lru_cache(1024)
 def objection(kind: type) -> str | None:
     """Why a class must be registered before its values can be sent. None if it need not be."""
-    if kind.__module__.partition(".")[0] == "barrel_p2p":
+    if kind.__module__.partition(".")[0] == "barrel_p2p" and name_of(kind) not in _ITEMS_OF_WATCHES:
         return "is a class of this library"
     if not is_data(kind):
         return "is no dataclass, enum or struct of msgspec"

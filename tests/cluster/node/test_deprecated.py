@@ -39,10 +39,10 @@ def test_a_script_shows_the_warning() -> None:
     assert "DeprecationWarning: active_size=2 is deprecated" in done.stderr
 
 
-async def test_registry_watch_works_though_completion_does_not_offer_it() -> None:
+async def test_registry_watch_still_takes_a_function() -> None:
     async with LocalCluster(names=("alice",)) as cluster:
         (alice,) = cluster.nodes
-        assert not {"watch", "peer_up", "stop"} & {*dir(alice.registry), *dir(alice.groups), *dir(alice.election)}
+        assert not {"peer_up", "stop"} & {*dir(alice.registry), *dir(alice.groups), *dir(alice.election)}
         changes = []
         with pytest.warns(DeprecationWarning, match=r"node\.registry\.subscribe"):
             alice.registry.watch(changes.extend)

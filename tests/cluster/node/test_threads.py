@@ -64,7 +64,13 @@ WORK: dict[str, dict[str, tuple[Any, ...]]] = {
     "Request": {"done": ()},
 }
 #: The others get no arguments, because they must refuse before they look at any. These look first.
-FIRST: dict[str, tuple[Any, ...]] = {"pop": ("key",), "setdefault": ("other", 1), "publish": ("news", 1)}
+FIRST: dict[str, tuple[Any, ...]] = {
+    "pop": ("key",),
+    "setdefault": ("other", 1),
+    "publish": ("news", 1),
+    "listen": ("news",),
+    "watch": ("desk",),
+}
 SPECIAL = ("__setitem__", "__delitem__", "__aiter__", "__aexit__")
 
 

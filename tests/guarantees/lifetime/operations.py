@@ -315,6 +315,35 @@ SHARED = [
     of_process("Reminders.subscribe", lambda b: b.node.reminders.subscribe()),
 ]
 
+# --- watches and listeners --------------------------------------------------------------------------------------------
+
+
+async def follow(items):
+    """Read until the items pause or end."""
+    with suppress(TimeoutError):
+        async with asyncio.timeout(10 * MOMENT_S):
+            await collect(items)
+
+
+def watching(name, make, **options):
+    """One row reads for a moment, and one until the node stops."""
+    return [
+        Operation(name, lambda b: make(b, follow), **options),
+        Operation(f"{name}, to the end", lambda b: make(b, collect), situations=("during_stop", "stalled")),
+    ]
+
+
+WATCHES = [
+    *watching("ReplicatedMap.watch", lambda b, read: read(b.map.watch("key")), raises=MapClosed, situations=STARTED),
+    *watching("ReplicatedMap.watch_all", lambda b, read: read(b.map.watch_all()), raises=MapClosed, situations=STARTED),
+    *watching("Registry.watch", lambda b, read: read(b.node.registry.watch("workers"))),
+    *watching("Groups.watch", lambda b, read: read(b.node.groups.watch("group"))),
+    *watching("Election.watch", lambda b, read: read(b.node.election.watch("lock"))),
+    *watching("Node.watch_members", lambda b, read: read(b.node.watch_members())),
+    *watching("PubSub.listen", lambda b, read: within(b.node.pubsub.listen("topic"), read)),
+    *watching("Gossip.listen", lambda b, read: within(b.node.gossip.listen("tag"), read)),
+]
+
 # --- entities ---------------------------------------------------------------------------------------------------------
 
 
@@ -372,7 +401,7 @@ STREAMS = [
     real("Stream.send_file", lambda b: within(b.node.streams.open("echo", b.peer), upload), NotConnected),
 ]
 
-OPERATIONS = [*NODE, *PROCESSES, *SERVERS, *NAMES, *SHARED, *ENTITIES, *STREAMS]
+OPERATIONS = [*NODE, *PROCESSES, *SERVERS, *NAMES, *SHARED, *WATCHES, *ENTITIES, *STREAMS]
 
 #: These have no row of their own. The row on the left calls them, or they differ from it only in a request.
 COVERED_BY = {

@@ -13,6 +13,7 @@ from barrel_p2p.process.current import current_process
 from barrel_p2p.process.process import DEAD
 from barrel_p2p.process.runtime import Runtime
 from barrel_p2p.process.threads import loop_only
+from barrel_p2p.process.watch import Watch
 from barrel_p2p.term.keys import term_key
 from barrel_p2p.term.types import Pid
 
@@ -111,6 +112,18 @@ class Election:
     def leader(self, name: Any) -> Pid | None:
         """Return the process that leads, as far as this node knows. It may have died seconds ago."""
         return self._service.state.leader(name)
+
+    def watch(self, name: Any) -> Watch[Pid | None]:
+        """Follow an election: get what ``leader(name)`` returns, now and whenever that changes.
+
+        ::
+
+            async for leader in node.election.watch("nightly report"):
+                print("nobody" if leader is None else leader.node, "leads")
+
+        Use it to find the leader. A candidate may begin its work only with its message ``elected``, or in a ``lock``.
+        """
+        return self._service.open_watch(name)
 
     def is_leader(self, name: Any) -> bool:
         """Return whether a process of this node leads now."""

@@ -16,6 +16,7 @@ from typing import Any
 
 from msgspec import Struct, field
 
+from barrel_p2p.cluster.election.quorum_check import QuorumCheck
 from barrel_p2p.cluster.election.service import ElectionService
 from barrel_p2p.distribution.context import NodeService, ServiceContext
 from barrel_p2p.errors import CallTimeout, LockLost, NameTaken
@@ -25,7 +26,6 @@ from barrel_p2p.process.reasons import TIMEOUT
 from barrel_p2p.process.stacks import stack_text
 from barrel_p2p.support.blocks import asynccontextmanager
 from barrel_p2p.support.clock import Timers
-from barrel_p2p.support.once_log import OnceLog
 from barrel_p2p.support.shown import Shown
 from barrel_p2p.support.waiting import raise_next_turn, wait_until
 from barrel_p2p.term.keys import term_key
@@ -65,7 +65,7 @@ class Locks(NodeService):
         self._members = membership.table
         self._queues: dict[Hashable, _Queue] = {}
         self._timers = Timers(context)
-        self._once = OnceLog(log)
+        self._quorums = QuorumCheck(context, membership.table, "lock")
         self._is_stopped = False
         self._turn_ended = asyncio.Event()
 
@@ -83,6 +83,7 @@ class Locks(NodeService):
     def stop(self) -> None:
         self._is_stopped = True
         self._timers.close()
+        self._quorums.stop()
         for turn in self._turns():
             turn.set_leads(False)
 
@@ -143,9 +144,7 @@ class Locks(NodeService):
                 del self._queues[key]
 
     async def _elected(self, name: Any, quorum: int, turn: _Turn) -> int:
-        key = term_key(name)
-        # Nobody votes during the first lease of a cluster, and its nodes may still be joining.
-        self._timers.start(key, 2 * self._context.options.lease_ms / 1000, self._check_quorum, name, quorum)
+        self._quorums.check_later(name, quorum)
         try:
             while (fence := self._fence(name, turn)) is None:
                 if self._is_stopped:
@@ -153,8 +152,8 @@ class Locks(NodeService):
                 turn.changed.clear()
                 await turn.changed.wait()
         finally:
-            self._timers.cancel(key)
-        self._check_quorum(name, quorum)
+            self._quorums.cancel(name)
+        self._quorums.check(name, quorum)
         return fence
 
     def _fence(self, name: Any, turn: _Turn) -> int | None:
@@ -170,14 +169,6 @@ class Locks(NodeService):
         stack = "" if turn.task is None else stack_text(turn.task.get_coro())
         text = "the lock %s is lost, but its block still runs, maybe beside the next holder. Let CancelledError pass%s"
         log.error(text, Shown(name), stack)
-
-    def _check_quorum(self, name: Any, quorum: int) -> None:
-        voters = len(self._members.python_members())
-        if quorum <= voters < 2 * quorum:
-            return
-        effect = "nobody gets it" if voters < quorum else "two nodes can hold it during a partition"
-        text = "the lock %s has quorum=%d among %d living Python members, so %s. Use a majority of all your nodes"
-        self._once.warning(text, Shown(name), quorum, voters, effect)
 
     def _obstacle(self, name: Any, quorum: int) -> str:
         voters = len(self._members.python_members())

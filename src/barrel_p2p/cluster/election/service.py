@@ -5,11 +5,13 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Hashable, Iterator, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Any, Final
 
 from msgspec import Struct
 
 from barrel_p2p.cluster.election import candidates, votes
+from barrel_p2p.cluster.election.quorum_check import QuorumCheck
 from barrel_p2p.cluster.election.tokens import TokenFile
 from barrel_p2p.cluster.placement import rendezvous
 from barrel_p2p.distribution.channel import Channel, Urgency
@@ -24,6 +26,7 @@ from barrel_p2p.membership.service import Membership
 from barrel_p2p.overlay.service import Overlay
 from barrel_p2p.process.process import Process
 from barrel_p2p.process.signals import Monitor
+from barrel_p2p.process.watch import Latest, Watch, Watches
 from barrel_p2p.replication.service import Replication
 from barrel_p2p.support.blocks import contextmanager
 from barrel_p2p.support.clock import Timers
@@ -65,6 +68,8 @@ class ElectionService(NodeService):
         self.tokens = TokenFile(context, self._reserved, self._disk_failed)
         self._settling = Timers(context)
         self._runtime = context.runtime
+        self._quorums = QuorumCheck(context, membership.table, "election")
+        self._watches: Watches[Latest[Pid | None]] = Watches(context.runtime)
         self._ours: dict[Hashable, _Candidate] = {}
         self._listeners: dict[Hashable, Callable[[bool], None]] = {}  # of the candidacies that last for a block
         self.state = candidates.Candidates(
@@ -90,6 +95,7 @@ class ElectionService(NodeService):
         monitor = self._runtime.monitor(self._runtime.pid, lambda _: self._end(key, ref), process.pid, ref)
         self._ours[key] = _Candidate(name, process, monitor, priority, quorum)
         if quorum is not None:
+            self._quorums.check_later(name, quorum)
             self._votes.tell(votes.CandidacyStarted(name, process.pid, quorum))
 
     @contextmanager
@@ -122,6 +128,10 @@ class ElectionService(NodeService):
             return candidate.fence
         return self._votes.fence(name)
 
+    def open_watch(self, name: Any) -> Watch[Pid | None]:
+        feed = Latest(partial(self.state.leader, name))
+        return self._watches.open(feed, term_key(name))
+
     def leading_node(self, name: Any) -> Atom | None:
         """The node that leads, or that has kept our candidate waiting until a moment ago."""
         leader = self.state.leader(name)
@@ -142,6 +152,7 @@ class ElectionService(NodeService):
             self._settling.cancel(key)
             self._replica.write(candidates.Resign(candidate.name))
         else:
+            self._quorums.cancel(candidate.name)
             self._votes.tell(votes.Resigned(candidate.name))
 
     def won(self, name: Any, pid: Pid, fence: int) -> None:
@@ -169,8 +180,10 @@ class ElectionService(NodeService):
                     self._elect(candidate)
                 case candidates.Revoked(name) if candidate := self._ours.get(term_key(name)):
                     self._revoke(candidate)
-                case candidates.CandidatesChanged(name, node) if not self.state.entries.has(name):
-                    self._votes.tell(votes.LeaderLost(name, node))
+                case candidates.CandidatesChanged(name, node):
+                    self._watches.wake(term_key(name))
+                    if not self.state.entries.has(name):
+                        self._votes.tell(votes.LeaderLost(name, node))
 
     def _elect(self, candidate: _Candidate) -> None:
         """Tell a candidate its new token, once the disk has it. A client never restarts, so it needs no disk."""
@@ -210,6 +223,8 @@ class ElectionService(NodeService):
             candidate.process.put((EVENT, candidate.name, what))
 
     async def stop(self) -> None:
+        self._watches.end()
+        self._quorums.stop()
         self._settling.close()
         self._reaper.stop()
         self._votes.stop()

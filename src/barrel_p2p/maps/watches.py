@@ -1,0 +1,185 @@
+"""The watches of one replicated map."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import OrderedDict
+from collections.abc import Callable, Hashable, Iterable, Mapping
+from contextlib import suppress
+from contextvars import Context
+from dataclasses import dataclass
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final, Generic
+
+from barrel_p2p.distribution.context import ServiceContext
+from barrel_p2p.errors import NotConnected
+from barrel_p2p.maps.syncing import Syncing
+from barrel_p2p.process.watch import Feed, Nothing, Watch, Watches
+from barrel_p2p.replication.driver import ReplicaDriver
+from barrel_p2p.replication.entry import Entry
+from barrel_p2p.replication.ormap import Change
+from barrel_p2p.support.tasks import start_task
+from barrel_p2p.term.former_keys import former_key
+from barrel_p2p.term.keys import is_same, term_key
+from barrel_p2p.term.types import Atom
+
+if TYPE_CHECKING:  # The defaults keep a bare ``ReplicatedMap`` valid. ``typing`` has them only from Python 3.13 on.
+    from typing_extensions import TypeVar
+
+    Key = TypeVar("Key", default=Any)
+    Value = TypeVar("Value", default=Any)
+else:
+    from typing import TypeVar
+
+    Key = TypeVar("Key")
+    Value = TypeVar("Value")
+
+REFUSED_RETRY_S: Final = 4.0  # Only an operator can end a refusal, so there is no hurry.
+
+Copy = Callable[[Any], Any]
+
+
+@dataclass(frozen=True, slots=True)
+class MapChange(Generic[Key, Value]):
+    """An item of ``ReplicatedMap.watch_all``.
+
+    Attributes:
+        key: The key that was set or removed.
+        value: Its present value. A removal has the last value.
+        removed: Whether the key has no value any more.
+    """
+
+    key: Key
+    value: Value
+    removed: bool
+
+
+class MapWatches:
+    """Tells the watches of a map what has changed. ``copy`` copies a key or a value for the program."""
+
+    def __init__(
+        self, context: ServiceContext, name: Atom, replica: ReplicaDriver, syncing: Syncing, copy: Copy
+    ) -> None:
+        self._context = context
+        self._name = name
+        self._replica = replica
+        self._syncing = syncing
+        self._copy = copy
+        self._of_keys: Watches[_KeyFeed] = Watches(context.runtime)
+        self._of_all: Watches[_ChangeFeed] = Watches(context.runtime)
+        self._catching_up: asyncio.Task[None] | None = None
+        if syncing.is_stopped:
+            self.end()
+
+    def watch(self, key: Any, find: Callable[[Any], Entry | None]) -> Watch[Any]:
+        index = term_key(key)
+        depends_on = [index]
+        former = former_key(key, index)
+        if former is not None:
+            depends_on.append(term_key(former))
+        catching_up = self._catch_up_if_unsure()
+        if catching_up is not None:
+            depends_on.append(catching_up)
+        feed = _KeyFeed(partial(find, key), self._copy, catching_up)
+        return self._of_keys.open(feed, *depends_on)
+
+    def watch_all(self, entries: Mapping[Hashable, Entry]) -> Watch[MapChange]:
+        return self._of_all.open(_ChangeFeed(entries, self._copy), None)
+
+    def changed(self, changes: Iterable[Change]) -> None:
+        for change in changes:
+            entry = change.new or change.old
+            assert entry is not None
+            self._of_keys.wake(entry.index)
+            for feed in self._of_all.feeds_of(None):
+                feed.note(entry.index, change)
+
+    def end(self) -> None:
+        self._of_keys.end()
+        self._of_all.end()
+        if self._catching_up is not None:
+            self._catching_up.cancel()
+
+    def _catch_up_if_unsure(self) -> asyncio.Task[None] | None:
+        """A copy that has been alone so far checks again, because its node may have joined a cluster since."""
+        if self._replica in self._syncing.caught_up_with_peers:
+            return None
+        if self._catching_up is None or self._catching_up.done():
+            self._catching_up = start_task(self._catch_up(), self._context.runtime.loop, context=Context())
+            self._catching_up.add_done_callback(self._of_keys.wake)
+        return self._catching_up
+
+    async def _catch_up(self) -> None:
+        """A watch outlasts a refusal of its node, which the log reports."""
+        while self._of_keys.by_key:
+            with suppress(NotConnected):
+                await self._syncing.catch_up(self._name, self._replica)
+                return
+            await self._context.sleep(REFUSED_RETRY_S)
+
+
+class _KeyFeed(Feed[Any]):
+    """The values of one key. A missing key is unknown, and not ``None``, until ``catching_up`` is done."""
+
+    def __init__(self, find: Callable[[], Entry | None], copy: Copy, catching_up: asyncio.Task[None] | None) -> None:
+        super().__init__()
+        self._find = find
+        self._copy = copy
+        self._catching_up = catching_up
+        self._last_write: tuple[Atom | None, int] | Nothing | None = Nothing.NEW
+
+    def take(self) -> Any:
+        entry = self._find()
+        if entry is None and self._catching_up is not None and not self._catching_up.done():
+            return Nothing.NEW
+        write = None if entry is None else (entry.node, entry.stamp)
+        if write == self._last_write:
+            return Nothing.NEW
+        self._last_write = write
+        return None if entry is None else self._copy(entry.value)
+
+
+class _ChangeFeed(Feed[MapChange]):
+    """The entries of a map, and then its changes. It keeps at most one item for each key."""
+
+    def __init__(self, entries: Mapping[Hashable, Entry], copy: Copy) -> None:
+        super().__init__()
+        self._copy = copy
+        # These two copies run no Python code for an entry, so even a large map blocks the event loop only briefly.
+        self._initial = dict(entries)
+        self._initial_order = iter(list(entries))
+        self._pending: OrderedDict[Hashable, Change] = OrderedDict()  # the latest change of each key
+        self._reader_keys: dict[Hashable, Any] = {}  # the keys of those changes that the reader has; see ``_key_for``
+
+    def note(self, index: Hashable, change: Change) -> None:
+        if not (change.put or change.removed):
+            return
+        is_unread = self._initial.pop(index, None) is not None or index in self._pending
+        if not is_unread and change.old is not None and change.old.live:
+            self._reader_keys.setdefault(index, change.old.key)
+        if change.put or index in self._reader_keys:
+            self._pending[index] = change
+            self.changed.set()
+        else:  # The reader has never seen the removed key.
+            self._pending.pop(index, None)
+
+    def take(self) -> MapChange | Nothing:
+        for index in self._initial_order:
+            entry = self._initial.pop(index, None)
+            if entry is not None:
+                return MapChange(self._copy(entry.key), self._copy(entry.value), removed=False)
+        self._initial.clear()  # frees its table
+        if not self._pending:
+            return Nothing.NEW
+        _, change = self._pending.popitem(last=False)
+        entry = change.old if change.removed else change.new
+        assert entry is not None
+        key = self._key_for(entry, is_removed=change.removed)
+        return MapChange(self._copy(key), self._copy(entry.value), change.removed)
+
+    def _key_for(self, entry: Entry, *, is_removed: bool) -> Any:
+        """A key keeps the form that the reader has. Erlang rewrites ``"a"`` as ``b"a"``, which a dict tells apart."""
+        key = self._reader_keys.pop(entry.index, entry.key)
+        if not is_removed and not is_same(key, entry.key):
+            self._reader_keys[entry.index] = key
+        return key
