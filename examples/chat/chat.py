@@ -1,4 +1,4 @@
-# A chat. Each room is an entity, and each open page is a process in a web worker.
+# A chat. Each room is an entity, and each open page listens to the topic of its room.
 import asyncio
 from pathlib import Path
 
@@ -31,20 +31,30 @@ app = FastAPI(lifespan=node.lifespan())
 app.get("/")(lambda: responses.FileResponse(Path(__file__).with_name("chat.html")))
 
 
-@app.websocket("/chat")
-async def chat(socket: WebSocket, room: str, user: str):
-    async def show(lines):
-        while True:
-            online = sorted(name for place, name in node.groups.which() if place == room)
-            await socket.send_json({"lines": lines, "online": online})
-            lines = news if isinstance(news := await receive(), list) else lines  # else somebody came or left
+async def show_lines(socket: WebSocket, room: str):
+    async with node.pubsub.listen(room, max_mailbox=1000, when_full="exit") as updates:
+        await socket.send_json({"lines": await Room.ref(room, node, timeout=30).history()})
+        async for lines in updates:
+            await socket.send_json({"lines": lines})
 
-    await socket.accept()
-    async with node.process(max_mailbox=1000, when_full="exit"), asyncio.TaskGroup() as tasks:
-        node.pubsub.subscribe(room)
+
+async def show_online(socket: WebSocket, room: str, user: str):
+    async with node.process(max_mailbox=1000, when_full="exit"):
         node.groups.join((room, user))
         node.groups.monitor_scope()
-        showing = tasks.create_task(show(await Room.ref(room, timeout=30).history()))
+        while True:
+            users = sorted(name for place, name in node.groups.which() if place == room)
+            await socket.send_json({"online": users})
+            await receive()
+
+
+@app.websocket("/chat")
+async def chat(socket: WebSocket, room: str, user: str):
+    await socket.accept()
+    async with asyncio.TaskGroup() as tasks:
+        lines = tasks.create_task(show_lines(socket, room))
+        online = tasks.create_task(show_online(socket, room, user))
         async for line in socket.iter_json():
-            await Room.ref(room, timeout=30).say(line["id"], user, line["text"])
-        showing.cancel()
+            await Room.ref(room, node, timeout=30).say(line["id"], user, line["text"])
+        lines.cancel()
+        online.cancel()

@@ -46,6 +46,33 @@ async def overlay(cluster: LocalCluster) -> None:
         say(f"{short(node.name)}: {' '.join(sorted(map(short, node.active_view())))}")
 
 
+async def setting(cluster: LocalCluster) -> None:
+    """A setting in a replicated map reaches all twelve nodes"""
+    maps = [node.maps.open("settings") for node in cluster.nodes]
+    maps[0]["model"] = "large"
+    say("ann sets 'model' to 'large'")
+    for settings in maps:
+        async for model in settings.watch("model"):
+            if model == "large":
+                break
+    say(f"the watches of all {len(maps)} nodes give 'large'")
+
+
+async def member(cluster: LocalCluster) -> None:
+    """A watch reports the members that come and go"""
+    changes = cluster.nodes[0].watch_members()
+
+    async def expect(node: Node, status: str) -> None:
+        change = await anext(change async for change in changes if change.node == node.name)
+        assert change.status == status, change
+        say(f"ann hears that {short(change.node)} has {change.status}")
+
+    guest = await cluster.add("max")
+    await expect(guest, "joined")
+    await cluster.stop(guest)
+    await expect(guest, "left")
+
+
 async def service(cluster: LocalCluster) -> None:
     """A pool spreads calls over two workers, and survives the death of one"""
     ann, pool = cluster.nodes[0], via("pool", "greeter")
@@ -58,7 +85,7 @@ async def service(cluster: LocalCluster) -> None:
     monitor(await Greeter.start(name=pool, node=first))
     await Greeter.start(name=pool, node=second)
     await until(lambda: len(ann.registry.lookup("greeter")) == 2)
-    say(f"{short(first.name)} and {short(second.name)} offer 'greeter', and are no neighbours of ann")
+    say(f"{short(first.name)} and {short(second.name)} offer 'greeter', and aren't ann's neighbours")
     await greet()
     await cluster.kill(first)
     say(f"{short(first.name)} is killed, and ann's monitor fires: {(await receive())[-1]}")
@@ -132,15 +159,13 @@ async def until(condition) -> None:
 
 async def main() -> None:
     logging.basicConfig(level="ERROR")  # the kills and the impostor would cause warnings
-    began, steps = time.monotonic(), (overlay, service, migration, impostor, entity)
+    began, steps = time.monotonic(), (overlay, setting, member, service, migration, impostor, entity)
     print("barrel_p2p: Erlang's distribution for Python, over authenticated QUIC")
     async with asyncio.timeout(180), LocalCluster(names=NAMES, cookie=COOKIE) as cluster:
         for number, step in enumerate(steps, 1):
             print(f"\n{number}. {step.__doc__}", flush=True)
             await step(cluster)
-    print(
-        f"\nAll {len(steps)} steps happened in {time.monotonic() - began:.0f} s. Next: docs/tutorials/first-cluster.md"
-    )
+    print(f"\nAll {len(steps)} steps passed in {time.monotonic() - began:.0f} s. Next: docs/tutorials/first-cluster.md")
 
 
 if __name__ == "__main__":

@@ -16,6 +16,7 @@ import pytest
 import barrel_p2p
 from barrel_p2p import spawn, whereis
 from barrel_p2p.testing import LocalCluster
+from harness.internals import service_behind
 from harness.paths import ROOT
 from harness.storage.database import Database
 from harness.storage.postgres import Postgres
@@ -247,3 +248,29 @@ def test_script(name: str) -> None:
     Path("script.py").write_text(f"import asyncio\nfrom barrel_p2p import *\n{SCRIPTS[name]}")
     done = subprocess.run([sys.executable, "script.py"], capture_output=True, text=True, timeout=90)
     assert done.returncode == 0 and "Traceback" not in done.stderr, done.stderr
+
+
+@pytest.mark.slow
+def test_a_websocket_gets_the_messages_of_a_topic() -> None:
+    from fastapi import FastAPI, WebSocket
+    from fastapi.testclient import TestClient
+
+    node = barrel_p2p.Node("web@127.0.0.1", cookie="secret")
+    app = FastAPI(lifespan=node.lifespan())
+    asyncio.run(run(block("how-to/web.md", "def forward"), app=app, node=node, WebSocket=WebSocket, asyncio=asyncio))
+    with TestClient(app) as browser, browser.websocket_connect("/prices") as socket:
+        browser.portal.call(until, lambda: service_behind(node.pubsub).subscribers.topics)
+        node.pubsub.broadcast("prices", {"apple": 3})
+        assert socket.receive_json() == {"apple": 3}
+
+
+@pytest.mark.smoke("rpc", "global", "identity", "watches")
+async def test_the_tour_of_the_readme(capsys: pytest.CaptureFixture[str]) -> None:
+    async with LocalCluster(names=("bob", "alice")) as cluster:
+        bob, alice = cluster.nodes
+        await until(lambda: len(alice.members()) == 2)
+        async with alice.process():
+            await run(block("../README.md", "register_acceptor"), alice=alice, bob=bob)
+    printed = capsys.readouterr().out
+    assert printed.startswith(f"hi\n3.0\nagain\n{alice.name} joined\n{alice.name}\nv2\nnews\nb'hello'\n")
+    assert "barrel_p2p_" in printed

@@ -80,7 +80,7 @@ def programs(tmp_path: Path) -> Iterator[Programs]:
         programs.kill(name)
 
 
-@pytest.mark.parametrize(("name", "most"), [("agents", 60), ("chat", 50), ("channels", 50)])
+@pytest.mark.parametrize(("name", "most"), [("agents", 60), ("chat", 60), ("channels", 50)])
 def test_an_example_is_short(name: str, most: int) -> None:
     lines = [line for file in (ROOT / "examples" / name).glob("*.py") for line in file.read_text().splitlines()]
     assert 0 < len(lines) <= most

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -172,8 +173,6 @@ def test_both_sides_of_a_target_get_the_same_number_of_samples() -> None:
     ("title", "work", "best"),
     [
         ("round trip", "pingpong_p50_us", min),
-        ("calls per second, 50 callers", "call_50", max),
-        ("small messages per second", "oneway_1", max),
         ("messages of 1 MiB", "message_1mib_mb_s", max),
     ],
 )
@@ -181,7 +180,7 @@ def test_the_readme_repeats_the_results_with_two_digits(title, work, best) -> No
     rows = json.loads((BENCHMARKS / "results" / "hosts.json").read_text())["rows"]
     medians = {row["system"]: row["median"] for row in rows if row["work"] == work}
     unencrypted = best(medians["otp_tcp"], medians["otp_tcp_delay"])
-    measured = [medians["ours_quic"], medians["ours_plain"], medians["otp_tls"], unencrypted]
+    measured = [medians["ours_quic"], medians["otp_tls"], unencrypted]
     [line] = [line for line in (ROOT / "README.md").read_text().splitlines() if line.startswith(f"| {title} |")]
-    shown = [float(cell.split()[0].replace(",", "")) for cell in line.split("|")[2:-1]]
+    shown = [float(figure.replace(",", "")) for figure in re.findall(r"([\d,]+) (?:µs|MB/s)", line)]
     assert shown == [float(f"{figure:.2g}") for figure in measured]

@@ -21,6 +21,7 @@ from typing import Any
 from urllib.request import Request
 
 import pytest
+from websockets.sync.client import connect
 
 from barrel_p2p import Node, call
 from harness.erlang.elixir import Elixir
@@ -118,7 +119,7 @@ def alone(stage: Stage) -> None:
 
 
 def demo(stage: Stage) -> None:
-    assert re.search(r"^All \d+ steps happened", stage.run("demo.py"), re.MULTILINE)
+    assert re.search(r"^All \d+ steps (happened|passed)", stage.run("demo.py"), re.MULTILINE)
 
 
 def orders(stage: Stage) -> None:
@@ -144,6 +145,19 @@ def agents(stage: Stage) -> None:
     with urllib.request.urlopen(f"http://127.0.0.1:{port}/ann/ask?question=tea", b"", timeout=60) as answer:
         assert answer.read()
     assert json.loads(get(f"http://127.0.0.1:{port}/ann/status"))["history"]
+
+
+def chat(stage: Stage) -> None:
+    if "demo.py" in stage.program.files:
+        return demo_with_exact_output(stage)
+    port = reserve_port()
+    stage.environ["BARREL_CONTACT_NODES"] = "one@127.0.0.1"
+    stage.node("one@127.0.0.1", "chat:Room")
+    stage.start("-m", "uvicorn", "chat:app", "--port", str(port))
+    block_until(lambda: get(f"http://127.0.0.1:{port}/openapi.json"), 90)
+    with connect(f"ws://127.0.0.1:{port}/chat?room=tea&user=ann", proxy=None, open_timeout=60) as socket:
+        socket.send(json.dumps({"id": "1", "text": "hello"}))
+        assert any(json.loads(update).get("lines") == [["1", "ann", "hello"]] for update in socket)
 
 
 def relay(stage: Stage) -> None:
@@ -239,7 +253,7 @@ def phoenix(stage: Stage) -> None:
 #: By place, or by page and file. All other programs run alone.
 STORIES: dict[str, Callable[[Stage], None]] = {
     "examples/agents": agents,
-    "examples/chat": demo_with_exact_output,
+    "examples/chat": chat,
     "examples/demo": demo,
     "examples/deploy": deploy,
     "examples/django": django,
