@@ -172,10 +172,12 @@ async def test_a_worker_that_was_hidden_by_its_former_connection_is_announced(wo
     await asyncio.sleep(2)  # An idle connection doesn't notice the reset.
     worker.power_off()
     await asyncio.sleep(15)
+    world.cut(router, worker)  # else the new run may choose the router as a neighbour
     await worker.restart()
     restarted = await worker.run(Worker.start, worker.node, name=pool)
     await asyncio.sleep(1)
     assert table == await router.run(answering) == {steady}, "the former connection should hide the worker"
+    world.heal()
     await asyncio.sleep(70)
     assert table == set(node.groups.members("worker")) == await router.run(answering) == {steady, restarted}
     await router.run(pictures.compare)
