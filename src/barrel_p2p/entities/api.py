@@ -20,6 +20,7 @@ from barrel_p2p.entities.routing.exported import ExportedKinds
 from barrel_p2p.entities.service import EntitiesService
 from barrel_p2p.entities.wire import MAX_HOSTS
 from barrel_p2p.errors import ConfigError, DecodeError
+from barrel_p2p.process.installers import Installers
 from barrel_p2p.process.threads import loop_only
 from barrel_p2p.servers.gen_server import GenServer
 from barrel_p2p.storage.contract import KIND, Store
@@ -56,6 +57,7 @@ class Entities:
     def __init__(self, service: EntitiesService, admin: StateAdmin) -> None:
         self._service = service
         self._admin = admin
+        self._installers = Installers()
         self._exported = ExportedKinds(admin.context)
 
     def register(
@@ -109,7 +111,8 @@ class Entities:
         )
         server = entity_class if server is None else server
         kind = _name_of(kind)
-        if kind in self._service.hosts:
+        is_hosted = kind in self._service.hosts
+        if is_hosted and not self._installers.has_ended(kind):
             raise ConfigError(f"{self._service.name} hosts {kind!r} already")
         if not callable(server):
             raise ConfigError(f"the server of {kind!r} must be a GenServer class, not {server!r:.200}")
@@ -123,7 +126,11 @@ class Entities:
             on_partition=on_partition,
             drain_timeout=drain_timeout,
         )
-        self._service.host(kind, server, options)
+        if is_hosted:
+            self._service.replace_server(kind, server, options)
+        else:
+            self._service.host(kind, server, options)
+        self._installers.note(kind)
 
     def export(self, kind: Kind) -> None:
         """Let Erlang and Elixir call the entities of a kind through this node, which need not host them.

@@ -25,7 +25,7 @@ from barrel_p2p.entities.reminders.own import may_remind
 from barrel_p2p.entities.routing.router import Router
 from barrel_p2p.entities.routing.routes import Moved
 from barrel_p2p.entities.wire import ENTITIES, PeerLost
-from barrel_p2p.errors import EncodeError
+from barrel_p2p.errors import ConfigError, EncodeError
 from barrel_p2p.membership.service import Membership
 from barrel_p2p.metrics.instruments import CALLS, ENTITIES_WANTED, STUCK
 from barrel_p2p.metrics.instruments import ENTITIES as ENTITIES_RUNNING
@@ -129,6 +129,15 @@ class EntitiesService(PeerListener, NodeService):
             self._join_next()
         for callback in self.on_unready:
             callback()
+
+    def replace_server(self, kind: str, server: Callable[[], GenServer], options: KindOptions) -> None:
+        """Let another function make the next entities of a hosted kind. Running entities go on."""
+        host = self.hosts[kind]
+        if options != host.options:
+            raise ConfigError(f"{self.name} hosts {kind!r} already, with other options or another Store object")
+        if any(needs(server) != needs(host.make) for needs in (may_remind, may_need_state, has_atomic_methods)):
+            raise ConfigError(f"{self.name} hosts {kind!r} already, with a server that stores other things")
+        host.make = server
 
     def _join_next(self) -> None:
         """Let one kind join, as soon as this node knows the others. Each join costs work for all kinds."""

@@ -9,10 +9,12 @@ from contextlib import suppress
 from contextvars import Context
 from functools import partial
 from hashlib import sha256
+from itertools import chain
 from typing import Any, Final
 from urllib.parse import quote
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from barrel_p2p.distribution.context import NodeService
 from barrel_p2p.distribution.kernel import Kernel
@@ -28,6 +30,7 @@ from barrel_p2p.membership.joining.service import JoiningService
 from barrel_p2p.membership.service import Membership
 from barrel_p2p.overlay.hyparview.events import Left, Notification
 from barrel_p2p.overlay.service import Overlay
+from barrel_p2p.process.installers import Installers
 from barrel_p2p.replication.driver import ReplicaDriver
 from barrel_p2p.replication.map_state import MAX_ENTRIES, TOMBSTONE_TTL_MS, MapState
 from barrel_p2p.replication.ormap import MAX_BYTES
@@ -70,6 +73,11 @@ class MapOptions(Struct, frozen=True):
                 raise ConfigError(f"{name} must be a whole number above 0, not {value!r}", name)
         check_anti_entropy(self.anti_entropy_ms)
 
+    def only_replaces_validator_of(self, other: MapOptions) -> bool:
+        if self.validator is None or other.validator is None:
+            return False
+        return self == replace(other, validator=self.validator)
+
 
 class MapsService(NodeService):
     """``is_node_ready`` tells whether the start of the node is over."""
@@ -92,6 +100,7 @@ class MapsService(NodeService):
         self._catching_up: dict[Atom, asyncio.Task[None]] = {}
         self._awaited: dict[Atom, None] = {}  # the maps that keep the node from being ready
         self._prunings: dict[Atom, Pruning] = {}
+        self._installers = Installers()  # of the validators
         self._overflowed: set[Atom] = set()  # the maps that have warned of it
         self._sharing = Sharing(context, membership)
         self.syncing = Syncing(context, overlay, replication, membership, joining, self._sharing.holders)
@@ -109,9 +118,24 @@ class MapsService(NodeService):
             if self.syncing.is_stopped:
                 log.warning("%s has stopped, so its map %s is shared with nobody", self._context.name, name)
             self._opening[name] = self._make(name, options), options
+            self._installers.note(name)
         elif options not in (known[1], MapOptions()):
-            raise ConfigError(f"the map {name} is open with other options: close it first")
+            if not (self._installers.has_ended(name) and options.only_replaces_validator_of(known[1])):
+                raise ConfigError(f"the map {name} is open with other options: open it without any, or close it first")
+            self._installers.note(name)
+            return chain(self._remaining_steps(name), self._replace_validator(name, known[1], options))
+        return self._remaining_steps(name)
+
+    def _remaining_steps(self, name: Atom) -> Iterable[None]:
         return self._opening[name][0] if name in self._opening else ()
+
+    def _replace_validator(self, name: Atom, old: MapOptions, new: MapOptions) -> Iterable[None]:
+        """This is a last step, because the former process may have ended in the middle of ``aopen``."""
+        yield
+        opened, options = self.opened.get(name, (None, None))
+        if opened is not None and options is old:
+            opened._state.validator = new.validator
+            self.opened[name] = opened, new
 
     def _make(self, name: Atom, options: MapOptions) -> Generator[None, None, None]:
         try:
@@ -163,6 +187,7 @@ class MapsService(NodeService):
             )
 
     def close(self, name: Atom) -> None:
+        self._installers.forget(name)
         if name in self._opening:
             self._opening[name][0].close()
         known = self.opened.pop(name, None)

@@ -44,6 +44,8 @@ def instrument(node: Measured, meter_provider: MeterProvider | None = None) -> I
         instrument(node)                  # before the start, because histograms miss earlier values
         async with node: ...
 
+    A second call for the same node and provider replaces the first.
+
     Args:
         node: Its name is the attribute ``node`` of every value.
         meter_provider: By default the global one of OpenTelemetry.
@@ -90,7 +92,11 @@ class Instrumentation:
                 log.exception("OpenTelemetry refused the instrument %s", one.name)
         self._end = node.telemetry.listen(self._record)
         with _active_lock:
+            earlier = [each for each in _active if each._node is node]
             _active[self] = None
+        for each in earlier:
+            if each._provider() is provider():  # The histograms would get each value twice.
+                each.stop()
 
     def stop(self) -> None:
         """Report no more values. OpenTelemetry can't remove an instrument."""

@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Hashable, Sequence
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, AsyncContextDecorator, ContextDecorator
 from contextvars import copy_context
 from dataclasses import dataclass
 from inspect import isasyncgenfunction, iscoroutine, iscoroutinefunction, isgeneratorfunction
+from itertools import count
 from typing import Any, Literal
 
 from barrel_p2p.errors import Refused
 from barrel_p2p.process.crash_context import forget_crash, note_crash
+from barrel_p2p.process.current import current
+from barrel_p2p.process.installers import Installers
 from barrel_p2p.process.reasons import ungrouped
 
 
@@ -34,6 +37,47 @@ class CallInfo:
 
 
 Middleware = Callable[[CallInfo], AbstractContextManager[object] | AbstractAsyncContextManager[object]]
+
+
+class MiddlewareChain:
+    """The middleware of a node, of which the first is the outermost.
+
+    Middleware has no name under which a restarted process could replace it. Its origin serves as one.
+    """
+
+    def __init__(self) -> None:
+        self.factories: list[Middleware] = []
+        self._replaceable: dict[Hashable, Middleware] = {}
+        self._installers = Installers()
+
+    def add(self, factory: Middleware) -> None:
+        origin = _origin_of(factory)
+        if origin is None:
+            self.factories.append(factory)
+            return
+        for number in count():  # One origin may add several, as in a loop.
+            key = origin, number
+            if key not in self._replaceable:
+                self.factories.append(factory)
+                break
+            if self._installers.has_ended(key):
+                position = self.factories.index(self._replaceable[key])
+                self.factories[position] = factory
+                break
+        self._replaceable[key] = factory
+        self._installers.note(key)
+
+
+def _origin_of(factory: Middleware) -> Hashable | None:
+    """The names of the current process, of its class or function, and of the factory.
+
+    None if no supervisor can restart the process, because it has no link or is a block.
+    """
+    process = current.get()
+    if process is None or not process.links or process.coro is None:
+        return None
+    code = process.label or getattr(process.coro, "__qualname__", None)
+    return process.name, str(code), getattr(factory, "__qualname__", type(factory))
 
 
 def is_of_library(code: object) -> bool:

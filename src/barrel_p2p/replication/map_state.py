@@ -157,7 +157,7 @@ class MapState:
         # The only writer of a key overrules a wrong removal, so it needs no margin.
         overlap_ms = min(OVERLAP_MS, tombstone_ttl_ms) if writer is None else 0
         self.seen = VersionVector(margin=pack(overlap_ms))
-        self._validator = validator
+        self.validator = validator
         self._inner_check = None if rules is None else rules.check
         self._rules = replace(rules or Rules(), check=self._inner_check if validator is None else self._check)
         self._small_bytes = self._rules.small_bytes
@@ -215,8 +215,8 @@ class MapState:
         size, encoded = ENTRIES.measure(key, value, self._small_bytes)
         if not size:
             self._check_key(key)
-        if self._validator is not None:
-            _validate(self._validator, value)
+        if self.validator is not None:
+            _validate(self.validator, value)
         size = size or self._size_of_large(key, value)
         index = term_key(key)
         old = self.map.find(index)
@@ -353,7 +353,7 @@ class MapState:
         return Applied(refused={"unknown_broadcast": 1})
 
     def _check(self, entry: Entry) -> str | None:
-        if entry.node is not None and self._validator is not None and self._validator(entry.value) is not True:
+        if entry.node is not None and self.validator is not None and self.validator(entry.value) is not True:
             return "invalid_value"
         return None if self._inner_check is None else self._inner_check(entry)
 

@@ -8,6 +8,7 @@ from typing import Any, Final, Generic, Protocol, TypeVar
 
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.errors import ConfigError, EncodeError
+from barrel_p2p.process.installers import Installers
 from barrel_p2p.process.threads import loop_only
 from barrel_p2p.replication.crdt import Applied, Replicated
 from barrel_p2p.replication.driver import ReplicaDriver
@@ -30,6 +31,34 @@ class Copies(Protocol):
     def share_type(self, name: Atom, replica: ReplicaDriver) -> None: ...
 
     def unshare_type(self, name: Atom) -> None: ...
+
+
+class UserReplicas:
+    """The open replicas of a program on one node."""
+
+    def __init__(self, context: ServiceContext, replication: Replication, copies: Copies) -> None:
+        self._context = context
+        self._replication = replication
+        self._copies = copies
+        self._open: dict[str, Replica[Any]] = {}
+        self._installers = Installers()
+
+    def open(self, name: str, state: StateT, notify: Notify | None, anti_entropy_ms: int) -> Replica[StateT]:
+        check_name("replica", name, PREFIX)
+        if self._installers.has_ended(name):
+            self._open[name]._continue_with(state, notify, anti_entropy_ms)
+        else:
+            self._open[name] = Replica(self._context, self._replication, self, name, state, notify, anti_entropy_ms)
+        self._installers.note(name)
+        return self._open[name]
+
+    def share_type(self, name: Atom, replica: ReplicaDriver) -> None:
+        self._copies.share_type(name, replica)
+
+    def unshare_type(self, name: Atom) -> None:
+        del self._open[name]
+        self._installers.forget(name)
+        self._copies.unshare_type(name)
 
 
 @loop_only("_context.runtime")
@@ -62,9 +91,11 @@ class Replica(Generic[StateT]):
         self._tag = Atom(PREFIX + name)
         if self._tag in replication.names:
             raise ConfigError(f"{name} is replicated on this node already: close it first")
+        self._anti_entropy_ms = anti_entropy_ms
+        self._guarded = _Guarded(state, name, context)
         self._replica = replication.open(
             self._tag,
-            _Guarded(state, name, context),
+            self._guarded,
             notify=self._changed,
             anti_entropy_s=anti_entropy_ms / 1000,
             has_holders=True,
@@ -100,6 +131,21 @@ class Replica(Generic[StateT]):
             self._replication.close(self._tag)
             self._copies.unshare_type(self.name)
 
+    def _continue_with(self, state: StateT, notify: Notify | None, anti_entropy_ms: int) -> None:
+        """Merge the present state into a new one, because no other node may have its writes yet."""
+        if type(state) is not type(self.state) or anti_entropy_ms != self._anti_entropy_ms:
+            raise ConfigError(f"{self.name} is replicated on this node already, in another way: close it first")
+        changes: list[Any] = []
+        if state is not self.state:
+            wall_ms = self._context.wall_ms()
+            for delta in self.state.snapshot(wall_ms, python=True):
+                changes += state.merge(self._guarded.copy(delta), wall_ms).changes
+        self.state = state
+        self._guarded.guard(state)
+        self._notify = notify
+        if changes:
+            self._changed(changes)
+
     def _changed(self, changes: Sequence[Any]) -> None:
         if self._notify is not None:
             self._context.call_soon(self._notify, changes)  # later, so that it may write
@@ -109,11 +155,14 @@ class _Guarded:
     """A state of the user. What it raises on the input of other nodes is counted, and stops nothing."""
 
     def __init__(self, state: Replicated, name: str, context: ServiceContext) -> None:
-        self._state = state
         self._name = name
         self._context = context
         self._encode = context.options.codec(exact_empty_str=True, around=AROUND_DELTA).encode
         self._logged = False
+        self.guard(state)
+
+    def guard(self, state: Replicated) -> None:
+        self._state = state
         self.snapshot = state.snapshot
         self.tidy = state.tidy
         self.comparable = state.comparable
@@ -121,14 +170,14 @@ class _Guarded:
     def write(self, operation: Any, wall_ms: int) -> Applied:
         applied = self._state.write(operation, wall_ms)
         try:  # copies, because the broadcast keeps the deltas and the state may change
-            applied.broadcast = [self._copy(delta) for delta in applied.broadcast]
-            applied.custom = [self._copy(term) for term in applied.custom]
+            applied.broadcast = [self.copy(delta) for delta in applied.broadcast]
+            applied.custom = [self.copy(term) for term in applied.custom]
         except EncodeError as error:
             error.add_note(f"the deltas of {self._name} must be terms that fit into a message")
             raise
         return applied
 
-    def _copy(self, term: Any) -> Any:
+    def copy(self, term: Any) -> Any:
         packed = self._encode(term)
         self._context.check_size(len(packed))
         return self._context.codec.decode(packed)

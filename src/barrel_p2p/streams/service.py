@@ -31,6 +31,7 @@ from barrel_p2p.net.quic_connection import QuicConnection
 from barrel_p2p.net.quic_stream import ByteStream
 from barrel_p2p.process.api import self_pid
 from barrel_p2p.process.current import current
+from barrel_p2p.process.installers import Installers
 from barrel_p2p.process.reasons import NOPROC, SHUTDOWN
 from barrel_p2p.process.runtime import Runtime
 from barrel_p2p.process.signals import Monitor
@@ -91,6 +92,7 @@ class Streams:
         self._runtime: Runtime | None = None  # while the node runs
         self._kernel = kernel
         self._acceptors: dict[bytes, Acceptor] = {}
+        self._installers = Installers()
         self._monitors: dict[bytes, Monitor] = {}
         self._open: dict[ByteStream, Stream | None] = {}  # None: this node has opened it
         self._handlers: set[Pid] = set()
@@ -112,19 +114,23 @@ class Streams:
 
         Raises:
             BadTag: The tag is empty, too long or reserved.
-            NameTaken: The tag already has an acceptor.
+            NameTaken: The tag already has an acceptor. A function may be replaced once the process that registered it
+                has ended.
             NoProc: The process is dead, or on another node.
             TypeError: The tag is neither text nor bytes, or the acceptor is neither an async function nor a pid.
         """
         key = _tag(tag)
-        if key in self._acceptors:
+        if key in self._acceptors and not self._installers.has_ended(key):
             raise NameTaken(f"the tag {tag!r} has an acceptor already")
         if isinstance(acceptor, Pid):
             runtime = self._kernel().runtime
             if runtime.find(acceptor) is None:
                 raise NoProc(NOPROC, f"can't register {acceptor!r} for {tag!r}: it is no live process of this node")
             self._monitors[key] = runtime.watch(acceptor, lambda reason: self._forget(key))
-        elif not callable(acceptor):
+            self._installers.forget(key)
+        elif callable(acceptor):
+            self._installers.note(key)
+        else:
             raise TypeError(f"an acceptor is an async function or a pid, not {acceptor!r}")
         self._acceptors[key] = acceptor
 
@@ -139,6 +145,7 @@ class Streams:
         key = _tag(tag)
         if (monitor := self._monitors.pop(key, None)) is not None:
             self._kernel().runtime.end_monitor(monitor)
+        self._installers.forget(key)
         return self._acceptors.pop(key, None) is not None
 
     def list_acceptors(self) -> dict[bytes, Acceptor]:

@@ -29,6 +29,7 @@ from barrel_p2p.cluster.reminders.subscribers import Delivery
 from barrel_p2p.cluster.reminders.work import Call, Schedule, Work
 from barrel_p2p.errors import ConfigError
 from barrel_p2p.membership.joining.service import JoiningService
+from barrel_p2p.process.installers import Installers
 from barrel_p2p.process.reasons import user_traceback
 from barrel_p2p.registry.service import RegistryService
 from barrel_p2p.registry.state import ServiceChange
@@ -102,6 +103,7 @@ class Runner(Driver):
         self.progress = Progress(self._old.values())
         self.delivery = Delivery(copy, registry, self.is_for_function)
         self._work: dict[str, Work] = {}
+        self._installers = Installers()
         self.failures = Failures(context)
         self._attempts: dict[Hashable, _Attempt] = {}
         self._attempt_ended = asyncio.Event()
@@ -111,14 +113,19 @@ class Runner(Driver):
         self.follow_placement()
 
     def add(self, work: Work) -> None:
-        """Let this node do the work of a kind."""
-        if work.kind in self._work:
+        """Let this node do the work of a kind. A running call of a replaced function finishes."""
+        is_known = work.kind in self._work
+        if is_known and not self._installers.has_ended(work.kind):
             name = work.kind.removeprefix(SCHEDULE)
             raise ConfigError(f"{self._context.name} has a function for {name!r} already: give each its own name")
         self._copy.replicate()
-        if not self._draining:
-            self._register(_offer(work.kind), {"when": str(work.times)} if isinstance(work, Schedule) else {})
+        meta = {"when": str(work.times)} if isinstance(work, Schedule) else {}
+        if is_known:
+            self._registry.update(_offer(work.kind), meta)
+        elif not self._draining:
+            self._register(_offer(work.kind), meta)
         self._work[work.kind] = work
+        self._installers.note(work.kind)
         self._offered(work)
         self._review(work)
         if not isinstance(work, Schedule):

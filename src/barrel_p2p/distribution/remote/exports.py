@@ -19,6 +19,7 @@ from typing import Any
 from barrel_p2p.errors import ConfigError, Exit, ExitReason, RemoteError
 from barrel_p2p.process.crash_context import take_crash_context
 from barrel_p2p.process.current import current_process
+from barrel_p2p.process.installers import Installers
 from barrel_p2p.process.middleware import CallInfo, is_of_library, run_within
 from barrel_p2p.process.reasons import error_term, reason_of, ungrouped, user_traceback
 from barrel_p2p.process.steps import classify
@@ -43,6 +44,7 @@ class Exports:
 
     def __init__(self) -> None:
         self._functions: dict[tuple[str, str], Callable[..., Any]] = {}
+        self._installers = Installers()
         self._built_in: dict[tuple[str, str], Callable[..., Any]] = {}
         self._arities: dict[tuple[str, str], range] = {}  # of the functions that were called
 
@@ -63,10 +65,14 @@ class Exports:
             raise ConfigError(f"only a module or a function can be exported, not {what!r}")
 
     def _add(self, module: str, name: str, function: Callable[..., Any]) -> None:
-        known = self._functions.setdefault((module, name), function)
-        if known is not function:
+        key = module, name
+        known = self._functions.get(key)
+        if known is None or self._installers.has_ended(key):
+            self._functions[key] = function
+            self._installers.note(key)
+            self._arities.pop(key, None)
+        elif known is not function:
             raise ConfigError(f"{module}:{name} is exported already, for {known!r}")
-        self._arities.pop((module, name), None)
 
     def serve(self, function: Callable[..., Any], module: str, name: str) -> None:
         """Export a function of this library. A function that the user exports under the same name replaces it."""

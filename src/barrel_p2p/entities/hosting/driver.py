@@ -94,7 +94,8 @@ class HostDriver(Driver):
         super().__init__(machine, context)
         self.kind = kind
         self.health = Health(context, kind)
-        self._make = make
+        self.make = make
+        self.options = options
         self._router = router
         self.store_probe = store_probe
         self._send = send
@@ -193,7 +194,7 @@ class HostDriver(Driver):
         try:
             if key.id in self._edits:
                 await self._edits[key.id].wait()
-            server = new_server(self._make)
+            server = new_server(self.make)
             lease = StateLease(self.states, self._waits, key, server)
             state = await lease.open()
             self._starting[key.id] = _Fetched(server, lease, state)
