@@ -16,11 +16,14 @@ from barrel_p2p.errors import CallError, ConfigError, Exit, StartError
 from barrel_p2p.metrics.meter import MAX_NAMES
 from barrel_p2p.metrics.telemetry import OTHER
 from barrel_p2p.process.api import exit, process_flag, unlink
-from barrel_p2p.process.call import GEN_CAST
+from barrel_p2p.process.call import GEN_CAST, call, find_server, is_in_vain
 from barrel_p2p.process.current import current_process
+from barrel_p2p.process.names import ServerName
 from barrel_p2p.process.process import Process
 from barrel_p2p.process.reasons import KILL, SHUTDOWN, is_orderly, is_word, user_traceback
-from barrel_p2p.process.signals import Monitor
+from barrel_p2p.process.requests import send_request
+from barrel_p2p.process.runtime import Runtime
+from barrel_p2p.process.signals import Monitor, NameOnNode
 from barrel_p2p.process.steps import Steps
 from barrel_p2p.process.system import sendable
 from barrel_p2p.process.timers import send_after
@@ -204,6 +207,23 @@ class Supervision:
         if not is_orderly(reason) and reason not in expected:
             text = "supervisor %s: child %r ended with %s during its shutdown"
             logger.error(text, self._process, spec.id, ReasonText(reason))
+
+
+async def ask_to_terminate(supervisor: Any, child: Any) -> None:
+    """A cleanup that the supervisor waits for can't wait for the answer. So it only leaves its request."""
+    request = (Atom("terminate_child"), child)
+    caller = current_process()
+    pid = _find_without_waiting(supervisor, caller.runtime)
+    if pid is not None and is_in_vain(caller, pid):
+        send_request(pid, request).abandon()
+    else:
+        require_ok(await call(supervisor, request, None))
+
+
+def _find_without_waiting(server: Any, runtime: Runtime) -> Pid | NameOnNode | None:
+    if isinstance(server, ServerName):
+        return server.resolver(runtime).local_holder(server.name)
+    return find_server(server, runtime)
 
 
 def counts_of(children: Collection[Child]) -> list[tuple[Atom, int]]:

@@ -8,11 +8,13 @@ import pytest
 from barrel_p2p import (
     CallTimeout,
     ChildSpec,
+    DynamicSupervisor,
     GenServer,
     NoProc,
     Supervisor,
     cast_method,
     exit,
+    global_,
     is_alive,
     method,
     monitor,
@@ -219,6 +221,35 @@ async def test_a_cleanup_does_not_wait_for_a_server_that_waits_for_it(world, end
             else:
                 await stop("room" if end == "stop" else "root")
             await cleaned.wait()
+
+    (host,) = await world.cluster(1)
+    await host.run(program)
+
+
+@pytest.mark.parametrize("name", ["parent", via("registry", "parent"), global_("parent")], ids=repr)
+@pytest.mark.parametrize("kind", [Supervisor, DynamicSupervisor])
+@story
+async def test_a_cleanup_ends_its_sibling_without_waiting(world, kind, name):
+    cleaned = asyncio.Event()
+
+    def child(id):
+        return id if kind is Supervisor else whereis(id)
+
+    class Recorded(GenServer):
+        async def init(self):
+            yield
+            await kind.terminate_child(name, child("recorder"))
+            cleaned.set()
+
+    async def program():
+        await (Supervisor.start_link([], name=name) if kind is Supervisor else kind.start_link(name=name))
+        monitor(await kind.start_child(name, ChildSpec("recorder", Room, name="recorder")))
+        await kind.start_child(name, ChildSpec("room", Recorded, name="room"))
+        async with asyncio.timeout(1):
+            await kind.terminate_child(name, child("room"))
+            assert (await receive())[-1] == "shutdown"
+        assert cleaned.is_set()
+        assert (await kind.count_children(name))["active"] == 0
 
     (host,) = await world.cluster(1)
     await host.run(program)
