@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import inspect
+import threading
 from collections import defaultdict, namedtuple
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -20,6 +21,7 @@ from barrel_p2p import (
     Node,
     NotInProcess,
     Stream,
+    call,
     cast,
     entity,
     receive,
@@ -260,3 +262,23 @@ async def test_a_local_entity_gets_the_same_classes_from_a_thread_as_from_the_lo
         stocks = await received.get()
         assert stocks[key].items == ["tea"]
         assert stocks["missing"] == []
+
+
+async def test_a_call_follows_the_casts_of_a_finished_thread(cluster: Cluster) -> None:
+    casts = []
+
+    class Job(GenServer):
+        async def handle_cast(self, request: Any) -> None:
+            casts.append(request)
+
+        async def handle_call(self, request: Any, from_: Any) -> list[int]:
+            return list(casts)
+
+    node = await cluster.node("alice")
+    async with node.process():
+        job = await Job.start()
+        for number in range(3):
+            thread = threading.Thread(target=cast, args=(job, number), kwargs={"node": node})
+            thread.start()
+            thread.join()  # without a turn of the event loop
+        assert await call(job, "casts", None) == [0, 1, 2]
