@@ -12,6 +12,7 @@ from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.errors import ConfigError, DecodeError
 from barrel_p2p.storage.contract import KIND, PARTS
 from barrel_p2p.support.shown import printable, shown
+from barrel_p2p.term.attrs_classes import warn_of_changed_key
 from barrel_p2p.term.codec import Codec
 from barrel_p2p.term.former_keys import former_key
 from barrel_p2p.term.keys import key_bytes, term_key
@@ -45,6 +46,7 @@ class Key:
             if not fits(term, MAX_KEY):
                 raise ValueError(f"the key of an entity takes at most {MAX_KEY} bytes")
             size_within(term, AROUND_KEY)
+            warn_of_changed_key(key_bytes(self.id))
 
     @property
     def part(self) -> int:

@@ -104,7 +104,9 @@ def sendable(name: str, *, dump: Dump | None = None, load: Load | None = None) -
             _without_fields.add(kind)
         if issubclass(kind, int):
             integer_names.add(atom.encode())
-        if load is not None:
+        if load is None:
+            attrs_classes.note_caches(kind, atom)
+        else:
             own_loads[kind] = create
             read[atom] = lambda struct: create(versions.attributes_of(struct))
         return kind

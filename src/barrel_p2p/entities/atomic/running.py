@@ -22,6 +22,8 @@ from barrel_p2p.process.names import ServerName
 from barrel_p2p.process.process import Process
 from barrel_p2p.servers.gen_server import GenServer
 from barrel_p2p.servers.results import Stop
+from barrel_p2p.term.attrs_classes import warn_of_changed_key
+from barrel_p2p.term.keys import canonical
 
 KEY_PREFIX: Final = "bp2p-"
 
@@ -44,6 +46,7 @@ def idempotency_key(*parts: Any) -> str:
     if run is None:
         raise NotInProcess("idempotency_key works only within a @method(atomic=True) or an entity's handle_reminder")
     key = KEY_PREFIX + digest((run.scope(), parts)).hex()
+    warn_of_changed_key(canonical(parts))
     run.keys.add(key)
     return key
 
