@@ -77,7 +77,7 @@ def _origin_of(factory: Middleware) -> Hashable | None:
     if process is None or not process.links or process.coro is None:
         return None
     code = process.label or getattr(process.coro, "__qualname__", None)
-    return process.name, str(code), getattr(factory, "__qualname__", type(factory))
+    return process.name, str(code), getattr(factory, "__qualname__", type(factory).__qualname__)
 
 
 def is_of_library(code: object) -> bool:

@@ -18,7 +18,6 @@ from barrel_p2p.metrics.telemetry import OTHER
 from barrel_p2p.process.api import exit, process_flag, unlink
 from barrel_p2p.process.call import GEN_CAST, call, find_server, is_in_vain
 from barrel_p2p.process.current import current_process
-from barrel_p2p.process.names import ServerName
 from barrel_p2p.process.process import Process
 from barrel_p2p.process.reasons import KILL, SHUTDOWN, is_orderly, is_word, user_traceback
 from barrel_p2p.process.requests import send_request
@@ -221,9 +220,10 @@ async def ask_to_terminate(supervisor: Any, child: Any) -> None:
 
 
 def _find_without_waiting(server: Any, runtime: Runtime) -> Pid | NameOnNode | None:
-    if isinstance(server, ServerName):
-        return server.resolver(runtime).local_holder(server.name)
-    return find_server(server, runtime)
+    try:
+        return find_server(server, runtime)
+    except TypeError:  # Its registry is on another node.
+        return None
 
 
 def counts_of(children: Collection[Child]) -> list[tuple[Atom, int]]:
