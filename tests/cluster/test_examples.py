@@ -21,6 +21,7 @@ from typing import Any
 import pytest
 
 from harness.cli.shell import BARREL
+from harness.os_process import wait_until_frozen
 from harness.paths import ROOT
 from harness.waiting import block_until
 
@@ -155,6 +156,7 @@ def test_orders_stay_exact_when_their_caller_and_a_host_are_killed_together(tmp_
     shop = start("shop.py")
     line_with(shop, "50 orders are placed")
     hosts[1].send_signal(signal.SIGSTOP)  # Orders pile up in the middle of their steps.
+    wait_until_frozen(hosts[1].pid)
     time.sleep(1)
     shop.kill()
     hosts[1].kill()

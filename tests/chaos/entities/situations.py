@@ -14,6 +14,7 @@ from random import Random
 from typing import Final
 
 from chaos.entities.cluster import DATABASE, Cluster, Host, wait_for
+from harness.os_process import wait_until_frozen
 from harness.waiting import Stuck
 
 LASTS: Final = 18.0  # seconds of a fault: longer than a recovery may take, so that a late one shows
@@ -113,6 +114,7 @@ async def blocked_loop(cluster: Cluster, rng: Random) -> None:
 async def frozen_host(cluster: Cluster, rng: Random) -> None:
     host = rng.choice(cluster.hosts)
     host.process.send_signal(signal.SIGSTOP)
+    wait_until_frozen(host.process.pid)
     cluster.phase(f"{host.name} is frozen", without=[host])
     await asyncio.sleep(LASTS)
     host.process.send_signal(signal.SIGCONT)
