@@ -92,3 +92,12 @@ def program() -> None:
     assert_type(run(seven, "bob@127.0.0.1", listen_port=9100), int | None)
     run(seven, "bob@127.0.0.1", listen_prot=9100)  # type: ignore[call-arg]
     Node("bob@127.0.0.1", cookie=7)  # type: ignore[arg-type]
+
+
+def guesses(node: Node) -> None:
+    @node.export
+    def double(number: int) -> int:
+        return 2 * number
+
+    assert_type(double(1), int)
+    node.spawn(double)  # type: ignore[attr-defined]

@@ -59,6 +59,7 @@ def run(arguments: argparse.Namespace) -> int:
     thread = threading.Thread(target=lambda: asyncio.run(_visit(arguments, joined)), daemon=True)
     thread.start()
     member = joined.result()
+    sys.path.append("")  # The working directory comes last, so that its files can't hide a module of the prompt.
     try:
         # Without ``exit``, which has to leave the shell.
         names = {name: getattr(barrel_p2p, name) for name in vars(barrel_p2p)["__all__"] if name != "exit"}

@@ -14,6 +14,7 @@ from barrel_p2p import testing
 from barrel_p2p.cli.arguments import Parser
 from barrel_p2p.cli.exits import FAILED, OK, Usage
 from barrel_p2p.testing import Progress, Report, Scenario, SimulationFailed, load, standard
+from barrel_p2p.testing.simulate import needed_duration
 
 TEXT = """\
 Simulate a cluster of thousands of nodes, and report whether they stay connected, how many of them a broadcast reaches,
@@ -66,6 +67,7 @@ def run(arguments: argparse.Namespace) -> int:
     plans = [load(name) for name in scenarios]  # A slip in the last file must not show only after an hour.
     for plan in plans:
         _check_size(plan, arguments.nodes or plan.nodes)
+        _check_duration(plan)
     several = len(scenarios) > 1 or arguments.seeds > 1
     if several and not arguments.json:
         print(TABLE.format(*HEAD))
@@ -85,6 +87,13 @@ def _check_size(plan: Scenario, nodes: int) -> None:
         raise Usage(f"{text}: give --nodes {limit}")
     if nodes > limit:
         print(f"{text}. The run may take hours, or exhaust the memory", file=sys.stderr, flush=True)
+
+
+def _check_duration(plan: Scenario) -> None:
+    needed = needed_duration(plan)
+    if needed > plan.duration:
+        text = f"barrel sim: {plan.name} ends before its last broadcasts are over, so the report leaves them out"
+        print(f"{text}. Set duration = {needed:g}", file=sys.stderr, flush=True)
 
 
 def _run(name: str, seed: int, arguments: argparse.Namespace, several: bool) -> bool:

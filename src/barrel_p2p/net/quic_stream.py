@@ -281,7 +281,10 @@ class ByteStream:
         if code == REFUSED:
             self._end_writing(_refused())
         else:
-            error = StreamStopped(f"the peer has stopped reading the stream, code {code:#x}", code)
+            text = f"the peer has stopped reading the stream, code {code:#x}"
+            if code == 0:
+                text = f"the stream's owner on {self.peer} has ended, or has stopped reading the stream"
+            error = StreamStopped(text, code)
             self._end_writing(error, is_delivered=arrived == self._written)
         self._update()
 
@@ -304,6 +307,8 @@ class ByteStream:
         self._receiving = end is None
         if end is not None and end != _FINISHED and self._read_error is None:
             text = f"the peer reset the stream with code {end:#x}"
+            if end == 0:
+                text = f"the stream's owner on {self.peer} has ended, or has reset the stream. See the log of that node"
             self._read_error = _refused() if end == REFUSED else StreamReset(text, end)
         self._wake_reader()
 

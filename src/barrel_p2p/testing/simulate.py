@@ -77,6 +77,16 @@ def run(
             gc.enable()
 
 
+def needed_duration(plan: Scenario) -> float:
+    """The ``duration`` in which all broadcasts of a scenario are sent and judged."""
+    ends = [0.0]
+    for group in plan.broadcasts:
+        if group.count:
+            last = group.at + (group.count - 1) * group.every
+            ends.append(last if group.mode == "flood" else last + OUTCOME_MS / 1000)
+    return max(ends)
+
+
 _ALL = {**checkers.ALWAYS, **checkers.QUIET}
 
 

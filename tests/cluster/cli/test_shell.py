@@ -103,3 +103,8 @@ print(*sorted({*names, *node.members(), *map(node.placement.place, range(100))})
         subprocess.run, command, input=program, env=variables, capture_output=True, text=True
     )
     assert done.stdout == "alice@127.0.0.1 carol@127.0.0.1\n", done.stderr
+
+
+def test_the_prompt_imports_from_the_working_directory(shell: Shell) -> None:
+    environ = shell.environ | {"PYTHONSAFEPATH": "1"}  # as for the installed command
+    subprocess.run([*BARREL, "shell", BOB], input=b"import shop", cwd=shell.directory, env=environ, check=True)

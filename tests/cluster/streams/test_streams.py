@@ -316,7 +316,7 @@ async def test_a_handler_that_fails_resets_its_stream_is_logged_once_and_hurts_n
         caplog.clear()
         stream = await alice.streams.open(tag, BOB)
         await stream.write(b"abc")
-        with pytest.raises(StreamReset) as reset:
+        with pytest.raises(StreamReset, match=f"owner on {BOB} has ended") as reset:
             await stream.read()
         assert reset.value.code == 0
         assert len([r for r in caplog.records if r.levelno >= logging.ERROR]) == 1
