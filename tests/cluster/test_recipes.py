@@ -33,6 +33,7 @@ ELSEWHERE = [
     ("how-to/test-a-cluster.md", "# test_"),  # testing/test_pytest_plugin.py
     ("how-to/web.md", "# web.py"),  # test_examples.py
     ("how-to/web.md", "# shop.py"),
+    ("internals/older-releases.md", "entities.states"),  # upgrade/test_attrs_keys.py
     ("reference/election.md", "def read_feed"),  # cluster/test_election_page.py
     ("tutorials/first-cluster.md", "# greeter.py"),  # test_tutorials.py
     ("tutorials/web-service.md", "# shop.py"),

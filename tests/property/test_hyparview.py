@@ -80,7 +80,7 @@ events = st.one_of(
 steps = st.lists(st.tuples(events | st.sampled_from(["answer", "fail", "timer"]), st.sampled_from([0.0, 0.5, 12.0])))
 
 
-class World:
+class OverlayModel:
     """The node, and what its driver knows: channels, dials, timers.
 
     The first ``erlang`` of ``PEERS`` are Erlang nodes.
@@ -194,7 +194,7 @@ class World:
 @examples(500)
 @given(st.integers(0, 1000), st.sampled_from([0, 5, 10]), steps)
 def test_the_invariants_of_one_node_hold(seed: int, erlang: int, steps: list[tuple[Any, float]]) -> None:
-    world = World(seed, erlang)
+    world = OverlayModel(seed, erlang)
     for what, seconds in steps:
         world.step(what, seconds)
 
@@ -202,7 +202,7 @@ def test_the_invariants_of_one_node_hold(seed: int, erlang: int, steps: list[tup
 @settings(max_examples=100, deadline=None)
 @given(st.integers(0, 1000), st.sampled_from([0, 5, 10]), steps)
 def test_the_same_events_have_the_same_outcome(seed: int, erlang: int, steps: list[tuple[Any, float]]) -> None:
-    worlds = [World(seed, erlang), World(seed, erlang)]
+    worlds = [OverlayModel(seed, erlang), OverlayModel(seed, erlang)]
     for what, seconds in steps:
         for world in worlds:
             world.step(what, seconds)

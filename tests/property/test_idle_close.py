@@ -30,7 +30,7 @@ class Side:
     using: bool = False
 
 
-class World:
+class ChannelModel:
     """Two sides and a channel that keeps the order. A message is under way until the test reads it."""
 
     def __init__(self) -> None:
@@ -118,8 +118,8 @@ step = st.one_of(
 )
 
 
-def play(steps: list[tuple[object, ...]]) -> World:
-    world = World()
+def play(steps: list[tuple[object, ...]]) -> ChannelModel:
+    world = ChannelModel()
     for what, *args in steps:
         match what:
             case "send":

@@ -43,7 +43,7 @@ STORY_S = 400.0
 class Node:
     """One creation of a node."""
 
-    def __init__(self, world: World, name: Atom, creation: int) -> None:
+    def __init__(self, world: ElectionModel, name: Atom, creation: int) -> None:
         self.world = world
         self.name = name
         self.pid = Pid(name, 1, 0, creation)
@@ -91,7 +91,7 @@ class Node:
             self.tell(TimerFired(started.timer))
 
 
-class World(Timeline):
+class ElectionModel(Timeline):
     def __init__(self, seed: int) -> None:
         super().__init__()
         self.rng = Random(seed)
@@ -153,6 +153,6 @@ class World(Timeline):
 
 @pytest.mark.parametrize("seed", seeds(17, for_release=50))
 def test_never_two_leaders_and_tokens_grow(seed: int) -> None:
-    world = World(seed)
+    world = ElectionModel(seed)
     world.run(STORY_S)
     assert len(world.tokens) >= 2, "somebody led, and then somebody else"

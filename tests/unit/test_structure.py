@@ -1,4 +1,4 @@
-"""The house has one direction: a folder imports only from the folders below it, and no file imports in a circle."""
+"""The package has one direction: a folder imports only from the folders below it, and no file imports in a circle."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from harness.paths import ROOT
 PACKAGE = ROOT / "src" / "barrel_p2p"
 
 #: From the top to the bottom. Folders of one line don't know each other.
-FLOORS = [
+LAYERS = [
     {"cli"},
     {"web", "contrib"},
     {"testing", "tracing"},
@@ -45,7 +45,7 @@ FLOORS = [
     {"errors"},
     {"support"},
 ]
-FLOOR = {room: floor for floor, rooms in enumerate(FLOORS) for room in rooms}
+LAYER = {subpackage: layer for layer, subpackages in enumerate(LAYERS) for subpackage in subpackages}
 PURE_TYPES = {"process", "servers"}  # may import in a circle where only a type checker looks
 #: ``Entity.node`` gives users the whole node, so its annotation has to look up.
 UPWARD_TYPES = {PACKAGE / "entities" / "entity.py"}
@@ -80,8 +80,8 @@ def file_of(module: str) -> Path | None:
     return next((file for file in (path.with_suffix(".py"), path / "__init__.py") if file.exists()), None)
 
 
-def room_of(path: Path, house: Path = PACKAGE) -> str:
-    return path.relative_to(house).parts[0].removesuffix(".py")
+def subpackage_of(path: Path, package: Path = PACKAGE) -> str:
+    return path.relative_to(package).parts[0].removesuffix(".py")
 
 
 @pytest.mark.slow
@@ -92,14 +92,14 @@ def test_imports_point_down() -> None:
             file = file_of(module)
             if file is None:
                 continue  # the native module
-            here, there = room_of(path), room_of(file)
-            if here != there and FLOOR[here] >= FLOOR[there]:
+            here, there = subpackage_of(path), subpackage_of(file)
+            if here != there and LAYER[here] >= LAYER[there]:
                 upward.append(f"{path.relative_to(PACKAGE)} imports {module}")
     assert not upward, "\n".join(upward)
 
 
-#: The same for the rooms of ``entities/``.
-ENTITY_FLOORS = [
+#: The same for the subpackages of ``entities/``.
+ENTITY_LAYERS = [
     {"__init__", "api"},
     {"admin"},
     {"service", "entity"},
@@ -114,20 +114,23 @@ ENTITY_FLOORS = [
 ]
 
 
-def test_imports_point_down_among_the_rooms_of_entities() -> None:
-    house, floor = PACKAGE / "entities", {room: at for at, rooms in enumerate(ENTITY_FLOORS) for room in rooms}
+def test_imports_point_down_among_the_subpackages_of_entities() -> None:
+    package, layer = (
+        PACKAGE / "entities",
+        {subpackage: at for at, subpackages in enumerate(ENTITY_LAYERS) for subpackage in subpackages},
+    )
     upward = []
-    for path in sorted(house.rglob("*.py")):
-        here = room_of(path, house)
-        assert here in floor, f"give {path.name} a room"
+    for path in sorted(package.rglob("*.py")):
+        here = subpackage_of(path, package)
+        assert here in layer, f"give {path.name} a layer"
         for file in map(file_of, imports(path, types=True)):
             if (
                 file
-                and house in file.parents
-                and here != (there := room_of(file, house))
-                and floor[here] >= floor[there]
+                and package in file.parents
+                and here != (there := subpackage_of(file, package))
+                and layer[here] >= layer[there]
             ):
-                upward.append(f"{path.relative_to(house)} imports {file.relative_to(house)}")
+                upward.append(f"{path.relative_to(package)} imports {file.relative_to(package)}")
     assert not upward, "\n".join(upward)
 
 
@@ -137,7 +140,7 @@ def test_no_file_imports_in_a_circle() -> None:
         graph = {
             path: {file for module in imports(path, types=types) if (file := file_of(module)) not in (None, path)}
             for path in PACKAGE.rglob("*.py")
-            if not (types and room_of(path) in PURE_TYPES)
+            if not (types and subpackage_of(path) in PURE_TYPES)
         }
         while free := [path for path, below in graph.items() if not below & graph.keys()]:
             for path in free:

@@ -84,7 +84,7 @@ async def echo() -> None:
         send(sender, message)
 
 
-class World:
+class Bench:
     """Two nodes that do what a seed says. ``state`` describes them without pids, references and times."""
 
     def __init__(self, alice: Node, bob: Node, seed: int) -> None:
@@ -204,7 +204,7 @@ def test_both_paths_leave_the_same_state(tmp_path: Path, monkeypatch: pytest.Mon
             bob, alice = await cluster.node("bob"), await cluster.node("alice")
             await alice.connect(bob.name)
             await alice.global_.sync()
-            world = World(alice, bob, seed)
+            world = Bench(alice, bob, seed)
             for _ in range(80):
                 await world.step()
                 found.append(world.state())

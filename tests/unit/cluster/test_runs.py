@@ -36,7 +36,7 @@ NOW = 1_795_337_344_000
 ALL = range(RING_SIZE)
 
 
-class World:
+class RunsModel:
     """A node that owns everything and is ready, unless a test says otherwise. Each run ends at once."""
 
     def __init__(self) -> None:
@@ -73,11 +73,11 @@ class World:
 
 
 @pytest.fixture
-def world() -> World:
-    return World()
+def world() -> RunsModel:
+    return RunsModel()
 
 
-def test_the_machine_wakes_itself_for_each_reminder_and_then_rests(world: World) -> None:
+def test_the_machine_wakes_itself_for_each_reminder_and_then_rests(world: RunsModel) -> None:
     for key, after_ms in (("in ten minutes", 600_000), ("soon", 1500), ("with it", 1500), ("past", -4000)):
         world.remind(key, after_ms)
     assert world.fired(700.0) == [(0.0, "past"), (1.5, "soon"), (1.5, "with it"), (600.0, "in ten minutes")]
@@ -85,7 +85,7 @@ def test_the_machine_wakes_itself_for_each_reminder_and_then_rests(world: World)
 
 
 @every(NAMES, "key")
-def test_others_wait_and_a_new_owner_waits_for_the_news_of_the_former_one(key: Any, world: World) -> None:
+def test_others_wait_and_a_new_owner_waits_for_the_news_of_the_former_one(key: Any, world: RunsModel) -> None:
     world.tell(Owned("mail", []), 0.0)
     world.remind(key, 0)
     assert world.fired(1.0) == []
@@ -93,13 +93,13 @@ def test_others_wait_and_a_new_owner_waits_for_the_news_of_the_former_one(key: A
     assert world.fired(60.0) == [(1.0 + HANDOVER_S, key)]
 
 
-def test_a_node_that_joins_a_cluster_waits_for_its_news(world: World) -> None:
+def test_a_node_that_joins_a_cluster_waits_for_its_news(world: RunsModel) -> None:
     world.tell(Joined(), 0.0)
     world.remind("new", 0)
     assert world.fired(60.0) == [(HANDOVER_S, "new")]
 
 
-def test_reminders_that_must_wait_hold_up_no_others(world: World) -> None:
+def test_reminders_that_must_wait_hold_up_no_others(world: RunsModel) -> None:
     keys = list(NAMES.values())
     theirs, moved = partition(keys[0]), partition(keys[1])
     world.tell(Owned("mail", set(ALL) - {theirs, moved}), 0.0)
@@ -112,14 +112,14 @@ def test_reminders_that_must_wait_hold_up_no_others(world: World) -> None:
     ]
 
 
-def test_a_wall_clock_that_is_set_is_noticed_within_a_minute(world: World) -> None:
+def test_a_wall_clock_that_is_set_is_noticed_within_a_minute(world: RunsModel) -> None:
     world.remind("tomorrow", 86_400_000)
     assert list(world.timers.values()) == [LOOK_MS / 1000]
 
 
 @pytest.mark.parametrize("due", [False, True])
 @pytest.mark.parametrize("how", ["cancelled", "postponed"])
-def test_a_reminder_does_not_fire_at_a_time_that_was_taken_back(how: str, due: bool, world: World) -> None:
+def test_a_reminder_does_not_fire_at_a_time_that_was_taken_back(how: str, due: bool, world: RunsModel) -> None:
     world.is_ready = False
     world.remind("invoice 17", 0 if due else 1000)
     world.remind("invoice 18", 2000)
@@ -132,7 +132,7 @@ def test_a_reminder_does_not_fire_at_a_time_that_was_taken_back(how: str, due: b
     assert world.fired(10.0) == [(2.0, "invoice 18"), *([(5.0, "invoice 17")] if how == "postponed" else [])]
 
 
-def test_a_reminder_that_waits_is_looked_at_again_and_fires_once(world: World) -> None:
+def test_a_reminder_that_waits_is_looked_at_again_and_fires_once(world: RunsModel) -> None:
     world.is_ready = False
     for _ in range(2):
         world.remind("invoice 17", 0)
@@ -142,7 +142,7 @@ def test_a_reminder_that_waits_is_looked_at_again_and_fires_once(world: World) -
     assert world.timers == {}
 
 
-def test_the_first_listener_gets_what_is_due_at_once(world: World) -> None:
+def test_the_first_listener_gets_what_is_due_at_once(world: RunsModel) -> None:
     world.is_ready = False
     world.remind("invoice 17", 0)
     assert world.fired(0.25) == []
@@ -151,7 +151,7 @@ def test_the_first_listener_gets_what_is_due_at_once(world: World) -> None:
     assert world.fired(10.0) == [(0.25, "invoice 17")]
 
 
-def test_a_job_runs_again_until_it_is_dropped(world: World) -> None:
+def test_a_job_runs_again_until_it_is_dropped(world: RunsModel) -> None:
     world.retry_s = 5.0
     world.remind("invoice 17", 1000)
     assert [now for now, _ in world.fired(12.0)] == [1.0, 6.0, 11.0]
@@ -159,14 +159,14 @@ def test_a_job_runs_again_until_it_is_dropped(world: World) -> None:
     assert world.fired(60.0) == []
 
 
-def test_a_crowd_of_reminders_is_done_in_quick_turns(world: World) -> None:
+def test_a_crowd_of_reminders_is_done_in_quick_turns(world: RunsModel) -> None:
     for key in many(2 * PER_TURN + 1):
         world.remind(key, 1000)
     times = [now for now, _ in world.fired(60.0)]
     assert times == pytest.approx([1.0] * PER_TURN + [1.0 + TURN_S] * PER_TURN + [1.0 + 2 * TURN_S])
 
 
-def test_clearing_away_replaced_reminders_keeps_the_others(world: World) -> None:
+def test_clearing_away_replaced_reminders_keeps_the_others(world: RunsModel) -> None:
     for seconds in (5, 3, 4):
         world.remind(seconds, 1000 * seconds)
     for number in range(3 * STALE + 1):
@@ -178,7 +178,7 @@ def test_clearing_away_replaced_reminders_keeps_the_others(world: World) -> None
 @pytest.mark.parametrize("parts, retry_s", [(ALL, None), (ALL, 5.0), ([], None)])
 def test_the_work_of_a_turn_does_not_grow_with_the_due_reminders(parts: Any, retry_s: float | None) -> None:
     def longest_turn(count: int) -> int:
-        world = World()
+        world = RunsModel()
         world.retry_s = retry_s
         world.tell(Owned("mail", parts), 0.0)
         for number in range(count):
