@@ -21,7 +21,7 @@ from barrel_p2p.membership.pulling import pull
 from barrel_p2p.membership.service import Membership
 from barrel_p2p.overlay.service import Overlay
 from barrel_p2p.replication.driver import STOP_PATIENCE_S, ReplicaDriver
-from barrel_p2p.replication.replica_events import CaughtUp, CopiesMerged, Outcome
+from barrel_p2p.replication.replica_events import CaughtUp, CopiesMerged, MapPulled, Outcome
 from barrel_p2p.replication.service import Replication
 from barrel_p2p.support.backoff import Backoff
 from barrel_p2p.support.waiting import wait_until
@@ -164,8 +164,8 @@ class Syncing:
             covered = [peer]
             if outcome == "complete":
                 covered += missing
-            elif isinstance(outcome, list):
-                covered += filter(self._table.alive, outcome)
+            elif isinstance(outcome, MapPulled):
+                covered += filter(self._table.alive, outcome.covered)
             merged.update(covered)
             replica.tell(CopiesMerged(covered))
             if not merged.isdisjoint(missing) or far not in self.sources(name):

@@ -26,7 +26,7 @@ from msgspec import Struct
 
 from barrel_p2p.replication.digests import write_sparse
 from barrel_p2p.replication.map_state import MapState
-from barrel_p2p.replication.replica_events import Action, Outcome, Pull, Pulled
+from barrel_p2p.replication.replica_events import Action, MapPulled, Outcome, Pull, Pulled
 from barrel_p2p.term.types import Atom
 
 NEARLY_EMPTY: Final = 1000  # entries; with more, a round with each neighbour costs less than a pull
@@ -123,7 +123,7 @@ class Pulls:
 
     def _is_last_whole_copy(self, pull: _Pull, outcome: Outcome) -> bool:
         assert self._state is not None
-        has_caught_up = outcome == "complete" or (isinstance(outcome, list) and pull.node in outcome)
+        has_caught_up = outcome == "complete" or (isinstance(outcome, MapPulled) and outcome.has_caught_up(pull.node))
         is_large = pull.has_entries and self._state.size() >= NEARLY_EMPTY
         return has_caught_up or is_large or self.is_complete
 

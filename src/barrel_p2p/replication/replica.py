@@ -87,6 +87,7 @@ from barrel_p2p.replication.replica_events import (
     Event,
     HandOverBegan,
     HolderChanged,
+    MapPulled,
     Notify,
     PartnersChanged,
     PeerDown,
@@ -470,7 +471,9 @@ class Replica(TableMachine[Event, Action]):
 
     def _pulled(self, peer: Atom, number: Any, outcome: Any) -> None:
         are_nodes = type(outcome) is list and all(type(node) is Atom for node in outcome)
-        if are_nodes or outcome in ("complete", "partial", "absent"):
+        if are_nodes:
+            self._pulls.answered(peer, number, MapPulled(outcome), self._now)
+        elif outcome in ("complete", "partial", "absent"):
             self._pulls.answered(peer, number, outcome, self._now)
 
     # --- messages -----------------------------------------------------------------------------------------------------

@@ -10,9 +10,22 @@ from msgspec import Struct
 from barrel_p2p.support.machine import StartTimer, TimerFired
 from barrel_p2p.term.types import Atom
 
+
+class MapPulled(Struct, frozen=True):
+    """The replica of a map has sent its copy.
+
+    Attributes:
+        covered: The nodes whose copies it has merged. Its own node is among them once it has caught up.
+    """
+
+    covered: list[Atom]
+
+    def has_caught_up(self, source: Atom) -> bool:
+        return source in self.covered
+
+
 #: How a pull has ended. The peer has a complete copy, may lack entries itself, has no such replica, or didn't answer.
-#: A replica of a map answers instead with the nodes whose copies it has merged, and with its own if it has caught up.
-Outcome = Literal["complete", "partial", "absent", "failed"] | list[Atom]
+Outcome = Literal["complete", "partial", "absent", "failed"] | MapPulled
 
 # --- events -----------------------------------------------------------------------------------------------------------
 

@@ -55,7 +55,7 @@ class RosterAdmin:
         )[-1]
 
     async def forget(self, request: Forget) -> Forgetting:
-        forgetting = self._foresee(request.names)
+        forgetting = self._dry_run(request.names)
         if request.is_dry_run:
             return forgetting
         if forgetting.may_lose and not request.accepts_loss:
@@ -81,7 +81,7 @@ class RosterAdmin:
             return sorted({voter.name for voter in self._dead_voters()})
         return sorted(set(self._store.founding.awaited()) - self._peers.statuses.keys() - self._peers.unheard().keys())
 
-    def _foresee(self, named: Collection[str]) -> Forgetting:
+    def _dry_run(self, named: Collection[str]) -> Forgetting:
         """Raises ``Refused`` unless exactly the missing hosts are named, or none."""
         kind, roster, missing = self._driver.kind, self._known_roster(), self._missing()
         self._check_names(named, missing)
@@ -129,22 +129,23 @@ class RosterAdmin:
 
     def _loss(self, roster: Roster, missing: Collection[str]) -> str:
         living, groups = self._peers.living(roster), roster.present.groups()
-        bare = sum(not group & living for group in groups)
-        thin = sum(not meets_every_majority(living, group) for group in groups) - bare
+        without_replica = sum(not group & living for group in groups)
+        without_majority = sum(not meets_every_majority(living, group) for group in groups) - without_replica
         lines = [
             f"Without {_list(missing)}, the states of {self._driver.kind!r} are those on the disks of "
             f"{_list(self._peers.statuses)}."
         ]
-        if bare:
-            lines.append(f"For {_share(bare)}, no replica is left: their states are lost.")
-        if thin:
+        if without_replica:
+            lines.append(f"For {_share(without_replica)}, no replica is left: their states are lost.")
+        if without_majority:
             lines.append(
-                f"For {_share(thin)}, only a minority of the replicas is left: their latest saves may be lost, and a "
-                "deleted state may come back."
+                f"For {_share(without_majority)}, only a minority of the replicas is left: their latest saves may "
+                "be lost, and a deleted state may come back."
             )
-        if bare + thin < PARTS:
+        others = PARTS - without_replica - without_majority
+        if others > 0:
             lines.append(
-                f"For {_share(PARTS - bare - thin)}, half of the replicas or more are left. Their saves are lost only "
+                f"For {_share(others)}, half of the replicas or more are left. Their saves are lost only "
                 "if the forgotten hosts went on while the remaining ones were away."
             )
         return "\n".join(lines)

@@ -42,7 +42,7 @@ class StartQueue:
         self._window: float = FIRST_WINDOW
         self._quickest_s = inf  # since the host was last idle
         self._latest_s = 0.0
-        self._moved_at = 0.0
+        self._last_progress_at = 0.0
         self._estimator = Estimator()
         self._in_init: dict[Hashable, float] = {}  # Each has the time at which it began.
         self._inits = InFlight()
@@ -67,7 +67,7 @@ class StartQueue:
             _, queued = self._awaited.popitem(last=False)
         elif self._others and len(self._fetching) < MIN_WINDOW:
             _, queued = self._others.popitem(last=False)
-        elif self and now - self._moved_at >= STUCK_S and len(self._fetching) < 2 * MAX_WINDOW:
+        elif self and now - self._last_progress_at >= STUCK_S and len(self._fetching) < 2 * MAX_WINDOW:
             _, queued = (self._awaited or self._others).popitem()
         else:
             return None
@@ -78,13 +78,13 @@ class StartQueue:
             self._quickest_s = inf
             self._estimator.resume(now)
         self._fetching[key.id] = now
-        self._moved_at = now
+        self._last_progress_at = now
 
     def fetched(self, key: Key, now: float) -> None:
         began = self._fetching.pop(key.id, None)
         if began is None:
             return
-        self._moved_at = now
+        self._last_progress_at = now
         self._latest_s = now - began
         self._quickest_s = min(self._quickest_s, self._latest_s)
         self._estimator.served(now)
