@@ -19,6 +19,7 @@ PYTEST_NEWEST_ERLANG := .ci/newest erlang -m newest_erlang
 PYTEST_NEWEST_PYTHON := .ci/newest python -m newest_python -k "not postgres"
 PYTEST_UPGRADE       := $(PYTEST) -m upgrade
 COLLECT              := --collect-only -q > $(VENV)/collect.log 2>&1 || { grep -v '^tests/.*: [0-9]*$$' $(VENV)/collect.log; exit 1; }
+logged                = > $(1) 2>&1 || { cat $(1); exit 1; }
 workers               = -n $(or $(WORKERS),$(1)) --dist worksteal
 
 .DEFAULT_GOAL := help
@@ -43,7 +44,7 @@ else
 	@echo "Left out: the slow tests, and those that need Elixir, PostgreSQL or another program. \`make test-all\` runs them."
 endif
 
-embeddings: extension $(VENV)/.embeddings  ## Serve a real model: a FastAPI front and two workers (PORT=8000; ELIXIR=1 adds a call from Elixir)
+embeddings: extension $(VENV)/.embeddings  ## Serve a real model: a FastAPI front end and two workers (PORT=8000; ELIXIR=1 adds a call from Elixir)
 	@$(BIN)/python examples/embeddings/run.py $(if $(ELIXIR),--elixir) $(if $(PORT),--port $(PORT))
 
 setup: extension $(VENV)/.packages  ## Make .venv, with the extension and all tools of development
@@ -76,6 +77,9 @@ test-quick: setup  ## Only the Python tests of `make test`
 
 test-slow-path: setup programs  ## The tests of processes and calls with the fast path off, so that its twins in Python do all the work
 	@$(PYTEST_SLOW_PATH) $(call workers,6)
+
+test-allocator: setup  ## The codec's quick tests with Python's debug allocator, which finds memory errors of unsafe Rust
+	PYTHONMALLOC=debug $(PYTEST_QUICK) tests/unit/term
 
 test-newest: test-newest-erlang test-newest-python  ## Tests with the newest Erlang, Elixir and Python of conda-forge (needs micromamba)
 
@@ -218,7 +222,7 @@ bench-load: optimized postgres  ## Three hosts at three times their capacity (so
 
 release-check:  ## All checks of a release (root only, some hours)
 	.ci/run
-	.ci/run audit docs test-released test-as-user test-windows test-tools alerts fuzz oracle sim sim-long sim-seeds sim-sick sim-recovery chaos
+	.ci/run audit docs test-released test-as-user test-windows test-tools test-allocator alerts fuzz oracle sim sim-long sim-seeds sim-sick sim-recovery chaos
 	$(MAKE) workloads SEEDS=50
 	for seed in 1 2 3 4 5; do $(MAKE) chaos-entities SEED=$$seed || exit; done
 	$(MAKE) optimized
@@ -313,13 +317,15 @@ $(VENV)/.packages: $(VENV)/.core
 	@touch $@ $(VENV)/.test $(VENV)/.embeddings
 
 rust/target/.c-libraries:  # They need no Python package, so they compile while pip works.
-	@echo "building the Rust extension (one to three minutes the first time)"
-	@MAKEFLAGS= cargo build --profile quick --locked --manifest-path rust/Cargo.toml -p aws-lc-sys -p libsqlite3-sys
-	@mkdir -p $(@D) && touch $@
+	@echo "building the C libraries of the extension (the first build takes one to three minutes in all)"
+	@mkdir -p $(@D)
+	@MAKEFLAGS= cargo build --profile quick --locked --manifest-path rust/Cargo.toml -p aws-lc-sys -p libsqlite3-sys $(call logged,$(@D)/c-libraries.log)
+	@touch $@
 
 $(VENV)/.built: $(RUST) THIRD-PARTY-NOTICES | $(VENV)/.core rust/target/.c-libraries
+	@echo "building the Rust extension (its progress is in $(VENV)/build.log)"
 	@rm -f $(VENV)/.optimized
-	@MAKEFLAGS= PIP_QUIET=1 $(BIN)/maturin develop --profile quick --locked
+	@MAKEFLAGS= PIP_QUIET=1 $(BIN)/maturin develop --profile quick --locked $(call logged,$(VENV)/build.log)
 	@touch $@
 
 $(VENV)/.compiled: | $(VENV)/.test  # else all workers would compile the same tests at the same time
@@ -330,7 +336,7 @@ $(VENV)/.optimized: $(VENV)/.packages $(RUST) .ci/train.py
 	@echo "building the Rust extension with profile-guided optimization (five to fifteen minutes)"
 	@rm -f $(VENV)/.built
 	@! command -v rustup > /dev/null || rustup -q component add llvm-tools
-	@$(BIN)/maturin develop --pgo --locked > $(VENV)/build.log 2>&1 || { cat $(VENV)/build.log; exit 1; }
+	@$(BIN)/maturin develop --pgo --locked $(call logged,$(VENV)/build.log)
 	@touch $(VENV)/.built $@
 
 erlang:
