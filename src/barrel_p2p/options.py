@@ -125,7 +125,7 @@ class Options(MembershipOptions):
     """Name that the certificate of each dialled node must have. OTP's ``server_name_indication``. None: the address in
     the name of that node."""
     listen_host: str | None = None
-    """IP address to bind. None: the address in the node's name if that is an IP address, else 0.0.0.0."""
+    """IP address to bind. None: the IP address in the node's name, else 0.0.0.0, or :: for an IPv6-only DNS name."""
     listen_port: int = 0
     """Port to bind: a UDP port over QUIC, else a TCP port. 0 takes a free port, as in OTP."""
     epmd_port: int | None = None

@@ -360,12 +360,13 @@ async def test_the_tutorial_about_phoenix(epmd: Epmd, tmp_path: Path) -> None:
 async def test_the_questions_of_the_how_to_are_answered(epmd: Epmd, elixir: Elixir, tmp_path: Path) -> None:
     page = (ROOT / "docs/how-to/erlang-cluster.md").read_text()
     code: dict[str, Any] = {}
-    exec(re.search(r"```python\n(from barrel_p2p import is_alive.*?)```", page, re.DOTALL)[1], code)  # type: ignore[index]
+    exec(re.search(r"```python\n(import time\n.*?)```", page, re.DOTALL)[1], code)  # type: ignore[index]
 
     async with python_node(epmd, tmp_path) as node:
         code["answer_erlang"](node)
         ask = f"""
             py = :"{PY}"
+            true = is_integer(:rpc.call(py, :os, :system_time, []))
             pid = :rpc.call(py, :erlang, :whereis, [:test])
             alive = [:rpc.call(py, :erlang, :is_process_alive, [pid]), :rpc.call(py, Process, :alive?, [pid])]
             {{alive, :rpc.call(py, :erlang, :whereis, [:nobody]), :rpc.call(py, :erlang, :node, [])}}
