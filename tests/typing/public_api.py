@@ -16,6 +16,7 @@ from barrel_p2p import (
     ReplicatedMap,
     Request,
     Stream,
+    Supervisor,
     call,
     client,
     monitor,
@@ -101,3 +102,12 @@ def guesses(node: Node) -> None:
 
     assert_type(double(1), int)
     node.spawn(double)  # type: ignore[attr-defined]
+
+
+class Tree(Supervisor):
+    strategy = "one_for_all"
+
+
+async def misspelt_options(node: Node) -> None:
+    await Tree.start_link(strategy="one_for_al")  # type: ignore[arg-type]
+    node.process(when_full="dorp")  # type: ignore[arg-type]

@@ -115,10 +115,8 @@ ENTITY_LAYERS = [
 
 
 def test_imports_point_down_among_the_subpackages_of_entities() -> None:
-    package, layer = (
-        PACKAGE / "entities",
-        {subpackage: at for at, subpackages in enumerate(ENTITY_LAYERS) for subpackage in subpackages},
-    )
+    package = PACKAGE / "entities"
+    layer = {subpackage: at for at, subpackages in enumerate(ENTITY_LAYERS) for subpackage in subpackages}
     upward = []
     for path in sorted(package.rglob("*.py")):
         here = subpackage_of(path, package)

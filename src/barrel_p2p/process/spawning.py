@@ -6,6 +6,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Generator
 from typing import Any, TypedDict, Unpack, overload
 
 from barrel_p2p.errors import NotConnected
+from barrel_p2p.process.bounded import WhenFull
 from barrel_p2p.process.current import HasRuntime, current_process, runtime_of
 from barrel_p2p.process.signals import SpawnOptions
 from barrel_p2p.support import fast
@@ -17,7 +18,7 @@ Function = Callable[..., Coroutine[Any, Any, Any]] | Coroutine[Any, Any, Any]
 class _Options(TypedDict, total=False):
     name: str | None
     max_mailbox: int | None
-    when_full: str
+    when_full: WhenFull
 
 
 @overload
@@ -30,7 +31,7 @@ def spawn(
     node: Any = None,
     name: str | None = None,
     max_mailbox: int | None = None,
-    when_full: str = "wait",
+    when_full: WhenFull = "wait",
 ) -> Any:
     """Start a process that runs ``func(*args)``.
 
@@ -73,7 +74,7 @@ def spawn_link(
     node: str | None = None,
     name: str | None = None,
     max_mailbox: int | None = None,
-    when_full: str = "wait",
+    when_full: WhenFull = "wait",
 ) -> Any:
     """Start a process that is linked with the current one from its first moment.
 
@@ -106,7 +107,7 @@ def spawn_monitor(
     node: str | None = None,
     name: str | None = None,
     max_mailbox: int | None = None,
-    when_full: str = "wait",
+    when_full: WhenFull = "wait",
 ) -> Any:
     """Start a process that the current one monitors from its first moment.
 

@@ -10,6 +10,7 @@ from barrel_p2p.errors import NotInProcess, Refused
 from barrel_p2p.process import call as _call
 from barrel_p2p.process import multi_call as _multi_call
 from barrel_p2p.process import requests as _requests
+from barrel_p2p.process.bounded import WhenFull
 from barrel_p2p.process.current import runtime_of
 from barrel_p2p.process.middleware import is_of_library
 from barrel_p2p.process.subject import fields_of
@@ -66,7 +67,7 @@ class GenServer:
 
     #: The bound of the mailbox in messages (``None``: no bound) and what happens at the bound, as for ``spawn``.
     max_mailbox: ClassVar[int | None] = None
-    when_full: ClassVar[str] = "wait"
+    when_full: ClassVar[WhenFull] = "wait"
 
     _loop: ServerLoop
 
