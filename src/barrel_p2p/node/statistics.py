@@ -36,6 +36,7 @@ class PeerInfo:
 
     @classmethod
     def of(cls, channel: Channel) -> PeerInfo:
+        """For the library. Programs call ``Node.peer_info``."""
         proven = channel.proven
         return cls(
             channel.name,
@@ -69,6 +70,7 @@ class PeerStatistics:
 
     @classmethod
     def of(cls, channel: Channel) -> PeerStatistics:
+        """For the library. Programs call ``Node.statistics``."""
         transport = channel.connection.stats()
         round_trip = transport.get("rtt_us")
         return cls(
@@ -105,6 +107,7 @@ class OverlayStatistics:
 
     @classmethod
     def of(cls, overlay: Overlay, refused: dict[str, int]) -> OverlayStatistics:
+        """For the library. Programs call ``Node.statistics``."""
         gossip = overlay.gossip
         return cls(
             active=len(overlay.active),

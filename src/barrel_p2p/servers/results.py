@@ -10,7 +10,11 @@ from barrel_p2p.process.reasons import NORMAL, as_reason, is_orderly
 
 
 class Marker:
-    """A unique value with a readable ``repr``."""
+    """A special result of a server's callback.
+
+    ``handle_call`` returns ``NOREPLY`` if ``reply`` will send the reply later. ``init`` returns ``IGNORE`` if the
+    server should not start.
+    """
 
     __slots__ = ("_name",)
 

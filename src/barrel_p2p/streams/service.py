@@ -71,6 +71,7 @@ class StreamStatistics:
 
     @classmethod
     def of(cls, stats: Mapping[str, int]) -> StreamStatistics:
+        """For the library. Programs call ``node.streams.statistics``."""
         names = ("streams", "streams_refused", "preambles_crowded", "preambles_unfinished")
         return cls(*(stats.get(name, 0) for name in names))
 

@@ -232,6 +232,7 @@ class Stream:
         self.own(process)
 
     def own(self, process: Process) -> None:
+        """For the library: make a process the owner, whose end also ends the stream."""
         self._forget_owner()
         self.owner = process.pid
         if not self._bytes.has_ended:

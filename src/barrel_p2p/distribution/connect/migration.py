@@ -94,6 +94,7 @@ class PathStats:
 
     @classmethod
     def of(cls, channel: Channel) -> PathStats:
+        """For the library. Programs call ``Node.path_stats``."""
         connection = quic(channel)
         if connection.closed:
             raise NotConnected(f"the connection to {channel.name} has just ended")
