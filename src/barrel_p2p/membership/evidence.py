@@ -88,7 +88,7 @@ class Evidence:
         return replace(peer, library="python", lease_creation=creation)
 
     def _state_by_lease(self, peer: Peer, now: float) -> State:
-        """After a pause of this node, a lease that has ended gets time for the next heartbeats.
+        """After a pause of this node, a lease that has run out gets time for the next heartbeats.
 
         The leases of Erlang nodes end by the wall clock, also while this node doesn't run. Later pauses don't start the
         wait again, else a busy node would wait for ever.
@@ -96,6 +96,9 @@ class Evidence:
         if self._has_lease(peer.name):
             self._grace.pop(peer.name, None)
             return State.ALIVE
+        if self._node_leases.has_stopped(peer.name):
+            self._grace.pop(peer.name, None)
+            return State.ENDED
         if peer.is_alive:
             if self._has_paused(now):
                 return State.ALIVE
@@ -103,8 +106,6 @@ class Evidence:
             if self._ran < grace_until:
                 return State.ALIVE
             del self._grace[peer.name]
-        if self._node_leases.has_stopped(peer.name):
-            return State.ENDED
         return State.DEAD
 
     def _has_lease(self, node: Atom) -> bool:

@@ -34,6 +34,9 @@ Departures from ``erlang_leases``:
   Clients are many, and own nothing. So they are forgotten as soon as all copies of their leases have ended.
 - A host that wakes from sleep may offer leases of forgotten nodes. So an old heartbeat of an unknown node counts
   only when a greater one follows. A living node whose clock is behind sends that, and a dead one doesn't.
+- A connection that was cut delivers its backlog. So a dead node returns only by a heartbeat whose number has grown by
+  more than the time since its death. If its clock was set back, it returns with the next heartbeat.
+- Only a node itself says goodbye. A lease that has run out is passed on as ``RUN_OUT_MS``, which revives nobody.
 """
 
 from __future__ import annotations
@@ -63,6 +66,7 @@ REMEMBER_CLIENT_MS: Final = 30_000  # How long a dead client is remembered: thre
 #: A creation has 32 bits. This bit above them marks the heartbeats of a ``barrel`` command whose name doesn't show
 #: what it is. The mark arrives with the lease, so the command never owns a key.
 COMMAND: Final = 1 << 32
+RUN_OUT_MS: Final = 1  # The time left in the heartbeat of a lease that has run out, because 0 would be a goodbye.
 
 Heartbeat = tuple[int, int, int]
 """The number, the milliseconds that are left of the lease, and the creation."""
@@ -105,6 +109,7 @@ class _Lease(Struct):
     told_by: Atom | None = None  # the neighbour that told us this number
     longest_ms: int = 0  # that a heartbeat of this creation had left; nodes can differ in ``lease_ms``
     has_stopped: bool = False  # the last heartbeat was a goodbye
+    backlog_at_ms: int | None = None  # when the first outdated heartbeat since its death arrived, by ``_ran_ms``
 
 
 class NodeLeases(LeaseTable):
@@ -132,6 +137,8 @@ class NodeLeases(LeaseTable):
         self._max = MAX_NODES  # the simulator lowers it
         self.max_tick_ms: Final = lease_ms // 2
         self.urgent = False
+        self._ran_ms = 0  # the time that all ticks have counted
+        self._backlog_ms = lease_ms // 10  # A backlog arrives within half the interval between two heartbeats.
         self._own = _Lease(0, lease_ms, creation)
         self._leases = {node: self._own}
         self._renewed: dict[Atom, None] = {}  # since ``heartbeats`` was called
@@ -203,6 +210,7 @@ class NodeLeases(LeaseTable):
                 return self._vouch(node, wall_ms)
             case Goodbye():
                 self._own.left_ms = 0
+                self._own.has_stopped = True
                 self._renewed[self._node] = None  # a broadcast may have to pass through a node that stops as well
                 return Applied(broadcast=[self._beat(wall_ms)])
 
@@ -216,6 +224,7 @@ class NodeLeases(LeaseTable):
 
     def _tick(self, tick: Tick, wall_ms: int) -> Applied:
         elapsed_ms = min(tick.elapsed_ms, self.max_tick_ms)
+        self._ran_ms += elapsed_ms
         listened_ms = max(tick.elapsed_ms - tick.late_ms, 1)
         applied = Applied(changes=self._pass(elapsed_ms, listened_ms))
         if tick.beat:
@@ -233,6 +242,12 @@ class NodeLeases(LeaseTable):
         self.urgent = False
         return heartbeats
 
+    def goodbyes(self) -> dict[Atom, Heartbeat]:
+        """The goodbyes of the nodes that may still have a lease elsewhere, including our own."""
+        leases = self._leases.items()
+        stopped = [node for node, lease in leases if lease.has_stopped and -lease.left_ms <= lease.longest_ms]
+        return self._heartbeats_of(stopped)
+
     def news_for(self, peer: Atom, heartbeats: dict[Atom, Heartbeat]) -> dict[Atom, Heartbeat]:
         """The ``heartbeats`` that did not come from ``peer``."""
         return {node: beat for node, beat in heartbeats.items() if self._leases[node].told_by != peer}
@@ -244,9 +259,12 @@ class NodeLeases(LeaseTable):
             lease = self._leases.get(node)
             if lease is None:
                 continue
-            left_ms = max(lease.left_ms, 0)
-            if left_ms and lease is not self._own:
-                left_ms = max(left_ms - passed_ms, 1)  # 0 would be a goodbye
+            if lease.has_stopped:
+                left_ms = 0
+            elif lease is self._own:
+                left_ms = lease.left_ms
+            else:
+                left_ms = max(lease.left_ms - passed_ms, RUN_OUT_MS)
             heartbeats[node] = (lease.number, left_ms, lease.creation)
         return heartbeats
 
@@ -326,11 +344,11 @@ class NodeLeases(LeaseTable):
             known.number = max(known.number, number)
             return None
         if known is not None and number <= known.number:
-            # The node refuses a number that is more than a day ahead of its clock. To repeat such a number would only
-            # remind nodes that have forgotten it.
-            if lease_ms and known.left_ms <= 0 and number < known.number <= number + MAX_AHEAD_MS:
+            if known.left_ms <= 0 and _needs_correction(heartbeat, known):
                 self._renewed[node] = None
                 known.told_by = None
+            return None
+        if known is not None and known.left_ms <= 0 and peer != node and self._skips_backlog(known, heartbeat):
             return None
         if known is None:
             if not is_node_name(node):
@@ -339,17 +357,20 @@ class NodeLeases(LeaseTable):
                 return "too_many"
             known = self._leases[node] = _Lease(number, 0, creation)
         was_alive = known.left_ms > 0
+        was_running = known.longest_ms > 0 and not known.has_stopped
         former = known.creation
         lease_ms = min(lease_ms, MAX_LEASE_MS)
         if creation != former or 2 * max(known.left_ms - passed_ms, 0) < lease_ms:
             self.urgent = True
         known.number = number
-        if not lease_ms:
-            known.left_ms = 0
-        elif creation == former:  # A busy relay may have held this heartbeat for longer than the one before.
+        if lease_ms and was_alive and creation == former:
+            # A busy relay may have held this heartbeat for longer than the one before.
             known.left_ms = max(known.left_ms, lease_ms + passed_ms)
-        else:
+        elif lease_ms > RUN_OUT_MS:
             known.left_ms = lease_ms + passed_ms
+        else:
+            known.left_ms = 0
+        known.backlog_at_ms = None
         known.creation = creation
         known.told_by = peer
         known.has_stopped = not lease_ms
@@ -357,11 +378,26 @@ class NodeLeases(LeaseTable):
         self._renewed[node] = renewed[node] = None
         if known.left_ms and not was_alive:
             changes.append(NodeAlive(node))
-        elif was_alive and not known.left_ms:
+        elif (was_alive and not known.left_ms) or (was_running and known.has_stopped):
             changes.append(NodeDead(node))
         if creation != former:
             changes.append(NodeRestarted(node))
         return None
+
+    def _skips_backlog(self, dead: _Lease, heartbeat: Heartbeat) -> bool:
+        """Whether a new heartbeat of a dead node has run out on its way. Only its number is noted then."""
+        number, lease_ms, creation = heartbeat
+        growth_ms = number - dead.number
+        if not lease_ms or creation != dead.creation or growth_ms > -dead.left_ms:
+            return False
+        now_ms = self._ran_ms + self._passed_ms()
+        if dead.backlog_at_ms is None:
+            dead.backlog_at_ms = now_ms
+        elif now_ms - dead.backlog_at_ms > self._backlog_ms:
+            return False
+        dead.number = number
+        dead.left_ms += growth_ms
+        return True
 
     def snapshot(self, wall_ms: int, *, python: bool) -> Iterator[Any]:
         """All leases, each with the time that it has left. Erlang nodes have no use for them."""
@@ -382,6 +418,17 @@ def is_heartbeat(term: object) -> bool:
     if not (type(number) is type(lease_ms) is type(creation) is int):
         return False
     return bool(number >= 0 and lease_ms >= 0 and 0 <= creation <= MAX_INTEGER)
+
+
+def _needs_correction(heartbeat: Heartbeat, dead: _Lease) -> bool:
+    """Whether its sender has missed a goodbye, or its node must continue above the number of a former run.
+
+    The node refuses a number that is more than a day ahead of its clock. To repeat such a number would only remind
+    nodes that have forgotten it.
+    """
+    number, lease_ms, creation = heartbeat
+    is_behind = lease_ms > 0 and number < dead.number <= number + MAX_AHEAD_MS
+    return is_behind and (dead.has_stopped or creation != dead.creation)
 
 
 def _fault(node: Any, heartbeat: Any, wall_ms: int) -> str | None:

@@ -21,6 +21,7 @@ from barrel_p2p.membership.arrivals import Arrivals
 from barrel_p2p.membership.clock_watch import ClockWatch
 from barrel_p2p.membership.erlang_leases import HEARTBEAT_MS, ErlangLeases, Heartbeat
 from barrel_p2p.membership.evidence import Evidence
+from barrel_p2p.membership.farewell import Farewell
 from barrel_p2p.membership.heartbeats import HeartbeatExchange
 from barrel_p2p.membership.lease_table import NodeAlive, NodeDead, NodeRestarted
 from barrel_p2p.membership.node_leases import Goodbye, Heard, NodeLeases, Tick, Vouched
@@ -100,6 +101,7 @@ class Membership(PeerListener, NodeService):
         self.paths: Final = PathChecks(context, self._probed)
         self.relays: Final = Relays(context, overlay, self.table)
         self._repairs = OverlayRepairs(overlay, self.table, self.is_late, context.rng)
+        self._farewell = Farewell(context, self._node_leases, self.table)
         self._clock_watch = ClockWatch(context.name, replication.clock)
         self._instance = replication.open(NODE_LEASES, self._node_leases, notify=self._changed)
         self._erlang_instance = replication.open(ERLANG_LEASES, self._erlang_leases, notify=self._changed)
@@ -186,12 +188,15 @@ class Membership(PeerListener, NodeService):
         self._changes.clear()
         await self.paths.stop()
         neighbours = self._replication.neighbours
-        if not neighbours:
+        is_member = self.table.has_other_members and not (self._context.is_client or self._replication.has_left)
+        if not (neighbours or is_member):
             return
         # The goodbye follows the last messages of the other services.
         self._broadcasts.set_urgent(NODE_LEASES, False)
         self._instance.write(Goodbye())
         self._send_heartbeats(Urgency.NONE)
+        if is_member:
+            await self._farewell.hand_over(neighbours)
         for _ in range(GOODBYE_LOOKS):
             await self._context.sleep(GOODBYE_PAUSE_S)
             channels = [self._context.channel(peer) for peer in neighbours if self.table[peer].is_responsive]
@@ -354,6 +359,7 @@ class Membership(PeerListener, NodeService):
 
     def _received(self, channel: Channel, heartbeats: object) -> None:
         self._instance.write(Heard(heartbeats, channel.name))
+        self._farewell.heard_from(channel.name)
         self._heard_at[channel.name] = self._context.now()
         self.paths.heard(channel.name)
         if self._is_busy and not self._context.is_client:
@@ -381,6 +387,7 @@ class Membership(PeerListener, NodeService):
     def _changed(self, changes: Sequence[NodeAlive | NodeDead | NodeRestarted]) -> None:
         """Report changes in order. One message can have thousands, so the event loop turns in between."""
         self._pass_on_urgent()
+        self._farewell.leases_changed()
         self._changes.extend(changes)
         if self._reporting or not self._changes:
             return

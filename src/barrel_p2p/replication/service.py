@@ -117,6 +117,10 @@ class Replication(PeerListener, NodeService):
         return list(self._neighbours)
 
     @property
+    def has_left(self) -> bool:
+        return self._has_left
+
+    @property
     def mixed(self) -> bool:
         """Whether one of the neighbours is an Erlang node."""
         return not all(self._neighbours.values())

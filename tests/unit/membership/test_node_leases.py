@@ -50,7 +50,7 @@ class Line:
             self.refused += len(applied.refused)
 
     def restart(self, name: Atom, *, ahead_ms: int) -> None:
-        self.leases[name] = NodeLeases(name, lease_ms=LEASE_MS)
+        self.leases[name] = NodeLeases(name, lease_ms=LEASE_MS, creation=1)
         self.ahead[name] = ahead_ms
         self.running[name] = True
 
@@ -222,7 +222,42 @@ def test_a_heartbeat_that_comes_twice_renews_nothing_and_is_passed_on_once() -> 
     here.write(Tick(TICK_MS, beat=False), WALL_MS)
     assert here.write(Heard(beat), WALL_MS).changes == [] and here.heartbeats() == {}
     here.write(Heard({BOB: (WALL_MS - 1, TICK_MS, 2)}, BOB), WALL_MS)
-    assert here.news_for(BOB, here.heartbeats()) == {BOB: (WALL_MS, 0, 1)}, "the number to continue above"
+    assert here.news_for(BOB, here.heartbeats()) == {BOB: (WALL_MS, 1, 1)}, "the number to continue above"
+
+
+def with_dead_bob(dead_ms: int) -> NodeLeases:
+    leases = NodeLeases(ALICE, lease_ms=LEASE_MS)
+    leases.write(Heard({BOB: (WALL_MS, LEASE_MS, 1)}), WALL_MS)
+    for _ in range((LEASE_MS + dead_ms) // TICK_MS):
+        leases.write(Tick(TICK_MS, beat=False), WALL_MS)
+    return leases
+
+
+@pytest.mark.parametrize("is_known", [True, False])
+def test_a_lease_that_has_run_out_is_passed_on_as_neither_a_goodbye_nor_a_renewal(is_known: bool) -> None:
+    there = NodeLeases(CAROL, lease_ms=LEASE_MS)
+    if is_known:
+        there.write(Heard({BOB: (WALL_MS - 1, TICK_MS, 1)}), WALL_MS)
+    assert there.write(Heard(with_dead_bob(0).heartbeats()), WALL_MS).changes == []
+    there.write(Tick(TICK_MS, beat=False), WALL_MS)
+    assert not there.alive(BOB) and not there.has_stopped(BOB)
+
+
+def test_a_backlog_revives_a_node_with_the_first_heartbeat_that_still_holds() -> None:
+    here = with_dead_bob(7000)
+    for growth in (2000, 4000, 6000, 8000):
+        assert not here.alive(BOB)
+        here.write(Heard({BOB: (WALL_MS + growth, LEASE_MS, 1)}, CAROL), WALL_MS)
+    assert here.alive(BOB)
+
+
+@pytest.mark.parametrize(("sender", "heartbeats"), [(BOB, 1), (CAROL, 2)])
+def test_a_dead_node_whose_clock_was_set_back_returns(sender: Atom, heartbeats: int) -> None:
+    here = with_dead_bob(7000)
+    for growth in range(1, heartbeats + 1):
+        here.write(Tick(2 * TICK_MS, beat=False), WALL_MS)
+        here.write(Heard({BOB: (WALL_MS + growth, LEASE_MS, 1)}, sender), WALL_MS)
+    assert here.alive(BOB)
 
 
 def test_what_neighbours_told_is_broadcast_once_for_erlang_nodes() -> None:
