@@ -48,7 +48,7 @@ class UserLocks:
             await self._joining.settled()
         pause = 0.0
         failures = 0
-        while not await self._try(lock, sorted(self._all_nodes() if nodes is None else nodes)):
+        while not await self._try(lock, nodes):
             failures += 1
             if retries is not None and failures > retries:
                 return False
@@ -86,13 +86,13 @@ class UserLocks:
                     request.abandon()
             await wait_for(list(requests.values()), None)
 
-    async def _try(self, lock: LockId, nodes: list[Atom]) -> bool:
-        """Ask the last node first, so that rivals meet there. As in OTP, a node that is down doesn't count."""
+    async def _try(self, lock: LockId, nodes: list[Atom] | None) -> bool:
+        """Set the lock on all nodes or on none. As in OTP, a node that is down doesn't count."""
         locks = self._own_locks()
         key = term_key(lock)
         asked: set[Atom] = set()
         try:
-            is_set = await self._ask(lock, nodes[-1:], asked) and await self._ask(lock, nodes[:-1], asked)
+            is_set = await self._ask_all(lock, nodes, asked)
             self._own_locks()  # The process may have ended meanwhile.
             if is_set:
                 locks.setdefault(key, set()).update(asked)
@@ -100,6 +100,24 @@ class UserLocks:
             undone = self._send(DEL_LOCK, lock, asked.difference(locks.get(key, ())))
         await self.wait(undone)
         return is_set
+
+    async def _ask_all(self, lock: LockId, nodes: list[Atom] | None, asked: set[Atom]) -> bool:
+        """Ask the last node first, so that rivals meet there.
+
+        Members that appear meanwhile are asked too. A node is ready before it knows all members, and its contact may be
+        younger than a rival's lock.
+        """
+
+        def unasked() -> list[Atom]:
+            required = self._all_nodes() if nodes is None else set(nodes)
+            return sorted(required - asked)
+
+        batch = unasked()[-1:]
+        while batch:
+            if not await self._ask(lock, batch, asked):
+                return False
+            batch = unasked()
+        return True
 
     async def _ask(self, lock: LockId, nodes: list[Atom], asked: set[Atom]) -> bool:
         """Return whether no node refuses. ``asked`` gets the nodes that may have set the lock, even if cancelled."""

@@ -92,6 +92,21 @@ async def test_a_lock_stays_when_its_node_becomes_a_member(world):
     assert not await other.run(other.node.global_.set_lock, ("printer", 1), [other.name], 0)
 
 
+@pytest.mark.slow
+@story
+async def test_a_starting_node_respects_a_lock_that_is_older_than_its_contact(world):
+    seed, other, _ = await world.cluster(3)
+    await holder_on(other)
+    await seed.restart()
+    await asyncio.sleep(5)
+
+    async def program(node):
+        assert not await node.global_.set_lock(("printer", 1), retries=0)
+
+    for number in range(4):
+        await world.start(f"web{number}", program, contact_nodes=[seed.name])
+
+
 @story
 async def test_a_hung_member_delays_a_lock_for_its_lease_and_keeps_nothing(world):
     one, _, hung = await world.cluster(3)
