@@ -214,7 +214,7 @@ class HyParView(Links):
                 self._pace.count(self._now)
                 self._passive.add(peer, self._now)
                 self._passive.failed(peer, self._now)
-                self._lost.add(peer, self._now)
+                self._lost.add(peer, self._now, was_silent=channel.is_silent)
         self._fill()
 
     def _on_path_changed(self, event: PathChanged) -> None:

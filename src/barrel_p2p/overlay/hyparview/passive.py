@@ -162,14 +162,23 @@ class PassiveView:
 
 
 class LostNeighbours:
-    """The latest ``MAX_LOST`` neighbours whose channel broke. They are tried again, which heals a split network."""
+    """The latest neighbours whose channel broke. They are tried again, which heals a split network.
+
+    Silent neighbours may be cut off. They have ``MAX_LOST`` places of their own, so stopped ones don't displace them.
+    """
 
     def __init__(self, rng: Random) -> None:
         self._rng = rng
         self._peers: dict[str, tuple[float, float]] = {}  # the wait, and when it is over
+        self._was_silent: dict[str, bool] = {}
 
-    def add(self, peer: str, now: float) -> None:
-        put_newest(self._peers, peer, self._retry(REJOIN_WAIT, now), MAX_LOST)
+    def add(self, peer: str, now: float, *, was_silent: bool) -> None:
+        self.discard(peer)
+        self._peers[peer] = self._retry(REJOIN_WAIT, now)
+        self._was_silent[peer] = was_silent
+        alike = [other for other in self._peers if self._was_silent[other] == was_silent]
+        if len(alike) > MAX_LOST:
+            self.discard(alike[0])
 
     def failed(self, peer: str, now: float) -> None:
         if peer in self._peers:
@@ -181,9 +190,11 @@ class LostNeighbours:
 
     def discard(self, peer: str) -> None:
         self._peers.pop(peer, None)
+        self._was_silent.pop(peer, None)
 
     def clear(self) -> None:
         self._peers.clear()
+        self._was_silent.clear()
 
     def _retry(self, wait: float, now: float) -> tuple[float, float]:
         return wait, now + wait * (0.5 + self._rng.random())
