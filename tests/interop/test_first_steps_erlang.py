@@ -40,12 +40,12 @@ async def test_nodes_with_ipv6_addresses_in_their_names_dial_each_other(tmp_path
 
 
 @pytest.mark.parametrize(
-    ("close_kind", "is_silent", "stays"),
-    [("unreachable", True, False), ("unreachable", False, True), ("timeout", True, True)],
+    ("close_kind", "is_silent", "dropped"),
+    [("unreachable", True, ["python", "erlang"]), ("unreachable", False, []), ("timeout", True, ["python"])],
 )
 @pytest.mark.parametrize("language", ["python", "erlang"])
-async def test_erlang_drops_only_a_silent_node_whose_port_is_closed(
-    net, monkeypatch, language, close_kind, is_silent, stays
+async def test_erlang_drops_only_a_silent_node_that_was_killed_or_can_dial_again(
+    net, monkeypatch, language, close_kind, is_silent, dropped
 ):
     """TCP tells Erlang of a kill. So the member is frozen instead, and the test reports the end of its channel."""
     monkeypatch.setattr(erlang_disconnects, "PROBE_MS", 50 if is_silent else 9000)
@@ -60,6 +60,7 @@ async def test_erlang_drops_only_a_silent_node_whose_port_is_closed(
         member.signal(signal.SIGSTOP)
     channel.close_kind = close_kind
     service = service_of(node, erlang_disconnects.ErlangDisconnects)
+    service._erlang_has_ticks = False  # as over QUIC
     service.peer_down(channel, "connection_closed", lost=True)
     await asyncio.gather(*service._tasks)
-    assert (member.name in await node.rpc(erlang.name, "erlang", "nodes")) == stays
+    assert (member.name in await node.rpc(erlang.name, "erlang", "nodes")) == (language not in dropped)
