@@ -35,7 +35,9 @@ class HeartbeatExchange:
         self._outgoing = HeartbeatTable()
         self._in_step: set[Channel] = set()  # These have got the last packed message.
         self._incoming: dict[Channel, HeartbeatTable] = {}
-        context.serve(HEARTBEATS, received)
+        self._warned: set[Channel] = set()  # These know that this node withholds its heartbeat.
+        self._withholding: set[Channel] = set()  # These withhold theirs.
+        context.serve(HEARTBEATS, self._take_plain)
         context.serve(PACKED, self._unpack)
 
     def send(self, neighbours: list[Atom], urgency: Urgency) -> None:
@@ -44,6 +46,8 @@ class HeartbeatExchange:
         heartbeats = self._news(channels)
         if not heartbeats:
             return
+        if self._context.name in heartbeats:
+            self._warned.clear()
         packing: list[Channel] = []
         for channel in channels:
             if urgency is Urgency.ALWAYS:
@@ -53,7 +57,22 @@ class HeartbeatExchange:
         if packing:
             self._send_packed(heartbeats, packing)
 
+    def withhold(self) -> None:
+        """Send one empty message in place of our heartbeats, so that nobody takes them for stuck.
+
+        All peers get it, because a node that hears nothing doesn't know who has accepted it as a neighbour.
+        """
+        for channel in self._context.channels.values():
+            if channel.understands(Feature.HEARTBEATS) and channel not in self._warned:
+                self._warned.add(channel)
+                self._context.send(channel.name, HEARTBEATS, {}, urgency=Urgency.ALWAYS)
+
+    def is_withholding(self, peer: Atom) -> bool:
+        return self._context.channel(peer) in self._withholding
+
     def forget(self, channel: Channel) -> None:
+        self._warned.discard(channel)
+        self._withholding.discard(channel)
         self._in_step.discard(channel)
         self._incoming.pop(channel, None)
         if not self._in_step:  # Else the next neighbour would get the names of past nodes.
@@ -79,6 +98,12 @@ class HeartbeatExchange:
         for channel in channels:
             self._context.send(channel.name, PACKED, message, urgency=Urgency.ALWAYS)
 
+    def _take_plain(self, channel: Channel, message: object) -> None:
+        if isinstance(message, dict) and not message:
+            self._withholding.add(channel)
+        else:
+            self._received(channel, message)
+
     def _unpack(self, channel: Channel, message: object) -> None:
         if channel not in self._incoming:
             self._incoming[channel] = HeartbeatTable()
@@ -88,4 +113,6 @@ class HeartbeatExchange:
             self.forget(channel)
             channel.break_off(f"malformed heartbeats: {error}")
         else:
+            if channel.name in heartbeats:
+                self._withholding.discard(channel)
             self._received(channel, heartbeats)

@@ -287,10 +287,10 @@ class Membership(PeerListener, NodeService):
             if self.is_late(peer) and (channel := self._context.channel(peer)) is not None
         }
         for peer in self._arrivals.look(late, self._context.now()):
-            if self._node_leases.knows(peer):
-                self._instance.write(Vouched(peer))
-            else:
+            if not self._node_leases.knows(peer):
                 self._erlang_leases.vouch(peer, wall_ms)
+            elif not self._heartbeats.is_withholding(peer):
+                self._instance.write(Vouched(peer))
         has_silent = any(self.table[peer].path is PathState.SILENT for peer in self._replication.neighbours)
         if late or has_silent:
             self._repairs.bypass(may_dial=has_silent)
@@ -326,9 +326,12 @@ class Membership(PeerListener, NodeService):
     def _write_tick(self, *, beat: bool, broadcast: bool, late_ms: int) -> None:
         elapsed_ms = self._since_tick_ms()
         self._evidence.ticked(self._context.now(), self._tick_s)
-        self._instance.write(Tick(elapsed_ms, beat and self._hears_a_neighbour(), broadcast, late_ms))
+        renews = beat and self._hears_a_neighbour()
+        self._instance.write(Tick(elapsed_ms, renews, broadcast, late_ms))
         if beat or not self._is_close:
             self._send_heartbeats()
+        if beat and not renews and self._replication.neighbours:
+            self._heartbeats.withhold()
         self._changed([NodeDead(node) for node in self._evidence.expired()])
         self._tell_watchers()
 

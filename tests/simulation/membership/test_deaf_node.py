@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from barrel_p2p import spawn
+from barrel_p2p import send, spawn
 from harness.stories import story
 
 pytestmark = pytest.mark.slow
@@ -37,6 +37,24 @@ async def test_others_take_over_from_a_node_that_can_only_send(world, size, quor
     assert others[0].node.election.is_leader("job")
     world.heal()
     await all_meet_again(world, hosts)
+
+
+@story
+async def test_nobody_vouches_for_a_deaf_node_whose_messages_arrive(world):
+    deaf, *others = hosts = await world.cluster(3)
+
+    async def report():
+        while True:
+            for host in others:
+                send(("collector", host.name), bytes(5000))
+            await asyncio.sleep(0.5)
+
+    await deaf.run(spawn, report)
+    for _ in range(2):
+        world.partition(others, [deaf], one_way=True)
+        await world.until(lambda: not any(deaf.name in host.node.members() for host in others), within=3 * LEASE_S)
+        world.heal()
+        await all_meet_again(world, hosts)
 
 
 @story
