@@ -182,7 +182,7 @@ class Core(Scheduler):
     to.
     """
 
-    def __init__(self, me: Atom, pid: Pid, *, mesh: bool, rng: Random) -> None:
+    def __init__(self, me: Atom, pid: Pid, *, mesh: bool, rng: Random, is_foreign: Callable[[Atom], bool]) -> None:
         super().__init__()
         self.me: Final = me
         self.pid: Final = pid
@@ -194,7 +194,7 @@ class Core(Scheduler):
         self.erlang: dict[Atom, None] = {}  # the nodes of ``ErlangUp``. They count as connected once they are joined
         self.unjoined: dict[Atom, None] = {}  # those among them whose names are awaited
         #: Whether the word of Erlang nodes counts for the names of a node's processes.
-        self.is_foreign: Callable[[Atom], bool] = lambda node: node != me
+        self.is_foreign: Final = is_foreign
         self.removing: dict[Atom, None] = {}
         self.silent: dict[Atom, float] = {}  # asked for a lock at that time, and not answered since
         self.names = Names(self)

@@ -63,12 +63,14 @@ class GlobalNameServer(GenServer):
 
     max_mailbox = own_answers.MAX_WAITING
 
-    async def init(self, kernel: Kernel, started: Callable[[GlobalDriver], None]) -> None:
+    async def init(
+        self, kernel: Kernel, is_foreign: Callable[[Atom], bool], started: Callable[[GlobalDriver], None]
+    ) -> None:
         process_flag("trap_exit", True)
         process = current_process()
         assert isinstance(process, BoundedProcess)
         process.admit = _admit
-        self._driver = GlobalDriver(kernel, process)
+        self._driver = GlobalDriver(kernel, process, is_foreign)
         started(self._driver)
 
     async def handle_call(self, request: Any, from_: Any) -> Any:
@@ -121,7 +123,7 @@ def has_stock_peers(options: Options) -> bool:
 class GlobalDriver(Driver, PeerListener):
     """Runs the machine of one node, whose ``global_name_server`` is ``process``."""
 
-    def __init__(self, kernel: Kernel, process: Process) -> None:
+    def __init__(self, kernel: Kernel, process: Process, is_foreign: Callable[[Atom], bool]) -> None:
         options = kernel.options
         self._kernel = kernel
         self._runtime = runtime = kernel.runtime
@@ -131,7 +133,9 @@ class GlobalDriver(Driver, PeerListener):
         self.mesh = mesh = self._tcp and self._published
         self.joins_erlang = options.erlang_global and self._published and not self._tcp
         self.erlang_peers: dict[Atom, None] = {}  # the connected, visible nodes of the Erlang library
-        self.machine = GlobalNames(kernel.name, process.pid, runtime.creation, mesh=mesh, rng=kernel.rng)
+        self.machine = GlobalNames(
+            kernel.name, process.pid, runtime.creation, mesh=mesh, rng=kernel.rng, is_foreign=is_foreign
+        )
         super().__init__(self.machine, kernel)
         self.resolver = Resolver(kernel, lambda: self.machine.known, mesh=mesh)
         self._operations: dict[asyncio.Future[bool], None] = {}  # of users who wait

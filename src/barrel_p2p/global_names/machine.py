@@ -51,8 +51,10 @@ class GlobalNames:
         rng: Chooses peers and pauses.
     """
 
-    def __init__(self, me: Atom, pid: Pid, creation: int, *, mesh: bool, rng: Random) -> None:
-        self._core = core = Core(me, pid, mesh=mesh, rng=rng)
+    def __init__(
+        self, me: Atom, pid: Pid, creation: int, *, mesh: bool, rng: Random, is_foreign: Callable[[Atom], bool]
+    ) -> None:
+        self._core = core = Core(me, pid, mesh=mesh, rng=rng, is_foreign=is_foreign)
         self._sessions = Sessions(core, self._synced)
         self._registrar = Registrar(core)
         self._joins = Joins(core, self._sessions.apply)
@@ -68,10 +70,6 @@ class GlobalNames:
         core.run()
         actions, core.out = core.out, []
         return actions
-
-    def tell_foreign_by(self, is_foreign: Callable[[Atom], bool]) -> None:
-        """See ``Core.is_foreign``."""
-        self._core.is_foreign = is_foreign
 
     # --- what can be asked at any time --------------------------------------------------------------------------------
 

@@ -3,23 +3,26 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Sequence
+from functools import partial
 from typing import Any
 
 from barrel_p2p.distribution.context import NodeService
 from barrel_p2p.distribution.kernel import Kernel
 from barrel_p2p.global_names.api import Global
 from barrel_p2p.global_names.driver import GlobalDriver, GlobalNameServer
+from barrel_p2p.global_names.erlang.nodes import is_foreign
 from barrel_p2p.global_names.members.names import MemberNames
 from barrel_p2p.global_names.user_locks import UserLocks
 from barrel_p2p.global_names.wire import SERVER
+from barrel_p2p.membership.table import MembershipTable
 from barrel_p2p.process.names import Resolver
 from barrel_p2p.term.types import Pid
 
 
-async def start_name_server(kernel: Kernel) -> GlobalDriver:
+async def start_name_server(kernel: Kernel, table: MembershipTable) -> GlobalDriver:
     """Start ``global_name_server``. Erlang nodes expect it as soon as they are let in."""
     drivers: list[GlobalDriver] = []
-    await GlobalNameServer.start(kernel, drivers.append, name=SERVER, node=kernel.runtime)
+    await GlobalNameServer.start(kernel, partial(is_foreign, table), drivers.append, name=SERVER, node=kernel.runtime)
     kernel.listen(drivers[0])
     return drivers[0]
 

@@ -163,7 +163,7 @@ class UserLocks:
 
 
 class Transaction(Struct, frozen=True):
-    """The block of ``trans``. ``asynccontextmanager`` would assign to the program's exception, which may be frozen."""
+    """The block of ``trans``. It isn't a generator, because a program may enter the same object again."""
 
     locks: UserLocks
     lock: LockId

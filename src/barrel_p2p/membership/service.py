@@ -64,6 +64,12 @@ _DIAL_FAILURES: Final[dict[str, DialFailure]] = {
 }
 
 
+def new_table(context: Kernel) -> MembershipTable:
+    """The table of a node that knows only itself."""
+    own = Peer(context.name, context.is_client, "python", context.creation, context.creation, State.ALIVE)
+    return MembershipTable(own)
+
+
 class Membership(PeerListener, NodeService):
     """Knows which nodes are alive and reachable. Other services keep no evidence of their own.
 
@@ -73,7 +79,7 @@ class Membership(PeerListener, NodeService):
         relays: Chooses the way around a silent path.
     """
 
-    def __init__(self, context: Kernel, overlay: Overlay, replication: Replication) -> None:
+    def __init__(self, context: Kernel, table: MembershipTable, overlay: Overlay, replication: Replication) -> None:
         OLD_LOG.warn_if_configured()
         lease_ms = context.options.lease_ms
         self._context = context
@@ -93,8 +99,7 @@ class Membership(PeerListener, NodeService):
         if context.is_client and not has_ephemeral_name(context.name):
             self._node_leases.mark_as_command()
         self._erlang_leases = ErlangLeases(context.name, clock=replication.clock, speaks_for=self._owners)
-        own = Peer(context.name, context.is_client, "python", context.creation, context.creation, State.ALIVE)
-        self.table: Final = MembershipTable(own)
+        self.table: Final = table
         self._evidence = Evidence(
             self.table, self._node_leases, self._erlang_leases, self._untold.append, context.now()
         )

@@ -29,7 +29,14 @@ class Member:
         self.creation = creation
         self.server = Pid(self.name, 5, 0, creation)
         seed = world.rng.getrandbits(32)
-        self.machine = GlobalNames(self.name, self.server, creation, mesh=mesh, rng=random.Random(seed))
+        self.machine = GlobalNames(
+            self.name,
+            self.server,
+            creation,
+            mesh=mesh,
+            rng=random.Random(seed),
+            is_foreign=lambda node: node != self.name,
+        )
         self.mesh = mesh
         self.alive: dict[Pid, None] = {self.server: None}
         self.watchers: dict[Pid, dict[tuple[Atom, int], None]] = {}

@@ -30,7 +30,7 @@ class Story:
     """One machine, and a test that plays the rest of the world."""
 
     def __init__(self, *, mesh: bool = True) -> None:
-        self.machine = GlobalNames(ME, SERVER, 1, mesh=mesh, rng=random.Random(1))
+        self.machine = GlobalNames(ME, SERVER, 1, mesh=mesh, rng=random.Random(1), is_foreign=lambda node: node != ME)
         self.now = 0.0
         self.timers: dict[Any, float] = {}
         self.actions: list[events.Action] = []

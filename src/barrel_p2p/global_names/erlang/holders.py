@@ -19,7 +19,7 @@ async def other_holders(core: Core, name: Any) -> dict[Pid, Atom]:
 
 
 async def displace(core: Core, name: Any, pid: Pid, erlang: Atom) -> None:
-    """Tell the Python nodes whose machines have a name that ``pid`` loses it.
+    """Tell Python nodes that ``pid`` has lost the name.
 
     An Erlang node relays that, because it has a channel to each. A wave would come after the lock, and could cross
     the next change.

@@ -47,16 +47,16 @@ class Joins:
     def __init__(self, core: Core, apply: Callable[[Resolution, LockId | None], None]) -> None:
         self._core = core
         self._apply = apply
-        self._is_awake = False
+        self._has_used_names = False
         self._task: Task | None = None
         self._operations: dict[Any, None] = {}  # that wait for the task
-        self._attempt: dict[Atom, None] = {}  # its nodes, without those that have gone or must be asked again
+        self._joining_nodes: dict[Atom, None] = {}  # of this attempt, unless they have gone or must be asked again
         self.unsupported: dict[Atom, str] = {}
 
     def ask(self, op: Any) -> None:
         """Join all Erlang nodes from now on. ``op``, if any, is done when none is left to join."""
-        if not self._is_awake:
-            self._is_awake = True
+        if not self._has_used_names:
+            self._has_used_names = True
             for node in self._core.erlang:
                 self._join(node)
         if op is not None:
@@ -94,16 +94,16 @@ class Joins:
                     self._join(node)  # The next change must reach its new peers too.
 
     def _join(self, node: Atom) -> None:
-        if not self._is_awake:
+        if not self._has_used_names:
             return
         self._core.unjoined[node] = None
-        self._attempt.pop(node, None)
+        self._joining_nodes.pop(node, None)
         if self._task is None:
             self._task = self._core.start(self._run())
 
     def _end_join(self, node: Atom) -> None:
         self._core.unjoined.pop(node, None)
-        self._attempt.pop(node, None)
+        self._joining_nodes.pop(node, None)
 
     def _finish_operations(self) -> None:
         for op in self._operations:
@@ -117,13 +117,13 @@ class Joins:
         dialled: set[Atom] = set()
         pause = 0.0
         while core.unjoined:
-            self._attempt = dict(core.unjoined)
+            self._joining_nodes = dict(core.unjoined)
             missing = sorted(await self._ask_for_peers() - dialled)[: wire.MAX_KNOWN - len(dialled)]
             if missing:
                 dialled.update(missing)
                 await self._dial(missing)
                 continue
-            if self._attempt:
+            if self._joining_nodes:
                 await self._exchange_names()
             if core.unjoined:
                 pause = RETRY.after(pause)
@@ -135,13 +135,13 @@ class Joins:
         """Return the Erlang nodes that still need a channel. Their leases would bring it only after seconds."""
         core = self._core
         peers: set[Atom] = set()
-        replies = await core.call(list(self._attempt), INFO)
-        for node in list(self._attempt):
+        replies = await core.call(list(self._joining_nodes), INFO)
+        for node in list(self._joining_nodes):
             state = server_state(replies.get(node))
             if node not in replies:  # It has no name server.
                 self._end_join(node)
             elif replies[node] is TIMEOUT:
-                del self._attempt[node]
+                del self._joining_nodes[node]
             elif state is None:
                 self._give_up(node, "the state of global_name_server")
             elif not state.connect_all:
@@ -160,7 +160,7 @@ class Joins:
     async def _exchange_names(self) -> None:
         core = self._core
         lock = (wire.GLOBAL, [core.pid])  # The registrar is another requester.
-        nodes = sorted({*self._attempt, *core.joined})
+        nodes = sorted({*self._joining_nodes, *core.joined})
         held = await core.acquire(lock, nodes[-1:], [core.me, *nodes])
         if not held:
             return
@@ -175,14 +175,14 @@ class Joins:
             await self._give_names(node, rows)
         core.release(lock, held)
         await keep_connected(core)
-        for node in tables.keys() & self._attempt.keys():
+        for node in tables.keys() & self._joining_nodes.keys():
             self._end_join(node)
 
     async def _read_tables(self) -> dict[Atom, list[Row]]:
         tables = {}
-        replies = await self._core.apply(list(self._attempt), "ets", "tab2list", TABLE)
+        replies = await self._core.apply(list(self._joining_nodes), "ets", "tab2list", TABLE)
         for node, reply in replies.items():
-            if node not in self._attempt or reply is TIMEOUT:
+            if node not in self._joining_nodes or reply is TIMEOUT:
                 continue
             rows = table_rows(reply)
             if rows is None:

@@ -30,7 +30,6 @@ class ErlangNodes(PeerListener):
         self._driver = driver
         self._table = table
         self._named: Atom | None = None  # by a peer, and not dialled since
-        driver.machine.tell_foreign_by(self._is_foreign)
         kernel.serve(ERLANG_NODE, self._received)
         kernel.listen(self)
 
@@ -76,7 +75,8 @@ class ErlangNodes(PeerListener):
         if is_node(term):
             self._named = term
 
-    def _is_foreign(self, node: Atom) -> bool:
-        """Members settle their names among themselves. And Erlang lists the processes of dead nodes for minutes."""
-        peer = self._table[node]
-        return peer.library != "python" and (peer.is_connected or not self._table.is_gone(peer))
+
+def is_foreign(table: MembershipTable, node: Atom) -> bool:
+    """Members settle their names among themselves. And Erlang lists the processes of dead nodes for minutes."""
+    peer = table[node]
+    return peer.library != "python" and (peer.is_connected or not table.is_gone(peer))
