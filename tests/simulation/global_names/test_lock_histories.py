@@ -6,10 +6,11 @@ No resource ever has two living holders, every waiter gets its turn, and no lock
 import asyncio
 from contextlib import suppress
 from itertools import count
+from typing import NamedTuple
 
 import pytest
 
-from barrel_p2p import Atom, CallTimeout, GenServer, call, exit, method, self_pid, spawn
+from barrel_p2p import Atom, CallTimeout, GenServer, Node, call, exit, method, self_pid, spawn
 from barrel_p2p.testing.world import World
 from harness.samples import seeds
 
@@ -19,6 +20,11 @@ RESOURCES = (Atom("printer"), Atom("scanner"))
 SHORT_HOLDS_S = (0, 0.01, 0.1, 0.5, 2)
 LONG_HOLDS_S = (15,)  # Such a lock outlasts several restarts.
 STEPS = 10
+
+
+class Hold(NamedTuple):
+    node: Node
+    granted_by: list[Node]
 
 
 class Server(GenServer):
@@ -41,8 +47,7 @@ class Worker:
 
     @property
     def is_running(self):
-        host = self.history.world.hosts[self.node.name]
-        return host.running and host.node is self.node
+        return self.history.is_running(self.node)
 
     async def run(self):
         self.pid = self_pid()
@@ -93,13 +98,15 @@ class Worker:
     async def hold(self, lock):
         history = self.history
         holders = history.holders[lock[0]]
-        if rivals := [holder.node.name for holder in holders if holder.is_running]:
+        if rivals := [hold.node.name for hold in holders if history.is_in_force(hold)]:
             history.faults.append(f"at {history.world.now} s, {self.node.name} has got the lock of {rivals}")
-        holders.append(self)
+        known = self.node.members()
+        hold = Hold(self.node, [host.node for host in history.members if host.name in known and host.node.ready])
+        holders.append(hold)
         try:
             await asyncio.sleep(0 if history.is_over else self.rng.choice(history.holds_s))
         finally:
-            holders.remove(self)
+            holders.remove(hold)
 
 
 class History:
@@ -133,6 +140,14 @@ class History:
             for resource in RESOURCES:
                 assert await host.run(host.node.global_.set_lock, (resource, "last"), [host.name], 0)
 
+    def is_running(self, node):
+        host = self.world.hosts[node.name]
+        return host.running and host.node is node
+
+    def is_in_force(self, hold):
+        """A client's lock ends with the last member that has granted it."""
+        return self.is_running(hold.node) and any(map(self.is_running, hold.granted_by))
+
     def app(self, node):
         spawn(Worker(self, node).run, node=node)
 
@@ -160,7 +175,9 @@ class History:
                 await self.start(new, contact)
 
     async def start(self, host, contact):
+        """The node joins before the next step, or it could form a separate cluster with a restarted contact."""
         await host.start(self.app, contact_nodes=[contact.name])
+        await self.world.until(lambda: host.node.ready)
         await asyncio.sleep(0.5)
 
     async def end(self, host):
