@@ -121,7 +121,10 @@ async def test_a_host_is_behind_after_a_partition_until_it_has_caught_up(world):
     for host in (first, second):
         world.link(host, away).bandwidth = 10_000
     world.heal()
-    await world.until(service_of(away.node, EmbeddedStore).kinds["note"].repair.is_behind)
+    store = service_of(away.node, EmbeddedStore).kinds["note"]
+    machine = store.machine
+    await world.until(lambda: len(machine.peers.in_step(machine.roster)) == 3)  # An absent voter lags too.
+    await world.until(store.repair.is_behind)
     assert await signs() == (1, True)
     await asyncio.sleep(60)
     assert await signs() == (0, False)
