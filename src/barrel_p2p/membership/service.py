@@ -21,6 +21,7 @@ from barrel_p2p.membership.arrivals import Arrivals
 from barrel_p2p.membership.clock_watch import ClockWatch
 from barrel_p2p.membership.erlang_leases import HEARTBEAT_MS, ErlangLeases, Heartbeat
 from barrel_p2p.membership.evidence import Evidence
+from barrel_p2p.membership.farewell import Farewell
 from barrel_p2p.membership.heartbeats import HeartbeatExchange
 from barrel_p2p.membership.lease_table import NodeAlive, NodeDead, NodeRestarted
 from barrel_p2p.membership.node_leases import Goodbye, Heard, NodeLeases, Tick, Vouched
@@ -63,6 +64,12 @@ _DIAL_FAILURES: Final[dict[str, DialFailure]] = {
 }
 
 
+def new_table(context: Kernel) -> MembershipTable:
+    """The table of a node that knows only itself."""
+    own = Peer(context.name, context.is_client, "python", context.creation, context.creation, State.ALIVE)
+    return MembershipTable(own)
+
+
 class Membership(PeerListener, NodeService):
     """Knows which nodes are alive and reachable. Other services keep no evidence of their own.
 
@@ -72,7 +79,7 @@ class Membership(PeerListener, NodeService):
         relays: Chooses the way around a silent path.
     """
 
-    def __init__(self, context: Kernel, overlay: Overlay, replication: Replication) -> None:
+    def __init__(self, context: Kernel, table: MembershipTable, overlay: Overlay, replication: Replication) -> None:
         OLD_LOG.warn_if_configured()
         lease_ms = context.options.lease_ms
         self._context = context
@@ -92,14 +99,14 @@ class Membership(PeerListener, NodeService):
         if context.is_client and not has_ephemeral_name(context.name):
             self._node_leases.mark_as_command()
         self._erlang_leases = ErlangLeases(context.name, clock=replication.clock, speaks_for=self._owners)
-        own = Peer(context.name, context.is_client, "python", context.creation, context.creation, State.ALIVE)
-        self.table: Final = MembershipTable(own)
+        self.table: Final = table
         self._evidence = Evidence(
             self.table, self._node_leases, self._erlang_leases, self._untold.append, context.now()
         )
         self.paths: Final = PathChecks(context, self._probed)
         self.relays: Final = Relays(context, overlay, self.table)
         self._repairs = OverlayRepairs(overlay, self.table, self.is_late, context.rng)
+        self._farewell = Farewell(context, self._node_leases, self.table)
         self._clock_watch = ClockWatch(context.name, replication.clock)
         self._instance = replication.open(NODE_LEASES, self._node_leases, notify=self._changed)
         self._erlang_instance = replication.open(ERLANG_LEASES, self._erlang_leases, notify=self._changed)
@@ -186,12 +193,15 @@ class Membership(PeerListener, NodeService):
         self._changes.clear()
         await self.paths.stop()
         neighbours = self._replication.neighbours
-        if not neighbours:
+        is_member = self.table.has_other_members and not (self._context.is_client or self._replication.has_left)
+        if not (neighbours or is_member):
             return
         # The goodbye follows the last messages of the other services.
         self._broadcasts.set_urgent(NODE_LEASES, False)
         self._instance.write(Goodbye())
         self._send_heartbeats(Urgency.NONE)
+        if is_member:
+            await self._farewell.hand_over(neighbours)
         for _ in range(GOODBYE_LOOKS):
             await self._context.sleep(GOODBYE_PAUSE_S)
             channels = [self._context.channel(peer) for peer in neighbours if self.table[peer].is_responsive]
@@ -282,10 +292,10 @@ class Membership(PeerListener, NodeService):
             if self.is_late(peer) and (channel := self._context.channel(peer)) is not None
         }
         for peer in self._arrivals.look(late, self._context.now()):
-            if self._node_leases.knows(peer):
-                self._instance.write(Vouched(peer))
-            else:
+            if not self._node_leases.knows(peer):
                 self._erlang_leases.vouch(peer, wall_ms)
+            elif not self._heartbeats.is_withholding(peer):
+                self._instance.write(Vouched(peer))
         has_silent = any(self.table[peer].path is PathState.SILENT for peer in self._replication.neighbours)
         if late or has_silent:
             self._repairs.bypass(may_dial=has_silent)
@@ -321,9 +331,12 @@ class Membership(PeerListener, NodeService):
     def _write_tick(self, *, beat: bool, broadcast: bool, late_ms: int) -> None:
         elapsed_ms = self._since_tick_ms()
         self._evidence.ticked(self._context.now(), self._tick_s)
-        self._instance.write(Tick(elapsed_ms, beat and self._hears_a_neighbour(), broadcast, late_ms))
+        renews = beat and self._hears_a_neighbour()
+        self._instance.write(Tick(elapsed_ms, renews, broadcast, late_ms))
         if beat or not self._is_close:
             self._send_heartbeats()
+        if beat and not renews and self._replication.neighbours:
+            self._heartbeats.withhold()
         self._changed([NodeDead(node) for node in self._evidence.expired()])
         self._tell_watchers()
 
@@ -354,6 +367,7 @@ class Membership(PeerListener, NodeService):
 
     def _received(self, channel: Channel, heartbeats: object) -> None:
         self._instance.write(Heard(heartbeats, channel.name))
+        self._farewell.heard_from(channel.name)
         self._heard_at[channel.name] = self._context.now()
         self.paths.heard(channel.name)
         if self._is_busy and not self._context.is_client:
@@ -381,6 +395,7 @@ class Membership(PeerListener, NodeService):
     def _changed(self, changes: Sequence[NodeAlive | NodeDead | NodeRestarted]) -> None:
         """Report changes in order. One message can have thousands, so the event loop turns in between."""
         self._pass_on_urgent()
+        self._farewell.leases_changed()
         self._changes.extend(changes)
         if self._reporting or not self._changes:
             return
