@@ -245,7 +245,7 @@ def fragment(kind: bytes, sequence: int, number: int, body: bytes) -> bytes:
         ([b"p\x83h\x00"], "headers were negotiated"),
         ([b"\x00"], "single byte"),
         ([HEADER + b"h\xff"], "can't be decoded"),
-        ([HEADER + b"a\x01"], "no tuple"),
+        ([HEADER + b"a\x01"], "not a tuple"),
     ],
 )
 async def test_a_broken_frame_costs_its_sender_the_channel(

@@ -266,7 +266,7 @@ MOMENT = CODEC.encode_payload(NOON)[0][7:-1]
         (b"\x92j", "expected a shape"),
         (b"h\x41" + b"\x90\0" * 65, "too many shapes"),
         (b"\x91\1w\1a", "no name"),
-        (b"\x90\1m\0\0\0\0j", "no atom or text"),
+        (b"\x90\1m\0\0\0\0j", "not an atom or a text"),
         (b"\x90\2w\1aw\1ajj", "duplicate key"),
         (b"\x90\1w\1a" + b"\xc0" * 100 + b"j", "max_depth"),
         (b"\x8a\0\x09" + bytes(9), "more than 8 bytes"),

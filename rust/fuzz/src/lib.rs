@@ -14,7 +14,7 @@ mod same_keys;
 pub fn whole(mut message: frame::RawMessage) -> frame::RawMessage {
     if let Some(apart) = message.apart.take() {
         let (before, behind) = message.body.split_at(apart.at);
-        message.body = [before, &apart.parts.concat(), behind].concat().into();
+        message.body = [before, &apart.content[..], behind].concat().into();
     }
     message
 }

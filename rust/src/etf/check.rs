@@ -13,7 +13,7 @@ pub struct Check {
 
 /// `text` as an atom's: valid UTF-8 of at most 255 characters.
 pub fn atom_text(text: &[u8], at: usize) -> Result<&str, Fail> {
-    let text = std::str::from_utf8(text).map_err(|_| Fault::new(at, "atom is no valid UTF-8"))?;
+    let text = std::str::from_utf8(text).map_err(|_| Fault::new(at, "atom is not valid UTF-8"))?;
     if text.len() > MAX_ATOM_CHARS && text.chars().count() > MAX_ATOM_CHARS {
         return Err(Fault::new(at, "atom has more than 255 characters"));
     }

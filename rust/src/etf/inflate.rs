@@ -28,6 +28,6 @@ pub fn inflate(data: &[u8], claimed: usize) -> Result<(Vec<u8>, usize), &'static
         (TINFLStatus::Done | TINFLStatus::HasMoreOutput, ..) => {
             Err("compressed term is not of the size it claims")
         }
-        _ => Err("compressed term is no whole zlib stream"),
+        _ => Err("compressed term is not a whole zlib stream"),
     }
 }

@@ -1,38 +1,51 @@
 //! The bytes of a frame that is not complete yet.
 //!
 //! Long chunks are kept as they came, which saves a copy. A short chunk would keep its whole packet in memory, so short
-//! chunks are gathered. So memory stays in proportion to the bytes that arrived.
+//! chunks are gathered. So memory stays in proportion to the bytes that arrived. A frame that turns out to be
+//! mostly one binary goes on as a `Landing`.
 
-use super::{append, be32, no_memory, reserve, NORMAL, PASS_THROUGH, VERSION};
-use crate::etf::count::unfinished_binary;
+use super::landing::{Landing, NewTarget};
+use super::{append, be32, no_memory, reserve};
 use crate::etf::Apart;
 use bytes::Bytes;
-use std::ops::Range;
 
 /// Chunks of at least half a packet are kept. A packet has up to 64 KiB.
 const KEEP: usize = 32 << 10;
 /// The minimum size of the first part, in bytes. That part shows where a long binary begins.
-const START: usize = 1 << 10;
+const START: usize = 4 << 10;
 /// Each growth may copy the gathered bytes. So they grow by this factor, but by at most `LEAP` or their own size.
 const GROWTH: usize = 16;
 const LEAP: usize = 1 << 20;
-/// The most terms before a long binary, and bytes behind it. The rest of the message is then quick to decode.
-const AROUND: usize = 4 << 10;
+/// A long binary gets its memory once one in so many bytes of its frame have arrived, and not for a claimed length.
+const LANDING_FRACTION: usize = 8;
 /// Kept chunks leave at least `SPARE - 2 * STEP` bytes of memory to the rest of the node, because each fills half of its
 /// buffer or more. Most allocations of a node are small, and abort the process if they fail.
 const SPARE: usize = 2 << 20;
 /// The number of bytes between two checks of the spare memory. Rare checks cost little.
 const STEP: usize = 512 << 10;
 
-#[derive(Default)]
 pub struct Arriving {
     parts: Vec<Bytes>,
     /// What came after `parts`.
     gathered: Vec<u8>,
     len: usize,
+    /// None once the frame was searched for a long binary.
+    new_target: Option<NewTarget>,
+    /// It replaces `parts` and `gathered`.
+    landing: Option<Landing>,
 }
 
 impl Arriving {
+    pub fn new(new_target: Option<NewTarget>) -> Self {
+        Self {
+            parts: Vec::new(),
+            gathered: Vec::new(),
+            len: 0,
+            new_target,
+            landing: None,
+        }
+    }
+
     pub fn len(&self) -> usize {
         self.len
     }
@@ -45,11 +58,53 @@ impl Arriving {
 
     /// The length of the payload, once its four bytes have arrived.
     pub fn claimed(&self) -> Option<usize> {
-        let start = self.parts.first().map_or(&self.gathered[..], |part| part);
-        start.get(..4).map(be32)
+        self.start().get(..4).map(be32)
     }
 
-    pub fn push(&mut self, mut chunk: Bytes) -> Result<(), String> {
+    /// The bytes that complete the frame. 0 if its length is unknown.
+    pub fn missing(&self) -> usize {
+        self.claimed().map_or(0, |length| 4 + length - self.len)
+    }
+
+    fn start(&self) -> &[u8] {
+        match &self.landing {
+            Some(landing) => landing.start(),
+            None => self.parts.first().map_or(&self.gathered[..], |part| part),
+        }
+    }
+
+    pub fn push(&mut self, chunk: Bytes) -> Result<(), String> {
+        if let Some(landing) = &mut self.landing {
+            self.len += chunk.len();
+            return landing.push(&chunk);
+        }
+        self.store(chunk)?;
+        let whole = self.len + self.missing();
+        if whole >= KEEP && self.len >= whole / LANDING_FRACTION {
+            self.try_landing(whole)?;
+        }
+        Ok(())
+    }
+
+    fn try_landing(&mut self, whole: usize) -> Result<(), String> {
+        let Some(new_target) = self.new_target.take() else {
+            return Ok(());
+        };
+        let Some(mut landing) = Landing::begin(self.start(), whole, new_target) else {
+            return Ok(());
+        };
+        if whole > SPARE && !is_memory_left() {
+            return Err(no_memory(whole));
+        }
+        self.close_gathered();
+        for part in self.parts.drain(..).skip(1) {
+            landing.push(&part)?;
+        }
+        self.landing = Some(landing);
+        Ok(())
+    }
+
+    fn store(&mut self, mut chunk: Bytes) -> Result<(), String> {
         let before = self.len;
         self.len += chunk.len();
         if chunk.len() >= KEEP {
@@ -81,54 +136,23 @@ impl Arriving {
         room.map_err(|_| no_memory(self.len))
     }
 
-    /// The complete frame. If most of it is the content of one binary, that content stays in its parts.
+    /// The complete frame. The content of a long binary may lie apart.
     pub fn finish(mut self) -> Result<(Bytes, Option<Apart>), String> {
+        if let Some(landing) = self.landing {
+            let (frame, apart) = landing.finish();
+            return Ok((frame, Some(apart)));
+        }
         self.close_gathered();
         if self.parts.len() == 1 {
             return Ok((self.parts.remove(0), None));
         }
-        let Some((terms, content)) = self.long_binary() else {
-            return Ok((join(&self.parts)?, None));
-        };
-        let around = self
-            .slices(0..content.start)
-            .chain(self.slices(content.end..self.len));
-        let frame = join(&around.collect::<Vec<_>>())?;
-        let apart = Apart {
-            at: content.start - terms,
-            parts: self.slices(content).collect(),
-        };
-        Ok((frame, Some(apart)))
+        Ok((join(&self.parts)?, None))
     }
 
     fn close_gathered(&mut self) {
         if !self.gathered.is_empty() {
             self.parts.push(std::mem::take(&mut self.gathered).into());
         }
-    }
-
-    /// Where the terms begin, and where the content of a binary lies that makes up most of the frame.
-    fn long_binary(&self) -> Option<(usize, Range<usize>)> {
-        let start = self.parts.first()?;
-        let terms = match start.get(4..7)? {
-            [VERSION, NORMAL, 0] => 7,
-            [PASS_THROUGH, VERSION, _] => 5,
-            _ => return None, // a fragment, or terms with references to the atom cache
-        };
-        let (begin, size) = unfinished_binary(start, terms, AROUND)?;
-        let behind = self.len.checked_sub(begin + size)?;
-        (behind <= AROUND).then_some((terms, begin..begin + size))
-    }
-
-    fn slices(&self, range: Range<usize>) -> impl Iterator<Item = Bytes> + '_ {
-        let mut start = 0;
-        self.parts.iter().filter_map(move |part| {
-            let end = start + part.len();
-            let (from, to) = (range.start.max(start), range.end.min(end));
-            let slice = (from < to).then(|| part.slice(from - start..to - start));
-            start = end;
-            slice
-        })
     }
 }
 

@@ -14,18 +14,20 @@
 
 mod arriving;
 pub mod atom_cache;
+mod landing;
 pub mod lanes;
 #[cfg(test)]
 mod tests;
 mod write;
 
+pub use landing::{NewTarget, Target};
 pub use write::{begin, finish, split, write};
 
 use crate::etf::{Apart, AtomText};
 use arriving::Arriving;
 use atom_cache::ReceiveCache;
 use bytes::Bytes;
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 
 const VERSION: u8 = 131;
 const NORMAL: u8 = 68;
@@ -78,11 +80,12 @@ impl RawMessage {
 pub struct Deframer {
     limits: Limits,
     /// For each stream: the start of an incomplete frame, with its length prefix.
-    streams: HashMap<u64, Arriving>,
+    streams: BTreeMap<u64, Arriving>,
     /// For each stream and sequence id: a fragmented message in progress.
     fragments: HashMap<(u64, u64), Partial>,
     held: usize,
     cache: Option<ReceiveCache>,
+    new_target: Option<NewTarget>,
 }
 
 struct Partial {
@@ -104,11 +107,18 @@ impl Deframer {
     pub fn new(limits: Limits) -> Self {
         Self {
             limits,
-            streams: HashMap::new(),
+            streams: BTreeMap::new(),
             fragments: HashMap::new(),
             held: 0,
             cache: limits.atom_cache.then(ReceiveCache::new),
+            new_target: None,
         }
+    }
+
+    /// Lets long binaries arrive in memory that the decoder can use as it is.
+    pub fn with_targets(mut self, new_target: NewTarget) -> Self {
+        self.new_target = Some(new_target);
+        self
     }
 
     /// Takes the next bytes of `stream` and appends the messages they complete to `out`. An error says how the peer
@@ -120,6 +130,13 @@ impl Deframer {
         chunk: Bytes,
         out: &mut Vec<RawMessage>,
     ) -> Result<(), String> {
+        let frame = self.streams.get_mut(&stream);
+        if let Some(frame) = frame.filter(|frame| chunk.len() < frame.missing()) {
+            // Nearly all packets of a long frame take this way.
+            let size = chunk.len();
+            frame.push(chunk)?;
+            return self.hold(size);
+        }
         let mut at = match self.streams.remove(&stream) {
             None => 0,
             Some(frame) => match self.complete(stream, frame, &chunk, out)? {
@@ -140,7 +157,7 @@ impl Deframer {
         }
         if at < chunk.len() {
             self.hold(chunk.len() - at)?;
-            let mut frame = Arriving::default();
+            let mut frame = Arriving::new(self.new_target);
             frame.push(chunk.slice(at..))?;
             self.streams.insert(stream, frame);
         }
@@ -149,11 +166,7 @@ impl Deframer {
 
     /// How many more bytes of `stream` complete the frame in progress. 0 if its length is unknown.
     pub fn missing(&self, stream: u64) -> usize {
-        let frame = self.streams.get(&stream);
-        frame.map_or(0, |frame| match frame.claimed() {
-            Some(length) => 4 + length - frame.len(),
-            None => 0,
-        })
+        self.streams.get(&stream).map_or(0, Arriving::missing)
     }
 
     /// Bytes held for incomplete frames and messages.

@@ -136,26 +136,67 @@ fn a_claimed_length_allocates_nothing() {
     assert!(deframer.streams[&4].capacity() < 100);
 }
 
-#[test]
-fn the_content_of_a_long_binary_stays_in_its_packets() {
-    let limits = Limits {
-        max_frame: 1 << 20,
-        max_held: 1 << 20,
-        ..LIMITS
-    };
+impl Target for Vec<u8> {
+    fn fill<'a>(&mut self, data: &'a [u8]) -> &'a [u8] {
+        let (taken, rest) = data.split_at(data.len().min(self.capacity() - self.len()));
+        self.extend_from_slice(taken);
+        rest
+    }
+
+    fn finish(self: Box<Self>, at: usize) -> Apart {
+        assert_eq!(self.len(), self.capacity());
+        Apart {
+            at,
+            content: (*self).into(),
+            owner: None,
+        }
+    }
+}
+
+const ROOMY: Limits = Limits {
+    max_frame: 1 << 20,
+    max_held: 1 << 20,
+    ..LIMITS
+};
+
+fn long_binary() -> Vec<u8> {
     let content: Vec<u8> = (0..200_000u32).map(|n| (n % 251) as u8).collect();
-    let binary = [&[109][..], &200_000u32.to_be_bytes(), &content].concat();
+    [&[109][..], &200_000u32.to_be_bytes(), &content].concat()
+}
+
+#[test]
+fn a_long_binary_gets_no_memory_before_an_eighth_has_arrived() {
+    let mut deframer = Deframer::new(ROOMY).with_targets(|_| panic!("too early"));
+    for packet in normal(&long_binary())[..25_000].chunks(1400) {
+        let packet = Bytes::copy_from_slice(packet);
+        deframer.feed(4, packet, &mut Vec::new()).unwrap();
+    }
+}
+
+#[test]
+fn the_content_of_a_long_binary_arrives_in_its_target() {
+    let binary = long_binary();
     let few = [&[104, 3, 97, 1][..], &binary, &[97, 2]].concat();
+    let long_tail = [&binary[..], &[106; 100_000]].concat();
     let many = [&[104, 2][..], &binary, &binary].concat();
-    for (before, body, is_apart) in [
-        (0, &few, true),
-        (10, &few, true),
-        (40_000, &few, true),
-        (0, &many, false),
+    let cut_off = binary[..binary.len() - 1].to_vec();
+    let with_memory: NewTarget = |size| Some(Box::new(Vec::with_capacity(size)));
+    let without_memory: NewTarget = |_| None;
+    for (before, body, new_target, is_apart) in [
+        (0, &few, with_memory, true),
+        (10, &few, with_memory, true),
+        (40_000, &few, with_memory, true),
+        (59_991, &few, with_memory, true),
+        (0, &binary, with_memory, true),
+        (0, &long_tail, with_memory, true),
+        (0, &many, with_memory, false),
+        (0, &cut_off, with_memory, false),
+        (0, &few, without_memory, false),
     ] {
         let stream = [normal(&vec![0; before]), normal(body), normal(b"next")].concat();
-        for (size, is_long) in [(60_000, true), (1400, false)] {
-            let (mut deframer, mut out) = (Deframer::new(limits), Vec::new());
+        for size in [199_000, 60_000, 1400, 37] {
+            let mut deframer = Deframer::new(ROOMY).with_targets(new_target);
+            let mut out = Vec::new();
             for packet in stream.chunks(size) {
                 deframer
                     .feed(4, Bytes::copy_from_slice(packet), &mut out)
@@ -163,10 +204,10 @@ fn the_content_of_a_long_binary_stays_in_its_packets() {
             }
             assert_eq!((out.len(), deframer.held()), (3, 0));
             assert_eq!(out[1].size(), body.len());
-            assert_eq!(out[1].apart.is_some(), is_apart && is_long);
+            assert_eq!(out[1].apart.is_some(), is_apart, "{before} {size}");
             let mut whole = out[1].body.to_vec();
             if let Some(apart) = &out[1].apart {
-                whole.splice(apart.at..apart.at, apart.parts.concat());
+                whole.splice(apart.at..apart.at, apart.content.clone());
             }
             assert!(whole == *body, "{before} {size}");
         }

@@ -4,7 +4,8 @@ use super::errors::error;
 use super::message::Payload;
 use pyo3::prelude::*;
 use pyo3::{PyTraverseError, PyVisit};
-use std::sync::OnceLock;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Mutex, MutexGuard};
 
 /// Bytes of a frame before its terms, without its length and its atoms. A first fragment has the most.
 const HEADER: usize = 19;
@@ -33,27 +34,38 @@ pub type Limit = (usize, String);
 
 /// The limits for messages of users and of services. Until they are set, only the codec limits a message.
 #[derive(Default)]
-pub struct SendLimits(OnceLock<(Limit, Limit)>);
+pub struct SendLimits {
+    /// The bytes of the lower limit. Smaller messages need no lock.
+    user_bytes: AtomicUsize,
+    both: Mutex<Option<(Limit, Limit)>>,
+}
 
 impl SendLimits {
     pub fn set(&self, user: Limit, service: Limit) {
-        let _ = self.0.set((user, service)); // a connection has only one handshake
+        self.user_bytes.store(user.0, Ordering::Relaxed);
+        *self.both() = Some((user, service));
     }
 
-    /// Refuses a message whose terms and atoms take `size` bytes, if the peer would.
+    /// Refuses a message whose terms and atoms take `size` bytes, if that exceeds its limit.
     #[inline]
     pub fn check(&self, py: Python<'_>, message: Payload<'_, '_>, size: usize) -> PyResult<()> {
-        match self.0.get() {
-            Some((user, service)) if size + HEADER > user.0 => {
-                let is_service = matches!(message, Payload::Term(term) if term.is_exact_instance_of::<ServiceMessage>());
-                let (most, name) = if is_service { service } else { user };
-                if size + HEADER <= *most {
-                    return Ok(());
-                }
-                let text = format!("a message of {} bytes exceeds {name}", size + HEADER);
-                Err(error(py, "MessageTooLarge", text))
-            }
-            _ => Ok(()),
+        if size + HEADER <= self.user_bytes.load(Ordering::Relaxed) {
+            return Ok(());
         }
+        let Some((user, service)) = self.both().clone() else {
+            return Ok(());
+        };
+        let is_service =
+            matches!(message, Payload::Term(term) if term.is_exact_instance_of::<ServiceMessage>());
+        let (most, name) = if is_service { service } else { user };
+        if size + HEADER <= most {
+            return Ok(());
+        }
+        let text = format!("a message of {} bytes exceeds {name}", size + HEADER);
+        Err(error(py, "MessageTooLarge", text))
+    }
+
+    fn both(&self) -> MutexGuard<'_, Option<(Limit, Limit)>> {
+        self.both.lock().unwrap_or_else(|e| e.into_inner())
     }
 }

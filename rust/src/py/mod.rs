@@ -9,6 +9,7 @@ mod kept;
 mod limits;
 mod message;
 mod quic;
+mod received;
 mod sql;
 mod steps;
 mod tcp;
@@ -33,6 +34,7 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(jenkins::jenkins_mix, module)?)?;
     module.add_function(wrap_pyfunction!(collector::untrack, module)?)?;
     module.add_function(wrap_pyfunction!(collector::uncollected, module)?)?;
+    module.add_class::<term::EncodedMessage>()?;
     module.add_class::<limits::ServiceMessage>()?;
     module.add_class::<message::Backlog>()?;
     module.add_class::<message::NoMessage>()?;

@@ -196,7 +196,7 @@ impl Channel {
                 let behind = staging.buffer.split_off(start + apart.at);
                 let front = std::mem::replace(&mut staging.buffer, behind);
                 staging.pieces.push_back(front.into());
-                staging.pieces.extend(apart.parts);
+                staging.pieces.push_back(apart.content);
                 true
             }
             None => completes_burst(staging.buffer.len(), added),

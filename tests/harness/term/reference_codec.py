@@ -252,7 +252,7 @@ class _Reader:
         try:
             text = data.decode("latin-1" if tag in (100, 115) else "utf-8")
         except UnicodeDecodeError:
-            raise self.fail("atom is no valid UTF-8") from None
+            raise self.fail("atom is not valid UTF-8") from None
         if len(text) > 255:
             raise self.fail("atom has more than 255 characters")
         return text
@@ -425,7 +425,7 @@ class _Writer:
                 self.atom(value.module)
                 self.atom(value.function)
                 if not 0 <= value.arity < 2**32:
-                    raise self.fail("arity of an Export is no 32-bit number")
+                    raise self.fail("arity of an Export is not a 32-bit number")
                 self.integer(value.arity)
             case Fun():
                 self.fun(value, room)
@@ -464,7 +464,7 @@ class _Writer:
 
     def fun(self, fun: Fun, room: int) -> None:
         if fun.data[:1] != b"p" and not self.canonical:
-            raise self.fail("data of a Fun is no NEW_FUN_EXT")
+            raise self.fail("data of a Fun is not a NEW_FUN_EXT")
         reader = _Reader(self.codec, fun.data, 0)
         try:
             reader.term(room)

@@ -152,7 +152,7 @@ LOOP.append({"x": LOOP})
         (Pid(Atom("x" * 256), 0, 0, 0), "Pid has no Erlang form"),
         (Port(NODE, 2**64, 0), "Port"),
         (Export(NODE, NODE, -1), "arity of an Export"),
-        (Fun(b"a\1"), "data of a Fun is no NEW_FUN_EXT"),
+        (Fun(b"a\1"), "data of a Fun is not a NEW_FUN_EXT"),
         (Fun(b"p\0\0\0"), "data of a Fun is broken"),
         ({"a": 1, b"a": 2}, "two keys of the map are one term in Erlang"),
         ({"": 1, b"": 2}, "two keys of the map are one term in Erlang"),

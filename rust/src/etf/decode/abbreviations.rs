@@ -170,7 +170,10 @@ impl<'a> Reader<'a> {
         b.key_begin();
         for _ in 0..n {
             if !is_atom_or_text(&self.data[self.pos..]) {
-                return Err(Fault::new(self.pos, "a key of a shape is no atom or text"));
+                return Err(Fault::new(
+                    self.pos,
+                    "a key of a shape is not an atom or a text",
+                ));
             }
             let key = self.any(b)?;
             b.keep(key);
@@ -266,7 +269,7 @@ impl<'a> Reader<'a> {
 
     fn zone_text(&mut self, n: u8, at: usize) -> Result<&'a str, Fail> {
         let text = std::str::from_utf8(self.take(n.into())?);
-        text.map_err(|_| Fault::new(at, "time zone is no valid UTF-8"))
+        text.map_err(|_| Fault::new(at, "time zone is not valid UTF-8"))
     }
 }
 

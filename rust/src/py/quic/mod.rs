@@ -9,6 +9,7 @@ pub mod stream;
 
 use super::errors::error;
 use super::term::Codec;
+use crate::py::received::with_gil;
 use crate::py::wake::wake;
 use crate::quic::core::Core;
 use crate::quic::watcher::Shared;
@@ -60,7 +61,8 @@ impl Handle {
     ) -> PyResult<T> {
         let shared = &self.shared;
         let outcome = catch_unwind(AssertUnwindSafe(|| match shared.try_core() {
-            Ok(Some(mut core)) => Ok(step(&mut core)),
+            // SAFETY: the core knows nothing of Python, so it can't release the GIL.
+            Ok(Some(mut core)) => Ok(unsafe { with_gil(py, || step(&mut core)) }),
             Ok(None) => py.detach(|| shared.core().map(|mut core| step(&mut core))),
             Err(poisoned) => Err(poisoned),
         }));
@@ -84,7 +86,7 @@ impl Handle {
 
 pub fn ip(host: &str) -> PyResult<IpAddr> {
     host.parse()
-        .map_err(|_| PyValueError::new_err(format!("{host:?} is no IP address")))
+        .map_err(|_| PyValueError::new_err(format!("{host:?} is not an IP address")))
 }
 
 pub fn pair(address: SocketAddr) -> (String, u16) {

@@ -24,7 +24,7 @@ use super::streams::UserStreams;
 use super::unread::{Quota, Unread};
 use super::Event;
 use crate::frame::lanes::{Lane, Merger};
-use crate::frame::{Deframer, Limits};
+use crate::frame::Deframer;
 use crate::platform::RawFd;
 use bytes::Bytes;
 use messages::MessageStream;
@@ -233,7 +233,7 @@ impl Connection {
     pub fn start_dist(
         &mut self,
         now: Instant,
-        limits: Limits,
+        deframer: Deframer,
         form: Form,
         flow: FlowControl,
         grants: Grants,
@@ -266,7 +266,7 @@ impl Connection {
         self.credit_decoder = (flow != FlowControl::Quic).then(credit::Decoder::default);
         self.user.start(flow, grants, options);
         self.merger = form.fences.then(Merger::default);
-        self.deframer = Some(Deframer::new(limits));
+        self.deframer = Some(deframer);
         self.phase = Phase::Distribution;
         self.quic.set_receive_window(varint(options.receive_window));
         self.channel.open(form);

@@ -4,7 +4,7 @@ use super::endpoint::Endpoint;
 use super::left::LeftSockets;
 use super::schedule::Schedule;
 use super::Core;
-use crate::frame::Limits;
+use crate::frame::{Deframer, Limits, NewTarget};
 use crate::platform::RawFd;
 use crate::quic::channel::Form;
 use crate::quic::connection::{Connection, Phase};
@@ -70,6 +70,7 @@ impl Core {
 
     /// From now on messages are read and written. `long_frames`: the peer needs no fragments. `lanes`: it also knows
     /// lanes and fences.
+    #[allow(clippy::too_many_arguments)]
     pub fn start_dist(
         &mut self,
         id: u64,
@@ -78,6 +79,7 @@ impl Core {
         lanes: bool,
         flow: FlowControl,
         max_frame: usize,
+        new_target: NewTarget,
     ) -> Result<(), String> {
         let limits = Limits {
             max_frame,
@@ -96,7 +98,15 @@ impl Core {
             split: fragments && !long_frames,
             fences: fragments && long_frames && lanes,
         };
-        connection.start_dist(now, limits, form, flow, self.grants.clone(), &self.options)?;
+        let deframer = Deframer::new(limits).with_targets(new_target);
+        connection.start_dist(
+            now,
+            deframer,
+            form,
+            flow,
+            self.grants.clone(),
+            &self.options,
+        )?;
         self.schedule.touch(connection);
         self.gate.known(id, now);
         Ok(())

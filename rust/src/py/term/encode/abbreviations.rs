@@ -38,7 +38,7 @@ pub struct Tables<'py> {
 
 struct Shape {
     owner: Owner,
-    /// Of such a map without its values.
+    /// The map's size in plain ETF, without values.
     ordinary_size: usize,
 }
 
@@ -134,7 +134,7 @@ impl<'py> Encoder<'_, 'py> {
     #[inline(never)]
     pub(super) fn leaf(&mut self, value: &Bound<'py, PyAny>) -> Tried {
         let classes = self.codec.classes;
-        if self.room < LEAF_DEPTH || classes.values.has_class_of(value) {
+        if self.depth_left < LEAF_DEPTH || classes.values.has_class_of(value) {
             return Ok(false);
         }
         let start = self.out.len();
@@ -200,7 +200,7 @@ impl<'py> Encoder<'_, 'py> {
                 self.term(value)
                     .map_err(|refusal| refusal.at(Step::Value(Obj::share(key))))?;
             }
-            self.room += 1;
+            self.depth_left += 1;
         }
         self.tables().pairs.truncate(first);
         Ok(has_shape)
@@ -215,7 +215,7 @@ impl<'py> Encoder<'_, 'py> {
         let are_texts = names
             .iter()
             .all(|name| name.is_exact_instance_of::<PyString>());
-        if !are_texts || !(1..=MAX_KEYS).contains(&names.len()) || self.room == 0 {
+        if !are_texts || !(1..=MAX_KEYS).contains(&names.len()) || self.depth_left == 0 {
             return Ok(false);
         }
         let first = self.tables().pairs.len();
