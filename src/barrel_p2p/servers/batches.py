@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Coroutine, Iterable
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping
 from contextlib import suppress
 from functools import lru_cache
 from inspect import iscoroutinefunction, isfunction
@@ -23,9 +23,11 @@ from barrel_p2p.process.current import current
 from barrel_p2p.process.reasons import ungrouped, user_traceback
 from barrel_p2p.process.steps import classify, log_system_exit
 from barrel_p2p.process.subject import fields_of
-from barrel_p2p.servers.batch_shares import Batch, Share, current_share
+from barrel_p2p.servers.batched_calls import Batch, BatchedCall, current_call
+from barrel_p2p.servers.callers import PAUSE_TURNS, is_call
+from barrel_p2p.servers.methods import concurrent_in
 from barrel_p2p.support.futures import set_result
-from barrel_p2p.support.tasks import start_task
+from barrel_p2p.support.tasks import is_waiting_for, start_task
 
 if TYPE_CHECKING:
     from barrel_p2p.servers.gen_server import GenServer
@@ -34,8 +36,13 @@ if TYPE_CHECKING:
 logger = logging.getLogger("barrel_p2p.process")
 
 _MARK: Final = "_barrel_p2p_batched"
-#: The turns of the event loop that a server may need to begin its next queued call. A pool pauses for three.
-TURNS_PER_CALL: Final = 6
+#: The turns of the event loop from the receipt of a call to its item: its task begins, and then one that it gathers.
+TURNS_TO_SUBMIT: Final = 2
+#: The same for a queued call. The server first yields to the call before it, and may pause.
+TURNS_PER_CALL: Final = 1 + PAUSE_TURNS + TURNS_TO_SUBMIT
+#: The most turns from the end of a batch to the return of its calls. Each ``gather``, ``wait_for`` or task group in
+#: between takes two. A call that needs longer waits for something else, and must not hold up the next batch.
+TURNS_TO_RETURN: Final = 8
 
 Server = TypeVar("Server", bound="GenServer")
 Item = TypeVar("Item")
@@ -53,11 +60,20 @@ class _Function(Struct, frozen=True, eq=False):
     async def results(self, server: GenServer, items: list[Any]) -> list[Any]:
         count = len(items)  # The function may change its list.
         returned = await self.run(server, items)
+        name = self.run.__qualname__
+        if _lacks_rows(returned):
+            kind = type(returned).__name__
+            raise TypeError(f"{name} returned a {kind}: return a list with one result for each item, in order")
         results = [] if returned is None else list(returned)
         if len(results) != count:
-            name = self.run.__qualname__
             raise TypeError(f"{name} returned {len(results)} results for {count} items: return one for each, in order")
         return results
+
+
+def _lacks_rows(returned: object) -> bool:
+    """Whether a loop over a value gives keys, the columns of a data frame, or members in any order."""
+    is_frame = hasattr(type(returned), "columns") and hasattr(type(returned), "shape")
+    return is_frame or isinstance(returned, (Mapping, set, frozenset))
 
 
 def batched(size: int, *, wait: float = 0.0) -> Callable[[ForMany[Server, Item, Result]], ForOne[Server, Item, Result]]:
@@ -79,7 +95,7 @@ def batched(size: int, *, wait: float = 0.0) -> Callable[[ForMany[Server, Item, 
         wait: seconds that an item may wait for its batch to fill.
 
     Raises:
-        TypeError: the function is no ``async def``, its name doesn't begin with ``_``, or an option has the wrong type.
+        TypeError: the function is not an ``async def``, its name lacks a leading ``_``, or an option has a wrong type.
         ValueError: ``size`` is below 1, or ``wait`` is negative or infinite.
     """
     _check_options(size, wait)
@@ -90,10 +106,11 @@ def batched(size: int, *, wait: float = 0.0) -> Callable[[ForMany[Server, Item, 
             raise TypeError("@batched needs an async def whose name begins with _. Await it in a concurrent @method")
 
         async def for_one(server: Server, item: Item) -> Any:
-            loop: ServerLoop | None = getattr(server, "_loop", None)
-            if loop is not None and hasattr(loop, "server"):
-                loop.batches = loop.batches or Batches()  # A decorator may have hidden the mark.
-                return await loop.batches.queue_of(function, loop).submit(item)
+            server_loop: ServerLoop | None = getattr(server, "_loop", None)
+            if server_loop is not None and hasattr(server_loop, "server"):
+                server_loop.batches = server_loop.batches or Batches()  # A decorator may have hidden the mark.
+                _warn_if_serial(function, server_loop)
+                return await server_loop.batches.queue_of(function, server_loop).submit(item)
             (result,) = await function.results(server, [item])  # The object runs as no server, as in a unit test.
             if isinstance(result, BaseException):
                 raise result
@@ -105,6 +122,17 @@ def batched(size: int, *, wait: float = 0.0) -> Callable[[ForMany[Server, Item, 
         return for_one
 
     return decorate
+
+
+def _warn_if_serial(function: _Function, server_loop: ServerLoop) -> None:
+    """Warn if calls submit their items one by one. A plain method that gathers many items does fill batches."""
+    if function.size == 1 or concurrent_in(type(server_loop.server)) or not is_call(server_loop.message):
+        return
+    task = asyncio.current_task()
+    if task is server_loop.process.task or (server_loop.methods is not None and task in server_loop.methods.running):
+        name = function.run.__qualname__
+        text = "%s gets one item at a time: give the method that awaits it @method(max_concurrency=%d)"
+        server_loop.process.runtime.once.warning(text, name, 2 * function.size, cause=name)
 
 
 def _check_options(size: object, wait: object) -> None:
@@ -122,27 +150,27 @@ class Batches:
     """The batches of one server.
 
     Attributes:
-        shares: Those of the running calls, by their tasks.
+        calls: The running calls, by their tasks.
     """
 
-    __slots__ = ("_queues", "shares")
+    __slots__ = ("_queues", "calls")
 
     def __init__(self) -> None:
         self._queues: Final[dict[_Function, _Queue]] = {}
-        self.shares: Final[dict[object, Share]] = {}
+        self.calls: Final[dict[object, BatchedCall]] = {}
 
-    def queue_of(self, function: _Function, loop: ServerLoop) -> _Queue:
+    def queue_of(self, function: _Function, server_loop: ServerLoop) -> _Queue:
         if function not in self._queues:
-            self._queues[function] = _Queue(function, loop)
+            self._queues[function] = _Queue(function, server_loop)
         return self._queues[function]
 
     def tasks(self) -> list[asyncio.Task[Any]]:
         return [queue.batch.task for queue in self._queues.values() if queue.batch is not None]
 
-    def awaited_by(self, call: asyncio.Task[Any]) -> asyncio.Task[Any] | None:
-        """A running batch that has an item of this call."""
-        share = self.shares.get(call)
-        return None if share is None else next((batch.task for batch in share.running), None)
+    def awaited_by(self, task: asyncio.Task[Any]) -> asyncio.Task[Any] | None:
+        """A running batch that has an item of this task's call."""
+        call = self.calls.get(task)
+        return None if call is None else next((batch.task for batch in call.running), None)
 
     def cancel(self) -> None:
         """Cancel all items and batches, because the server ends. Its cleanup may still submit further items."""
@@ -152,34 +180,37 @@ class Batches:
 
 class _Entry(Struct):
     item: Any
-    share: Share | None
+    call: BatchedCall | None
     due: float  # From then on, it waits for no further items.
 
 
 class _Queue:
     """The items for one function of one server. A future stands for each, and gets its result."""
 
-    def __init__(self, function: _Function, loop: ServerLoop) -> None:
+    def __init__(self, function: _Function, server_loop: ServerLoop) -> None:
         self._function: Final = function
-        self._server: Final = loop.server
-        self._process: Final = loop.process
-        self._loop: Final = loop.process.runtime.loop
-        self._contains_exit: Final = loop.survives("handle_call")
+        self._server: Final = server_loop.server
+        self._process: Final = server_loop.process
+        self._loop: Final = server_loop.process.runtime.loop
+        self._contains_exit: Final = server_loop.survives("handle_call")
         self._waiting: Final[dict[asyncio.Future[Any], _Entry]] = {}
         self._taken: list[asyncio.Future[Any]] = []
+        self._last_calls: list[BatchedCall] = []  # of the latest batch
         self._filled: asyncio.Future[None] | None = None
         self.batch: Batch | None = None  # It fills or runs.
 
     async def submit(self, item: Any) -> Any:
-        share = current_share(self._process)
+        call = current_call(self._process)
+        if call is None:  # No batch is a call.
+            self._refuse_own_batch()
         result = self._loop.create_future()
-        self._waiting[result] = _Entry(item, share, self._loop.time() + self._function.wait)
+        self._waiting[result] = _Entry(item, call, self._loop.time() + self._function.wait)
         if self.batch is None:
             self._open_batch()
         elif self._is_full():
             set_result(self._filled, None)
         try:
-            return await (result if share is None else share.wait_for(result))
+            return await (result if call is None else call.wait_for(result))
         finally:
             self._waiting.pop(result, None)
             del result  # It may hold an error, whose traceback holds this frame.
@@ -190,6 +221,13 @@ class _Queue:
         self._waiting.clear()
         if self.batch is not None and not self.batch.task.cancelling():
             self.batch.task.cancel()
+
+    def _refuse_own_batch(self) -> None:
+        task = asyncio.current_task()
+        assert task is not None
+        if self.batch is not None and (task is self.batch.task or is_waiting_for(self.batch.task, task)):
+            name = self._function.run.__qualname__
+            raise RuntimeError(f"{name} would wait for its own batch: move the work into a plain method, and call that")
 
     def _is_full(self) -> bool:
         return len(self._waiting) >= self._function.size
@@ -204,6 +242,7 @@ class _Queue:
     async def _run(self) -> list[Any] | BaseException:
         """Return the results, or the exception of the whole batch."""
         await self._fill()
+        await self._let_calls_return()
         items = self._take()
         if not items:
             return []
@@ -225,17 +264,25 @@ class _Queue:
                     await self._filled
         most = len(self._waiting)
         quiet_turns = 0
-        while not self._is_full() and quiet_turns < (TURNS_PER_CALL if self._process.queued else 2):
+        while not self._is_full() and quiet_turns < (TURNS_PER_CALL if self._process.queued else TURNS_TO_SUBMIT):
             await asyncio.sleep(0)
             quiet_turns = 0 if len(self._waiting) > most else quiet_turns + 1
             most = max(most, len(self._waiting))
+
+    async def _let_calls_return(self) -> None:
+        """The results of the last batch may lie in a buffer that this one overwrites. A return fixes the reply."""
+        for _ in range(TURNS_TO_RETURN):
+            if all(call.has_ended for call in self._last_calls):
+                return
+            await asyncio.sleep(0)
 
     def _take(self) -> list[Any]:
         assert self.batch is not None
         awaited = (result for result in self._waiting if not result.cancelled())
         self._taken = list(islice(awaited, self._function.size))
         entries = [self._waiting.pop(result) for result in self._taken]
-        self.batch.begin([entry.share for entry in entries if entry.share is not None])
+        self._last_calls = [entry.call for entry in entries if entry.call is not None]
+        self.batch.begin(self._last_calls)
         return [entry.item for entry in entries]
 
     def _finish(self, task: asyncio.Task[list[Any] | BaseException]) -> None:

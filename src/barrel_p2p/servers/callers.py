@@ -14,6 +14,10 @@ from barrel_p2p.process.process import Process, alias_in
 from barrel_p2p.process.signals import Monitor
 from barrel_p2p.term.types import Atom, Pid, Reference
 
+#: The turns of the event loop that a pool's server yields to learn that callers have left: a timer fires or a signal
+#: arrives, and then the caller ends its call.
+PAUSE_TURNS: Final = 3
+
 
 def is_call(message: Any) -> bool:
     if type(message) is RemoteCall:

@@ -23,7 +23,7 @@ from barrel_p2p.process.names import ServerName
 from barrel_p2p.process.process import Process
 from barrel_p2p.process.reasons import is_orderly, user_traceback
 from barrel_p2p.process.runtime import Runtime
-from barrel_p2p.servers.callers import alias_of_call, is_call, monitor_of
+from barrel_p2p.servers.callers import PAUSE_TURNS, alias_of_call, is_call, monitor_of
 from barrel_p2p.servers.method_calls import lacks_method
 from barrel_p2p.servers.results import NOREPLY, Stop
 from barrel_p2p.servers.server_loop import ALREADY_STARTED, REQUESTS, ServerLoop, StartFailure
@@ -42,8 +42,6 @@ logger = logging.getLogger("barrel_p2p.process")
 POOL: Final = "pool"
 #: A handler that never awaits keeps the node from learning that callers have left. So a server yields after this time.
 SLICE_S: Final = 0.005
-#: The turns of the event loop that it yields: a timer fires or a signal arrives, and then the caller ends its call.
-PAUSE_TURNS: Final = 3
 
 
 class Offering(Protocol):

@@ -55,6 +55,27 @@ async def cancel_and_wait(*tasks: asyncio.Future[Any] | None) -> None:
         await asyncio.wait(cancelled)
 
 
+def is_waiting_for(waiter: asyncio.Task[Any], task: asyncio.Task[Any]) -> bool:
+    """Whether a task awaits another: directly, through ``gather``, or as the owner of its task group.
+
+    Only private attributes tell that before Python 3.14. Where they are missing, the answer is no.
+    """
+    groups = (getattr(callback, "__self__", None) for callback, _ in getattr(task, "_callbacks", None) or ())
+    owners = [getattr(group, "_parent_task", None) for group in groups if isinstance(group, asyncio.TaskGroup)]
+    seen: set[object] = {None}
+    awaited: list[object] = [waiter]
+    while awaited:
+        future = awaited.pop()
+        if future in seen:
+            continue
+        if future is task or future in owners:
+            return True
+        seen.add(future)
+        awaited.append(getattr(future, "_fut_waiter", None))
+        awaited.extend(getattr(future, "_children", ()))
+    return False
+
+
 def cleanup_scope() -> AbstractContextManager[object]:
     """Let a block await, although a scope of anyio around it was cancelled. Such a scope cancels each later await.
 

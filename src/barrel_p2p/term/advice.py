@@ -8,9 +8,25 @@ import sys
 from collections import deque
 from collections.abc import MappingView
 from types import GeneratorType
-from typing import Any
+from typing import Any, Final
 
 from barrel_p2p.term import classes, models, plain_classes
+
+#: Conversions for the tables, columns and tensors of other packages, by package and class. Their attributes don't hold
+#: plain data, so a bare ``sendable`` wouldn't help. Pandas marks a missing value with NaN, which has no term.
+_CONVERSIONS: Final = {
+    ("pandas", "DataFrame"): 'value.astype(object).where(value.notna(), None).to_dict("list")',
+    ("pandas", "Series"): "value.astype(object).where(value.notna(), None).tolist()",
+    ("pandas", "Index"): "value.tolist()",
+    ("polars", "DataFrame"): "value.to_dict(as_series=False)",
+    ("polars", "Series"): "value.to_list()",
+    ("pyarrow", "Table"): "value.to_pydict()",
+    ("pyarrow", "RecordBatch"): "value.to_pydict()",
+    ("pyarrow", "Array"): "value.to_pylist()",
+    ("pyarrow", "ChunkedArray"): "value.to_pylist()",
+    ("pyarrow", "Buffer"): "value.to_pybytes()",
+    ("torch", "Tensor"): "value.detach().cpu().numpy()",
+}
 
 
 def for_value(value: Any) -> str | None:
@@ -23,6 +39,10 @@ def for_value(value: Any) -> str | None:
         return "send os.fspath(value)"
     if isinstance(value, (deque, range, MappingView, GeneratorType)):
         return "send list(value)"
+    for base in kind.__mro__:
+        conversion = _CONVERSIONS.get((base.__module__.partition(".")[0], base.__name__))
+        if conversion is not None:
+            return f"send {conversion}, or call barrel_p2p.sendable with dump and load on all nodes"
     if models.has_text_form(kind):
         return "send str(value)"
     if classes.is_ordinary(kind) and _may_be_edited(kind):

@@ -32,10 +32,18 @@ def numpy_out(value: Any) -> Any:
         return _scalar(value)
     if type(value) not in (numpy.ndarray, numpy.memmap):
         return NotImplemented
-    if _PLAIN_TYPE.fullmatch(value.dtype.str) is None:
-        raise EncodeError(f"an array of {value.dtype} has no Erlang form")
+    if not _has_plain_name(numpy, value.dtype):
+        raise EncodeError(f"an array of {value.dtype} has no Erlang form; convert it by astype() or tolist()")
     flat = numpy.ascontiguousarray(value).reshape(-1).view(numpy.uint8) if value.size else b""
     return {STRUCT: ARRAY, DTYPE: value.dtype.str, SHAPE: value.shape, DATA: memoryview(flat)}
+
+
+def _has_plain_name(numpy: Any, dtype: Any) -> bool:
+    """Whether the receiver gets this very type from its name. Another package's ``float8_e5m2`` is called ``<f1``."""
+    try:
+        return _PLAIN_TYPE.fullmatch(dtype.str) is not None and bool(numpy.dtype(dtype.str) == dtype)
+    except TypeError:
+        return False
 
 
 def has_array(message: Any, levels: int = 4) -> bool:

@@ -113,6 +113,10 @@ class SimulatedConnection(Connection):
 
     # --- sending ------------------------------------------------------------------------------------------------------
 
+    def encode_ahead(self, message: Any) -> object:
+        assert self._codec is not None
+        return self._codec.encode_ahead(message)
+
     def limit_sends(self, user: tuple[int, str], service: tuple[int, str]) -> None:
         self._user_limit, self._service_limit = Limit(*user), Limit(*service)
 

@@ -13,7 +13,7 @@ from barrel_p2p.metrics.meter import Meter
 from barrel_p2p.process.process import Process
 
 #: A variable, because a call may submit its items from further tasks, as with ``gather``.
-_share: Final[ContextVar[Share | None]] = ContextVar("barrel_p2p_share", default=None)
+_current: Final[ContextVar[BatchedCall | None]] = ContextVar("barrel_p2p_batched_call", default=None)
 
 
 class _Failure(Struct):
@@ -24,21 +24,23 @@ class _Failure(Struct):
     is_logged: bool = False
 
 
-class Share:
-    """The part that one call has in batches.
+class BatchedCall:
+    """A call that may submit items to batches.
 
     Attributes:
         running: The batches that have begun with its items, and have not ended.
-        failure: That of the last of them that has failed.
+        failure: The error of this call's latest failed batch.
+        has_ended: Its method has returned or raised.
     """
 
-    __slots__ = ("_waits", "failure", "meter", "process", "running")
+    __slots__ = ("_waits", "failure", "has_ended", "meter", "process", "running")
 
     def __init__(self, process: Process) -> None:
         self.process: Final = process
         self.meter: Meter | None = process.meter
         self.running: Final[dict[Batch, None]] = {}
         self.failure: _Failure | None = None
+        self.has_ended = False
         self._waits = 0
 
     async def wait_for(self, result: Awaitable[Any]) -> Any:
@@ -59,66 +61,69 @@ class Share:
         if self._waits and self.meter is not None:
             self.meter.add_busy(1)
         self.meter = None
+        self.has_ended = True
 
 
 class Batch:
     """One run of a batched function."""
 
-    __slots__ = ("_meter", "_shares", "task")
+    __slots__ = ("_calls", "_meter", "task")
 
     def __init__(self, task: asyncio.Task[Any]) -> None:
         self.task: Final = task
-        self._shares: list[Share] = []
+        self._calls: list[BatchedCall] = []
         self._meter: Meter | None = None
 
-    def begin(self, shares: list[Share]) -> None:
-        self._shares = shares
-        for share in shares:
-            share.running[self] = None
-            self._meter = self._meter or share.meter
+    def begin(self, calls: list[BatchedCall]) -> None:
+        self._calls = calls
+        for call in calls:
+            call.running[self] = None
+            self._meter = self._meter or call.meter
         if self._meter is not None:
             self._meter.add_busy(1)
 
     def fail(self, error: BaseException) -> None:
         """Call this with the context variables of the batch."""
         failure = _Failure(id(error), copy_context())
-        for share in self._shares:
-            share.failure = failure
+        for call in self._calls:
+            call.failure = failure
 
     def end(self) -> None:
-        for share in self._shares:
-            share.running.pop(self, None)
+        for call in self._calls:
+            call.running.pop(self, None)
         if self._meter is not None:
             self._meter.add_busy(-1)
 
 
-async def with_share(process: Process, shares: dict[object, Share], work: Callable[[], Awaitable[Any]]) -> Any:
+async def as_batched_call(
+    process: Process, calls: dict[object, BatchedCall], work: Callable[[], Awaitable[Any]]
+) -> Any:
     """Run a call in its task. A cancelled call stays until its batches end, because they still work for it."""
-    share = Share(process)
-    _share.set(share)
+    call = BatchedCall(process)
+    _current.set(call)
     task = asyncio.current_task()
-    shares[task] = share
+    calls[task] = call
     try:
         return await work()
     except asyncio.CancelledError:
-        if share.running:
-            await share.wait_for(asyncio.wait([batch.task for batch in share.running]))
+        if call.running:
+            await call.wait_for(asyncio.wait([batch.task for batch in call.running]))
         raise
     finally:
-        share.close()
-        del shares[task], task  # The task would hold an error, whose traceback holds this frame.
+        call.close()
+        del calls[task], task  # The task would hold an error, whose traceback holds this frame.
 
 
-def current_share(process: Process) -> Share | None:
-    """The share of the current call. A server that a call has started inherits the variable, but has no part in it."""
-    share = _share.get()
-    return share if share is not None and share.process is process else None
+def current_call(process: Process) -> BatchedCall | None:
+    """The current call. A server that a call has started inherits the variable, but has no part in it."""
+    call = _current.get()
+    return call if call is not None and call.process is process else None
 
 
 def context_for_log(error: BaseException, own: Context) -> Context | None:
     """The variables in which to log the crash of the current call. None if a call of the same batch has logged it."""
-    share = _share.get()
-    failure = None if share is None else share.failure
+    call = _current.get()
+    failure = None if call is None else call.failure
     if failure is None or failure.error_id != id(error):
         return own
     if failure.is_logged:
