@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import cProfile
 import sys
 import tracemalloc
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import Self
 
@@ -61,3 +62,15 @@ def work_of(function: Callable[[], object]) -> Work:
         work.peak_bytes = tracemalloc.get_traced_memory()[1]
         tracemalloc.stop()
     return work
+
+
+async def work_of_async(awaitable: Awaitable[object]) -> Work:
+    """The work of this whole thread meanwhile."""
+    tracemalloc.start()
+    try:
+        with cProfile.Profile() as profile:
+            await awaitable
+        peak_bytes = tracemalloc.get_traced_memory()[1]
+    finally:
+        tracemalloc.stop()
+    return Work(sum(entry.callcount for entry in profile.getstats()), peak_bytes)

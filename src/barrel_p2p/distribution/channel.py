@@ -2,7 +2,8 @@
 
 ``send`` never blocks, and memory stays bounded. A channel with more than ``send_high_water`` unsent bytes is busy. Its
 senders wait at their next await point, as Erlang suspends a sender on a busy port. Only senders without any await point
-can pass ``send_hard_limit``. The channel is then closed with an error that says so.
+can pass ``send_hard_limit``. The channel is then closed with an error that says so. Calls and replies have
+rules of their own: see ``unsent.py``.
 
 Over QUIC, a channel on a slow path is busy earlier: at two congestion windows. Other messages then wait only briefly.
 
@@ -27,12 +28,14 @@ from barrel_p2p.distribution.control import reg_send
 from barrel_p2p.distribution.flags import Flags
 from barrel_p2p.distribution.limits import ServiceMessage, limits_with
 from barrel_p2p.distribution.passing import Passing
+from barrel_p2p.distribution.unsent import UnsentReplies, is_reply, note_busy
 from barrel_p2p.errors import ChannelOverflow
 from barrel_p2p.net.connection import BYTES_MASK, PRESSURE_MASK, WAS_LONG, CloseKind, CloseReason, Connection
 from barrel_p2p.net.inbox import Batch
 from barrel_p2p.net.quic import NO_MESSAGE
 from barrel_p2p.options import Options
 from barrel_p2p.process.bounded import BoundedProcess
+from barrel_p2p.process.lines import Lines
 from barrel_p2p.process.process import Gate, Process
 from barrel_p2p.process.runtime import Runtime
 from barrel_p2p.term.node_name import has_ephemeral_name, matches_any
@@ -63,6 +66,9 @@ IN_ORDER: Final = Urgency.NONE  # for hot paths: Python 3.11 is slow to get a me
 
 
 class ChannelOwner(Protocol):
+    @property
+    def lines(self) -> Lines: ...
+
     def channel_closed(self, channel: Channel, reason: CloseReason) -> None: ...
 
 
@@ -170,6 +176,7 @@ class Channel:
         self._busy_since: float | None = None
         self._busy_time = 0.0
         self._first_excess = 0  # bytes of a large message that made the channel busy; no await could have helped
+        self._replies = UnsentReplies(connection, self.limits, self._hard_limit)
 
     def send(self, sender: Process | None, control: Control, message: Any = NO_MESSAGE) -> None:
         """Queue one message. Raises EncodeError, before anything is queued, if the peer could not take it."""
@@ -186,7 +193,7 @@ class Channel:
         if self._backpressure is not None:
             self._backpressure.suspend_sender(sender, control, message)
         if queued > self._busy_above:
-            self._busy(sender, queued)
+            self._busy(sender, queued, control, message)
         else:
             self._check_other_lanes()
 
@@ -234,7 +241,7 @@ class Channel:
         if self._backpressure is not None:
             self._backpressure.suspend_sender(sender, control, message)
         if (queued := self._note(sender, control, queued)) > self._busy_above:
-            self._busy(sender, queued)
+            self._busy(sender, queued, control, message)
 
     def pass_on(self) -> None:
         """Let the last calls and answers leave before the turn of the event loop is over.
@@ -320,7 +327,7 @@ class Channel:
         self._check_limit(self.connection.queued, max(self._first_excess, self._max_message))
 
     def _check_limit(self, queued: int, excess: int) -> None:
-        if queued > self._hard_limit + excess:
+        if queued > self._hard_limit + excess + self._replies.bytes:
             text = (
                 f"{queued} bytes wait for {self.name}, more than send_hard_limit={self._hard_limit}: "
                 "its senders never awaited; the channel is closed. "
@@ -330,16 +337,18 @@ class Channel:
             self.close(text)
             raise ChannelOverflow(text)
 
-    def _busy(self, sender: Process | None, queued: int) -> None:
+    def _busy(self, sender: Process | None, queued: int, control: Control | None = None, message: Any = None) -> None:
         queued &= BYTES_MASK
         if self._busy_since is None:
             excess = queued - self._busy_above
             room = self._hard_limit - self._busy_above
             self._first_excess = excess if excess > room // 2 else 0
+        self._replies.count(queued, is_reply=control is not None and is_reply(control, message))
         self._check_limit(queued, self._first_excess)
         if self._busy_since is None:
             self._busy_since = time.monotonic()
         self.gate.closed = True
+        note_busy(self._owner.lines.at(self.name, self.gate), control, message, queued, self._hard_limit)
         if sender is not None:
             sender.suspend(self.gate)
 
@@ -370,7 +379,8 @@ class Channel:
     def writable(self) -> None:
         self._busy_time = self.busy_time
         self._busy_since = None
-        self.gate.open()
+        self._replies.clear()
+        self.gate.open(keeps_line=self.close_kind is None)
 
     def stream_data(self, stream: int, data: bytes, fin: bool) -> None:
         """Ignore late bytes on a handshake stream. After the handshake only ticks come there."""

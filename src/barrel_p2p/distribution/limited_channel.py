@@ -56,7 +56,7 @@ class LimitedChannel(Channel):
 
     def send(self, sender: Process | None, control: Control, message: Any = NO_MESSAGE) -> None:
         if (queued := self.put(sender, control, message)) > self._busy_above:
-            self._busy(sender, queued)
+            self._busy(sender, queued, control, message)
 
     def put(self, sender: Process | None, control: Control, message: Any) -> int:
         offered = self._offered_form(control, self._with_binaries(message))

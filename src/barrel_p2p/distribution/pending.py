@@ -9,9 +9,11 @@ from typing import Any
 from barrel_p2p.distribution.channel import Channel, Urgency
 from barrel_p2p.distribution.control import reg_send, without_token
 from barrel_p2p.distribution.limits import ENVELOPE, HEADER, ServiceMessage, own_limits
+from barrel_p2p.distribution.unsent import note_busy
 from barrel_p2p.errors import ChannelOverflow, EncodeError
 from barrel_p2p.net.quic import NO_MESSAGE
 from barrel_p2p.options import Options
+from barrel_p2p.process.lines import Lines
 from barrel_p2p.process.process import Gate, Process
 from barrel_p2p.support.futures import set_exception, set_result
 from barrel_p2p.term.codec import Codec
@@ -33,7 +35,8 @@ class Pending:
     may be as large as that of a service.
     """
 
-    def __init__(self, name: Atom, codec: Codec, options: Options, cause: Hashable = None) -> None:
+    def __init__(self, name: Atom, codec: Codec, options: Options, lines: Lines, cause: Hashable = None) -> None:
+        self._lines = lines
         self.name = name
         self.cause = cause
         self.gate = Gate()
@@ -79,6 +82,8 @@ class Pending:
         self._size = size
         if size > self._high_water:
             self.gate.closed = True
+            line = self._lines.at(self.name, self.gate)
+            note_busy(line, control if name is None else None, message, size, self._hard_limit)
             if sender is not None:
                 sender.suspend(self.gate)
 
@@ -115,6 +120,8 @@ class Pending:
 
     def fail(self, error: Exception) -> None:
         self._queue.clear()
+        if self.gate.line is not None:
+            self.gate.line.is_unreachable = True
         self.gate.open()
         set_exception(self.future, error)
 

@@ -22,6 +22,7 @@ from barrel_p2p.term.types import Atom, ImproperList, Pid, Reference
 
 if TYPE_CHECKING:
     from barrel_p2p.metrics.meter import Meter
+    from barrel_p2p.process.lines import Line
     from barrel_p2p.process.runtime import Block, Runtime
     from barrel_p2p.process.signals import Monitor
     from barrel_p2p.process.steps import Steps
@@ -277,15 +278,17 @@ class Gate:
         send_probe: Sends a probe to the process of another node whose mailbox the gate guards, see ``Process.probe``.
         blocks_calls: If false, a call of a held process opens the gate after ``CALL_DELAY_S``. The next message to the
             full mailbox closes it again.
+        line: The calls and streams that wait at the gate of a channel.
     """
 
-    __slots__ = ("_futures", "_held", "blocks_calls", "closed", "owner", "send_probe")
+    __slots__ = ("_futures", "_held", "blocks_calls", "closed", "line", "owner", "send_probe")
 
     def __init__(self, owner: Process | None = None) -> None:
         self.closed = False
         self.owner = owner
         self.send_probe: Callable[[list[Pid]], None] | None = None
         self.blocks_calls = True
+        self.line: Line | None = None
         self._held: dict[Process, None] = {}
         self._futures: dict[asyncio.Future[None], None] = {}
 
@@ -298,8 +301,8 @@ class Gate:
         """Stop holding a process, without a word to it."""
         self._held.pop(process, None)
 
-    def open(self) -> None:
-        """Let all held processes and all waiting tasks go on."""
+    def open(self, *, keeps_line: bool = False) -> None:
+        """Let all held processes and all waiting tasks go on. A line that is kept moves only while the gate is open."""
         self.closed = False
         held, self._held = self._held, {}
         for process in held:
@@ -307,6 +310,10 @@ class Gate:
         futures, self._futures = self._futures, {}
         for future in futures:
             set_result(future, None)
+        if self.line is not None and keeps_line:
+            self.line.advance()
+        elif self.line is not None:
+            self.line.end()
 
     def future(self) -> asyncio.Future[None]:
         """A future that is done once the gate opens. Each waiter needs its own."""

@@ -100,9 +100,9 @@ class PooledLoop(ServerLoop):
     def count_casts(self) -> int:
         return len(set(map(id, self.open_casts())))
 
-    def keep_queue(self) -> None:
+    def _use_queue(self) -> WaitingCalls:
         self.waiting = self.calls
-        super().keep_queue()
+        return self.calls
 
     def _enter(self) -> None:
         self.process.slice_s = SLICE_S

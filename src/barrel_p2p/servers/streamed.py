@@ -46,6 +46,8 @@ CANCELLED: Final = Atom("cancelled")
 
 #: Items that a generator may be ahead of its reader. That allows 160 items a second at a round trip of 100 ms.
 WINDOW: Final = 16
+#: Bytes from which an item also waits for a busy channel. Tokens don't, or each would wait for a large item of others.
+LARGE_ITEM: Final = 16 << 10
 
 
 class _End(Struct):
@@ -302,6 +304,8 @@ async def write_stream(process: Process, relay: Pid, items: AsyncGenerator[Any, 
                 if receipt is not None:
                     runtime.aliases[receipt._etf] = receipts[receipt._etf] = runtime.loop.create_future()
                 _send(process, relay, (ITEM, isolated(process, item) if relay.node == runtime.name else item, receipt))
+                if process.gates:
+                    await _wait_for_channel(process, relay)
                 while len(receipts) >= 2:
                     older = next(iter(receipts))
                     await asyncio.shield(receipts[older])
@@ -324,6 +328,13 @@ async def write_stream(process: Process, relay: Pid, items: AsyncGenerator[Any, 
         runtime.end_monitor(watch)
         for alias in receipts:
             del runtime.aliases[alias]
+
+
+async def _wait_for_channel(process: Process, relay: Pid) -> None:
+    """A busy channel holds the stream instead of its server. It waits after its item, which may change meanwhile."""
+    gate = process.runtime.lines.excuse(relay.node, process)
+    if gate is not None and gate.line is not None and gate.line.growth >= LARGE_ITEM:
+        await gate.line.wait(relay)
 
 
 async def _cancel(items: AsyncGenerator[Any, None]) -> None:

@@ -204,4 +204,4 @@ async def test_only_calls_that_submit_one_by_one_get_a_warning(world):
     assert not warnings_of(world)
     assert [await host.run(serial.one, item) for item in (1, 2)] == [1, 2]
     (warning,) = warnings_of(world)
-    assert "@method(max_concurrency=8)" in warning
+    assert "@method(max_concurrency=8)" in warning.text

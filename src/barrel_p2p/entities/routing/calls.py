@@ -27,6 +27,12 @@ async def call_entity(router: Resolver, call: NamedCall, server: Pid | None, tim
             timeout = call.time_left()
             if timeout == 0 and (missed or call.timeout):  # Nobody sends after its deadline.
                 raise call.timed_out()
+        if call.runtime.lines and call.must_wait(server.node):
+            has_turn = await call.wait_in_line_in_time(server.node)
+            timeout = call.time_left()
+            if not has_turn or timeout == 0:
+                server = None
+                continue
         request = call.request
         if call.kind is GEN_CALL and timeout is not None and timeout < inf:
             request = (WITHIN, float(timeout), request)

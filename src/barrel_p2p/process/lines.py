@@ -1,0 +1,169 @@
+"""The calls and streams that wait for a busy channel. They hold up neither their processes nor work for other nodes.
+
+Two large requests may fill a channel, so to wake all waiters at each opening would take quadratic time. A line wakes
+one, and twice as many in each further turn of the event loop, until the gate closes again. Each sender keeps its order,
+and the senders take turns (fair queuing).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import heapq
+import itertools
+from typing import Final
+
+from msgspec import Struct
+
+from barrel_p2p.process.process import Gate, Process
+from barrel_p2p.support.futures import set_result
+from barrel_p2p.term.types import Atom, Pid
+
+
+class Unreachable(Exception):
+    """The connection that a line has waited for could not be made."""
+
+
+class Lines(dict[Atom, "Line"]):
+    """The lines of a node, by peer. A line exists only while its gate is closed or somebody waits."""
+
+    def at(self, node: Atom, gate: Gate) -> Line:
+        if gate.line is None:
+            gate.line = self[node] = Line(self, node, gate)
+        return gate.line
+
+    def holds(self, node: Atom, sender: Pid) -> bool:
+        """Whether a call of this sender must wait."""
+        return node in self and self[node].holds(sender)
+
+    async def wait(self, node: Atom, sender: Pid) -> None:
+        """Return when a call may be sent. Raise ``Unreachable``."""
+        while self.holds(node, sender):
+            line = self[node]
+            if await line.wait(sender):
+                return
+            if line.is_unreachable:
+                raise Unreachable
+
+    def excuse(self, node: Atom, process: Process | None) -> Gate | None:
+        """Let a process go on that the channel to a node has just suspended. Return the gate, if it has."""
+        line = self.get(node)
+        if line is None or process is None or line.gate not in (process.gates or ()):
+            return None
+        line.gate.forget(process)
+        process.released(line.gate)
+        return line.gate
+
+
+class _Sender(Struct):
+    waiting: int = 0
+    last_round: int = 0
+
+
+class Line:
+    """The waiters at the gate of one channel, or of the queue for a connection that is being made.
+
+    Attributes:
+        callers: The senders whose requests have found the channel busy since it last opened. Their next calls wait.
+            Other senders needn't, because a short request may pass.
+        is_crowded: So much is queued that every call waits.
+        growth: The bytes by which the queue has grown with its latest message.
+    """
+
+    def __init__(self, lines: Lines, node: Atom, gate: Gate) -> None:
+        self._lines: Final = lines
+        self._node: Final = node
+        self.gate: Final = gate
+        self.callers: Final[set[Pid]] = set()
+        self.is_crowded = False
+        self.is_unreachable = False
+        self.growth = 0
+        self._queued = 0
+        self._senders: Final[dict[Pid, _Sender]] = {}
+        #: The round, the ticket and the future of each waiter. True means that it may send even at a closed gate.
+        self._heap: list[tuple[int, int, asyncio.Future[bool]]] = []
+        self._tickets: Final = itertools.count()
+        self._round = 0
+        self._length = 0
+        self._next_wake: asyncio.Handle | None = None
+
+    def measure(self, queued: int, hard_limit: int) -> None:
+        """Take the bytes in the queue after a message."""
+        self.growth = queued - self._queued
+        self._queued = queued
+        self.is_crowded = queued > hard_limit // 2  # By default, the largest message fits into the other half.
+
+    def holds(self, sender: Pid) -> bool:
+        return sender in self._senders or self.is_crowded or sender in self.callers
+
+    async def wait(self, pid: Pid) -> bool:
+        """Wait for a turn, which must be used without an await. False: the line has ended, so look for a way again."""
+        sender = self._senders.setdefault(pid, _Sender())
+        sender.last_round = max(sender.last_round, self._round) + 1
+        sender.waiting += 1
+        self._length += 1
+        place = (sender.last_round, next(self._tickets))
+        try:
+            while True:
+                is_first = await self._join(*place)
+                if self.gate.line is not self:
+                    return False
+                if is_first or not self.gate.closed:
+                    return True
+        finally:
+            self._leave(pid, sender)
+
+    def advance(self) -> None:
+        """The gate has opened. One waiter goes in any case, because suspended processes may close it again at once."""
+        self.callers.clear()
+        self._queued = 0
+        self.is_crowded = False
+        self._wake(1, is_first=True)
+        self._end_if_idle()
+
+    def end(self) -> None:
+        """Wake everybody."""
+        self.gate.line = None
+        if self._lines.get(self._node) is self:
+            del self._lines[self._node]
+        for _, _, future in sorted(self._heap):
+            set_result(future, False)
+        self._heap.clear()
+
+    def _join(self, round_: int, ticket: int) -> asyncio.Future[bool]:
+        future: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
+        heapq.heappush(self._heap, (round_, ticket, future))
+        if not self.gate.closed:
+            self._wake_soon(future.get_loop(), 1)
+        return future
+
+    def _leave(self, pid: Pid, sender: _Sender) -> None:
+        sender.waiting -= 1
+        if not sender.waiting:
+            del self._senders[pid]
+        self._length -= 1
+        if len(self._heap) > 2 * self._length:  # Most of them were cancelled.
+            self._heap = sorted(entry for entry in self._heap if not entry[2].done())
+        self._end_if_idle()
+
+    def _end_if_idle(self) -> None:
+        if self.gate.line is self and not self.gate.closed and not self._length:
+            self.end()
+
+    def _wake(self, count: int, *, is_first: bool) -> None:
+        woken = 0
+        while self._heap and woken < count:
+            self._round, _, future = heapq.heappop(self._heap)
+            if not future.done():
+                future.set_result(is_first)
+                woken += 1
+        if woken:
+            self._wake_soon(future.get_loop(), 2 * count)
+
+    def _wake_soon(self, loop: asyncio.AbstractEventLoop, count: int) -> None:
+        if self._next_wake is None:
+            self._next_wake = loop.call_soon(self._wake_more, count)
+
+    def _wake_more(self, count: int) -> None:
+        self._next_wake = None
+        if not self.gate.closed:
+            self._wake(count, is_first=False)

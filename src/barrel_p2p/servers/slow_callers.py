@@ -1,0 +1,64 @@
+"""The calls that a server puts off, because its replies to their node fill the channel. Other nodes are served."""
+
+from __future__ import annotations
+
+import itertools
+from collections import OrderedDict
+from collections.abc import Callable, Collection, Hashable
+from typing import Final
+
+from barrel_p2p.process.process import Gate
+from barrel_p2p.servers.call_queue import Call
+from barrel_p2p.term.types import Atom
+
+#: A node, and a method with a limit or else "". A method at its limit must not hold up the others.
+_Lane = tuple[Atom, str]
+
+
+class SlowCallers:
+    """``limited`` are the methods that have a ``max_concurrency``.
+
+    Attributes:
+        gates: Of the busy channels, by node.
+        lanes: The calls that were put off, oldest first, each with its number.
+    """
+
+    __slots__ = ("_limited", "_numbers", "gates", "lanes")
+
+    def __init__(self, limited: Collection[str]) -> None:
+        self._limited: Final = limited
+        self._numbers: Final = itertools.count()
+        self.gates: Final[dict[Atom, Gate]] = {}
+        self.lanes: Final[dict[_Lane, OrderedDict[Hashable, tuple[int, Call]]]] = {}
+
+    def holds(self, call: Call) -> bool:
+        lane = self._lane_of(call)
+        return lane[0] in self.gates or lane in self.lanes
+
+    def add(self, call: Call) -> None:
+        calls = self.lanes.setdefault(self._lane_of(call), OrderedDict())
+        calls[call.key] = (next(self._numbers), call)
+
+    def discard(self, call: Call) -> None:
+        lane = self._lane_of(call)
+        if lane in self.lanes:
+            self.lanes[lane].pop(call.key, None)
+            if not self.lanes[lane]:
+                del self.lanes[lane]
+
+    def next_call(self, has_room: Callable[[str], bool]) -> Call | None:
+        """The oldest call that can begin."""
+        heads = [
+            next(iter(calls.values()))
+            for (node, method), calls in self.lanes.items()
+            if node not in self.gates and has_room(method)
+        ]
+        return min(heads)[1] if heads else None
+
+    def awaited_gate(self) -> Gate | None:
+        """A gate that a call waits for."""
+        return next((self.gates[node] for node, _ in self.lanes if node in self.gates), None)
+
+    def _lane_of(self, call: Call) -> _Lane:
+        caller, _ = call.message[1]
+        return caller.node, call.method if call.method in self._limited else ""

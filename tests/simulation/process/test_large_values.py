@@ -1,0 +1,289 @@
+"""A program that awaits wherever it can never loses its connection, and one slow peer delays no other."""
+
+import asyncio
+from contextvars import Context
+
+import pytest
+
+from barrel_p2p import (
+    CallTimeout,
+    GenServer,
+    NodeDown,
+    Refused,
+    RemoteError,
+    batched,
+    cast,
+    entity,
+    method,
+    receive,
+    via,
+)
+from barrel_p2p.testing.world import connection
+from harness.costs import work_of_async
+from harness.internals import kernel_of, runtime_of
+from harness.logs import warnings_of
+from harness.stories import story
+
+SIZE = 70_000
+#: Fewer than the values of one batch fit.
+LIMITS = {"send_high_water": SIZE, "send_hard_limit": 25 * SIZE}
+BLOCKED_S = 2
+LONG_S = 100
+
+
+@pytest.fixture(autouse=True)
+def small_window(monkeypatch):
+    monkeypatch.setattr(connection, "WINDOW", 2 * SIZE)
+
+
+def value(number):
+    return bytearray([number % 256]) * SIZE
+
+
+class Model(GenServer):
+    async def init(self, key=None):
+        self.seen = []
+
+    async def handle_cast(self, request):
+        self.seen.append(request)
+
+    @method
+    async def log(self):
+        seen, self.seen = self.seen, []
+        return seen
+
+    @method
+    async def take(self, number, data):
+        self.seen.append(number)
+        return data == value(number)
+
+    @method
+    async def plain(self, number):
+        self.seen.append(number)
+        return value(number)
+
+    @method(concurrent=True)
+    async def concurrent(self, number, seconds=0):
+        self.seen.append(number)
+        await asyncio.sleep(seconds)
+        return value(number)
+
+    @method(max_concurrency=32)
+    async def in_batch(self, number):
+        self.seen.append(number)
+        return await self._values(number)
+
+    @batched(32, wait=0.01)
+    async def _values(self, numbers):
+        return list(map(value, numbers))
+
+    @method(concurrent=True)
+    async def items(self, count):
+        for number in range(count):
+            yield value(number)
+
+
+async def take(number, data):
+    return data == value(number)
+
+
+async def give(number, seconds):
+    await asyncio.sleep(seconds)
+    return value(number)
+
+
+class Scene:
+    """Large values travel from ``source`` to ``slow``. Each node has the same server."""
+
+    async def start(self, world):
+        self.source, self.slow, self.other = hosts = await world.cluster(3, **LIMITS)
+        self.pids = {}
+        for host in hosts:
+            self.pids[host] = await host.run(Model.start, name=via("pool", host.name) if host is self.slow else None)
+            await host.run(host.node.entities.register, host.name.partition("@")[0], Model)
+            host.node.export(take, module="model")
+            host.node.export(give, module="model")
+        await asyncio.sleep(10)
+        world.link(self.source, self.slow).bandwidth = 1000 * SIZE
+        self.channel = self._channel()
+        return self
+
+    def _channel(self):
+        return kernel_of(self.source.node).channels[self.slow.name]
+
+    def assert_unharmed(self):
+        assert self._channel() is self.channel
+        assert not runtime_of(self.source.node).lines
+
+    def address(self, kind, host):
+        if kind == "entity":
+            return entity(host.name.partition("@")[0], 1)
+        return self.pids[host] if kind == "pid" else via(kind, host.name)
+
+    async def send(self, count, send_one):
+        """The same process calls a bystander."""
+
+        async def program():
+            calls = asyncio.gather(*(send_one(number, value(number)) for number in range(count)))
+            await asyncio.sleep(0.1)
+            await asyncio.wait_for(Model.at(self.pids[self.other]).log(), BLOCKED_S / 2)
+            assert all(await calls)
+
+        self.slow.block(BLOCKED_S)
+        await self.source.run(program)
+
+    async def fetch(self, program):
+        """A bystander calls the same server."""
+        fetching = self.slow.run(program)
+        self.source.block(0.1)  # The requests leave before their node falls silent.
+        await asyncio.sleep(0.05)
+        self.slow.block(BLOCKED_S)
+        await asyncio.sleep(0.5)
+        assert await self.other.run(Model.at(self.pids[self.source], timeout=BLOCKED_S / 2).take, -1, value(-1))
+        await fetching
+
+
+async def calls(scene, count, kind, sender="process"):
+    model = Model.at(scene.address(kind, scene.slow), scene.source.node, timeout=LONG_S)
+
+    def send_one(*arguments):
+        if sender == "many processes":
+            return scene.source.run(model.take, *arguments)
+        return asyncio.create_task(model.take(*arguments), context=Context() if sender == "no process" else None)
+
+    await scene.source.run(model.log)
+    await scene.send(count, send_one)
+    assert await scene.source.run(model.log) == list(range(count))
+
+
+async def rpcs(scene, count):
+    node = scene.source.node
+    await scene.send(count, lambda *arguments: node.rpc(scene.slow.name, "model", "take", arguments, timeout=LONG_S))
+
+
+async def replies(scene, count, kind, name):
+    async def program():
+        assert await asyncio.gather(*map(getattr(model, name), range(count))) == list(map(value, range(count)))
+
+    model = Model.at(scene.address(kind, scene.source), timeout=LONG_S)
+    await scene.slow.run(model.log)
+    await scene.fetch(program)
+    assert [number for number in await scene.slow.run(model.log) if number >= 0] == list(range(count))
+
+
+async def streams(scene, count):
+    async def read():
+        items = Model.at(scene.pids[scene.source], timeout=LONG_S).items(count // 5)
+        assert [item async for item in items] == list(map(value, range(count // 5)))
+
+    await scene.fetch(lambda: asyncio.gather(*(read() for _ in range(5))))
+
+
+async def topics(scene, count):
+    async def read():
+        scene.slow.node.pubsub.subscribe("frames")
+        for number in range(count):
+            assert await receive() == value(number)
+
+    async def publish(*_):
+        for number in range(count):
+            await scene.source.node.pubsub.publish("frames", value(number))
+        return True
+
+    reading = scene.slow.run(read)
+    await asyncio.sleep(1)
+    await scene.send(1, publish)
+    await reading
+
+
+WAYS = [
+    *((calls, kind, sender) for kind in ("pid", "registry", "pool", "entity") for sender in ("process", "no process")),
+    (calls, "pid", "many processes"),
+    (rpcs,),
+    *((replies, "pid", name) for name in ("plain", "concurrent", "in_batch")),
+    (replies, "entity", "plain"),
+    (streams,),
+    (topics,),
+]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("way", WAYS, ids=lambda way: "-".join((way[0].__name__, *way[1:])))
+@story
+async def test_many_large_values_pass_a_slow_reader_at_a_linear_cost(world, way):
+    transfer, *arguments = way
+    scene = await Scene().start(world)
+    few = await work_of_async(transfer(scene, 10, *arguments))
+    many = await work_of_async(transfer(scene, 100, *arguments))
+    scene.assert_unharmed()
+    assert not warnings_of(world, "send_hard_limit")
+    assert many.calls < 12 * few.calls
+    assert many.peak_bytes < 12 * few.peak_bytes
+
+
+@pytest.mark.parametrize("by_rpc", [False, True])
+@story
+async def test_replies_beyond_their_budget_fail_only_their_own_calls(world, by_rpc):
+    def ask(number):
+        if by_rpc:
+            return scene.slow.node.rpc(scene.source.name, "model", "give", [number, 1])
+        return Model.at(scene.pids[scene.source]).concurrent(number, 1)
+
+    scene = await Scene().start(world)
+    results = await scene.slow.run(lambda: asyncio.gather(*map(ask, range(100)), return_exceptions=True))
+    errors = [result for number, result in enumerate(results) if result != value(number)]
+    assert 0 < len(errors) <= 50
+    assert all(isinstance(error, (Refused, RemoteError)) and "send_hard_limit" in str(error) for error in errors)
+    assert await scene.slow.run(ask, 7) == value(7)
+    scene.assert_unharmed()
+
+
+@story
+async def test_calls_that_a_server_puts_off_keep_their_order_with_casts(world):
+    async def program():
+        answers = []
+        for number in range(30):
+            if number % 5 == 4:
+                cast(scene.pids[scene.source], number)
+            else:
+                answers.append(asyncio.create_task([model.plain, model.concurrent, model.in_batch][number % 3](number)))
+                await asyncio.sleep(0)
+        await asyncio.gather(*answers)
+        return await model.log()
+
+    scene = await Scene().start(world)
+    model = Model.at(scene.pids[scene.source])
+    assert await scene.slow.run(program) == list(range(30))
+
+
+@story
+async def test_the_senders_in_a_line_take_turns(world):
+    scene = await Scene().start(world)
+    model = Model.at(scene.address("pool", scene.slow))
+    flood = scene.source.run(lambda: asyncio.gather(*(model.take(number, value(number)) for number in range(100))))
+    await asyncio.sleep(0.005)
+    assert len(await scene.source.run(model.log)) < 30
+    await flood
+
+
+@pytest.mark.parametrize("fault", ["blocked", "killed", "disconnected"])
+@story
+async def test_each_wait_in_a_line_ends(world, fault):
+    async def program():
+        tasks = [asyncio.create_task(model.take(0, value(0)), context=Context()) for _ in range(40)]
+        await asyncio.sleep(0.1)
+        for task in tasks[10::2]:
+            task.cancel()
+        if fault == "killed":
+            scene.slow.kill()
+        elif fault == "disconnected":
+            scene.source.node.disconnect(scene.slow.name)
+        return (await asyncio.gather(*tasks, return_exceptions=True))[11::2]
+
+    scene = await Scene().start(world)
+    model = Model.at(scene.pids[scene.slow], scene.source.node, timeout=1 if fault == "blocked" else None)
+    scene.slow.block(BLOCKED_S)
+    results = await scene.source.run(program)
+    assert set(map(type, results)) == {{"blocked": CallTimeout, "killed": NodeDown, "disconnected": bool}[fault]}
+    await asyncio.sleep(2 * BLOCKED_S)
+    assert not runtime_of(scene.source.node).lines
