@@ -199,8 +199,8 @@ class Options(MembershipOptions):
     """A connection with more unsent bytes is busy: its senders wait at their next await point. The default is a few
     milliseconds of traffic on one machine."""
     send_hard_limit: int = 256 << 20
-    """A connection with more unsent bytes is closed, because its senders never awaited. A large message that made
-    the connection busy doesn't count. The default is twice the largest message."""
+    """A connection with more unsent bytes is closed, because its senders never awaited. Replies may take twice as
+    much besides, and then fail. The default is twice the largest message."""
     max_unread_bytes: int = 512 << 20
     """The budget for the unread bytes of all byte streams of this node. Each stream may hold 256 KiB besides. Writers
     wait while the budget is used up. The default lets 64 writers be 8 MiB ahead of their readers."""

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import ast
 import asyncio
+import random
 import re
 import subprocess
 import sys
+from contextlib import suppress
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from typing import Any, ClassVar
@@ -116,6 +118,31 @@ async def test_a_worker_hosts_carts_and_a_handler_calls_them() -> None:
     async with worker["app"].router.lifespan_context(worker["app"]), worker["node"].process():
         assert await cart.ref("ann", timeout=LIMIT).add("tea") == ["tea"]
         assert await handler["add_to_cart"]("ann", "jam") == 200
+
+
+@story
+async def test_a_killed_canary_fails_no_request(world) -> None:
+    interface = await run(block("how-to/serve-a-model.md", "class Embedder"))
+
+    class Worker(interface["Embedder"]):
+        async def init(self, node, version):
+            self.version = version
+            node.registry.register(f"embeddings:v{version}")
+
+        @barrel_p2p.method
+        async def embed(self, text):
+            return [float(self.version)]
+
+    front, stable, canary = await world.cluster(3)
+    for version, host in enumerate((stable, canary), 1):
+        await host.run(Worker.start, host.node, version, name=interface["EMBEDDINGS"])
+    given = {"Embedder": interface["Embedder"], "random": random, "suppress": suppress, "CANARY_SHARE": 1}
+    embed = (await run(block("how-to/serve-a-model.md", "CANARY_SHARE"), node=front.node, **given))["embed"]
+    assert await front.run(embed, "tea") == [2.0]
+    canary.kill()
+    for _ in range(10):
+        assert await front.run(embed, "tea") == [1.0]
+        await asyncio.sleep(2)
 
 
 @story

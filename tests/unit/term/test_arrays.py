@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import subprocess
 import sys
+from types import SimpleNamespace
 
 import numpy
 import pytest
 
 from barrel_p2p import Atom, EncodeError
 from barrel_p2p.support.shown import shown
+from barrel_p2p.term.arrays import _has_plain_name
 from barrel_p2p.term.codec import Codec
 from barrel_p2p.term.size import weigh
 
@@ -81,6 +83,17 @@ def test_a_hostile_array_stays_a_dict(fields: dict[str, object]) -> None:
     good = {"__struct__": Atom("Elixir.BarrelP2p.Array"), "dtype": "<f8", "shape": (2,), "data": bytes(16)}
     hostile = {Atom(name): value for name, value in (good | fields).items()}
     assert CODEC.decode(CODEC.encode(hostile)) == hostile
+
+
+@pytest.mark.parametrize("name", ["<f1", "<f2"])
+def test_a_type_of_another_package_must_not_borrow_a_name(name: str) -> None:
+    assert not _has_plain_name(numpy, SimpleNamespace(str=name))
+
+
+def test_the_advice_for_a_tensor_is_a_conversion() -> None:
+    tensor = type("Tensor", (), {"__module__": "torch"})
+    with pytest.raises(EncodeError, match=r"numpy\(\), or .* dump and load"):
+        CODEC.encode(type("Parameter", (tensor,), {})())
 
 
 def test_bounds_hold_for_arrays() -> None:
