@@ -92,6 +92,10 @@ class Shop(GenServer):
     async def file(self, documents: list[Any]) -> list[Any]:
         return documents
 
+    @method(concurrent=True)
+    async def infer(self, tensors: list[Any]) -> list[Any]:
+        return tensors
+
 
 class Server(GenServer):
     async def handle_call(self, request: Any, from_: Any) -> Any:
@@ -155,6 +159,8 @@ async def trade(shop: Shop, times: int) -> None:
         await shop.check(batch)
     for plain in [documents, receipts] * (times // 4) + [documents * 10] * (times // 100):
         await shop.file(plain)
+    for tensors in [[[0.5] * 1536] * 32, [memoryview(bytes(600_000))], [RECORD]] * (times // 4):
+        await shop.infer(tensors)
 
 
 async def share(*nodes: Node) -> None:

@@ -48,6 +48,15 @@ PAYLOAD_TARGETS: Final = {
     "32 vectors in pydantic models": 3.0,
     "1,000 documents, through an entity on the same node": 2.2,
 }
+ARRAY_SYSTEMS: Final = {"ours": "barrel_p2p", "grpc": "gRPC with TLS", "zmq": "pyzmq, unencrypted"}
+#: The CPU time of gRPC at least, as a multiple of ours.
+ARRAY_TARGETS: Final = {
+    "an image of 600 kB": 1.7,
+    "a batch of 19 MB": 2.3,
+    "a dataclass of arrays, 6.6 MB": 1.3,
+    "32 lists of 1,536 floats": 1.4,
+    "each of 300 images at once": 1.5,
+}
 
 Document = dict[str, Any]
 
@@ -159,7 +168,33 @@ def payloads(document: Document) -> str:
         parts.append(
             of_figure(f"on Python {newest['python']}: CPU time with 50 callers, in µs", "operation_us", newest)
         )
+    if "array_network" in document:
+        parts += _arrays(document)
     return "\n\n".join(parts)
+
+
+def _arrays(document: Document) -> list[str]:
+    def of_figure(corner: str, figure: str) -> str:
+        rows = [row for row in document["rows"] if row["figure"] == figure]
+        return _by_system(corner, rows, "work", {work: work for work in ARRAY_TARGETS}, ARRAY_SYSTEMS)
+
+    return [
+        f"The data of models travels one way in a call of a pool, {document['array_network']}. "
+        "A new process pays page faults for large buffers, and gRPC has more of them. "
+        "A warm process has once freed 31 MiB, so glibc keeps its memory.",
+        of_figure("new processes: CPU time of both sides, in ms", "array_ms"),
+        of_figure("warm processes: CPU time of both sides, in ms", "warm_array_ms"),
+    ]
+
+
+def array_targets(document: Document) -> str:
+    medians = {(row["work"], row["system"]): row["median"] for row in document["rows"] if row["figure"] == "array_ms"}
+    verdicts = [
+        [work, *_verdict(medians[work, "grpc"] / medians[work, "ours"], target)]
+        for work, target in ARRAY_TARGETS.items()
+        if (work, "grpc") in medians
+    ]
+    return markdown(["CPU time of gRPC beside ours", "target ratio", "result"], verdicts)
 
 
 def _sizes_and_stalls(rows: list[Document]) -> str:

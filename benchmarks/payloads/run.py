@@ -11,6 +11,7 @@ TLS, and converts between the objects and protobuf. Erlang nodes send the same t
 Everyday operations have tiny arguments and 50 callers.
 
 A run without ``--only`` also times orders over a slow link (``link.py``), and repeats a few rows on the newest Python.
+It ends with the data of models between two hosts (``arrays.py``), which ``--only tensors`` selects too.
 """
 
 from __future__ import annotations
@@ -36,7 +37,7 @@ import numpy
 import barrel_p2p
 from barrel_p2p import Node, global_, receive, spawn, stop, via
 from benchmarks import page
-from benchmarks.payloads import link, rivals
+from benchmarks.payloads import arrays, link, rivals
 from benchmarks.payloads.data import PAYLOADS
 from benchmarks.payloads.otp import OTP, PATIENCE_S, Erlang
 from benchmarks.payloads.server import SERVER, Local, Saver, Server, StallWatch, new_node
@@ -270,7 +271,9 @@ def main() -> None:
     if not options.only:
         link.measure(figures, options.scale, options.rounds)
         measure_on_newest_python(options, figures)
-    print(page.payloads(figures), page.payload_targets(figures), sep="\n\n")
+    if not options.only or "tensors" in options.only:
+        arrays.measure(figures, options.scale, options.rounds)
+    print(page.payloads(figures), page.payload_targets(figures), page.array_targets(figures), sep="\n\n")
     record.write(figures)
 
 

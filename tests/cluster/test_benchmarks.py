@@ -109,6 +109,7 @@ def test_each_payload_is_measured_beside_pickle(tmp_path: Path) -> None:
     counts = Counter((row["figure"], row["system"]) for row in rows if row["median"] > 0)
     assert counts["payload_ms", "ours"] == counts["payload_ms", "pickle"] == 37
     assert counts["operation_us", "ours"] == 14
+    assert counts["array_ms", "ours"] == counts["warm_array_ms", "ours"] == 5
 
 
 @pytest.mark.slow
