@@ -199,10 +199,8 @@ fn a_binary_whose_content_lies_apart_is_read_like_any_other() {
                 .position(|at| at == binary(&[]))
                 .unwrap()
                 + 5,
-            parts: vec![
-                content[..100].to_vec().into(),
-                content[100..].to_vec().into(),
-            ],
+            content: content.to_vec().into(),
+            owner: None,
         };
         let canonical = |data: &[u8], apart| {
             let mut reader = Reader::new(data, 0, limits).with_apart(apart);

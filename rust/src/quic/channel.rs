@@ -192,6 +192,13 @@ impl Channel {
         }
         staging.position += added as u64;
         let burst = match apart {
+            // Only a short rest is worth a copy, so that later messages can follow it in one buffer.
+            Some(apart) if size - apart.at >= COPY_BELOW => {
+                let mut front = Bytes::from(std::mem::take(&mut staging.buffer));
+                let behind = front.split_off(start + apart.at);
+                staging.pieces.extend([front, apart.content, behind]);
+                true
+            }
             Some(apart) => {
                 let behind = staging.buffer.split_off(start + apart.at);
                 let front = std::mem::replace(&mut staging.buffer, behind);
