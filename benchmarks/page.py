@@ -1,4 +1,4 @@
-"""Write ``results/README.md`` from the JSON files beside it. A run that publishes its figures does so too."""
+"""Write the pages in ``results/`` from the JSON files beside them. A run that publishes its figures does so too."""
 
 from __future__ import annotations
 
@@ -63,6 +63,18 @@ Document = dict[str, Any]
 
 def write() -> None:
     (RESULTS / "README.md").write_text(text())
+    (RESULTS / "payloads.md").write_text(payloads_text())
+
+
+def payloads_text(results: Path = RESULTS) -> str:
+    document = json.loads((results / "payloads.json").read_text())
+    parts = [
+        "# Records and arrays",
+        "This page is a part of the [results](README.md), which also have its [conditions](README.md#conditions).",
+        _version([document]),
+        payloads(document),
+    ]
+    return "\n\n".join(parts) + "\n"
 
 
 def text(results: Path = RESULTS) -> str:
@@ -71,7 +83,7 @@ def text(results: Path = RESULTS) -> str:
         "jumbo": ("Large messages with jumbo frames", messages),
         "loopback": ("Messages on loopback", messages),
         "pool": ("Pools", pool),
-        "payloads": ("Records and other payloads", payloads),
+        "payloads": ("Records and arrays", lambda _: "These figures have [their own page](payloads.md)."),
         "tables": ("Maps, the registry and broadcasts", tables),
         "paths": ("Slow and lossy paths", paths),
         "durable": ("Durable calls", durable),
@@ -81,6 +93,9 @@ def text(results: Path = RESULTS) -> str:
     }
     parts = [
         "# Results",
+        "barrel_p2p is faster than OTP over TLS at messages and calls between hosts, and faster than gRPC and NATS at "
+        "calls to a pool. Unencrypted OTP is faster at large messages, map writes and registrations. Unencrypted "
+        "pyzmq needs less CPU time for arrays, and msgspec needs less for records.",
         "`python -m benchmarks page` writes this page from the JSON files beside it. "
         "A figure with a range is a median, with its minimum and maximum. "
         "All programs share one machine. See the [method](../README.md) and the [conditions](#conditions).",
@@ -92,7 +107,7 @@ def text(results: Path = RESULTS) -> str:
             continue
         document = json.loads(path.read_text())
         runs = _runs_of_overload(document) if name == "load" else [document]
-        parts += [f"## {title}", table(document)]
+        parts += [f"## {title}", _version(runs), table(document)]
         for run in runs:
             parts += _gaps(run)
         all_runs += runs
@@ -311,6 +326,11 @@ def _by_system(
     columns = [system for system in systems if any((name, system) in figures for name in titles)]
     lines = [[title, *(spread(figures.get((name, system))) for system in columns)] for name, title in titles.items()]
     return markdown([corner, *(systems[system] for system in columns)], [line for line in lines if any(line[1:])])
+
+
+def _version(runs: list[Document]) -> str:
+    versions = dict.fromkeys(run["versions"].get("barrel_p2p", f"at commit {run['commit']}") for run in runs)
+    return f"Version: {', '.join(versions)}."
 
 
 def _gaps(run: Document) -> list[str]:

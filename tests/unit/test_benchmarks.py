@@ -18,12 +18,13 @@ from harness.paths import ROOT
 pytestmark = pytest.mark.slow
 
 BENCHMARKS = ROOT / "benchmarks"
-PAGE = "from benchmarks import page; print(page.text(), end='')"
+PAGE = "from benchmarks import page; print(page.text() + page.payloads_text(), end='')"
 
 
 def test_the_page_of_results_is_made_from_their_json() -> None:
     made = subprocess.run([sys.executable, "-c", PAGE], cwd=ROOT, capture_output=True, text=True, check=True)
-    assert made.stdout == (BENCHMARKS / "results" / "README.md").read_text(), "run: python -m benchmarks page"
+    pages = [(BENCHMARKS / "results" / name).read_text() for name in ("README.md", "payloads.md")]
+    assert made.stdout == "".join(pages), "run: python -m benchmarks page"
 
 
 def test_the_page_of_results_has_each_machine_and_command_once() -> None:
