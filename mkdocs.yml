@@ -156,6 +156,7 @@ nav:
       - Design: internals/design.md
       - Thresholds: internals/thresholds.md
       - Rare cases: internals/rare-cases.md
+      - Further limits: internals/further-limits.md
       - Rare cases with Erlang nodes: internals/erlang-peers.md
       - Wheels and platforms: internals/platforms.md
       - Files and formats: internals/files.md

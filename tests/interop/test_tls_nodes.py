@@ -1,4 +1,4 @@
-"""The carrier ``inet_tls`` between Python nodes: its files, names in certificates, strangers and back-pressure."""
+"""The carrier ``inet_tls`` between Python nodes: its files, names in certificates, strangers and backpressure."""
 
 from __future__ import annotations
 

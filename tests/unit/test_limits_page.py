@@ -39,7 +39,7 @@ from barrel_p2p.term import values
 from harness.pages import ANCHOR, anchors, items
 from harness.paths import ROOT
 
-PAGE = (ROOT / "docs/reference/limits.md").read_text()
+PAGE = "\n".join((ROOT / "docs" / page).read_text() for page in ("reference/limits.md", "internals/further-limits.md"))
 ROWS = [line.strip("|").split("|") for line in PAGE.splitlines() if line.startswith("|")]
 TREE = PlumtreeConfig()
 UNITS = {"KiB": 1 << 10, "MiB": 1 << 20, "GiB": 1 << 30}
@@ -115,4 +115,4 @@ def test_each_anchor_occurs_once_and_has_numbers() -> None:
 def test_a_limit_has_the_numbers_of_the_code(anchor: str) -> None:
     [item] = [item for item in items(PAGE) if anchor in anchors(item)]
     missing = Counter(LIMITS[anchor]) - quantities(item)
-    assert not missing, f"docs/reference/limits.md must state {list(missing)} in: {item}"
+    assert not missing, f"the manual must state {list(missing)} in: {item}"

@@ -198,7 +198,7 @@ class Channel:
             self._check_other_lanes()
 
     def put(self, sender: Process | None, control: Control, message: Any) -> int:
-        """Queue a signal of a process without back-pressure. Return the bytes that it waits behind, with its own."""
+        """Queue a signal of a process without backpressure. Return the bytes that it waits behind, with its own."""
         if self.passing is not None:
             through = self.connection.progress()[0]
             if through < self.passing.until:
@@ -403,7 +403,7 @@ class Channel:
         """Slow down the peer's senders to ``process``, whose mailbox is full. Callers wait for their answers anyway.
 
         To stop reading holds up saves, answers and all other processes, so it is the last resort. But the node's own
-        processes wait for nothing that the peer sends, and an Erlang node knows no other back-pressure.
+        processes wait for nothing that the peer sends, and an Erlang node knows no other backpressure.
         """
         if not isinstance(process, BoundedProcess) or self.close_kind is not None:
             return

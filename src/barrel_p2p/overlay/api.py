@@ -81,7 +81,7 @@ class Gossip:
             Exit: The queue was full, and ``when_full`` is ``exit``. The block is cancelled first.
         """
         by_tag = self._driver.subscribers
-        with listening(self._context.runtime, max_mailbox, when_full, _payload_of) as listener:
+        with listening(self._context.runtime, tag, max_mailbox, when_full, _payload_of) as listener:
             subscribers = by_tag.setdefault(Atom(tag), Subscribers())
             subscribers.add(listener.process)
             try:

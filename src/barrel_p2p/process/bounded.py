@@ -1,4 +1,4 @@
-"""A process whose mailbox has a bound: back-pressure, bursts and the shedding of load."""
+"""A process whose mailbox has a bound: backpressure, bursts and the shedding of load."""
 
 from __future__ import annotations
 

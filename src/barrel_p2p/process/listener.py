@@ -25,13 +25,13 @@ Unwrap = Callable[[Any], Any]
 
 @contextmanager
 def listening(
-    runtime: Runtime, max_mailbox: int | None, when_full: WhenFull, unwrap: Unwrap | None = None
+    runtime: Runtime, topic: str | bytes, max_mailbox: int | None, when_full: WhenFull, unwrap: Unwrap | None = None
 ) -> Iterator[Listener]:
     """Make a listener for a block. The caller subscribes its ``process``."""
     runtime_of(runtime)  # checks the thread
     owner = caller_in(runtime)
     with Block(runtime, None, max_mailbox, when_full, is_current=False) as process:
-        process.label = "listener"
+        process.label = f"listener of {topic!r:.80}"
         if owner is not None and isinstance(process, BoundedProcess):
             process.gate.owner = owner  # It empties the mailbox, so it must never wait for room in it.
         listener = Listener(process, owner, unwrap)

@@ -151,7 +151,7 @@ class Topics:
             Exit: The queue was full, and ``when_full`` is ``exit``. The block is cancelled first.
         """
         key = topic_key(topic)
-        with listening(self._runtime, max_mailbox, when_full) as listener:
+        with listening(self._runtime, topic, max_mailbox, when_full) as listener:
             self._subscribers.subscribe(key, listener.process)
             yield listener
 

@@ -428,7 +428,7 @@ async def test_what_was_complete_before_the_connection_ended_is_read_to_its_end(
     over.set()
 
 
-# --- back-pressure ----------------------------------------------------------------------------------------------------
+# --- backpressure ----------------------------------------------------------------------------------------------------
 
 
 @pytest.mark.slow

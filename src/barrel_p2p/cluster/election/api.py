@@ -46,7 +46,7 @@ class Election:
             async with node.election.lock("migration", quorum=3) as fence:
                 await migrate(database, fence)
 
-        The block gets a fence token, which grows from turn to turn. Tasks of one node take turns in order, but the
+        The block gets a fencing token, which grows from turn to turn. Tasks of one node take turns in order, but the
         lock isn't fair between nodes. Each turn is an election, so use entities for frequent work per key.
 
         Args:
@@ -77,7 +77,7 @@ class Election:
 
         The process gets ``(barrel_p2p_leader, name, (elected, fence))`` when it begins to lead, and
         ``(barrel_p2p_leader, name, revoked)`` when it must stop. Both can happen several times. If it is elected again
-        without ``revoked``, only the fence token is new.
+        without ``revoked``, only the fencing token is new.
 
         Args:
             name: Any term but references, ports and funs. Each node has one candidate for a name.
@@ -130,7 +130,7 @@ class Election:
         return self.fence(name) is not None
 
     def fence(self, name: Any) -> int | None:
-        """Return the fence token of this node's candidate. None if it doesn't lead now."""
+        """Return the fencing token of this node's candidate. None if it doesn't lead now."""
         return self._service.fence(name)
 
 

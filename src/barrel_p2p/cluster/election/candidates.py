@@ -4,7 +4,7 @@ A candidacy is ``{Name, Node} => {Pid, Priority}``. It belongs to its node, as a
 the node is dead (``OwnedMap``). Every node computes the leader of a name: the candidate with the highest priority, and
 among equal ones the node whose name comes first. The rule and the messages are those of the Erlang library.
 
-**Fence tokens.** A new leader writes its candidacy again, and the stamp of that write is its token. If the node knows
+**Fencing tokens.** A new leader writes its candidacy again, and the stamp of that write is its token. If the node knows
 a greater token, it counts on from that one. The stamp of the candidacy doesn't follow, because other nodes refuse
 entries from the future. The token is broadcast as ``{custom, Node, {Name, Stamp}}``.
 After a partition the leader may have a smaller token than a former leader of the other side. Nodes that notice this
@@ -84,7 +84,7 @@ class Resign(Struct, frozen=True):
 
 
 class Elected(Struct, frozen=True):
-    """Our candidate leads, with a new fence token."""
+    """Our candidate leads, with a new fencing token."""
 
     name: object
     fence: int

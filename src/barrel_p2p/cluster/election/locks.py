@@ -1,6 +1,6 @@
 """Cluster-wide locks. A turn is a candidacy with a quorum, which lasts as long as a block of code.
 
-A node has one candidate for a name, so its tasks queue here. Each turn is a new election with a new fence token. The
+A node has one candidate for a name, so its tasks queue here. Each turn is a new election with a new fencing token. The
 block begins only with a full lease, because it may keep the event loop from renewing a short one.
 """
 

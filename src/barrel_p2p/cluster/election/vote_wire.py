@@ -20,7 +20,7 @@ from barrel_p2p.term.types import Atom, Pid
 
 
 class Ask(Struct, frozen=True):
-    """Vote for me, and remember my fence token."""
+    """Vote for me, and remember my fencing token."""
 
     name: object
     candidate: Pid
