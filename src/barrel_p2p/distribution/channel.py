@@ -348,7 +348,7 @@ class Channel:
         if self._busy_since is None:
             self._busy_since = time.monotonic()
         self.gate.closed = True
-        note_busy(self._owner.lines.at(self.name, self.gate), control, message, queued, self._hard_limit)
+        note_busy(self._owner.lines.at(self.name, self.gate), sender, control, message, queued, self._hard_limit)
         if sender is not None:
             sender.suspend(self.gate)
 

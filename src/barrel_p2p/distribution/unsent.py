@@ -9,12 +9,14 @@ from __future__ import annotations
 
 from typing import Any, Final
 
+from barrel_p2p.distribution.announcement import Feature
 from barrel_p2p.distribution.control import Op
 from barrel_p2p.distribution.limits import Limit, Limits
 from barrel_p2p.net.connection import Connection
 from barrel_p2p.options import MIN_MESSAGE
 from barrel_p2p.process.call import GEN_CALL
 from barrel_p2p.process.lines import Line
+from barrel_p2p.process.process import Process
 from barrel_p2p.process.reasons import is_signal, is_word
 from barrel_p2p.servers.streamed import ITEM
 
@@ -22,15 +24,22 @@ from barrel_p2p.servers.streamed import ITEM
 REPLY_FACTOR: Final = 2
 
 
-def note_busy(line: Line, control: tuple[Any, ...] | None, message: Any, queued: int, hard_limit: int) -> None:
-    """Decide which calls wait, after a message has found its way busy. The library's own messages have no control."""
+def note_busy(
+    line: Line, sender: Process | None, control: tuple[Any, ...] | None, message: Any, queued: int, hard_limit: int
+) -> None:
+    """Decide which calls wait, after a message has found its way busy. The library's own messages have no control.
+
+    An rpc and a call from outside of any process suspend nobody. They are encoded at once until the way is crowded.
+    """
     line.measure(queued, hard_limit)
-    if control is None:
-        return
-    if control[0] in (Op.SPAWN_REQUEST, Op.SPAWN_REQUEST_TT):
-        line.callers.add(control[2])
-    elif control[0] in (Op.CALL, Op.NAMED_CALL) or is_signal(message, GEN_CALL, 3):
-        line.callers.add(control[1])
+    if sender is not None and control is not None and _is_call(control, message):
+        line.callers.add(sender.pid)
+
+
+def _is_call(control: tuple[Any, ...], message: Any) -> bool:
+    if control[0] in (Op.CALL, Op.NAMED_CALL):
+        return not is_word(control[2], Feature.RPC_CALLS.value)
+    return is_signal(message, GEN_CALL, 3)
 
 
 def is_reply(control: tuple[Any, ...], message: Any) -> bool:

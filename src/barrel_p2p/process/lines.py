@@ -35,6 +35,9 @@ class Lines(dict[Atom, "Line"]):
         """Whether a call of this sender must wait."""
         return node in self and self[node].holds(sender)
 
+    def is_crowded_by_others(self, node: Atom, sender: Pid) -> bool:
+        return node in self and self[node].is_crowded and sender not in self[node].callers
+
     async def wait(self, node: Atom, sender: Pid) -> None:
         """Return when a call may be sent. Raise ``Unreachable``."""
         while self.holds(node, sender):

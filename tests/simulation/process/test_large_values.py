@@ -272,13 +272,13 @@ async def test_each_wait_in_a_line_ends(world, fault):
     async def program():
         tasks = [asyncio.create_task(model.take(0, value(0)), context=Context()) for _ in range(40)]
         await asyncio.sleep(0.1)
-        for task in tasks[10::2]:
+        for task in tasks[20::2]:
             task.cancel()
         if fault == "killed":
             scene.slow.kill()
         elif fault == "disconnected":
             scene.source.node.disconnect(scene.slow.name)
-        return (await asyncio.gather(*tasks, return_exceptions=True))[11::2]
+        return (await asyncio.gather(*tasks, return_exceptions=True))[21::2]
 
     scene = await Scene().start(world)
     model = Model.at(scene.pids[scene.slow], scene.source.node, timeout=1 if fault == "blocked" else None)
@@ -287,3 +287,34 @@ async def test_each_wait_in_a_line_ends(world, fault):
     assert set(map(type, results)) == {{"blocked": CallTimeout, "killed": NodeDown, "disconnected": bool}[fault]}
     await asyncio.sleep(2 * BLOCKED_S)
     assert not runtime_of(scene.source.node).lines
+
+
+@pytest.mark.parametrize("by_rpc", [False, True])
+@story
+async def test_a_request_that_suspends_nobody_is_encoded_at_once_until_the_channel_is_crowded(world, by_rpc):
+    async def ask(number):
+        buffer[:] = value(number)
+        if by_rpc:
+            return await scene.source.node.rpc(scene.slow.name, "model", "take", [number, buffer])
+        return await Model.at(scene.pids[scene.slow], scene.source.node).take(number, buffer)
+
+    async def program():
+        tasks = [asyncio.create_task(ask(number), context=None if by_rpc else Context()) for number in range(10)]
+        return await asyncio.gather(*tasks)
+
+    buffer = bytearray()
+    scene = await Scene().start(world)
+    assert all(await scene.source.run(program))
+
+
+@story
+async def test_a_call_times_out_at_a_channel_that_others_have_crowded(world):
+    async def flood():
+        for number in range(20):
+            cast(scene.pids[scene.slow], value(number))
+
+    scene = await Scene().start(world)
+    scene.slow.block(BLOCKED_S)
+    await scene.source.run(flood)
+    with pytest.raises(CallTimeout):
+        await scene.source.run(Model.at(scene.pids[scene.slow], timeout=BLOCKED_S / 2).log)
