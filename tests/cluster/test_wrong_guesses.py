@@ -16,6 +16,7 @@ def test_a_missing_method_names_the_real_one(name):
         getattr(node, name)
     assert name not in dir(node)
     assert not hasattr(Node, name)
+    assert name not in dir(Node)
 
 
 def test_hints_hide_nothing():

@@ -1,11 +1,7 @@
-"""Errors that lead from a method that a newcomer expects of ``Node`` to the real one.
-
-A ``__getattr__`` would slow all attributes of a node, and would hide the ``AttributeError`` of a property.
-"""
+"""Errors that lead from a method that a newcomer expects of ``Node`` to the real one."""
 
 from __future__ import annotations
 
-from inspect import getattr_static
 from typing import Final
 
 _RIGHT_FORMS: Final = {
@@ -17,26 +13,8 @@ _RIGHT_FORMS: Final = {
 }
 
 
-class Hints:
-    """Names that a node doesn't have. Neither completion nor type checkers see them."""
-
-    def __dir__(self) -> list[str]:
-        return [name for name in super().__dir__() if not isinstance(getattr_static(self, name, None), _Hint)]
-
-
-class _Hint:
-    """It has no ``__set__``, so a program may keep an attribute of the same name."""
-
-    def __init__(self, name: str) -> None:
-        self._name = name
-        self.__doc__ = f"Node has no attribute {name!r}: use {_RIGHT_FORMS[name]}"
-
-    def __get__(self, node: Hints | None, kind: type[Hints]) -> object:
-        mixins = super(Hints, kind) if node is None else super(Hints, node)
-        if any(self._name in vars(base) for base in kind.__mro__ if base is not Hints):
-            return getattr(mixins, self._name)
-        raise AttributeError(self.__doc__)
-
-
-for _name in _RIGHT_FORMS:
-    setattr(Hints, _name, _Hint(_name))
+def missing_attribute(node: object, name: str) -> object:
+    """Raise the error for an attribute that the usual lookup has not found."""
+    if name in _RIGHT_FORMS and not hasattr(type(node), name):
+        raise AttributeError(f"Node has no attribute {name!r}: use {_RIGHT_FORMS[name]}")
+    return object.__getattribute__(node, name)  # raises the error of Python, or that of a property
