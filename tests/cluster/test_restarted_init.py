@@ -18,9 +18,10 @@ from barrel_p2p import (
     entity,
     exit,
     export_observer,
+    monitor,
     receive,
     self_pid,
-    spawn_monitor,
+    spawn_link,
 )
 from harness.waiting import until
 
@@ -192,7 +193,7 @@ async def test_a_server_replaces_its_own_middleware_and_no_other(cluster):
 
     async with node.process():
         for label in "first", "second":
-            spawn_monitor(add, label)
+            monitor(spawn_link(add, label))
             await receive()
         server = await crash_twice(lambda: add(("outer", self_pid()), ("inner", self_pid())))
         await call(server, "hello", None)

@@ -71,10 +71,13 @@ class MiddlewareChain:
 def _origin_of(factory: Middleware) -> Hashable | None:
     """The names of the current process, of its class or function, and of the factory.
 
-    None if no supervisor can restart the process, because it has no link or is a block.
+    None unless the process is the child of a supervisor, because nothing else restarts.
     """
     process = current.get()
-    if process is None or not process.links or process.coro is None:
+    if process is None or process.coro is None:
+        return None
+    runtime = process.runtime
+    if process.pid not in runtime.supervisors and runtime.starting_supervisors.isdisjoint(process.links or ()):
         return None
     code = process.label or getattr(process.coro, "__qualname__", None)
     return process.name, str(code), getattr(factory, "__qualname__", type(factory).__qualname__)

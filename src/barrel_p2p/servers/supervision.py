@@ -91,13 +91,16 @@ class Supervision:
         """Start one child, or raise ``StartError``. If its ``init`` returns ``IGNORE``, it stays without a process."""
         child.pid = None
         child.end_pause()
+        runtime = self._process.runtime
+        runtime.starting_supervisors.add(self._process.pid)
         try:
             child.pid = await child.spec.launch()
         except StartError as error:
             if not is_word(error.reason, "ignore"):
                 raise
+        finally:
+            runtime.starting_supervisors.discard(self._process.pid)
         child.restarting = False
-        runtime = self._process.runtime
         child.started_at = runtime.loop.time()
         if child.pid is not None and runtime.find(child.pid) is not None:
             runtime.supervisors[child.pid] = self._process
