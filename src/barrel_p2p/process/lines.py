@@ -56,6 +56,17 @@ class Lines(dict[Atom, "Line"]):
         process.released(line.gate)
         return line.gate
 
+    def excuse_calls(self, node: Atom, caller: Process | None) -> None:
+        """A request may have suspended its process. Its further calls wait in the line instead.
+
+        A spawned process itself still waits for the request of one of its tasks. Else it would run ahead of the calls
+        that it starts next, change their arguments, and overtake them with its casts.
+        """
+        if caller is None or caller.coro is None or caller.task is asyncio.current_task():
+            self.excuse(node, caller)
+        elif caller.gates and node in self and self[node].gate in caller.gates:
+            caller.gates[self[node].gate] = False
+
 
 class _Sender(Struct):
     waiting: int = 0

@@ -26,11 +26,13 @@ class Resolver(ABC):
         forgets_the_dead: It frees the names of dead processes by itself.
         starts_processes: It starts a process for a name that has none.
         delivers_messages: Messages go by ``send_name``.
+        keeps_order: The calls and casts of a sender go to one process, so their order matters.
     """
 
     forgets_the_dead: ClassVar[bool] = False
     starts_processes: ClassVar[bool] = False
     delivers_messages: ClassVar[bool] = False
+    keeps_order: ClassVar[bool] = True
 
     @abstractmethod
     def register_name(self, name: Any, pid: Pid) -> bool | Awaitable[bool]:

@@ -80,7 +80,7 @@ class Process(StepRunner):
     monitored_by: dict[Monitor, None] | None = None
     aliases: dict[bytes, bool] | None = None  # true: the first message deactivates the alias
     timers: dict[Timer, None] | None = None  # those that will send to this process, and so end with it
-    gates: dict[Gate, None] | None = None
+    gates: dict[Gate, bool] | None = None  # true: the calls of its tasks wait too
     name: Atom | None = None
     group_leader: Pid | None = None
     label: Any = None
@@ -182,7 +182,7 @@ class Process(StepRunner):
         if self.gates is None:
             self.gates = {}
         is_new = gate not in self.gates
-        self.gates[gate] = None
+        self.gates[gate] = True
         self.attention = True
         self.reductions = 0  # makes even a receive() that finds a message take the slow path
         if self.bounded and is_new:  # else nobody can wait for this process
@@ -224,8 +224,8 @@ class Process(StepRunner):
         One stuck receiver must not block the calls of all tasks to all others, nor use up their time.
         """
         loop = self.runtime.loop
-        while self.gates:
-            gate, began = next(iter(self.gates)), loop.time()
+        while (gate := self._gate_for_calls()) is not None:
+            began = loop.time()
             if gate.blocks_calls:
                 async with asyncio.timeout(timeout):
                     await gate.future()
@@ -237,6 +237,10 @@ class Process(StepRunner):
             finally:
                 timer.cancel()
         return timeout
+
+    def _gate_for_calls(self) -> Gate | None:
+        gates = self.gates or {}
+        return next((gate for gate, holds_calls in gates.items() if holds_calls), None)
 
     def _open_for_call(self) -> None:
         for gate in list(self.gates or ()):

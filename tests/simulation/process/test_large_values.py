@@ -16,6 +16,7 @@ from barrel_p2p import (
     entity,
     method,
     receive,
+    spawn_monitor,
     via,
 )
 from barrel_p2p.testing.world import connection
@@ -92,6 +93,12 @@ async def give(number, seconds):
     return value(number)
 
 
+async def spawned(program):
+    """Unlike a block, a spawned process can be suspended at any await."""
+    spawn_monitor(program)
+    assert (await receive())[-1] == "normal"
+
+
 class Scene:
     """Large values travel from ``source`` to ``slow``. Each node has the same server."""
 
@@ -156,6 +163,19 @@ async def calls(scene, count, kind, sender="process"):
     assert await scene.source.run(model.log) == list(range(count))
 
 
+async def gathered_in_spawned_process(scene, count, kind):
+    async def program():
+        calls = [model.take(number, value(number)) for number in range(count)]
+        bystander = asyncio.wait_for(Model.at(scene.pids[scene.other]).take(0, value(0)), BLOCKED_S / 2)
+        assert all(await asyncio.gather(*calls, bystander))
+
+    model = Model.at(scene.address(kind, scene.slow), timeout=LONG_S)
+    await scene.source.run(model.log)
+    scene.slow.block(BLOCKED_S)
+    await scene.source.run(spawned, program)
+    assert await scene.source.run(model.log) == list(range(count))
+
+
 async def rpcs(scene, count):
     node = scene.source.node
     await scene.send(count, lambda *arguments: node.rpc(scene.slow.name, "model", "take", arguments, timeout=LONG_S))
@@ -199,6 +219,7 @@ async def topics(scene, count):
 WAYS = [
     *((calls, kind, sender) for kind in ("pid", "registry", "pool", "entity") for sender in ("process", "no process")),
     (calls, "pid", "many processes"),
+    *((gathered_in_spawned_process, kind) for kind in ("pid", "registry", "entity")),
     (rpcs,),
     *((replies, "pid", name) for name in ("plain", "concurrent", "in_batch")),
     (replies, "entity", "plain"),
@@ -254,6 +275,23 @@ async def test_calls_that_a_server_puts_off_keep_their_order_with_casts(world):
     scene = await Scene().start(world)
     model = Model.at(scene.pids[scene.source])
     assert await scene.slow.run(program) == list(range(30))
+
+
+@story
+async def test_a_spawned_process_does_not_run_ahead_of_the_calls_of_its_tasks(world):
+    async def program():
+        buffer, answers = bytearray(), []
+        for number in range(10):
+            buffer[:] = value(number)
+            answers.append(asyncio.create_task(model.take(number, buffer)))
+            await asyncio.sleep(0)
+        cast(scene.pids[scene.slow], 10)
+        assert all(await asyncio.gather(*answers))
+
+    scene = await Scene().start(world)
+    model = Model.at(scene.pids[scene.slow])
+    await scene.source.run(spawned, program)
+    assert await scene.source.run(model.log) == list(range(11))
 
 
 @story
