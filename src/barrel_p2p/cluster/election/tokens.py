@@ -25,7 +25,7 @@ from barrel_p2p.support.tasks import start_task
 log = logging.getLogger("barrel_p2p.election")
 
 FILE: Final = "tokens.db"
-FORMAT: Final = Format("fencing tokens", 1)
+FORMAT: Final = Format("fence tokens", 1)
 RESERVE_MS: Final = 1000  # less than a restart takes until the next token, so that tokens stay close to the clock
 RETRY_S: Final = 1.0  # after a failure of the disk
 MAX_AHEAD_MS: Final = 1000 * 365 * 86_400_000  # more than any clock can be wrong
