@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 from typing import Any, Generic, NamedTuple, TypeVar
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from barrel_p2p import NOREPLY, Atom, CallError, Entity, Refused, Stop, call, cast, entity, method
@@ -172,6 +172,7 @@ async def history_of(node, key, script):
 
 
 @settings(max_examples=15)
+@example([[("changes_later", ([],), {})]])
 @given(st.lists(st.lists(steps, min_size=1, max_size=6), min_size=5, max_size=10))
 def test_the_same_calls_have_the_same_outcomes_in_both_placements(scripts):
     async def compare(world):
