@@ -39,7 +39,6 @@ impl StepRunner {
                 .map(Some);
         }
         let coro = process.coro().get();
-        step_clock::start();
         // SAFETY: `send` works with every object that has the method `send`.
         let result = unsafe { coro.cast_unchecked::<PyIterator>() }.send(py.None().bind(py));
         if let Some(took) = step_clock::check() {
@@ -104,10 +103,11 @@ impl StepRunner {
     }
 }
 
-/// Makes the process the current one before its first step. The task has made its context only then.
+/// Begins a step. The first one makes the process the current one, because its task has a context only then.
 #[inline]
 fn begun(process: Process<'_>) -> Fast<Process<'_>> {
     crate::py::thread_exit::guard();
+    step_clock::start();
     if !process.has_begun().is_true() {
         process.has_begun().put(true)?;
         process.become_current()?;

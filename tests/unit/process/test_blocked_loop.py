@@ -10,6 +10,7 @@ import pytest
 
 from barrel_p2p import Atom, GenServer, call, cast, spawn_monitor
 from barrel_p2p.process.api import receive
+from barrel_p2p.process.process import Gate
 from barrel_p2p.process.runtime import Runtime
 
 pytestmark = pytest.mark.slow
@@ -49,3 +50,17 @@ async def test_the_log_names_the_handler_that_blocks(caplog: pytest.LogCaptureFi
     assert re.search(
         r"test_blocked_loop.py:\d+\) of <Process <a@h\S+ slow> has blocked the event loop for \d", lines[0]
     )
+
+
+async def test_the_idle_time_after_a_suspension_does_not_count(caplog: pytest.LogCaptureFixture) -> None:
+    runtime = Runtime(Atom("a@h"), 1)
+    with runtime.block():
+        pid = await Slow.start_link()
+        gate = Gate()
+        runtime.find(pid).suspend(gate)
+        gate.open()
+        await asyncio.sleep(SECONDS)
+        caplog.clear()
+        await call(pid, "wait")
+    await runtime.stop()
+    assert "blocked the event loop" not in caplog.text
