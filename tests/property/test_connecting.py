@@ -15,7 +15,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from harness.distribution.dialers import World
+from harness.distribution.dialers import DialerWorld
 from harness.samples import examples
 
 pytestmark = pytest.mark.slow
@@ -40,8 +40,8 @@ KINDS: dict[str, dict[str, Any]] = {
 }
 
 
-def play(kind: str, schedule: bytes) -> World:
-    world = World(schedule=schedule, **KINDS[kind])
+def play(kind: str, schedule: bytes) -> DialerWorld:
+    world = DialerWorld(schedule=schedule, **KINDS[kind])
     try:
         world.play()
     except Exception as error:

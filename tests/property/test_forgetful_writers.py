@@ -13,7 +13,7 @@ from barrel_p2p.replication.replica import VECTOR_PERIOD_S, Replica
 from barrel_p2p.replication.replica_events import PeerDown, WriteAsked
 from barrel_p2p.term.types import Atom
 from harness.replication.contents import pairs_of
-from harness.replication.replicas import World
+from harness.replication.replicas import ReplicaWorld
 from harness.samples import seeds
 
 pytestmark = pytest.mark.slow
@@ -21,7 +21,7 @@ pytestmark = pytest.mark.slow
 HOUR_MS = 3_600_000
 
 
-class Restarts(World):
+class Restarts(ReplicaWorld):
     """No message is lost. Nodes restart without a disk."""
 
     def __init__(self, seed: int, nodes: int) -> None:

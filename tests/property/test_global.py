@@ -16,14 +16,14 @@ from hypothesis import strategies as st
 from barrel_p2p.global_names.wire import METHODS
 from barrel_p2p.term.types import Atom, Pid
 from harness import names
-from harness.global_names.global_world import World
+from harness.global_names.global_world import GlobalWorld
 from harness.samples import examples
 
 seeds = st.integers(0, 2**32 - 1)
 NAMES = [names.NAMES[kind] for kind in ("japanese", "nested", "zero")]
 
 
-def busy_users(world: World, seconds: float) -> None:
+def busy_users(world: GlobalWorld, seconds: float) -> None:
     """Register, take away and end processes on all nodes at random times."""
     rng, start = world.rng, world.now
     pids: list[Pid] = []
@@ -47,9 +47,9 @@ def busy_users(world: World, seconds: float) -> None:
         world.at(start + rng.random() * seconds, act)
 
 
-def a_cluster_forms(seed: int) -> World:
+def a_cluster_forms(seed: int) -> GlobalWorld:
     """Nodes with names of their own, some of them twice, join in any order."""
-    world = World(seed, "abcde"[: 2 + seed % 4])
+    world = GlobalWorld(seed, "abcde"[: 2 + seed % 4])
     busy_users(world, 5.0)
     members = list(world.members)
     for i, one in enumerate(members[1:], 1):
@@ -61,9 +61,9 @@ def a_cluster_forms(seed: int) -> World:
     return world
 
 
-def links_are_cut(seed: int) -> World:
+def links_are_cut(seed: int) -> GlobalWorld:
     """Links are cut and made again while users are busy."""
-    world = World(seed, "abcd"[: 2 + seed % 3])
+    world = GlobalWorld(seed, "abcd"[: 2 + seed % 3])
     rng, members = world.rng, list(world.members)
     busy_users(world, 30.0)
     for _ in range(rng.randrange(2, 12)):
@@ -75,9 +75,9 @@ def links_are_cut(seed: int) -> World:
     return world
 
 
-def a_link_flaps(seed: int) -> World:
+def a_link_flaps(seed: int) -> GlobalWorld:
     """A link comes and goes faster than messages travel, so that openings of former sessions arrive."""
-    world = World(seed, "ab")
+    world = GlobalWorld(seed, "ab")
     one, other = world.members
     for _ in range(world.rng.randrange(1, 5)):
         for act in (world.connect, world.cut):
@@ -89,9 +89,9 @@ def a_link_flaps(seed: int) -> World:
     return world
 
 
-def nodes_die_and_stall(seed: int) -> World:
+def nodes_die_and_stall(seed: int) -> GlobalWorld:
     """Nodes are killed, at worst while they hold the lock, and others stop for a while."""
-    world = World(seed, "abcd")
+    world = GlobalWorld(seed, "abcd")
     rng, members = world.rng, list(world.members)
     busy_users(world, 40.0)
     for i, one in enumerate(members[1:], 1):
@@ -103,9 +103,9 @@ def nodes_die_and_stall(seed: int) -> World:
     return world
 
 
-def a_bounded_overlay(seed: int) -> World:
+def a_bounded_overlay(seed: int) -> GlobalWorld:
     """No mesh: each pair that is connected agrees about the processes of the two."""
-    world = World(seed, "abcd", mesh=False)
+    world = GlobalWorld(seed, "abcd", mesh=False)
     rng, members = world.rng, list(world.members)
     busy_users(world, 30.0)
     for _ in range(rng.randrange(2, 12)):
@@ -117,7 +117,7 @@ def a_bounded_overlay(seed: int) -> World:
     return world
 
 
-STORIES: dict[str, Callable[[int], World]] = {
+STORIES: dict[str, Callable[[int], GlobalWorld]] = {
     story.__name__: story
     for story in (a_cluster_forms, links_are_cut, a_link_flaps, nodes_die_and_stall, a_bounded_overlay)
 }
@@ -154,7 +154,7 @@ def test_a_node_that_misses_the_report_of_a_loss_chooses_a_side(seed: int) -> No
 
 def test_a_lie_to_each_node_does_not_dissolve_the_cluster() -> None:
     """It would if nodes reported as their own loss what a liar made them leave."""
-    world = World(1, "abcdefgh")
+    world = GlobalWorld(1, "abcdefgh")
     liar, *others = world.members
     for other in others:
         world.connect(liar, other)

@@ -12,7 +12,7 @@ from barrel_p2p.term.types import Atom
 from harness.names import NAMES
 from harness.replication.contents import pairs_of
 from harness.replication.erlang_replica import ErlangReplica
-from harness.replication.replicas import World, encoded
+from harness.replication.replicas import ReplicaWorld, encoded
 
 pytestmark = pytest.mark.slow
 
@@ -20,7 +20,7 @@ ERLANG = Atom("n0@h")
 KEYS: list[Any] = [NAMES["cyrillic"], Atom(NAMES["cyrillic"]), NAMES["large"], (1, [2.5])]
 
 
-class Mixed(World):
+class Mixed(ReplicaWorld):
     """Three replicas, of which the first is the model."""
 
     def __init__(self, seed: int) -> None:

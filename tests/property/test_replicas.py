@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from harness.replication.replicas import World
+from harness.replication.replicas import ReplicaWorld
 from harness.samples import seeds
 
 pytestmark = pytest.mark.slow
@@ -27,8 +27,8 @@ KINDS: dict[str, dict[str, Any]] = {
 SEEDS = seeds(7, for_release=20)
 
 
-def play(kind: str, seed: int) -> World:
-    world = World(seed, **KINDS[kind])
+def play(kind: str, seed: int) -> ReplicaWorld:
+    world = ReplicaWorld(seed, **KINDS[kind])
     try:
         world.run()
     except Exception as error:

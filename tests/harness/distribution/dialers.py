@@ -66,7 +66,7 @@ class Wire:
 class Node:
     """Performs the actions of its arbiter, as ``Connections`` does in a real node, and checks that they make sense."""
 
-    def __init__(self, world: World, name: Atom, creation: int) -> None:
+    def __init__(self, world: DialerWorld, name: Atom, creation: int) -> None:
         self.world = world
         self.name = name
         self.creation = creation
@@ -289,7 +289,7 @@ class Node:
 class OtpNode(Node):
     """An Erlang node. It checks that our nodes don't bring it into trouble."""
 
-    def __init__(self, world: World, name: Atom) -> None:
+    def __init__(self, world: DialerWorld, name: Atom) -> None:
         super().__init__(world, name, CREATION)
         self.table = OtpTable(name)  # type: ignore[assignment]
 
@@ -324,7 +324,7 @@ class Stranger(Node):
         """A stranger has no arbiter."""
 
 
-class World(Timeline):
+class DialerWorld(Timeline):
     """All nodes and the network between them.
 
     Args:

@@ -23,7 +23,7 @@ Thunk = Callable[[], None]
 class Member:
     """One node: its machine, its processes, what it watches."""
 
-    def __init__(self, world: World, name: str, creation: int, mesh: bool) -> None:
+    def __init__(self, world: GlobalWorld, name: str, creation: int, mesh: bool) -> None:
         self.world = world
         self.name = Atom(f"{name}@h")
         self.creation = creation
@@ -240,7 +240,7 @@ class Member:
     def _log(self, action: events.Log) -> None: ...
 
 
-class World(Timeline):
+class GlobalWorld(Timeline):
     def __init__(self, seed: int, names: str, *, mesh: bool = True) -> None:
         super().__init__()
         self.rng = random.Random(seed)

@@ -1,6 +1,6 @@
 """A few replicas of one map and a network between them that loses, doubles, reorders and splits.
 
-Everything follows from a seed. ``World.run`` plays a schedule, heals the network and lets the replicas compare. Then
+Everything follows from a seed. ``run`` plays a schedule, heals the network and lets the replicas compare. Then
 all must be equal, and each key must have the value that was written last.
 """
 
@@ -36,7 +36,7 @@ TTL_MS = 1000
 KEYS: list[Any] = [1, 1.0, True, NAMES["cyrillic"], Atom(NAMES["cyrillic"]), (1, [2.0])]
 
 
-class World:
+class ReplicaWorld:
     """Some replicas. Of 100 messages, ``lossy`` vanish and ``doubled`` come twice."""
 
     def __init__(self, seed: int, *, nodes: int = 3, lossy: int = 20, doubled: int = 10, steps: int = 120) -> None:

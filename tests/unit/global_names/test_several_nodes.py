@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from barrel_p2p.global_names.wire import ResolveName
-from harness.global_names.global_world import World
+from harness.global_names.global_world import GlobalWorld
 from harness.names import nth
 
 
@@ -16,7 +16,7 @@ from harness.names import nth
 def test_the_loser_is_told_by_way_of_the_node_that_reaches_both(
     mesh: bool, seed: int, between: str, method: ResolveName
 ) -> None:
-    world = World(seed, "abc", mesh=mesh)
+    world = GlobalWorld(seed, "abc", mesh=mesh)
     one, other = (world[name] for name in "abc" if name != between)
     world.separate(one.name[0], other.name[0])
     world.connect(one.name, world[between].name)
@@ -42,7 +42,7 @@ def test_the_loser_is_told_by_way_of_the_node_that_reaches_both(
 @pytest.mark.parametrize("mesh", [True, False])
 @pytest.mark.parametrize("seed", range(20))
 def test_a_name_that_is_taken_away_while_a_node_joins_stays_away(mesh: bool, seed: int) -> None:
-    world = World(seed, "abc", mesh=mesh)
+    world = GlobalWorld(seed, "abc", mesh=mesh)
     a, b, c = world.members
     world.connect(a, b)
     world.run(30)
@@ -61,7 +61,7 @@ def test_a_name_that_is_taken_away_while_a_node_joins_stays_away(mesh: bool, see
 @pytest.mark.parametrize("mesh", [True, False])
 @pytest.mark.parametrize("seed", range(20))
 def test_a_name_given_to_a_process_of_a_node_that_joins_stays(mesh: bool, seed: int) -> None:
-    world = World(seed, "ab", mesh=mesh)
+    world = GlobalWorld(seed, "ab", mesh=mesh)
     user, owner = world.rng.sample(list(world.members.values()), 2)
     world.connect(user.name, owner.name)
     world.run(world.rng.random())
@@ -75,7 +75,7 @@ def test_a_name_given_to_a_process_of_a_node_that_joins_stays(mesh: bool, seed: 
 @pytest.mark.parametrize("change", ["give", "take", "move"])
 @pytest.mark.parametrize("seed", range(10))
 def test_a_change_whose_maker_dies_is_made_on_all_nodes_or_on_none(seed: int, change: str, mesh: bool) -> None:
-    world = World(seed, "abcd", mesh=mesh)
+    world = GlobalWorld(seed, "abcd", mesh=mesh)
     members = list(world.members.values())
     for i, one in enumerate(members):
         for other in members[:i]:
@@ -101,7 +101,7 @@ def test_a_change_whose_maker_dies_is_made_on_all_nodes_or_on_none(seed: int, ch
 @pytest.mark.parametrize("mesh", [True, False])
 @pytest.mark.parametrize("seed", range(3))
 def test_changes_on_all_nodes_of_a_slow_network_each_have_their_turn(mesh: bool, seed: int) -> None:
-    world = World(seed, "abcd", mesh=mesh)
+    world = GlobalWorld(seed, "abcd", mesh=mesh)
     members = list(world.members)
     for i, node in enumerate(members):
         for other in members[:i]:
