@@ -343,12 +343,14 @@ class Channel:
             excess = queued - self._busy_above
             room = self._hard_limit - self._busy_above
             self._first_excess = excess if excess > room // 2 else 0
-        self._replies.count(queued, is_reply=control is not None and is_reply(control, message))
+        self._replies.count(queued, self._first_excess, is_reply=control is not None and is_reply(control, message))
         self._check_limit(queued, self._first_excess)
         if self._busy_since is None:
             self._busy_since = time.monotonic()
         self.gate.closed = True
-        note_busy(self._owner.lines.at(self.name, self.gate), sender, control, message, queued, self._hard_limit)
+        line = self._owner.lines.at(self.name, self.gate)
+        line.measure(queued, self._hard_limit, self._first_excess)
+        note_busy(line, sender, control, message)
         if sender is not None:
             sender.suspend(self.gate)
 

@@ -83,7 +83,8 @@ class Pending:
         if size > self._high_water:
             self.gate.closed = True
             line = self._lines.at(self.name, self.gate)
-            note_busy(line, sender, control if name is None else None, message, size, self._hard_limit)
+            line.measure(size, self._hard_limit)
+            note_busy(line, sender, control if name is None else None, message)
             if sender is not None:
                 sender.suspend(self.gate)
 

@@ -24,14 +24,11 @@ from barrel_p2p.servers.streamed import ITEM
 REPLY_FACTOR: Final = 2
 
 
-def note_busy(
-    line: Line, sender: Process | None, control: tuple[Any, ...] | None, message: Any, queued: int, hard_limit: int
-) -> None:
+def note_busy(line: Line, sender: Process | None, control: tuple[Any, ...] | None, message: Any) -> None:
     """Decide which calls wait, after a message has found its way busy. The library's own messages have no control.
 
     An rpc and a call from outside of any process suspend nobody. They are encoded at once until the way is crowded.
     """
-    line.measure(queued, hard_limit)
     if sender is not None and control is not None and _is_call(control, message):
         line.callers.add(sender.pid)
 
@@ -64,19 +61,19 @@ class UnsentReplies:
         self._is_full = False
         self.bytes = 0
 
-    def count(self, queued: int, *, is_reply: bool) -> None:
-        """Take the length of the queue after a message."""
+    def count(self, queued: int, excess: int, *, is_reply: bool) -> None:
+        """Take the length of the queue after a message. ``excess`` of its bytes count towards no limit."""
         if is_reply and not self._is_full:
             self.bytes += max(0, queued - self._queued)
         self.bytes = min(self.bytes, queued)
         self._queued = queued
-        is_full = self.bytes > REPLY_FACTOR * self._hard_limit
+        is_full = self.bytes > REPLY_FACTOR * self._hard_limit + excess
         if is_full != self._is_full:
             self._is_full = is_full
             self._connection.limit_sends(self._short_limit() if is_full else self._limits.user, self._limits.service)
 
     def clear(self) -> None:
-        self.count(0, is_reply=False)
+        self.count(0, 0, is_reply=False)
 
     def _short_limit(self) -> Limit:
         name = (

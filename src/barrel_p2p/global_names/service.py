@@ -47,6 +47,9 @@ class GlobalService(NodeService, Resolver):
     def whereis_name(self, name: Any) -> Pid | None:
         return self.api.whereis_name(name)
 
+    def known_pid(self, name: Any) -> Pid | None:
+        return self.whereis_name(name)
+
     async def find_name(self, name: Any, missed: Sequence[Pid], timeout: float | None) -> Pid | None:
         if not missed and self._names.whereis(name) is None:
             async with self._names.deadline("the names of all nodes", timeout):

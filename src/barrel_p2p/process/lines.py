@@ -16,7 +16,11 @@ from msgspec import Struct
 
 from barrel_p2p.process.process import Gate, Process
 from barrel_p2p.support.futures import set_result
+from barrel_p2p.term.size import fits
 from barrel_p2p.term.types import Atom, Pid
+
+#: A request is short if it fits this often into the room below the hard limit. So short requests never use it up.
+SHORT_SHARE: Final = 1024
 
 
 class Unreachable(Exception):
@@ -31,16 +35,16 @@ class Lines(dict[Atom, "Line"]):
             gate.line = self[node] = Line(self, node, gate)
         return gate.line
 
-    def holds(self, node: Atom, sender: Pid) -> bool:
+    def holds(self, node: Atom, sender: Pid, request: object) -> bool:
         """Whether a call of this sender must wait."""
-        return node in self and self[node].holds(sender)
+        return node in self and self[node].holds(sender, request)
 
     def is_crowded_by_others(self, node: Atom, sender: Pid) -> bool:
         return node in self and self[node].is_crowded and sender not in self[node].callers
 
-    async def wait(self, node: Atom, sender: Pid) -> None:
+    async def wait(self, node: Atom, sender: Pid, request: object) -> None:
         """Return when a call may be sent. Raise ``Unreachable``."""
-        while self.holds(node, sender):
+        while self.holds(node, sender, request):
             line = self[node]
             if await line.wait(sender):
                 return
@@ -73,13 +77,18 @@ class _Sender(Struct):
     last_round: int = 0
 
 
+class _Turn(Struct, frozen=True):
+    is_first: bool  # It may send even at a closed gate.
+    returns: int  # If another woken waiter has returned to the line since, this one would overtake it.
+
+
 class Line:
     """The waiters at the gate of one channel, or of the queue for a connection that is being made.
 
     Attributes:
         callers: The senders whose requests have found the channel busy since it last opened. Their next calls wait.
             Other senders needn't, because a short request may pass.
-        is_crowded: So much is queued that every call waits.
+        is_crowded: So much is queued that every call waits, unless its request is short.
         growth: The bytes by which the queue has grown with its latest message.
     """
 
@@ -91,23 +100,28 @@ class Line:
         self.is_crowded = False
         self.is_unreachable = False
         self.growth = 0
+        self._room = 0
         self._queued = 0
         self._senders: Final[dict[Pid, _Sender]] = {}
-        #: The round, the ticket and the future of each waiter. True means that it may send even at a closed gate.
-        self._heap: list[tuple[int, int, asyncio.Future[bool]]] = []
+        #: The round, the ticket and the future of each waiter. None means that the line has ended.
+        self._heap: list[tuple[int, int, asyncio.Future[_Turn | None]]] = []
         self._tickets: Final = itertools.count()
         self._round = 0
         self._length = 0
+        self._returns = 0
         self._next_wake: asyncio.Handle | None = None
 
-    def measure(self, queued: int, hard_limit: int) -> None:
-        """Take the bytes in the queue after a message."""
+    def measure(self, queued: int, hard_limit: int, excess: int = 0) -> None:
+        """Take the bytes in the queue after a message. ``excess`` of them don't count towards the limit."""
         self.growth = queued - self._queued
         self._queued = queued
+        self._room = max(0, hard_limit + excess - queued)
         self.is_crowded = queued > hard_limit // 2  # By default, the largest message fits into the other half.
 
-    def holds(self, sender: Pid) -> bool:
-        return sender in self._senders or self.is_crowded or sender in self.callers
+    def holds(self, sender: Pid, request: object) -> bool:
+        if sender in self._senders or sender in self.callers:
+            return True
+        return self.is_crowded and not fits(request, self._room // SHORT_SHARE)
 
     async def wait(self, pid: Pid) -> bool:
         """Wait for a turn, which must be used without an await. False: the line has ended, so look for a way again."""
@@ -118,11 +132,12 @@ class Line:
         place = (sender.last_round, next(self._tickets))
         try:
             while True:
-                is_first = await self._join(*place)
-                if self.gate.line is not self:
+                turn = await self._join(*place)
+                if turn is None or self.gate.line is not self:
                     return False
-                if is_first or not self.gate.closed:
+                if turn.returns == self._returns and (turn.is_first or not self.gate.closed):
                     return True
+                self._returns += 1
         finally:
             self._leave(pid, sender)
 
@@ -140,11 +155,11 @@ class Line:
         if self._lines.get(self._node) is self:
             del self._lines[self._node]
         for _, _, future in sorted(self._heap):
-            set_result(future, False)
+            set_result(future, None)
         self._heap.clear()
 
-    def _join(self, round_: int, ticket: int) -> asyncio.Future[bool]:
-        future: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
+    def _join(self, round_: int, ticket: int) -> asyncio.Future[_Turn | None]:
+        future: asyncio.Future[_Turn | None] = asyncio.get_running_loop().create_future()
         heapq.heappush(self._heap, (round_, ticket, future))
         if not self.gate.closed:
             self._wake_soon(future.get_loop(), 1)
@@ -168,7 +183,7 @@ class Line:
         while self._heap and woken < count:
             self._round, _, future = heapq.heappop(self._heap)
             if not future.done():
-                future.set_result(is_first)
+                future.set_result(_Turn(is_first, self._returns))
                 woken += 1
         if woken:
             self._wake_soon(future.get_loop(), 2 * count)

@@ -61,7 +61,7 @@ class Resolver(ABC):
         return None
 
     def known_pid(self, name: Any) -> Pid | None:
-        """The process of a name, if the registry has found it before."""
+        """The process of a name, if the registry knows it without a lookup."""
         return None
 
     def call(self, call: NamedCall) -> Awaitable[Any]:

@@ -313,6 +313,9 @@ class _Names(Resolver):
     def stream_unanswered(self, name: Any, timeout: CallTimeout | None) -> None:
         self._service.meters.stream_unanswered(name, "registry", timeout)
 
+    def known_pid(self, name: Any) -> Pid | None:
+        return self.whereis_name(name)
+
     async def find_name(self, name: Any, missed: Sequence[Pid], timeout: float | None) -> Pid | None:
         if missed:
             return next((service.pid for service in self._service.lookup(name) if service.pid not in missed), None)

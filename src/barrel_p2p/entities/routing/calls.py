@@ -30,7 +30,8 @@ async def call_entity(router: Resolver, call: NamedCall, server: Pid | None, tim
         if call.runtime.lines and call.must_wait(server.node):
             has_turn = await call.wait_in_line_in_time(server.node)
             timeout = call.time_left()
-            if not has_turn or timeout == 0:
+            has_moved = router.known_pid(call.to.name) != server
+            if has_moved or not has_turn or timeout == 0:
                 server = None
                 continue
         request = call.request
