@@ -15,8 +15,10 @@ from barrel_p2p.errors import EncodeError, Refused
 from barrel_p2p.process.call import is_one_way
 from barrel_p2p.process.isolation import CopyingWaiter
 from barrel_p2p.process.process import Process, alias_in
-from barrel_p2p.servers.results import NO_VALUES, Marker, Reply
-from barrel_p2p.term.types import Atom, ImproperList, Pid, Reference
+from barrel_p2p.servers.results import CALLER_LEFT, NO_VALUES, Marker, Reply, Stop
+from barrel_p2p.support import fast
+from barrel_p2p.term.refusals import copy_as
+from barrel_p2p.term.types import Atom, Pid, Reference
 
 
 class FixedAnswer(Struct):
@@ -54,36 +56,50 @@ class FixedCopy(Struct):
 
 #: Their ``send`` returns False if the encoding is of no use any more, as when the caller has left.
 FIXED: Final = frozenset((FixedAnswer, FixedMessage, FixedCopy))
-UNCHANGING: Final = frozenset((type(None), bool, int, float, str, bytes, Atom, Pid, Marker, *FIXED))
+SCALARS: Final = frozenset((type(None), bool, int, float, str, bytes, Atom, Pid))
+UNCHANGING: Final = frozenset((*SCALARS, Marker, *FIXED))
 
 
 def fixed(process: Process, from_: Any, result: Any) -> Any:
     """The result of a call in a form that no later change affects. A plain server shares it with a local caller."""
+    is_plain = not issubclass(type(result), NO_VALUES)
+    try:
+        encoded = fast.encode_answer(process.runtime, from_[1], result) if is_plain else None
+        return _fixed_unusual(process, from_, result) if encoded is None else FixedAnswer(result, encoded)
+    except EncodeError:  # Sending it reports the error.
+        return result
+
+
+def _fixed_unusual(process: Process, from_: Any, result: Any) -> Any:
     caller, tag = from_
     runtime = process.runtime
     is_local = caller.node == runtime.name
-    if type(result) in UNCHANGING or (is_local and process.isolation is None) or runtime.remote is None:
+    if (is_local and process.isolation is None) or runtime.remote is None:
         return result
-    value = result
-    if issubclass(type(result), NO_VALUES):
-        if not isinstance(result, Reply) or isinstance(result.value, Refused):
-            return result
-        value = result.value
-    is_usual = type(tag) is ImproperList and type(tag.tail) is Reference
-    alias = tag.tail if is_usual else alias_in(tag)
-    if is_local:
-        copying = _copying_waiter(process, alias)
-        return result if copying is None else FixedCopy(copying.isolation.copy(value))
-    try:
-        encoded = None if alias is None else runtime.remote.encode_answer(alias, value)
-        if encoded is not None:
-            return FixedAnswer(value, encoded)
-        if is_one_way(tag):
-            return result
-        send = runtime.remote.encode_reply(process, from_, value)
-    except EncodeError:  # Sending it reports the error.
+    alias = alias_in(tag)
+    copying = _copying_waiter(process, alias)
+    if is_one_way(tag) or (is_local and copying is None):
         return result
+    if isinstance(result, Stop):
+        return result if type(result.reply) in UNCHANGING else Stop(result.reason, _snapshot(process, result.reply))
+    value = result.value if isinstance(result, Reply) else result
+    if isinstance(value, Refused):  # It stays a refusal for the metrics.
+        return _snapshot(process, value) if value is result else Reply(_snapshot(process, value))
+    if copying is not None:
+        return FixedCopy(copying.isolation.copy(value))
+    encoded = None if alias is None else runtime.remote.encode_answer(alias, value)
+    if encoded is not None:
+        return FixedAnswer(value, encoded)
+    send = runtime.remote.encode_reply(process, from_, value)
     return Reply(runtime.snapshot(value)) if send is None else FixedMessage(value, send)
+
+
+def _snapshot(process: Process, reply: Any) -> Any:
+    if reply is CALLER_LEFT:
+        return reply
+    if isinstance(reply, Refused):
+        return copy_as(type(reply), reply, process.runtime.snapshot)
+    return process.runtime.snapshot(reply)
 
 
 def _copying_waiter(process: Process, alias: object) -> CopyingWaiter | None:
@@ -92,4 +108,13 @@ def _copying_waiter(process: Process, alias: object) -> CopyingWaiter | None:
 
 
 async def fixing(process: Process, from_: Any, handler: Callable[..., Awaitable[Any]], *arguments: Any) -> Any:
-    return fixed(process, from_, await handler(*arguments))
+    result = await handler(*arguments)
+    return result if type(result) in UNCHANGING else fixed(process, from_, result)
+
+
+async def fixing_buffer(process: Process, from_: Any, handler: Callable[..., Awaitable[Any]], *arguments: Any) -> Any:
+    """Fix only an array or a buffer. Middleware may still complete another result, as a commit gives a row its id."""
+    result = await handler(*arguments)
+    value = result.value if type(result) is Reply else result
+    is_buffer = isinstance(value, (bytearray, memoryview)) or hasattr(type(value), "__array_interface__")
+    return fixed(process, from_, result) if is_buffer else result

@@ -4,6 +4,6 @@ Each function has a Python twin, which handles all cases. In an unusual case the
 caller goes on with the twin. Tests replace the names of this module to compare both: ``docs/internals/fast-path.md``.
 """
 
-from barrel_p2p._native import answer, begin_call, begin_wait, deliver, end_call, handle, send, spawn
+from barrel_p2p._native import answer, begin_call, begin_wait, deliver, encode_answer, end_call, handle, send, spawn
 
-__all__ = ["answer", "begin_call", "begin_wait", "deliver", "end_call", "handle", "send", "spawn"]
+__all__ = ["answer", "begin_call", "begin_wait", "deliver", "encode_answer", "end_call", "handle", "send", "spawn"]

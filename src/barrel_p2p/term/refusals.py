@@ -46,7 +46,7 @@ def refused_in(struct: dict[Any, Any]) -> Any:
     return refusal
 
 
-def copy_as(kind: type[Refused], original: Refused) -> Refused:
+def copy_as(kind: type[Refused], original: Refused, copy_part: Callable[[Any], Any] | None = None) -> Refused:
     """A refusal of that class with the message and the attributes of another one. No constructor of a program runs."""
     builtin: Any = kind
     while builtin.__module__ != "builtins":  # only ``OSError`` can allocate an object that is also an ``OSError``
@@ -54,7 +54,7 @@ def copy_as(kind: type[Refused], original: Refused) -> Refused:
     refusal: Refused = builtin.__new__(kind, *original.args)
     object.__setattr__(refusal, "args", original.args)
     for name, part in _attributes_of(original).items():
-        _fill(refusal, name, part)
+        _fill(refusal, name, part if copy_part is None else copy_part(part))
     return refusal
 
 

@@ -26,6 +26,7 @@ from barrel_p2p import (
     Refused,
     call,
     exit,
+    method,
     monitor,
     receive,
     reply,
@@ -53,6 +54,10 @@ NO_TERM = lambda: None  # noqa: E731
 class Server(GenServer):
     async def init(self) -> None:
         self.held: list[Any] = []
+
+    @method(concurrent=True)
+    async def listed(self, item: Any) -> list[Any]:
+        return [item]
 
     async def handle_call(self, request: Any, from_: Any) -> Any:
         match request:
@@ -227,6 +232,10 @@ async def call_by_pid(bob: Node, echo: Pid, server: Pid) -> None:
     await call(server, 1)
 
 
+async def concurrent_call(bob: Node, echo: Pid, server: Pid) -> None:
+    assert await Server.at(server).listed(1) == [1]
+
+
 async def call_by_name(bob: Node, echo: Pid, server: Pid) -> None:
     await call(("server", bob.name), 1)
 
@@ -243,6 +252,7 @@ async def short_process(bob: Node, echo: Pid, server: Pid) -> None:
         (round_trip, {"Runtime.send", "SignalsIn._send", "Process.put"}),
         (call_by_pid, {"_begin_call", "SignalsIn._call", "Signals.answer_remote", "Signals.answer_in", "end_call"}),
         (call_by_name, {"find_server", "SignalsIn._call"}),
+        (concurrent_call, {"SignalsOut.encode_answer", "Signals.answer_remote"}),
         (short_process, {"Runtime.spawn"}),
     ],
 )

@@ -13,9 +13,12 @@ from barrel_p2p import (
     RemoteError,
     batched,
     cast,
+    cast_method,
     entity,
+    global_,
     method,
     receive,
+    self_pid,
     spawn_monitor,
     via,
 )
@@ -139,14 +142,15 @@ class Scene:
         self.slow.block(BLOCKED_S)
         await self.source.run(program)
 
-    async def fetch(self, program):
+    async def fetch(self, program, kind="pid"):
         """A bystander calls the same server."""
         fetching = self.slow.run(program)
         self.source.block(0.1)  # The requests leave before their node falls silent.
         await asyncio.sleep(0.05)
         self.slow.block(BLOCKED_S)
         await asyncio.sleep(0.5)
-        assert await self.other.run(Model.at(self.pids[self.source], timeout=BLOCKED_S / 2).take, -1, value(-1))
+        model = Model.at(self.address(kind, self.source), timeout=BLOCKED_S / 2)
+        assert await self.other.run(model.take, -1, value(-1))
         await fetching
 
 
@@ -187,7 +191,7 @@ async def replies(scene, count, kind, name):
 
     model = Model.at(scene.address(kind, scene.source), timeout=LONG_S)
     await scene.slow.run(model.log)
-    await scene.fetch(program)
+    await scene.fetch(program, kind)
     assert [number for number in await scene.slow.run(model.log) if number >= 0] == list(range(count))
 
 
@@ -221,8 +225,7 @@ WAYS = [
     (calls, "pid", "many processes"),
     *((gathered_in_spawned_process, kind) for kind in ("pid", "registry", "entity")),
     (rpcs,),
-    *((replies, "pid", name) for name in ("plain", "concurrent", "in_batch")),
-    (replies, "entity", "plain"),
+    *((replies, kind, name) for kind in ("pid", "entity") for name in ("plain", "concurrent", "in_batch")),
     (streams,),
     (topics,),
 ]
@@ -259,13 +262,14 @@ async def test_replies_beyond_their_budget_fail_only_their_own_calls(world, by_r
     scene.assert_unharmed()
 
 
+@pytest.mark.parametrize("kind", ["pid", "entity"])
 @story
-async def test_calls_that_a_server_puts_off_keep_their_order_with_casts(world):
+async def test_calls_that_a_server_puts_off_keep_their_order_with_casts(world, kind):
     async def program():
         answers = []
         for number in range(30):
             if number % 5 == 4:
-                cast(scene.pids[scene.source], number)
+                cast(scene.address(kind, scene.source), number)
             else:
                 answers.append(asyncio.create_task([model.plain, model.concurrent, model.in_batch][number % 3](number)))
                 await asyncio.sleep(0)
@@ -273,8 +277,54 @@ async def test_calls_that_a_server_puts_off_keep_their_order_with_casts(world):
         return await model.log()
 
     scene = await Scene().start(world)
-    model = Model.at(scene.pids[scene.source])
+    model = Model.at(scene.address(kind, scene.source))
+    await scene.slow.run(model.log)
     assert await scene.slow.run(program) == list(range(30))
+
+
+@story
+async def test_an_entity_drops_the_calls_that_expire_while_they_are_put_off(world):
+    scene = await Scene().start(world)
+    model = Model.at(scene.address("entity", scene.source), timeout=BLOCKED_S / 2)
+    await scene.slow.run(model.log)
+    await scene.fetch(lambda: asyncio.gather(*map(model.plain, range(30)), return_exceptions=True), "entity")
+    await asyncio.sleep(1)
+    assert (await scene.other.run(model.log))[-1] == -1
+
+
+@pytest.mark.parametrize("stop_s", [0.005, 0.5, BLOCKED_S + 0.1, BLOCKED_S + 0.2])
+@story
+async def test_a_moving_entity_leaves_what_it_has_put_off_to_its_successor(world, stop_s):
+    noted = []
+
+    class Moving(Model):
+        @method
+        async def note(self, number):
+            noted.append(number)
+            await asyncio.sleep(0.01)
+
+    async def program():
+        answers = asyncio.gather(*map(model.plain, range(10)))
+        await asyncio.sleep(0.001)
+        for number in range(30):
+            cast_method(model.note, number)
+        assert await answers == list(map(value, range(10)))
+
+    scene = await Scene().start(world)
+    for host in (scene.source, scene.other):
+        await host.run(host.node.entities.register, "moving", Moving)
+    await asyncio.sleep(10)
+    key = next(key for key in range(100) if scene.source.node.entities.owner("moving", key) == scene.source.name)
+    model = Moving.at(entity("moving", key), timeout=LONG_S)
+    await scene.slow.run(model.log)
+    fetching = scene.slow.run(program)
+    await asyncio.sleep(0.002)
+    scene.slow.block(BLOCKED_S)
+    await asyncio.sleep(stop_s)
+    await scene.source.stop()
+    await fetching
+    await asyncio.sleep(10)
+    assert noted == list(range(30))
 
 
 @story
@@ -355,4 +405,64 @@ async def test_a_call_times_out_at_a_channel_that_others_have_crowded(world):
     scene.slow.block(BLOCKED_S)
     await scene.source.run(flood)
     with pytest.raises(CallTimeout):
-        await scene.source.run(Model.at(scene.pids[scene.slow], timeout=BLOCKED_S / 2).log)
+        await scene.source.run(Model.at(scene.pids[scene.slow], timeout=BLOCKED_S / 2).take, 0, value(0))
+
+
+@pytest.mark.parametrize("kind", ["registry", "global", "entity"])
+@story
+async def test_a_call_in_a_line_follows_its_name(world, kind):
+    class Leaving(Model):
+        @method
+        async def where(self, data):
+            return self_pid().node
+
+    scene = await Scene().start(world)
+    world.link(scene.source, scene.slow).bandwidth = 20 * SIZE
+    if kind == "entity":
+        for host in (scene.slow, scene.other):
+            await host.run(host.node.entities.register, "leaving", Leaving)
+        await asyncio.sleep(10)
+        key = next(key for key in range(100) if scene.slow.node.entities.owner("leaving", key) == scene.slow.name)
+        name = entity("leaving", key)
+    else:
+        name = global_("leaving") if kind == "global" else via(kind, "leaving")
+        await scene.slow.run(Leaving.start, name=name)
+    model = Leaving.at(name, timeout=LONG_S)
+    await scene.source.run(model.where, b"")
+    sent = scene.channel.connection.stats()["bytes_sent"]
+    answers = scene.source.run(lambda: asyncio.gather(*(model.where(value(0)) for _ in range(100))))
+    await asyncio.sleep(0.1)
+    if kind == "entity":
+        await scene.slow.stop()
+    else:
+        await scene.slow.run(name.unregister, runtime_of(scene.slow.node))
+        await scene.other.run(Leaving.start, name=name)
+    assert (await answers)[50:] == [scene.other.name] * 50
+    assert scene.channel.connection.stats()["bytes_sent"] - sent < 50 * SIZE
+
+
+@story
+async def test_one_huge_reply_keeps_no_other_from_its_channel(world):
+    class Zeros(GenServer):
+        @method
+        async def make(self, size):
+            return bytes(size)
+
+    scene = await Scene().start(world)
+    first, second = [Zeros.at(await scene.source.run(Zeros.start)) for _ in range(2)]
+    answers = await scene.slow.run(lambda: asyncio.gather(first.make(100 * SIZE), second.make(SIZE)))
+    assert list(map(len, answers)) == [100 * SIZE, SIZE]
+    scene.assert_unharmed()
+
+
+@story
+async def test_a_short_call_passes_at_a_channel_that_others_have_crowded(world):
+    async def flood():
+        for _ in range(4):
+            cast(scene.pids[scene.slow], bytes(5 * SIZE))
+
+    scene = await Scene().start(world)
+    world.link(scene.source, scene.slow).bandwidth = 5 * SIZE
+    other = Model.at(await scene.slow.run(Model.start), timeout=1)
+    await scene.source.run(flood)
+    assert await scene.source.run(other.log) == []

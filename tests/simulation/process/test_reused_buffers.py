@@ -5,7 +5,7 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from barrel_p2p import CallError, GenServer, Refused, Reply, batched, entity, method, receive, self_pid, send, via
+from barrel_p2p import CallError, GenServer, Refused, Reply, Stop, batched, entity, method, receive, self_pid, send, via
 from barrel_p2p.term.types import Atom
 from harness.logs import warnings_of
 from harness.stories import story
@@ -42,6 +42,12 @@ class Frame(list):
     columns = shape = ()
 
 
+class Blurred(Refused):
+    def __init__(self, page):
+        super().__init__(["blurred", page])
+        self.page = page
+
+
 class Engine(GenServer):
     async def init(self, key=None):
         self.lock = asyncio.Lock()
@@ -70,6 +76,14 @@ class Engine(GenServer):
     @method
     async def plain(self, page):
         return await self._render(page)
+
+    @method(concurrent=True)
+    async def end_with(self, kind, raises):
+        page = await self._render(19)
+        ending = Stop(reply=page) if kind == "stop" else Blurred(page)
+        if raises:
+            raise ending
+        return ending
 
     @method(concurrent=True)
     async def tell_soon(self, pid):
@@ -134,6 +148,39 @@ async def test_a_reply_is_fixed_when_its_method_returns(world, role):
     for render in (engine.concurrent, engine.limited, engine.cancellable, engine.plain):
         pages = await asyncio.gather(*(caller.run(render, page) for page in range(20)))
         assert b"".join(pages) == bytes(range(20))
+
+
+@pytest.mark.parametrize("role", ["pool", "entity"])
+@pytest.mark.parametrize("raises", [False, True])
+@story
+async def test_a_refusal_and_a_last_reply_are_fixed_too(world, role, raises):
+    caller, engine, _ = await serve(world, role)
+    with pytest.raises(Blurred) as refused:
+        await caller.run(engine.end_with, "refusal", raises)
+    assert refused.value.reason == ["blurred", bytes([19])]
+    assert refused.value.page == bytes([19])
+    assert await caller.run(engine.end_with, "stop", raises) == bytes([19])
+
+
+@pytest.mark.parametrize("options", [{}, {"concurrent": True}, {"cancellable": True}])
+@story
+async def test_middleware_may_complete_a_reply(world, options):
+    row = {"id": None}
+
+    class Orders(GenServer):
+        @method(**options)
+        async def add(self):
+            return row
+
+    @asynccontextmanager
+    async def numbering(call):
+        yield
+        await asyncio.sleep(0.005)
+        row["id"] = 7
+
+    caller, host = await world.cluster(2)
+    await host.run(host.node.around_calls, numbering)
+    assert await caller.run(Orders.at(await host.run(Orders.start)).add) == {"id": 7}
 
 
 @story

@@ -174,6 +174,25 @@ pub fn answer<'py>(server: Any<'py>, reference: Any<'py>, reply: &Any<'py>) -> P
     Ok(answered?.is_some())
 }
 
+/// `SignalsOut.encode_answer` for the call with this tag.
+#[pyfunction]
+#[pyo3(signature = (runtime, tag, reply, /))]
+pub fn encode_answer<'py>(
+    runtime: Any<'py>,
+    tag: Any<'py>,
+    reply: &Any<'py>,
+) -> PyResult<Option<Any<'py>>> {
+    attempt(|| {
+        let runtime = Runtime::of(runtime)?;
+        let reference = Reference::of(ImproperList::of(tag)?.tail().get())?;
+        let node = reference.node().get();
+        let peer = Peer::of(runtime.peers().item(&node)?)?;
+        let monitor = Monitor::of(peer.watched().item(&reference._etf().get())?)?;
+        require(monitor.until_answer().is_true())?;
+        runtime.channel_to(&node)?.encode_ahead(reply)
+    })
+}
+
 /// `Signals.answer_in`, if the call still waits.
 pub fn answer_in<'py>(
     arrivals: &Arrivals<'py>,

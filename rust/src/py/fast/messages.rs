@@ -206,6 +206,18 @@ impl<'py> Channel<'py> {
         self.count(sender, queued, || Ok(control.clone()))
     }
 
+    pub fn encode_ahead(&self, message: &Any<'py>) -> Fast<Any<'py>> {
+        let py = self.py();
+        Ok(match self.quic()? {
+            Some(quic) => Bound::new(py, quic.get().encode_ahead(message)?)?.into_any(),
+            None => call_method(
+                &self.connection().get(),
+                intern!(py, "encode_ahead"),
+                [message],
+            )?,
+        })
+    }
+
     /// `Channel.send` with SEND_SENDER. Pids that were sent before have their encoding, and need no tuple.
     fn send_to(&self, sender: &Process<'py>, to: &Pid<'py>, message: &Any<'py>) -> Fast<()> {
         let from = Pid::of(sender.pid().get())?;

@@ -64,6 +64,7 @@ pub fn add_to(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(messages::deliver, module)?)?;
     module.add_function(wrap_pyfunction!(packets::handle, module)?)?;
     module.add_function(wrap_pyfunction!(calls::begin_call, module)?)?;
+    module.add_function(wrap_pyfunction!(calls::encode_answer, module)?)?;
     module.add_function(wrap_pyfunction!(calls::end_call, module)?)?;
     module.add_function(wrap_pyfunction!(calls::answer, module)?)?;
     module.add_function(wrap_pyfunction!(processes::begin_wait, module)?)?;

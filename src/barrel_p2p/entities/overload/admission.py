@@ -69,12 +69,12 @@ class Backlog:
         self._waited = 0.0  # by that call
         self._has_queue = True
 
-    def update(self, process: Process, now: float) -> bool:
+    def update(self, process: Process, now: float, *, has_put_off_calls: bool = False) -> bool:
         """The process is ready for its next message. Return whether it still needs this object."""
         if self._is_serving:
             self._is_serving = False
             self._estimator.served(now, self._method)
-        self._has_queue = bool(process.mailbox)
+        self._has_queue = has_put_off_calls or bool(process.mailbox)
         arrivals = process.taken + len(process.mailbox)
         if not self._has_queue:
             self._seen_at.clear()
@@ -115,6 +115,11 @@ class Backlog:
         self._timeout = timeout
         self._waited = waited
         return None
+
+    def keep_waiting(self, call: Call, now: float) -> None:
+        """A call is put off for its caller's busy channel. That counts as time in the mailbox."""
+        if call.ref is not None and call.timeout is not None:
+            self._seen_at.setdefault(call.ref, now)
 
     def end_wait(self, call: Call, now: float) -> float:
         """Forget a call, and return the seconds that it has spent in the mailbox."""
