@@ -15,7 +15,7 @@ from barrel_p2p.term import classes, models, plain_classes
 #: Conversions for the tables, columns and tensors of other packages, by package and class. Their attributes don't hold
 #: plain data, so a bare ``sendable`` wouldn't help. Pandas marks a missing value with NaN, which has no term.
 _CONVERSIONS: Final = {
-    ("pandas", "DataFrame"): 'value.astype(object).where(value.notna(), None).to_dict("list")',
+    ("pandas", "DataFrame"): 'value.astype(object).where(value.notna(), None).to_dict("tight")',
     ("pandas", "Series"): "value.astype(object).where(value.notna(), None).tolist()",
     ("pandas", "Index"): "value.tolist()",
     ("polars", "DataFrame"): "value.to_dict(as_series=False)",
