@@ -82,7 +82,7 @@ def parser(name: str) -> Parser:
     if command in ("backup", "restore"):
         made.add_argument("file", metavar="FILE", help="the backup, or - for a pipe. restore also reads gzip")
     if command == "backup":
-        made.add_argument("--overwrite", action="store_true", help="also replace a file that is no backup of KIND")
+        made.add_argument("--overwrite", action="store_true", help="also replace a file that is not a backup of KIND")
     if command == "restore":
         made.add_argument("--overwrite", action="store_true", help="replace existing states, and end their processes")
     if command == "forget-host":

@@ -231,7 +231,7 @@ def _public_key(written: str, place: str) -> bytes:
         raise Usage(f"{place}: the key is not a hexadecimal number of 64 digits: {advice}")
     key = bytes.fromhex(digits)
     if not _is_on_curve(key):
-        raise Usage(f"{place}: this is no Ed25519 key, but perhaps its fingerprint: {advice}")
+        raise Usage(f"{place}: this is not an Ed25519 key, but perhaps its fingerprint: {advice}")
     return key
 
 

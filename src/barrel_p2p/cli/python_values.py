@@ -42,7 +42,7 @@ def read(text: str, at: int) -> tuple[Any, int] | None:
                 return _value(ast.parse(text[at : token.end()], mode="eval").body), token.end()
             except (SyntaxError, ValueError, TypeError, ArithmeticError, LookupError, OSError, RecursionError) as error:
                 if is_call:
-                    raise ValueError(f"{text[at : token.end()]!r:.60} is no value: {error}") from None
+                    raise ValueError(f"{text[at : token.end()]!r:.60} is not a value: {error}") from None
                 return None
     return None
 

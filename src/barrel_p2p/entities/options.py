@@ -58,7 +58,7 @@ def _attribute(server: type, name: str) -> Any:
     if name == "store" and not isinstance(value, Store) and not str(value).startswith("postgres"):
         fault = "it is neither a postgresql:// URL nor a Store"
     if name == "always" and not isinstance(value, Collection):
-        fault = "it is no tuple of keys"
+        fault = "it is not a tuple of keys"
     if fault is None and name in _names_in_methods(server):
         fault = "the methods of the class use that name, so pass the option to register"
     if fault is None:

@@ -24,7 +24,7 @@ _FAULTS: Final = {
     "unknown_ca": "has a certificate that no CA in our tls_ca_file has signed. Add its CA, or replace its certificate",
     "expired": "has a certificate that has expired. Renew it, or check the clock of this machine",
     "not_yet_valid": "has a certificate that is not valid yet. Check the clock of this machine",
-    "bad_certificate": "has a certificate that can't be used ({}). It needs one of X.509 version 3 that is no CA's, "
+    "bad_certificate": "has a certificate that can't be used ({}). It needs one of X.509 version 3 that is not a CA's, "
     "and is good for servers and for clients",
     "no_certificate": "showed no certificate. In Erlang, add certfile and keyfile to the client options of TLS",
     "alert": "ended TLS with the alert {}. Most likely it refuses our certificate: it must trust our CA, and find the "

@@ -320,7 +320,7 @@ class Overlay(PeerDriver, PeerListener, NodeService):
             case events.PeerDown(peer, reason):
                 self._context.telemetry.count(PEER_DOWN, peer, reason)
                 self._alone = not self.linked
-                text = "%s is no neighbour any more: %s"
+                text = "%s is no longer a neighbour: %s"
                 log.log(routine_level(peer), text, peer, reason, extra={"peer": peer, "reason": reason})
                 self._publish((Atom("peer_down"), Atom(peer), Atom(reason)))
             case events.JoinFailed(peer, why):

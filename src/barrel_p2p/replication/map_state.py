@@ -201,7 +201,7 @@ class MapState:
                 return Applied(changes=[self.map.store(entry)], broadcast=[delta], merged=[delta])
             case Prune(node):
                 return self.drop([e for e in self.map.view.values() if e.node == node and not e.more], node)
-        raise TypeError(f"{type(operation).__name__} is no operation of a map")
+        raise TypeError(f"{type(operation).__name__} is not an operation of a map")
 
     def prepare(self, operation: Put | Remove, wall_ms: int) -> Entry:
         """Make the entry for a write. Raises the exceptions of ``write``."""

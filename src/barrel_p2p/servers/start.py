@@ -119,7 +119,7 @@ def _split_name(name: Any) -> tuple[str | None, ServerName | None]:
         return None, name
     if isinstance(name, tuple) and len(name) == 2 and name[0] == "local" and isinstance(name[1], str):
         return name[1], None
-    raise TypeError(f"{name!r} is no name for a server: use a str, ('local', str), global_(...) or via(...)")
+    raise TypeError(f"{name!r} is not a name for a server: use a str, ('local', str), global_(...) or via(...)")
 
 
 def _name_taken(runtime: Runtime, name: str | None, error: NameTaken) -> StartError:

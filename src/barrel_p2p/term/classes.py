@@ -389,7 +389,7 @@ def _ordinary(kind: type) -> tuple[Dump, Load]:
         value: Any = object.__new__(kind)
         for name, part in attributes.items():
             if name.startswith("__") or name in methods:
-                raise ValueError(f"{name!r} is no attribute of its objects")
+                raise ValueError(f"{name!r} is not an attribute of its objects")
             object.__setattr__(value, name, part)
         attrs_classes.complete(value, attributes)
         return value

@@ -179,7 +179,7 @@ def chars(data: Any, *, latin1: bool = False, limit: int = MAX_TEXT, work: Work 
             elif isinstance(item, str) and not isinstance(item, Atom):
                 text.add(item)
             else:
-                raise ValueError(f"{shown(item, 100)} is no text")
+                raise ValueError(f"{shown(item, 100)} is not text")
     except _Full:
         return text.cut()
     return "".join(text.parts)
@@ -348,7 +348,7 @@ def _directive(match: re.Match[str], args: list[Any], room: int, work: Work) -> 
     if what == "c":
         code = term if unicode else term & 255
         if not _is_char(code):
-            raise ValueError(f"{code} is no character")
+            raise ValueError(f"{code} is not a character")
         text = chr(code) * (precision if precision is not None else field or 1)
         return _pad(text, field, pad, left_aligned)
     if what == "s":
@@ -418,7 +418,7 @@ def _number(text: str | None, args: list[Any]) -> int | None:
         return None
     number = args.pop() if text == "*" else int(text[:9])
     if type(number) is not int:
-        raise ValueError(f"{shown(number, 100)} is no width")
+        raise ValueError(f"{shown(number, 100)} is not a width")
     return number
 
 

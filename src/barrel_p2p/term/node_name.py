@@ -110,7 +110,7 @@ def validate_node_pattern(pattern: str) -> str:
         if is_node_name(("x" if alive == "*" else alive) + at + ("x" if host == "*" else host)):
             return pattern
     raise ConfigError(
-        f"{_shown(pattern)} is no node pattern: write name@address, *@address, name@* or *@* (a half is literal or "
+        f"{_shown(pattern)} is not a node pattern: write name@address, *@address, name@* or *@* (a half is literal or "
         "a single *)"
     )
 

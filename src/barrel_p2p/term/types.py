@@ -218,7 +218,7 @@ class ImproperList:
 
     def __init__(self, elements: tuple[Any, ...], tail: Any) -> None:
         if not elements or isinstance(tail, (list, ImproperList)):
-            raise ValueError("an ImproperList needs an element and a tail that is no list")
+            raise ValueError("an ImproperList needs an element and a tail that is not a list")
         self.elements: Final = tuple(elements)
         self.tail: Final = tail
 

@@ -95,7 +95,7 @@ class Cron(Timetable):
         try:
             self.after(wall_ms)
         except CronSimError as error:
-            raise ConfigError(f"cron={expression!r:.100} is no cron expression: {error}") from None
+            raise ConfigError(f"cron={expression!r:.100} is not a cron expression: {error}") from None
         for field, (name, size) in zip(fields, FIELD_SIZES.items(), strict=True):
             if any(int(step) > size for step in re.findall(r"/(\d+)", field)):
                 text = "cron=%r has a step above %d, so it matches only the first %s. For an interval, use seconds="
