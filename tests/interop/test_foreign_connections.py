@@ -182,12 +182,16 @@ async def test_a_dialer_that_stalls_is_let_go_of(
 
 @pytest.mark.parametrize("message", ["hello", "challenge", "response", "ok", "status", "dist_challenge", "ack"])
 async def test_an_acceptor_that_stalls_is_given_up(tmp_path: Path, message: str) -> None:
-    async with (
-        as_alice(tmp_path, auth_handshake_timeout_ms=300, setup_timeout_ms=300) as alice,
-        ForeignNode(GREATER, cookie=COOKIE, instead={message: b""}) as erl,
-    ):
+    async with as_alice(tmp_path) as alice, ForeignNode(GREATER, cookie=COOKIE, instead={message: b""}) as erl:
+        connecting = asyncio.create_task(alice.connect(erl.name, await erl.listen()))
+        await until(lambda: any(wire.mute for wire in erl._wires))
+        # The time runs out only now. A short timeout could strike at an earlier step.
+        (attempt,) = kernel_of(alice).connections._connections.values()
+        dialing = attempt._dialing
+        dialing._machine.deadline = asyncio.get_running_loop().time()
+        dialing._set_timer()
         with pytest.raises((AuthError, HandshakeError), match="we waited for its") as error:
-            await alice.connect(erl.name, await erl.listen())
+            await connecting
         assert error.value.reason == "timeout"
         if message == "ack":
             await (await erl.accepted()).closed()
