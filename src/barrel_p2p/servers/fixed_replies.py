@@ -95,7 +95,7 @@ def _fixed_unusual(process: Process, from_: Any, result: Any) -> Any:
 
 
 def _snapshot(process: Process, reply: Any) -> Any:
-    if reply is CALLER_LEFT:
+    if reply is CALLER_LEFT or isinstance(reply, BaseExceptionGroup):  # ``copy_as`` can't allocate a group.
         return reply
     if isinstance(reply, Refused):
         return copy_as(type(reply), reply, process.runtime.snapshot)

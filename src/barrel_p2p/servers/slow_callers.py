@@ -7,6 +7,7 @@ from collections import OrderedDict
 from collections.abc import Callable, Collection, Hashable
 from typing import Final
 
+from barrel_p2p.process.call import is_one_way
 from barrel_p2p.process.process import Gate
 from barrel_p2p.servers.call_queue import Call
 from barrel_p2p.term.types import Atom
@@ -33,7 +34,16 @@ class SlowCallers:
 
     def holds(self, call: Call) -> bool:
         lane = self._lane_of(call)
-        return lane[0] in self.gates or lane in self.lanes
+        _, tag = call.message[1]
+        return lane in self.lanes or (lane[0] in self.gates and not is_one_way(tag))
+
+    def has_calls_of(self, node: Atom) -> bool:
+        return any(caller == node for caller, _ in self.lanes)
+
+    def calls(self) -> list[Call]:
+        """All calls, oldest first."""
+        numbered = sorted(entry for lane in self.lanes.values() for entry in lane.values())
+        return [call for _, call in numbered]
 
     def add(self, call: Call) -> None:
         calls = self.lanes.setdefault(self._lane_of(call), OrderedDict())

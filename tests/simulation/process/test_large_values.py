@@ -130,6 +130,16 @@ class Scene:
             return entity(host.name.partition("@")[0], 1)
         return self.pids[host] if kind == "pid" else via(kind, host.name)
 
+    async def movable(self, kind):
+        """An entity that moves to ``other`` when ``source`` stops."""
+        for host in (self.source, self.other):
+            await host.run(host.node.entities.register, "moving", kind)
+        await asyncio.sleep(10)
+        key = next(key for key in range(100) if self.source.node.entities.owner("moving", key) == self.source.name)
+        model = kind.at(entity("moving", key), timeout=LONG_S)
+        await self.slow.run(model.log)
+        return model
+
     async def send(self, count, send_one):
         """The same process calls a bystander."""
 
@@ -311,12 +321,7 @@ async def test_a_moving_entity_leaves_what_it_has_put_off_to_its_successor(world
         assert await answers == list(map(value, range(10)))
 
     scene = await Scene().start(world)
-    for host in (scene.source, scene.other):
-        await host.run(host.node.entities.register, "moving", Moving)
-    await asyncio.sleep(10)
-    key = next(key for key in range(100) if scene.source.node.entities.owner("moving", key) == scene.source.name)
-    model = Moving.at(entity("moving", key), timeout=LONG_S)
-    await scene.slow.run(model.log)
+    model = await scene.movable(Moving)
     fetching = scene.slow.run(program)
     await asyncio.sleep(0.002)
     scene.slow.block(BLOCKED_S)
@@ -325,6 +330,61 @@ async def test_a_moving_entity_leaves_what_it_has_put_off_to_its_successor(world
     await fetching
     await asyncio.sleep(10)
     assert noted == list(range(30))
+
+
+@story
+async def test_a_moving_entity_takes_the_put_off_call_that_an_open_call_needs(world):
+    released = asyncio.Event()
+    timeouts = []
+
+    class Latch(Model):
+        @method(concurrent=True)
+        async def wait(self):
+            await released.wait()
+
+        async def handle_info(self, message):
+            timeouts.append(message)
+
+        @method
+        async def plain(self, number):
+            self.set_timeout(BLOCKED_S / 2)
+            return value(number)
+
+        @method
+        async def release(self):
+            released.set()
+
+    scene = await Scene().start(world)
+    model = await scene.movable(Latch)
+    waiting = scene.other.run(model.wait)
+    await asyncio.sleep(1)
+    fetching = scene.slow.run(lambda: asyncio.gather(*map(model.plain, range(10)), model.release()))
+    await asyncio.sleep(0.002)
+    scene.slow.block(BLOCKED_S)
+    await asyncio.sleep(0.1)
+    await asyncio.gather(scene.source.stop(), fetching, waiting)
+    assert not timeouts
+    assert not warnings_of(world, "drain_timeout")
+
+
+@pytest.mark.parametrize("kind", ["pid", "entity"])
+@story
+async def test_no_call_overtakes_the_cast_of_a_slow_caller(world, kind):
+    async def program():
+        answers = asyncio.gather(*map(model.plain, range(10)))
+        await asyncio.sleep(0.001)
+        cast_method(model.take, 10, b"")
+        await answers
+
+    scene = await Scene().start(world)
+    model = Model.at(scene.address(kind, scene.source))
+    await scene.slow.run(model.log)
+    fetching = scene.slow.run(program)
+    await asyncio.sleep(0.002)
+    scene.slow.block(BLOCKED_S)
+    await asyncio.sleep(0.5)
+    assert await scene.source.run(model.log) == list(range(11))
+    await fetching
 
 
 @story
