@@ -25,12 +25,13 @@ class Cork:
         holds: Counts the calls of ``hold``. While it is 0, a transport can skip ``flush_soon``.
     """
 
-    __slots__ = ("_loop", "_now", "holds")
+    __slots__ = ("_loop", "_now", "_waiting", "holds")
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self.holds = 0
         self._loop: Final = loop
         self._now: Final = precise_clock(loop)
+        self._waiting: Final[set[Callable[[], None]]] = set()
 
     def hold(self) -> None:
         """Postpone the flushes that are due by one turn, because more messages will follow."""
@@ -38,13 +39,16 @@ class Cork:
 
     def flush_soon(self, flush: Callable[[], None]) -> None:
         """Flush after the first turn without a ``hold``, or after ``MAX_HOLD_S``."""
+        if flush in self._waiting:  # Each further wait would cost a callback in every turn.
+            return
+        self._waiting.add(flush)
         self._loop.call_soon(self._flush_if_due, flush, self.holds, self._now() + MAX_HOLD_S)
 
     def _flush_if_due(self, flush: Callable[[], None], earlier_holds: int, deadline: float) -> None:
         if self.holds <= earlier_holds:
             self.holds = 0
-            flush()
-        elif self._now() >= deadline:
-            flush()
-        else:
+        elif self._now() < deadline:
             self._loop.call_soon(self._flush_if_due, flush, self.holds, deadline)
+            return
+        self._waiting.remove(flush)
+        flush()

@@ -251,3 +251,17 @@ def test_sys_exit_in_a_first_step_ends_the_program_and_is_logged_once(caplog):
     with pytest.raises(SystemExit, match="3"):
         asyncio.run(program())
     assert caplog.text.count("ends the program") == 1
+
+
+async def test_the_requests_during_a_hold_share_one_flush():
+    def flush():
+        flushes.append(None)
+
+    flushes = []
+    held = cork.Cork(asyncio.get_running_loop())
+    for count in (1, 2):
+        held.hold()
+        for _ in range(10):
+            held.flush_soon(flush)
+        await asyncio.sleep(0)
+        assert len(flushes) == count
