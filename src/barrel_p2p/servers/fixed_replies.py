@@ -65,7 +65,9 @@ def fixed(process: Process, from_: Any, result: Any) -> Any:
     is_plain = not issubclass(type(result), NO_VALUES)
     try:
         encoded = fast.encode_answer(process.runtime, from_[1], result) if is_plain else None
-        return _fixed_unusual(process, from_, result) if encoded is None else FixedAnswer(result, encoded)
+        if encoded is not None:
+            return FixedAnswer(result, encoded)
+        return _fixed_unusual(process, from_, result)
     except EncodeError:  # Sending it reports the error.
         return result
 
@@ -77,14 +79,15 @@ def _fixed_unusual(process: Process, from_: Any, result: Any) -> Any:
     if (is_local and process.isolation is None) or runtime.remote is None:
         return result
     alias = alias_in(tag)
-    copying = _copying_waiter(process, alias)
+    copying = _copying_waiter(process, alias) if is_local else None
     if is_one_way(tag) or (is_local and copying is None):
         return result
     if isinstance(result, Stop):
         return result if type(result.reply) in UNCHANGING else Stop(result.reason, _snapshot(process, result.reply))
     value = result.value if isinstance(result, Reply) else result
     if isinstance(value, Refused):  # It stays a refusal for the metrics.
-        return _snapshot(process, value) if value is result else Reply(_snapshot(process, value))
+        refusal = _snapshot(process, value)
+        return Reply(refusal) if isinstance(result, Reply) else refusal
     if copying is not None:
         return FixedCopy(copying.isolation.copy(value))
     encoded = None if alias is None else runtime.remote.encode_answer(alias, value)

@@ -69,7 +69,7 @@ class Backlog:
         self._waited = 0.0  # by that call
         self._has_queue = True
 
-    def update(self, process: Process, now: float, *, has_put_off_calls: bool = False) -> bool:
+    def update(self, process: Process, now: float, *, has_put_off_calls: bool) -> bool:
         """The process is ready for its next message. Return whether it still needs this object."""
         if self._is_serving:
             self._is_serving = False
@@ -117,7 +117,7 @@ class Backlog:
         return None
 
     def keep_waiting(self, call: Call, now: float) -> None:
-        """A call is put off for its caller's busy channel. That counts as time in the mailbox."""
+        """Count the wait for a caller's busy channel as time in the mailbox."""
         if call.ref is not None and call.timeout is not None:
             self._seen_at.setdefault(call.ref, now)
 
