@@ -28,7 +28,7 @@ from barrel_p2p.distribution.control import reg_send
 from barrel_p2p.distribution.flags import Flags
 from barrel_p2p.distribution.limits import ServiceMessage, limits_with
 from barrel_p2p.distribution.passing import Passing
-from barrel_p2p.distribution.unsent import UnsentReplies, is_reply, note_busy
+from barrel_p2p.distribution.unsent import UnsentReplies, is_reply
 from barrel_p2p.errors import ChannelOverflow
 from barrel_p2p.net.connection import BYTES_MASK, PRESSURE_MASK, WAS_LONG, CloseKind, CloseReason, Connection
 from barrel_p2p.net.inbox import Batch
@@ -350,7 +350,6 @@ class Channel:
         self.gate.closed = True
         line = self._owner.lines.at(self.name, self.gate)
         line.measure(queued, self._hard_limit, self._first_excess)
-        note_busy(line, sender, control, message)
         if sender is not None:
             sender.suspend(self.gate)
 

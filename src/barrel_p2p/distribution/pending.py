@@ -9,7 +9,6 @@ from typing import Any
 from barrel_p2p.distribution.channel import Channel, Urgency
 from barrel_p2p.distribution.control import reg_send, without_token
 from barrel_p2p.distribution.limits import ENVELOPE, HEADER, ServiceMessage, own_limits
-from barrel_p2p.distribution.unsent import note_busy
 from barrel_p2p.errors import ChannelOverflow, EncodeError
 from barrel_p2p.net.quic import NO_MESSAGE
 from barrel_p2p.options import Options
@@ -84,7 +83,6 @@ class Pending:
             self.gate.closed = True
             line = self._lines.at(self.name, self.gate)
             line.measure(size, self._hard_limit)
-            note_busy(line, sender, control if name is None else None, message)
             if sender is not None:
                 sender.suspend(self.gate)
 

@@ -1,4 +1,4 @@
-"""Tells the calls and replies in a busy channel from other messages.
+"""The budget of the replies in a busy channel.
 
 A call can wait before it is encoded. A reply can't, because its value may change, and a batch or many concurrent calls
 may end at once. No await of the program would help. So replies have a budget beside ``send_hard_limit``. Beyond that
@@ -9,34 +9,15 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from barrel_p2p.distribution.announcement import Feature
 from barrel_p2p.distribution.control import Op
 from barrel_p2p.distribution.limits import Limit, Limits
 from barrel_p2p.net.connection import Connection
 from barrel_p2p.options import MIN_MESSAGE
-from barrel_p2p.process.call import GEN_CALL
-from barrel_p2p.process.lines import Line
-from barrel_p2p.process.process import Process
 from barrel_p2p.process.reasons import is_signal, is_word
 from barrel_p2p.servers.streamed import ITEM
 
 #: Replies may take this multiple of ``send_hard_limit``. By default that holds a batch of 32 results of 16 MiB.
 REPLY_FACTOR: Final = 2
-
-
-def note_busy(line: Line, sender: Process | None, control: tuple[Any, ...] | None, message: Any) -> None:
-    """Decide which calls wait, after a message has found its way busy. The library's own messages have no control.
-
-    An rpc and a call from outside of any process suspend nobody. They are encoded at once until the way is crowded.
-    """
-    if sender is not None and control is not None and _is_call(control, message):
-        line.callers.add(sender.pid)
-
-
-def _is_call(control: tuple[Any, ...], message: Any) -> bool:
-    if control[0] in (Op.CALL, Op.NAMED_CALL):
-        return not is_word(control[2], Feature.RPC_CALLS.value)
-    return is_signal(message, GEN_CALL, 3)
 
 
 def is_reply(control: tuple[Any, ...], message: Any) -> bool:

@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import heapq
 import itertools
-from typing import Final
+from typing import Final, Literal
 
 from msgspec import Struct
 
@@ -21,6 +21,16 @@ from barrel_p2p.term.types import Atom, Pid
 
 #: A request is short if it fits this often into the room below the hard limit. So short requests never use it up.
 SHORT_SHARE: Final = 1024
+
+#: What waits. Only the calls of one process have an order, so a backlog of one kind doesn't hold up the other kinds.
+Kind = Literal["call", "pool call", "rpc", "stream"]
+
+
+class Sender(Struct, frozen=True):
+    """The owner of one queue within a line."""
+
+    pid: Pid
+    kind: Kind
 
 
 class Unreachable(Exception):
@@ -35,14 +45,17 @@ class Lines(dict[Atom, "Line"]):
             gate.line = self[node] = Line(self, node, gate)
         return gate.line
 
-    def holds(self, node: Atom, sender: Pid, request: object) -> bool:
+    def holds(self, node: Atom, sender: Sender, request: object) -> bool:
         """Whether a call of this sender must wait."""
         return node in self and self[node].holds(sender, request)
 
-    def is_crowded_by_others(self, node: Atom, sender: Pid) -> bool:
-        return node in self and self[node].is_crowded and sender not in self[node].callers
+    def is_crowded_by_others(self, node: Atom, process: Process) -> bool:
+        line = self.get(node)
+        if line is None or not line.is_crowded:
+            return False
+        return not line.has_suspended(process) and Sender(process.pid, "call") not in line.callers
 
-    async def wait(self, node: Atom, sender: Pid, request: object) -> None:
+    async def wait(self, node: Atom, sender: Sender, request: object) -> None:
         """Return when a call may be sent. Raise ``Unreachable``."""
         while self.holds(node, sender, request):
             line = self[node]
@@ -54,7 +67,7 @@ class Lines(dict[Atom, "Line"]):
     def excuse(self, node: Atom, process: Process | None) -> Gate | None:
         """Let a process go on that the channel to a node has just suspended. Return the gate, if it has."""
         line = self.get(node)
-        if line is None or process is None or line.gate not in (process.gates or ()):
+        if line is None or process is None or not line.has_suspended(process):
             return None
         line.gate.forget(process)
         process.released(line.gate)
@@ -66,13 +79,18 @@ class Lines(dict[Atom, "Line"]):
         A spawned process itself still waits for the request of one of its tasks. Else it would run ahead of the calls
         that it starts next, change their arguments, and overtake them with its casts.
         """
-        if caller is None or caller.coro is None or caller.task is asyncio.current_task():
+        line = self.get(node)
+        if line is None or caller is None or not line.has_suspended(caller):
+            return
+        line.callers.add(Sender(caller.pid, "call"))
+        if caller.coro is None or caller.task is asyncio.current_task():
             self.excuse(node, caller)
-        elif caller.gates and node in self and self[node].gate in caller.gates:
-            caller.gates[self[node].gate] = False
+        else:
+            assert caller.gates is not None
+            caller.gates[line.gate] = False
 
 
-class _Sender(Struct):
+class _Queue(Struct):
     waiting: int = 0
     last_round: int = 0
 
@@ -86,8 +104,8 @@ class Line:
     """The waiters at the gate of one channel, or of the queue for a connection that is being made.
 
     Attributes:
-        callers: The senders whose requests have found the channel busy since it last opened. Their next calls wait.
-            Other senders needn't, because a short request may pass.
+        callers: The processes whose calls have found the channel busy since it last opened. Their next calls wait.
+            An rpc and a call from outside of any process suspend nobody, so they wait only if the line is crowded.
         is_crowded: So much is queued that every call waits, unless its request is short.
         growth: The bytes by which the queue has grown with its latest message.
     """
@@ -96,13 +114,13 @@ class Line:
         self._lines: Final = lines
         self._node: Final = node
         self.gate: Final = gate
-        self.callers: Final[set[Pid]] = set()
+        self.callers: Final[set[Sender]] = set()
         self.is_crowded = False
         self.is_unreachable = False
         self.growth = 0
         self._room = 0
         self._queued = 0
-        self._senders: Final[dict[Pid, _Sender]] = {}
+        self._queues: Final[dict[Sender, _Queue]] = {}
         #: The round, the ticket and the future of each waiter. None means that the line has ended.
         self._heap: list[tuple[int, int, asyncio.Future[_Turn | None]]] = []
         self._tickets: Final = itertools.count()
@@ -118,18 +136,21 @@ class Line:
         self._room = max(0, hard_limit + excess - queued)
         self.is_crowded = queued > hard_limit // 2  # By default, the largest message fits into the other half.
 
-    def holds(self, sender: Pid, request: object) -> bool:
-        if sender in self._senders or sender in self.callers:
+    def has_suspended(self, process: Process) -> bool:
+        return self.gate in (process.gates or ())
+
+    def holds(self, sender: Sender, request: object) -> bool:
+        if sender in self._queues or sender in self.callers:
             return True
         return self.is_crowded and not fits(request, self._room // SHORT_SHARE)
 
-    async def wait(self, pid: Pid) -> bool:
+    async def wait(self, sender: Sender) -> bool:
         """Wait for a turn, which must be used without an await. False: the line has ended, so look for a way again."""
-        sender = self._senders.setdefault(pid, _Sender())
-        sender.last_round = max(sender.last_round, self._round) + 1
-        sender.waiting += 1
+        queue = self._queues.setdefault(sender, _Queue())
+        queue.last_round = max(queue.last_round, self._round) + 1
+        queue.waiting += 1
         self._length += 1
-        place = (sender.last_round, next(self._tickets))
+        place = (queue.last_round, next(self._tickets))
         try:
             while True:
                 turn = await self._join(*place)
@@ -139,7 +160,7 @@ class Line:
                     return True
                 self._returns += 1
         finally:
-            self._leave(pid, sender)
+            self._leave(sender, queue)
 
     def advance(self) -> None:
         """The gate has opened. One waiter goes in any case, because suspended processes may close it again at once."""
@@ -165,10 +186,10 @@ class Line:
             self._wake_soon(future.get_loop(), 1)
         return future
 
-    def _leave(self, pid: Pid, sender: _Sender) -> None:
-        sender.waiting -= 1
-        if not sender.waiting:
-            del self._senders[pid]
+    def _leave(self, sender: Sender, queue: _Queue) -> None:
+        queue.waiting -= 1
+        if not queue.waiting:
+            del self._queues[sender]
         self._length -= 1
         if len(self._heap) > 2 * self._length:  # Most of them were cancelled.
             self._heap = sorted(entry for entry in self._heap if not entry[2].done())

@@ -14,7 +14,7 @@ The server monitors the relay. The reader cancels the stream by ending the relay
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, Awaitable, Coroutine
+from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine
 from contextlib import suppress
 from types import AsyncGeneratorType
 from typing import Any, Final
@@ -25,6 +25,7 @@ from barrel_p2p.errors import CallError, CallTimeout, EncodeError, MessageTooLar
 from barrel_p2p.process.api import monitor, receive
 from barrel_p2p.process.call import GEN_CALL, address_text, gen_call, isolated, timed_out
 from barrel_p2p.process.current import caller_in, current_process, running_task, runtime_of
+from barrel_p2p.process.lines import Sender
 from barrel_p2p.process.names import ServerName
 from barrel_p2p.process.process import RUNNING, Process
 from barrel_p2p.process.reasons import DOWN, SHUTDOWN, TIMEOUT, is_signal
@@ -274,7 +275,9 @@ async def _relay(to: Any, request: Any, reader: Process | None, arrived: asyncio
 # --- the server -------------------------------------------------------------------------------------------------------
 
 
-async def write_stream(process: Process, relay: Pid, items: AsyncGenerator[Any, None]) -> Any:
+async def write_stream(
+    process: Process, relay: Pid, items: AsyncGenerator[Any, None], pace_caller: Callable[[Atom], None]
+) -> Any:
     """Send the items to a relay, and return the reply to its call. The end of the relay cancels the current task."""
     runtime, task = process.runtime, asyncio.current_task()
     assert task is not None
@@ -305,7 +308,7 @@ async def write_stream(process: Process, relay: Pid, items: AsyncGenerator[Any, 
                     runtime.aliases[receipt._etf] = receipts[receipt._etf] = runtime.loop.create_future()
                 _send(process, relay, (ITEM, isolated(process, item) if relay.node == runtime.name else item, receipt))
                 if process.gates:
-                    await _wait_for_channel(process, relay)
+                    await _wait_for_channel(process, relay, pace_caller)
                 while len(receipts) >= 2:
                     older = next(iter(receipts))
                     await asyncio.shield(receipts[older])
@@ -330,11 +333,17 @@ async def write_stream(process: Process, relay: Pid, items: AsyncGenerator[Any, 
             del runtime.aliases[alias]
 
 
-async def _wait_for_channel(process: Process, relay: Pid) -> None:
-    """A busy channel holds the stream instead of its server. It waits after its item, which may change meanwhile."""
-    gate = process.runtime.lines.excuse(relay.node, process)
-    if gate is not None and gate.line is not None and gate.line.growth >= LARGE_ITEM:
-        await gate.line.wait(relay)
+async def _wait_for_channel(process: Process, relay: Pid, pace_caller: Callable[[Atom], None]) -> None:
+    """A busy channel holds the stream instead of its server. It waits after its item, which may change meanwhile.
+
+    Further streams of that node must not begin either, because each would send its first item.
+    """
+    line = process.runtime.lines.get(relay.node)
+    if line is None or not line.has_suspended(process):
+        return
+    pace_caller(relay.node)
+    if line.growth >= LARGE_ITEM:
+        await line.wait(Sender(relay, "stream"))
 
 
 async def _cancel(items: AsyncGenerator[Any, None]) -> None:

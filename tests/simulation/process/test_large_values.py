@@ -19,6 +19,7 @@ from barrel_p2p import (
     method,
     receive,
     self_pid,
+    send,
     spawn_monitor,
     via,
 )
@@ -85,6 +86,14 @@ class Model(GenServer):
     async def items(self, count):
         for number in range(count):
             yield value(number)
+
+    @method
+    async def push(self, to, number):
+        send(to, value(number))
+
+    @method(concurrent=True)
+    async def push_concurrently(self, to, number):
+        send(to, value(number))
 
 
 async def take(number, data):
@@ -213,6 +222,28 @@ async def streams(scene, count):
     await scene.fetch(lambda: asyncio.gather(*(read() for _ in range(5))))
 
 
+async def short_streams(scene, count):
+    async def read():
+        items = Model.at(scene.pids[scene.source], timeout=LONG_S).items(1)
+        assert [item async for item in items] == [value(0)]
+
+    await scene.fetch(lambda: asyncio.gather(*(read() for _ in range(count))))
+
+
+async def answers_to_casts(scene, count, kind, name):
+    """A cast is never put off, so the whole server waits."""
+
+    async def program():
+        for number in range(count):
+            cast_method(getattr(model, name), self_pid(), number)
+        for number in range(count):
+            assert await receive(timeout=LONG_S) == value(number)
+
+    model = Model.at(scene.address(kind, scene.source))
+    await scene.slow.run(model.log)
+    await scene.slow.run(program)
+
+
 async def topics(scene, count):
     async def read():
         scene.slow.node.pubsub.subscribe("frames")
@@ -237,6 +268,8 @@ WAYS = [
     (rpcs,),
     *((replies, kind, name) for kind in ("pid", "entity") for name in ("plain", "concurrent", "in_batch")),
     (streams,),
+    (short_streams,),
+    *((answers_to_casts, kind, name) for kind in ("pid", "entity") for name in ("push", "push_concurrently")),
     (topics,),
 ]
 
@@ -526,3 +559,72 @@ async def test_a_short_call_passes_at_a_channel_that_others_have_crowded(world):
     other = Model.at(await scene.slow.run(Model.start), timeout=1)
     await scene.source.run(flood)
     assert await scene.source.run(other.log) == []
+
+
+KINDS = {"pid": "call", "entity": "call", "pool": "pool call", "rpc": "rpc"}
+
+
+@pytest.mark.parametrize(
+    ("bulk", "small"),
+    [(bulk, small) for bulk in ("pid", "entity", "pool") for small in KINDS if KINDS[bulk] != KINDS[small]],
+)
+@story
+async def test_a_backlog_holds_up_no_other_kind_of_request(world, bulk, small):
+    async def program():
+        model = Model.at(scene.address(bulk, scene.slow), timeout=LONG_S)
+        await model.log()
+        upload = asyncio.gather(*(model.take(number, value(number)) for number in range(100)))
+        await asyncio.sleep(0.5)
+        if small == "rpc":
+            await scene.source.node.rpc(scene.slow.name, "model", "take", [0, b""], timeout=1)
+        else:
+            await asyncio.wait_for(Model.at(scene.address(small, scene.slow)).log(), 1)
+        assert not upload.done()
+        assert all(await upload)
+
+    scene = await Scene().start(world)
+    world.link(scene.source, scene.slow).bandwidth = 20 * SIZE
+    await scene.source.run(program)
+
+
+@story
+async def test_a_call_begins_after_the_casts_of_its_own_process_have_left(world):
+    async def program():
+        model = Model.at(scene.pids[scene.slow], timeout=BLOCKED_S / 2)
+        for number in range(20):
+            cast_method(model.take, number, value(number))
+        assert await model.take(0, value(0))
+
+    scene = await Scene().start(world)
+    scene.slow.block(BLOCKED_S)
+    await scene.source.run(program)
+
+
+@pytest.mark.parametrize("kind", ["pid", "entity"])
+@story
+async def test_a_timeout_fires_after_the_callers_of_put_off_calls_have_left(world, kind):
+    timeouts = []
+
+    class Idling(Model):
+        @method
+        async def arm(self):
+            self.set_timeout(0.1)
+            return bytes(10 * SIZE)
+
+        async def handle_info(self, message):
+            timeouts.append(message)
+
+    async def program():
+        calls = [model.arm(), model.arm(), Idling.at(address, timeout=0.2).in_batch(0)]
+        *_, late = await asyncio.gather(*calls, return_exceptions=True)
+        assert isinstance(late, CallTimeout)
+
+    scene = await Scene().start(world)
+    await scene.source.run(scene.source.node.entities.register, "idling", Idling)
+    address = entity("idling", 1) if kind == "entity" else await scene.source.run(Idling.start)
+    model = Idling.at(address, timeout=LONG_S)
+    await scene.slow.run(model.log)
+    world.link(scene.source, scene.slow).bandwidth = 5 * SIZE
+    await scene.slow.run(program)
+    await asyncio.sleep(10)
+    assert timeouts == ["timeout"]

@@ -4,7 +4,7 @@ import asyncio
 import random
 
 from barrel_p2p import Atom, Pid
-from barrel_p2p.process.lines import Lines
+from barrel_p2p.process.lines import Lines, Sender
 from barrel_p2p.process.process import Gate
 
 NODE = Atom("a@h")
@@ -13,7 +13,7 @@ COUNT = 40
 
 async def order_of_leaving(chance):
     async def wait(number):
-        await line.wait(Pid(NODE, 1, 0, 0))
+        await line.wait(Sender(Pid(NODE, 1, 0, 0), "call"))
         order.append(number)
         if chance.random() < 0.3:
             gate.closed = True
