@@ -17,6 +17,7 @@ from barrel_p2p.process.isolation import CopyingWaiter
 from barrel_p2p.process.process import Process, alias_in
 from barrel_p2p.servers.results import CALLER_LEFT, NO_VALUES, Marker, Reply, Stop
 from barrel_p2p.support import fast
+from barrel_p2p.term.codec import is_term
 from barrel_p2p.term.refusals import copy_as
 from barrel_p2p.term.types import Atom, Pid, Reference
 
@@ -100,9 +101,11 @@ def _fixed_unusual(process: Process, from_: Any, result: Any) -> Any:
 def _snapshot(process: Process, reply: Any) -> Any:
     if reply is CALLER_LEFT or isinstance(reply, BaseExceptionGroup):  # ``copy_as`` can't allocate a group.
         return reply
-    if isinstance(reply, Refused):
-        return copy_as(type(reply), reply, process.runtime.snapshot)
-    return process.runtime.snapshot(reply)
+    if not isinstance(reply, Refused):
+        return process.runtime.snapshot(reply)
+    if not is_term(reply.reason):  # A local caller gets it uncopied, so nobody would rebuild its objects.
+        return reply
+    return copy_as(type(reply), reply, process.runtime.snapshot)
 
 
 def _copying_waiter(process: Process, alias: object) -> CopyingWaiter | None:

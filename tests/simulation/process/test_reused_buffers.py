@@ -2,6 +2,7 @@
 
 import asyncio
 from contextlib import asynccontextmanager
+from dataclasses import dataclass
 
 import pytest
 
@@ -40,6 +41,11 @@ WAYS = {way.__name__: way for way in (directly, in_task, gathered, in_group, nes
 
 class Frame(list):
     columns = shape = ()
+
+
+@dataclass
+class Page:
+    number: int
 
 
 class Blurred(Refused):
@@ -160,6 +166,25 @@ async def test_a_refusal_and_a_last_reply_are_fixed_too(world, role, raises):
     assert refused.value.reason == ["blurred", bytes([19])]
     assert refused.value.page == bytes([19])
     assert await caller.run(engine.end_with, "stop", raises) == bytes([19])
+
+
+@story
+async def test_a_local_entity_may_refuse_with_a_reason_that_cannot_be_sent(world):
+    class Unsure(GenServer):
+        async def init(self, key):
+            pass
+
+        @method(concurrent=True)
+        async def refuse(self):
+            refusal = Blurred(Page(7))
+            refusal.reason = float("nan")
+            raise refusal
+
+    (host,) = await world.cluster(1)
+    await host.run(host.node.entities.register, "unsure", Unsure)
+    with pytest.raises(Refused) as refused:
+        await host.run(Unsure.at(entity("unsure", 1), timeout=60).refuse)
+    assert refused.value.page == Page(7)
 
 
 @pytest.mark.parametrize("options", [{}, {"concurrent": True}, {"cancellable": True}])
