@@ -46,7 +46,7 @@ class Key:
             if not fits(term, MAX_KEY):
                 raise ValueError(f"the key of an entity takes at most {MAX_KEY} bytes")
             size_within(term, AROUND_KEY)
-            warn_of_changed_key(key_bytes(self.id))
+            warn_of_changed_key(self.id, key_bytes)
 
     @property
     def part(self) -> int:

@@ -5,14 +5,16 @@ from __future__ import annotations
 import inspect
 import logging
 import sys
-from collections.abc import Container
+from collections.abc import Callable, Container
 from functools import cached_property
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 from barrel_p2p.term import plain_classes
 from barrel_p2p.term.versions import is_first
 
 log = logging.getLogger("barrel_p2p.term")
+
+Key = TypeVar("Key")
 
 #: The attribute of ``cache_hash``. It travels as None, because each OS process hashes texts with a secret of its own.
 CACHED_HASH: Final = "_attrs_cached_hash"
@@ -29,8 +31,11 @@ def note_caches(kind: type, name: str) -> None:
         _with_caches[bytes([len(encoded) % 256]) + encoded] = kind  # An atom's length stands before its text.
 
 
-def warn_of_changed_key(data: bytes) -> None:
-    """Warn once for each class in an encoded key or id that 0.8.0 may have stored under other bytes."""
+def warn_of_changed_key(key: Key, encode: Callable[[Key], bytes]) -> None:
+    """Warn once for each class in a key or id that 0.8.0 may have stored under other bytes."""
+    if not _with_caches:
+        return
+    data = encode(key)
     for name in list(_with_caches):
         if name in data and (kind := _with_caches.pop(name, None)) is not None:
             text = (

@@ -46,7 +46,7 @@ def idempotency_key(*parts: Any) -> str:
     if run is None:
         raise NotInProcess("idempotency_key works only within a @method(atomic=True) or an entity's handle_reminder")
     key = KEY_PREFIX + digest((run.scope(), parts)).hex()
-    warn_of_changed_key(canonical(parts))
+    warn_of_changed_key(parts, canonical)
     run.keys.add(key)
     return key
 
