@@ -18,7 +18,7 @@ _CONVERSIONS: Final = {
     ("pandas", "DataFrame"): 'value.astype(object).where(value.notna(), None).to_dict("tight")',
     ("pandas", "Series"): "value.astype(object).where(value.notna(), None).tolist()",
     ("pandas", "Index"): "value.tolist()",
-    ("polars", "DataFrame"): "value.to_dict(as_series=False)",
+    ("polars", "DataFrame"): "value.fill_nan(None).to_dict(as_series=False)",
     ("polars", "Series"): "value.to_list()",
     ("pyarrow", "Table"): "value.to_pydict()",
     ("pyarrow", "RecordBatch"): "value.to_pydict()",
@@ -27,6 +27,7 @@ _CONVERSIONS: Final = {
     ("pyarrow", "Buffer"): "value.to_pybytes()",
     ("torch", "Tensor"): "value.detach().cpu().numpy()",
 }
+_RECIPES: Final = "see docs/internals/rare-cases.md"
 
 
 def for_value(value: Any) -> str | None:
@@ -42,7 +43,7 @@ def for_value(value: Any) -> str | None:
     for base in kind.__mro__:
         conversion = _CONVERSIONS.get((base.__module__.partition(".")[0], base.__name__))
         if conversion is not None:
-            return f"send {conversion}, or call barrel_p2p.sendable with dump and load on all nodes"
+            return f"send {conversion}, or call barrel_p2p.sendable with dump and load on all nodes ({_RECIPES})"
     if models.has_text_form(kind):
         return "send str(value)"
     if classes.is_ordinary(kind) and _may_be_edited(kind):
