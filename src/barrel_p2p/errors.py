@@ -95,7 +95,7 @@ class StaleEpoch(BarrelError):
 
 
 class DecodeError(BarrelError, ValueError):
-    """Bytes are no valid external term, or exceed a limit. The message names the fault and its offset."""
+    """Bytes aren't a valid external term, or exceed a limit. The message names the fault and its offset."""
 
 
 class ProtocolError(BarrelError):

@@ -156,7 +156,7 @@ class Options(MembershipOptions):
     dist_gc_sweep_period_ms: int = 60_000
     """Time between two searches for unused connections, as in the Erlang library."""
     dist_gc_min_age_ms: int = 300_000
-    """A connection to a Python node that is no neighbour is closed when it was unused for this long. The default is
+    """A connection to a Python node that isn't a neighbour is closed when it was unused for this long. The default is
     the Erlang library's."""
     lease_ms: int = 10_000
     """How long this node counts as alive after others last heard of it. Then they hide its services. The node renews

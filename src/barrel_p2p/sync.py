@@ -99,7 +99,7 @@ class Client:
 
         Raises:
             Exit: The client was closed meanwhile, or an exit signal has ended the process.
-            TypeError: The argument is no coroutine.
+            TypeError: The argument isn't a coroutine.
         """
         if isinstance(coroutine, AsyncIterable):
             raise TypeError("run can't read a stream: read it with `async for` in an async def, and run that")

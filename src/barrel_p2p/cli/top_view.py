@@ -92,7 +92,7 @@ def _title(snapshot: Snapshot, now: Cluster, clock: str, width: int) -> str:
 
 
 def _facts(snapshot: Snapshot) -> list[str]:
-    active = set(snapshot["active"])  # Broadcasts also go to clients and silent members, which are no neighbours.
+    active = set(snapshot["active"])  # Broadcasts also go to clients and silent members, which aren't neighbours.
     eager = active.intersection(snapshot["eager"])
     lazy = active.intersection(snapshot["lazy"])
     return [

@@ -1,4 +1,4 @@
-"""Back-pressure from a full mailbox to its senders on other nodes, without holding up the rest of their channel.
+"""Backpressure from a full mailbox to its senders on other nodes, without holding up the rest of their channel.
 
 These notices go to the name ``barrel_p2p_mailboxes``, in the urgent lane::
 

@@ -96,7 +96,7 @@ class ServiceContext(Clock, Protocol):
         fails. ``urgency`` lets the message pass earlier ones; the name must then begin with ``barrel_p2p_``.
 
         Raises:
-            EncodeError: The message is no term.
+            EncodeError: The message isn't a term.
         """
 
     def check_size(self, size: int) -> None:

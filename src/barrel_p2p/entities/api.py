@@ -191,7 +191,7 @@ class Entities:
 
         Raises:
             StateUnavailable: The store is out of reach, or no living node hosts the kind.
-            Refused: This node is not in the host's ``admin_nodes``, or ``through`` is no host.
+            Refused: This node is not in the host's ``admin_nodes``, or ``through`` isn't a host.
             NodeDown: The connection to the host was lost.
         """
         async with aclosing(self._admin.pages(_text_of(kind), through)) as pages:
@@ -269,7 +269,7 @@ class Entities:
         Entities keep running, so the states are not all of the same moment. The file appears only when it is complete.
 
         Args:
-            overwrite: Also replace a file that is no backup of this kind. By default it is renamed, with a warning.
+            overwrite: Also replace a file that isn't a backup of this kind. By default it is renamed, with a warning.
 
         Raises:
             ConfigError: The file can't be written. Other errors are those of ``keys``.

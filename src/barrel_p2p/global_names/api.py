@@ -63,10 +63,10 @@ class Global:
         Raises:
             CallTimeout: Not all nodes have agreed in time. The text names the nodes that this node waits
                 for. The name may still be registered later.
-            EncodeError: The name is no Erlang term.
+            EncodeError: The name isn't an Erlang term.
             NotSupported: With ``erlang_global``, an Erlang node runs an unknown version of ``global``.
-            TypeError: ``pid`` is no pid, ``resolve`` is a function and the process is on another node, or the function
-                can't take three arguments.
+            TypeError: ``pid`` isn't a pid, ``resolve`` is a function and the process is on another node, or the
+                function can't take three arguments.
             ValueError: The name takes more than 64 KiB, or ``resolve`` is unknown.
         """
         return await self._register(name, pid, resolve, timeout, replace=False)
@@ -175,7 +175,7 @@ class Global:
 
         Raises:
             CallTimeout: The lock is not set.
-            NotInProcess: The caller is no process of this node.
+            NotInProcess: The caller isn't a process of this node.
         """
         check_lock(lock)
         if retries is not None and not (isinstance(retries, int) and retries >= 0):

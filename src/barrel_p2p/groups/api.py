@@ -57,12 +57,12 @@ class Groups:
 
         Raises:
             NoProc: The process is dead.
-            ValueError: The process belongs to another node, the group is no term or too large, or the processes of
+            ValueError: The process belongs to another node, the group is too large or not a term, or the processes of
                 this node are in too many groups.
         """
         pid = self._local_pid(pid)
         if not self._runtime.runs(pid):
-            raise NoProc(NOPROC, f"{pid!r} can't join {group!r:.200}: it is no live process")
+            raise NoProc(NOPROC, f"{pid!r} can't join {group!r:.200}: it is not a live process")
         if not fits(group, MAX_NAME):
             raise ValueError(f"a group is a term of at most {MAX_NAME} bytes, not {group!r:.200}")
         group = self._context.codec.decode(self._context.codec.encode(group))  # a copy, since a list may change later
@@ -86,7 +86,7 @@ class Groups:
         if not isinstance(pid, Pid):
             raise TypeError(f"a member is a pid, not {pid!r:.200}")
         if pid.node != self._runtime.name:
-            raise ValueError(f"{pid!r} is no process of {self._runtime.name}: only {pid.node} can let it join or leave")
+            raise ValueError(f"{pid!r} is not a process of {self._runtime.name}: only {pid.node} can add or remove it")
         return pid
 
     # --- looking up ---------------------------------------------------------------------------------------------------

@@ -83,7 +83,7 @@ class Memberships(PythonTable):
         """Apply a ``Join``, a ``Leave``, or an operation of any table.
 
         Raises:
-            ValueError: The group is no term or too large, or the node or the process has too many memberships.
+            ValueError: The group is too large or not a term, or the node or the process has too many memberships.
         """
         match operation:
             case Join(name):

@@ -30,7 +30,7 @@ Row = tuple[Atom, int, int, int]
 
 
 class Malformed(ValueError):
-    """A peer sent a term that is no message of this protocol."""
+    """A peer sent a term that isn't a message of this protocol."""
 
 
 class HeartbeatTable:

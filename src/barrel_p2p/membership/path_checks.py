@@ -33,7 +33,7 @@ PONG: Final = Atom("pong")
 PATIENCE_S: Final = 0.5  # How long a service waits before its path is checked. Most answers come much sooner.
 PROBE_S: Final = 1.5  # The timeout of a ping: five round trips around the world.
 PONG_S: Final = 10.0  # The default lease. A path that takes longer is of no use for heartbeats either.
-TICK_BYTES: Final = 16  # So few bytes are no message. Over TCP, a thread sends ticks for a node that hangs.
+TICK_BYTES: Final = 16  # So few bytes aren't a message. Over TCP, a thread sends ticks for a node that hangs.
 
 
 class _Reading(Struct, frozen=True):

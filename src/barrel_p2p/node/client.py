@@ -47,7 +47,7 @@ NEW_S: Final = 60  # a client locks its directory much sooner
 
 @private_frames
 def client(**options: Unpack[NodeOptions]) -> Node:
-    """Return a node for a short time, or for one of many equal workers. It has a name of its own.
+    """Return a node for a short time, or for one of many identical workers. It has a name of its own.
 
     ::
 

@@ -1,4 +1,4 @@
-"""The members and services that the cluster has lost, for observers. A stop on purpose is no loss."""
+"""The members and services that the cluster has lost, for observers. A stop on purpose isn't a loss."""
 
 from __future__ import annotations
 

@@ -41,7 +41,7 @@ def self_pid() -> Pid:
 
 
 def send(to: Any, message: Any, node: Any = None) -> None:
-    """Send a message to a process. ``send`` never blocks, and a dead receiver is no error.
+    """Send a message to a process. ``send`` never blocks, and a dead receiver isn't an error.
 
     >>> send(pid, ("work", 1))
     >>> send("logger", "text")                        # a name of this node
@@ -56,7 +56,7 @@ def send(to: Any, message: Any, node: Any = None) -> None:
 
     Raises:
         NoProc: ``to`` is a name without a node, and no process has it (``badarg`` in Erlang).
-        EncodeError: the receiver is on another node, and the message is no Erlang term. Nothing was sent.
+        EncodeError: the receiver is on another node, and the message isn't an Erlang term. Nothing was sent.
         MessageTooLarge: the message exceeds ``max_message`` of either node. The other node's limit is unknown until
             it is connected. A message above both that limit and 4 MiB is then dropped, and an error is logged.
         NotInProcess: called outside of any process and without a ``Node``.
@@ -85,14 +85,14 @@ async def receive(match: Callable[[Any], Any] | None = None, timeout: float | No
         TimeoutError: no such message came in time.
         ReceiveConflict: another task of this process is waiting in ``receive``.
         NotInProcess: called outside of any process.
-        TypeError: ``match`` is no function. Often it was meant as ``timeout=``.
+        TypeError: ``match`` isn't a function. Often it was meant as ``timeout=``.
     """
     # Twin in Rust: `begin_wait` in rust/src/py/fast/processes.rs. Change both.
     process = _current() or current_process()
     mailbox = process.mailbox
     reductions = process.reductions
     if mailbox:
-        now = process.runtime.now  # CPython wouldn't specialize ``runtime.now()``, because it is no method.
+        now = process.runtime.now  # CPython wouldn't specialize ``runtime.now()``, because it isn't a method.
         if now() >= process.slice_end:
             process.end_slice()
             reductions = process.reductions

@@ -115,7 +115,7 @@ async def _ask(device: Any, request: Any, answer: asyncio.Future[Any]) -> None:
             answer.set_exception(_gone(device, message[-1]))
         else:
             answer.set_result(message[2])
-    except Exception as error:  # such as a request that is no Erlang term
+    except Exception as error:  # such as a request that isn't an Erlang term
         set_exception(answer, error)
 
 

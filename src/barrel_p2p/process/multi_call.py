@@ -40,8 +40,8 @@ async def multi_call(
         would wait for ever. The reply of a server that refuses the request is a ``Refused``.
 
     Raises:
-        EncodeError: the request is no Erlang term. Some of the nodes may have got it.
-        TypeError: ``nodes`` is a single name, or ``name`` is no ``str``.
+        EncodeError: the request isn't an Erlang term. Some of the nodes may have got it.
+        TypeError: ``nodes`` is a single name, or ``name`` isn't a ``str``.
     """
     runtime = runtime_of(node)
     asked: list[tuple[Atom, Request | None]] = []
@@ -68,11 +68,11 @@ def abcast(nodes: Iterable[str], name: str, request: Any, *, node: Any = None) -
 
     >>> abcast(node.members(), "counter", "reset")
 
-    Missing nodes and servers are no error. The arguments are those of ``multi_call``.
+    Missing nodes and servers aren't errors. The arguments are those of ``multi_call``.
 
     Raises:
-        EncodeError: the request is no Erlang term. Some of the nodes may have got it.
-        TypeError: ``nodes`` is a single name, or ``name`` is no ``str``.
+        EncodeError: the request isn't an Erlang term. Some of the nodes may have got it.
+        TypeError: ``nodes`` is a single name, or ``name`` isn't a ``str``.
     """
     for each in _names(runtime_anywhere(node), nodes, name):
         with suppress(ChannelOverflow):  # that node is lost, which is logged, but the others get the request

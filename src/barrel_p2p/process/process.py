@@ -49,7 +49,7 @@ NO_MAILBOX: Final = cast("deque[Any]", ())
 
 @dataclass(slots=True, eq=False, repr=False)
 class Process(StepRunner):
-    """The state of one process. It is no ``Struct``, because it needs its base class and real slots."""
+    """The state of one process. It isn't a ``Struct``, because it needs its base class and real slots."""
 
     runtime: Final[Runtime]
     pid: Final[Pid]

@@ -90,8 +90,8 @@ def send_request(to: Any, request: Any, *, node: Any = None) -> Request:
         The request. If the server doesn't exist, ``await request`` raises the error.
 
     Raises:
-        EncodeError: the server is on another node, and the request is no Erlang term. Nothing was sent.
-        TypeError: ``to`` is no address, or a ``via`` name whose registry answers only to ``await``.
+        EncodeError: the server is on another node, and the request isn't an Erlang term. Nothing was sent.
+        TypeError: ``to`` isn't an address, or a ``via`` name whose registry answers only to ``await``.
     """
     runtime = runtime_of(node)
     if runtime.tracing.spans is None:

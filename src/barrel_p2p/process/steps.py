@@ -303,7 +303,7 @@ def classify(
 
 
 def is_unwinding(error: BaseException, process: Process, cancels: int = 0) -> bool:
-    """Whether an exception ends a process in order, and so is no crash.
+    """Whether an exception ends a process in order, and so isn't a crash.
 
     A ``CancelledError`` does so only if the process itself was cancelled. It also comes from awaiting another task that
     was cancelled. ``cancels`` is ``cancels_of(process)`` from before the code ran.

@@ -130,7 +130,7 @@ def reply_safely(from_: Any, value: Any) -> None:
 
 
 def sendable(value: Any, depth: int = 0) -> Any:
-    """``value`` with text in place of each part that is no Erlang term."""
+    """``value`` with text in place of each part that isn't an Erlang term."""
     try:
         encode(value)
     except EncodeError:

@@ -9,7 +9,7 @@ from typing import Any, Final, Protocol
 
 from barrel_p2p.process.names import ServerName
 
-#: The message with which a stream is cancelled when its reader has left. That is no error of the server.
+#: The message with which a stream is cancelled when its reader has left. That isn't an error of the server.
 READER_LEFT: Final = "the reader has left"
 
 Within = Callable[[], AbstractContextManager[object]]

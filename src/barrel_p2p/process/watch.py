@@ -45,7 +45,7 @@ class Watch(Generic[Item]):
     node's event loop, and needs no closing. A cancelled ``anext`` loses nothing. The loop ends when the node stops.
     """
 
-    # It is no async generator, because a timeout around ``anext`` would end a generator.
+    # It isn't an async generator, because a timeout around ``anext`` would end a generator.
     __slots__ = ("__weakref__", "_feed", "_release", "_runtime", "_taken")
 
     def __init__(self, runtime: Runtime, feed: Feed[Item], release: Callable[[], None]) -> None:

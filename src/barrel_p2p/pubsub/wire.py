@@ -51,7 +51,7 @@ MAX_ITEMS: Final = 2 * MAX_NODES  # of a list. Each node may appear with two run
 
 
 class Malformed(ValueError):
-    """A peer sent a term that is no message of this protocol."""
+    """A peer sent a term that isn't a message of this protocol."""
 
 
 def of_interests(interests: Sequence[Interest], *, changes: bool = False) -> tuple[Any, ...]:

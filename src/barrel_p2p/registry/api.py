@@ -89,13 +89,13 @@ class Registry:
         Raises:
             NameTaken: A live process of this node already offers a service of that name. An exiting one is replaced.
             NoProc: There is no such process on this node, or the node has stopped.
-            ValueError: ``meta`` is no mapping, or it or the name is too large.
+            ValueError: ``meta`` isn't a mapping, or it or the name is too large.
             EncodeError: The name or ``meta`` has no form as a term.
         """
         if pid is None:
             pid = current_process().pid
         if isinstance(pid, Pid) and pid.node == self._runtime.name and not self._runtime.runs(pid):
-            raise NoProc(NOPROC, f"{pid!r} can't offer {name!r}: it is no live process")
+            raise NoProc(NOPROC, f"{pid!r} can't offer {name!r}: it is not a live process")
         if self._runtime.has_stopped:
             raise NoProc(NOPROC, f"{pid!r} can't offer {name!r}: {self._runtime.name} has stopped")
         self._service.register(name, pid, {} if meta is None else meta)

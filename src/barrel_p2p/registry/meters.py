@@ -115,7 +115,7 @@ class Meters:
             self.call_failed(name, budget, timeout)
 
     def _count_cancelled(self, name: Any, budget: Budget) -> None:
-        """This is no incident, because the program may have a reason of its own."""
+        """This isn't an incident, because the program may have a reason of its own."""
         self._telemetry.count(SERVICE_FAILURES, self.track(name, budget), "cancelled")
 
     def _pool_instances(self) -> Iterator[tuple[Values, float]]:

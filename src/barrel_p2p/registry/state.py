@@ -167,7 +167,7 @@ class RegistryState:
 
         Raises:
             NameTaken: This node offers a service of that name.
-            ValueError: The name is no term, ``meta`` is no mapping, or something is too large.
+            ValueError: The name isn't a term, ``meta`` isn't a mapping, or something is too large.
         """
         match operation:
             case Register():

@@ -35,7 +35,7 @@ class _Delta(Struct, eq=False):
 
     Attributes:
         pairs: The entries as terms, by the ``term_key`` of their keys.
-        notes: The parts that are no entries, such as the reason why services have ended. They apply to all tombstones.
+        notes: The parts that aren't entries, such as the reason why services have ended. They apply to all tombstones.
             None: there is no tombstone, or the map has no notes.
     """
 

@@ -188,7 +188,7 @@ class MapState:
         """Apply a ``Put``, ``Remove``, ``Prune``, ``Commit`` or ``Announce``.
 
         Raises:
-            ValueError: The key or the value is no term or too large, the value is not valid, or the map is full.
+            ValueError: The key or the value is too large or not a term, the value is not valid, or the map is full.
         """
         match operation:
             case Commit(entry):

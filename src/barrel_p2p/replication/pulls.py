@@ -44,7 +44,7 @@ class _Pull(Struct):
 
 
 class Pulls:
-    """The pulls of one replica. ``emit`` takes its actions. A replica that is no map has no ``state``, and never pulls.
+    """The pulls of one replica. ``emit`` takes its actions. Only a map has a ``state``, and only a map pulls.
 
     Attributes:
         is_complete: A peer with a complete copy has answered a pull, or the replica has caught up.

@@ -62,7 +62,7 @@ class PeerUp(Struct, frozen=True):
 
 
 class PeerDown(Struct, frozen=True):
-    """``peer`` is no neighbour any more, or messages wait for it and there is no channel."""
+    """``peer`` is no longer a neighbour, or messages wait for it and there is no channel."""
 
     peer: Atom
 

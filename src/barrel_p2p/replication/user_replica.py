@@ -109,7 +109,7 @@ class Replica(Generic[StateT]):
 
         Raises:
             Exception: What ``state.write`` raises. Nothing was sent then.
-            EncodeError: A delta is no term, or too large. The write is applied here, but not sent.
+            EncodeError: A delta is too large or not a term. The write is applied here, but not sent.
             RuntimeError: The state itself called this method.
             ConfigError: The replica is closed.
         """

@@ -209,7 +209,7 @@ class GenServer:
             state: a term of up to 1 MiB. The next process of the entity gets it in ``init``. ``None`` deletes it.
 
         Raises:
-            EncodeError: the state is no Erlang term.
+            EncodeError: the state isn't an Erlang term.
             ValueError: the state is too large.
             StateUnavailable: the store is out of reach. The state may or may not be stored.
             StaleEpoch: this process has ended, or another one has taken over the key. This process is ended.

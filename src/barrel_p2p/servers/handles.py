@@ -47,13 +47,13 @@ def cast_method(
 
     >>> cast_method(Counter.at("counter").add, 3)
 
-    The result is dropped, and the server logs a refusal or a crash. A missing server is no error.
+    The result is dropped, and the server logs a refusal or a crash. A missing server isn't an error.
 
     Args:
         method: a method of a handle from ``at`` or ``ref``. The other arguments are its own.
 
     Raises:
-        TypeError: it is no method of a handle, it streams its reply, or the handle has a ``request_id``.
+        TypeError: it isn't a method of a handle, it streams its reply, or the handle has a ``request_id``.
         EncodeError: the server is on another node, and an argument can't be sent. Nothing was sent.
     """
     if not isinstance(method, MethodType) or not isinstance(method.__self__, Handle):

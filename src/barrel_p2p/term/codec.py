@@ -65,6 +65,6 @@ def decode(data: bytes | bytearray | memoryview) -> Any:
             (see ``Codec``), and no code is ever loaded.
 
     Raises:
-        DecodeError: the bytes are no term, or exceed a limit. The message names the fault and its offset.
+        DecodeError: the bytes aren't a term, or exceed a limit. The message names the fault and its offset.
     """
     return _codec.decode(data)

@@ -155,7 +155,7 @@ def chars(data: Any, *, latin1: bool = False, limit: int = MAX_TEXT, work: Work 
     """The text of Erlang's chardata, which is a binary, or a nested list of characters and binaries.
 
     Raises:
-        ValueError: ``data`` is no chardata.
+        ValueError: ``data`` isn't chardata.
     """
     text = _Text(limit, work)
     todo = [data]

@@ -7,7 +7,7 @@ through an Erlang node comes back as bytes. ``term.maps.exact_key`` distinguishe
 Structs that are one value in Python are one key, too, such as a time with three digits and with six. Such a key is on
 disk and in the tables of other nodes in the one form that ``term.values`` has for keys.
 
-A key holds text and bytes only. Python hashes them with a secret. Its hashes of numbers are no secret, so a peer could
+A key holds text and bytes only. Python hashes them with a secret. Its hashes of numbers aren't secret, so a peer could
 choose integers that take quadratic time in a dict.
 """
 
@@ -42,7 +42,7 @@ def term_key(term: Any) -> Hashable:
     An atom and a binary are their own keys. The key of another term is a tuple with its encoding.
 
     Raises:
-        ValueError: the value is no Erlang term, or nests too deep.
+        ValueError: the value isn't an Erlang term, or nests too deep.
     """
     kind = term.__class__
     if kind is Atom or kind is bytes:
@@ -76,7 +76,7 @@ def canonical(term: Any) -> bytes:
     """The bytes of a term. They are equal for two values exactly if Erlang sees the same term.
 
     Raises:
-        ValueError: the value is no Erlang term, or nests too deep.
+        ValueError: the value isn't an Erlang term, or nests too deep.
     """
     try:
         return _codec.canonical(term)

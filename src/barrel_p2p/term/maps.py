@@ -4,7 +4,7 @@ Erlang compares keys exactly. ``1``, ``1.0`` and ``true`` are three keys, and an
 maps may be keys, too. A ``dict`` would merge the first three, and can't hash a list. A map that doesn't fit into a
 ``dict`` is decoded as a ``TermMap``.
 
-So is a map whose keys were chosen to make a ``dict`` slow. Python's hashes of numbers are no secret, and numbers whose
+So is a map whose keys were chosen to make a ``dict`` slow. Python's hashes of numbers aren't secret, and numbers whose
 hashes collide take quadratic time. A ``TermMap`` hashes the encoding of each key, which needs a secret.
 """
 

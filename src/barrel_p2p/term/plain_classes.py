@@ -83,7 +83,7 @@ def objection(kind: type) -> str | None:
 
 
 def tolerated_code(kind: Any) -> str | None:
-    """Code of a dataclass that is no objection, because released programs send such classes without a name."""
+    """Code of a dataclass that isn't an objection, because released programs send such classes without a name."""
     if not dataclasses.is_dataclass(kind):
         return None
     if hasattr(kind, "__pydantic_fields__"):

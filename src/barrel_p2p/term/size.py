@@ -28,7 +28,7 @@ def size_within(term: Any, around: int) -> int:
     """The bytes of a term that travels inside ``around`` levels of a message.
 
     Raises:
-        EncodeError: The value is no term that every node knows, or the message would be nested too deeply.
+        EncodeError: The value isn't a term that every node knows, or the message would be nested too deeply.
     """
     return len(codec_within(around).encode(term))
 

@@ -67,7 +67,7 @@ class Reading(Struct):
             return False
         if self.renamed is Renamed.DICT or match.lacks_required or self.names is None:
             return True
-        # A field that was dropped earlier is no old name of one that is added now.
+        # A field that was dropped earlier isn't the old name of one that is added now.
         return self.kept is not None and any((name, each) not in self.kept for each in match.unknown)
 
     def left_in(self, term: Any) -> list[int]:
@@ -116,7 +116,7 @@ def decode(codec: Codec, /, data: Data) -> Any:
     """Decode the result of ``encode_stored`` or ``encode``. New fields take their defaults, and unknown ones are kept.
 
     Raises:
-        DecodeError: the bytes are no term, or an object can't be rebuilt. The message says what to do.
+        DecodeError: the bytes aren't a term, or an object can't be rebuilt. The message says what to do.
     """
     return read(codec, data, Renamed.OBJECT)
 

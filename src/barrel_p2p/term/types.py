@@ -184,7 +184,7 @@ class Reference:
 
 
 class BitString(_Value):
-    """A bit string whose length is no multiple of 8.
+    """A bit string whose length isn't a multiple of 8.
 
     >>> bits = BitString(b"\\xe0", 3)                      # <<7:3>> in Erlang
 
@@ -208,7 +208,7 @@ class BitString(_Value):
 
 
 class ImproperList:
-    """An Erlang list whose tail is no list.
+    """An Erlang list whose tail isn't a list.
 
     >>> tag = ImproperList((Atom("alias"),), ref)         # [alias|Ref] in Erlang
     """

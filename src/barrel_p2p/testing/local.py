@@ -200,7 +200,7 @@ class LocalCluster:
         Leases, timeouts of calls, ``asyncio.sleep`` and ``time.time`` keep the real time.
 
         Raises:
-            ValueError: ``seconds`` is no number from 0 on.
+            ValueError: ``seconds`` isn't a number from 0 on.
         """
         if not isinstance(seconds, (int, float)) or not 0 <= seconds < inf:
             raise ValueError(f"the clock only goes forward, by a number of seconds, not by {seconds!r:.100}")

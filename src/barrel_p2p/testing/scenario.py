@@ -184,7 +184,7 @@ def load(source: str | Path) -> Scenario:
     """Read a scenario from a TOML file, or a standard one by its name.
 
     Raises:
-        ConfigError: There is no such file, or it is no valid scenario.
+        ConfigError: There is no such file, or it isn't a valid scenario.
     """
     path = Path(source)
     if path.suffix.lower() == ".toml":

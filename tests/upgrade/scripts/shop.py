@@ -207,7 +207,7 @@ class Shop:
         await self._wait_for_peers()
 
     async def _wait_for_peers(self):
-        """Back-pressure. On a busy machine, heartbeats would queue behind this work until a lease ends."""
+        """Backpressure. On a busy machine, heartbeats would queue behind this work until a lease ends."""
         await asyncio.gather(*(self.node.ping(peer, PATIENCE) for peer in self.node.nodes()))
 
     async def deal(self, number, peer):

@@ -70,7 +70,7 @@ class Locks(NodeService):
         self._turn_ended = asyncio.Event()
 
     async def drain(self) -> None:
-        """Cancel the blocks of tasks that are no processes, and let them unwind while their votes can be returned.
+        """Cancel the blocks of tasks that aren't processes, and let them unwind while their votes can be returned.
 
         A lock is never released before its block has ended. So the lock of a slower block ends with its lease.
         """

@@ -92,7 +92,7 @@ class Writer:
             sync_directory(path.parent)
 
     def _is_foreign(self, path: Path) -> bool:
-        """Whether a path has content that is no backup of this kind."""
+        """Whether a path has content that isn't a backup of this kind."""
         try:
             with path.open("rb") as file:
                 head = _unpacked(file).read(len(MAGIC) + _HEAD.size + len(self._kind))

@@ -106,7 +106,7 @@ class AtomicMethods:
         if method is None or not method.atomic:
             return Refused(wire.NOT_ATOMIC)
         if header is None and call.atomic is not None:
-            return Refused("this is no atomic call")
+            return Refused("this is not an atomic call")
         request = _Request(call, method, header)
         if header is not None:
             _, request.given = call.atomic

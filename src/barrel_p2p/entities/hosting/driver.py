@@ -400,7 +400,7 @@ async def leave(context: ServiceContext, hosts: Mapping[str, HostDriver]) -> Non
 
 
 async def _wait_until_left(context: ServiceContext, hosts: list[HostDriver]) -> None:
-    """Wait while processes end, or work within their ``drain_timeout``. To wait for the store is no work."""
+    """Wait while processes end, or work within their ``drain_timeout``. Waiting for the store isn't work."""
     began = since = context.now()
     before = None
     while waiting := [host.left for host in hosts if not host.left.done()]:

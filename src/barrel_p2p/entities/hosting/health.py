@@ -238,7 +238,7 @@ class Health:
             self._problems.note("overloaded", key, method, f"rejects calls; mailbox: {waiting}")
 
     def message_lost(self, key: Key, message: Any) -> None:
-        """A full mailbox has turned away a message that is no call."""
+        """A full mailbox has turned away a message that isn't a call."""
         self._telemetry.count(instruments.CALLS, self.kind, CAST, "shed")
         text = "doesn't keep up, and a message is lost, because its mailbox is full. Its sender can't be suspended, so "
         line = Line(logging.ERROR, text + "use call: %s", (request_text(message),))

@@ -573,7 +573,7 @@ class Host(TableMachine[events.Event, events.Action]):
         self._check_left()
 
     def _term_freed(self, term: Any, old_host: Atom | None = None) -> None:
-        with suppress(ValueError, TypeError, RecursionError):  # The other host has named something that is no key.
+        with suppress(ValueError, TypeError, RecursionError):  # The other host has named something that isn't a key.
             self._freed(Key(term), old_host)
 
     def _freed(self, key: Key, old_host: Atom | None) -> None:

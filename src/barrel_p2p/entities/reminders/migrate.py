@@ -216,7 +216,7 @@ class TableReminders:
         entry = self._copy.find(index)
         match None if entry is None else entry.key:
             case (_, term, str() as name):
-                with suppress(ValueError):  # Another node has written something that is no key.
+                with suppress(ValueError):  # Another node has written something that isn't a key.
                     self._alarms[index] = Key(term), name
                 self._work.set()
             case _:

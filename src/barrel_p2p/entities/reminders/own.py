@@ -109,7 +109,7 @@ class OwnReminders:
         """Answer the call that says that a reminder is due."""
         name = request[1]
         if not isinstance(name, str) or not all(type(number) is int for number in request[2:]):
-            return Refused("this is no reminder")
+            return Refused("this is not a reminder")
         try:
             if len(request) == 4:
                 await self._table.move_due(entity.key, request, entity.write)

@@ -398,7 +398,7 @@ class Router(Driver, Resolver):
         self._watches.cancel()
         self._limiter.stop()
         self._gate.open()
-        for found in self._lookups:  # A task that is no process outlives its node.
+        for found in self._lookups:  # A task that isn't a process outlives its node.
             set_exception(found, self._stopped_error())
         for waiting in islice(self._waiting, MAX_LOGGED):
             waiting.log_loss("this node stops and the entity doesn't run")

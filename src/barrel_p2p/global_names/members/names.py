@@ -260,7 +260,7 @@ class MemberNames(PeerListener):
         turn.callback(self._claims.discard, key)
 
     async def _forward(self, holder: Holder, replace: bool) -> bool | None:
-        """Let the node of the process register it. None: that is no other member with this protocol."""
+        """Let the node of the process register it. None: that isn't another member with this protocol."""
         node = holder.pid.node
         pause = 0.0
         while node != self._context.name and self._nodes[node].has_lease(holder.pid.creation):

@@ -33,7 +33,7 @@ class Holder(NamedTuple):
 
 
 def digest(name: Any) -> bytes:
-    """The key of a name. Raises ValueError if the name is no term."""
+    """The key of a name. Raises ValueError if the name isn't a term."""
     return blake2b(key_bytes(term_key(name)), digest_size=16).digest()
 
 

@@ -57,7 +57,7 @@ class DialFailed(Struct, frozen=True):
 
 
 class MemberUp(Struct, frozen=True):
-    """``peer`` is in our cluster. It is no client."""
+    """``peer`` is in our cluster. It isn't a client."""
 
     peer: str
 

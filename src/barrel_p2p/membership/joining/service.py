@@ -143,7 +143,7 @@ class JoiningService(Driver, PeerListener, NodeService):
             return False
         before = channel.user_messages
         has_answered = await self._kernel.ping(seed, PROBE_S)
-        # The answer is no use by the program. Else a seed would keep a channel for each join.
+        # The answer doesn't count as use. Else a seed would keep a channel for each join.
         if channel.user_messages > before:
             channel.note_system_traffic()
         return has_answered

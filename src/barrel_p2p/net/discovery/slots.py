@@ -1,4 +1,4 @@
-"""Slots give the equal workers of a web server lasting names, data directories and ports.
+"""Slots give the identical workers of a web server lasting names, data directories and ports.
 
 A worker holds its slot by a lock on a file, which ends with its OS process. The file has the state of the
 worker. These rules keep the saved states within reach of the workers:

@@ -181,7 +181,7 @@ class PeerUp(Struct, frozen=True):
 
 
 class PeerDown(Struct, frozen=True):
-    """``peer`` is no neighbour any more, not even a leaf."""
+    """``peer`` is no longer a neighbour, not even a leaf."""
 
     peer: str
     reason: DownReason

@@ -36,7 +36,7 @@ def fault_of(url: object) -> str | None:
 def _as_psql(url: str) -> str | None:
     """Rewrite a URL so that asyncpg reads it as psql does. None: both read it alike.
 
-    For psql, a parameter overrides the rest of the URL, a plus sign is no space, and a lone slash names no database.
+    For psql, a parameter overrides the rest of the URL, a plus sign isn't a space, and a lone slash names no database.
     """
     parts = urlsplit(url)
     login, _, servers = parts.netloc.rpartition("@")

@@ -44,7 +44,7 @@ AND EXISTS (
 
 HAS_INDEX: Final = f"SELECT ($1::bigint[])[1], {_EXISTS} AS has_index"
 
-# A missing right or a lock of another program is no outage of the store.
+# A missing right or a lock of another program isn't an outage of the store.
 MAKE_INDEX: Final = f"""DO $make$ BEGIN
 PERFORM set_config('lock_timeout', '250ms', true);
 IF pg_relation_size('barrel_entities') <= {LARGEST_TABLE} AND NOT ({_EXISTS}) THEN

@@ -33,7 +33,7 @@ def set_pipe_encoding() -> None:
 @contextlib.contextmanager
 def escape_sequences() -> Iterator[None]:
     with contextlib.ExitStack() as stack:
-        with contextlib.suppress(pywintypes.error):  # NUL counts as a terminal, but is no console
+        with contextlib.suppress(pywintypes.error):  # NUL counts as a terminal, but isn't a console
             console = win32console.GetStdHandle(win32console.STD_OUTPUT_HANDLE)
             before = console.GetConsoleMode()
             console.SetConsoleMode(before | _ENABLE_VIRTUAL_TERMINAL_PROCESSING)
