@@ -49,11 +49,14 @@ class Lines(dict[Atom, "Line"]):
         """Whether a call of this sender must wait."""
         return node in self and self[node].holds(sender, request)
 
+    def has_suspended(self, node: Atom, process: Process) -> bool:
+        return node in self and self[node].gate in (process.gates or ())
+
     def is_crowded_by_others(self, node: Atom, process: Process) -> bool:
         line = self.get(node)
         if line is None or not line.is_crowded:
             return False
-        return not line.has_suspended(process) and Sender(process.pid, "call") not in line.callers
+        return not self.has_suspended(node, process) and Sender(process.pid, "call") not in line.callers
 
     async def wait(self, node: Atom, sender: Sender, request: object) -> None:
         """Return when a call may be sent. Raise ``Unreachable``."""
@@ -66,12 +69,12 @@ class Lines(dict[Atom, "Line"]):
 
     def excuse(self, node: Atom, process: Process | None) -> Gate | None:
         """Let a process go on that the channel to a node has just suspended. Return the gate, if it has."""
-        line = self.get(node)
-        if line is None or process is None or not line.has_suspended(process):
+        if process is None or not self.has_suspended(node, process):
             return None
-        line.gate.forget(process)
-        process.released(line.gate)
-        return line.gate
+        gate = self[node].gate
+        gate.forget(process)
+        process.released(gate)
+        return gate
 
     def excuse_calls(self, node: Atom, caller: Process | None) -> None:
         """A request may have suspended its process. Its further calls wait in the line instead.
@@ -79,9 +82,9 @@ class Lines(dict[Atom, "Line"]):
         A spawned process itself still waits for the request of one of its tasks. Else it would run ahead of the calls
         that it starts next, change their arguments, and overtake them with its casts.
         """
-        line = self.get(node)
-        if line is None or caller is None or not line.has_suspended(caller):
+        if caller is None or not self.has_suspended(node, caller):
             return
+        line = self[node]
         line.callers.add(Sender(caller.pid, "call"))
         if caller.coro is None or caller.task is asyncio.current_task():
             self.excuse(node, caller)
@@ -135,9 +138,6 @@ class Line:
         self._queued = queued
         self._room = max(0, hard_limit + excess - queued)
         self.is_crowded = queued > hard_limit // 2  # By default, the largest message fits into the other half.
-
-    def has_suspended(self, process: Process) -> bool:
-        return self.gate in (process.gates or ())
 
     def holds(self, sender: Sender, request: object) -> bool:
         if sender in self._queues or sender in self.callers:

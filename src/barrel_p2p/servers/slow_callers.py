@@ -24,13 +24,20 @@ class SlowCallers:
         lanes: The calls that were put off, oldest first, each with its number.
     """
 
-    __slots__ = ("_limited", "_numbers", "gates", "lanes")
+    __slots__ = ("_due", "_limited", "_numbers", "gates", "lanes")
 
     def __init__(self, limited: Collection[str]) -> None:
         self._limited: Final = limited
         self._numbers: Final = itertools.count()
+        #: These nodes get one turn even at a closed gate, because a stream may close it again before the server looks.
+        self._due: Final[set[Atom]] = set()
         self.gates: Final[dict[Atom, Gate]] = {}
         self.lanes: Final[dict[_Lane, OrderedDict[Hashable, tuple[int, Call]]]] = {}
+
+    def gate_opened(self, node: Atom) -> None:
+        del self.gates[node]
+        if self.has_calls_of(node):
+            self._due.add(node)
 
     def holds(self, call: Call) -> bool:
         lane = self._lane_of(call)
@@ -51,8 +58,9 @@ class SlowCallers:
 
     def discard(self, call: Call) -> None:
         lane = self._lane_of(call)
-        if lane in self.lanes:
-            self.lanes[lane].pop(call.key, None)
+        if call.key in self.lanes.get(lane, ()):
+            self._due.discard(lane[0])
+            del self.lanes[lane][call.key]
             if not self.lanes[lane]:
                 del self.lanes[lane]
 
@@ -61,7 +69,7 @@ class SlowCallers:
         heads = [
             next(iter(calls.values()))
             for (node, method), calls in self.lanes.items()
-            if node not in self.gates and has_room(method)
+            if (node in self._due or node not in self.gates) and has_room(method)
         ]
         return min(heads)[1] if heads else None
 

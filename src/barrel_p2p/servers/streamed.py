@@ -25,7 +25,7 @@ from barrel_p2p.errors import CallError, CallTimeout, EncodeError, MessageTooLar
 from barrel_p2p.process.api import monitor, receive
 from barrel_p2p.process.call import GEN_CALL, address_text, gen_call, isolated, timed_out
 from barrel_p2p.process.current import caller_in, current_process, running_task, runtime_of
-from barrel_p2p.process.lines import Sender
+from barrel_p2p.process.lines import Line, Sender
 from barrel_p2p.process.names import ServerName
 from barrel_p2p.process.process import RUNNING, Process
 from barrel_p2p.process.reasons import DOWN, SHUTDOWN, TIMEOUT, is_signal
@@ -306,9 +306,12 @@ async def write_stream(
                 receipt = None if count % (WINDOW // 2) else runtime.reference()
                 if receipt is not None:
                     runtime.aliases[receipt._etf] = receipts[receipt._etf] = runtime.loop.create_future()
+                was_suspended = runtime.lines.has_suspended(relay.node, process)
                 _send(process, relay, (ITEM, isolated(process, item) if relay.node == runtime.name else item, receipt))
-                if process.gates:
-                    await _wait_for_channel(process, relay, pace_caller)
+                if process.gates and runtime.lines.has_suspended(relay.node, process):
+                    if not was_suspended:  # Further streams must not begin, because each would send its first item.
+                        pace_caller(relay.node)
+                    await _wait_for_channel(runtime.lines[relay.node], relay)
                 while len(receipts) >= 2:
                     older = next(iter(receipts))
                     await asyncio.shield(receipts[older])
@@ -333,15 +336,8 @@ async def write_stream(
             del runtime.aliases[alias]
 
 
-async def _wait_for_channel(process: Process, relay: Pid, pace_caller: Callable[[Atom], None]) -> None:
-    """A busy channel holds the stream instead of its server. It waits after its item, which may change meanwhile.
-
-    Further streams of that node must not begin either, because each would send its first item.
-    """
-    line = process.runtime.lines.get(relay.node)
-    if line is None or not line.has_suspended(process):
-        return
-    pace_caller(relay.node)
+async def _wait_for_channel(line: Line, relay: Pid) -> None:
+    """A busy channel holds the stream instead of its server. It waits after its item, which may change meanwhile."""
     if line.growth >= LARGE_ITEM:
         await line.wait(Sender(relay, "stream"))
 

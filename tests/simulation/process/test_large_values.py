@@ -628,3 +628,67 @@ async def test_a_timeout_fires_after_the_callers_of_put_off_calls_have_left(worl
     await scene.slow.run(program)
     await asyncio.sleep(10)
     assert timeouts == ["timeout"]
+
+
+@pytest.mark.parametrize("beside", ["replies", "items"])
+@story
+async def test_no_reply_frees_a_server_that_a_cast_has_suspended(world, beside):
+    class Pushing(Model):
+        @method
+        async def push(self, to, number):
+            send(to, value(number))
+            await asyncio.sleep(0.002)
+
+        @method(concurrent=True)
+        async def pause(self, seconds):
+            await asyncio.sleep(seconds)
+
+        @method(concurrent=True)
+        async def token(self, seconds):
+            await asyncio.sleep(seconds)
+            yield "token"
+
+    async def ask(seconds):
+        if beside == "replies":
+            return await model.pause(seconds)
+        return [token async for token in model.token(seconds)]
+
+    async def program():
+        answers = asyncio.gather(*(ask(0.5 + number / 500) for number in range(100)))
+        await asyncio.sleep(0.2)
+        for number in range(100):
+            cast_method(model.push, self_pid(), number)
+        for number in range(100):
+            assert await receive(timeout=LONG_S) == value(number)
+        await answers
+
+    scene = await Scene().start(world)
+    world.link(scene.source, scene.slow).bandwidth = 20 * SIZE
+    model = Pushing.at(await scene.source.run(Pushing.start), timeout=LONG_S)
+    await scene.slow.run(program)
+    scene.assert_unharmed()
+
+
+@story
+async def test_a_stream_starves_no_call_of_its_reader_at_a_busy_server(world):
+    class Busy(Model):
+        @method
+        async def work(self):
+            await asyncio.sleep(0.01)
+
+    async def read():
+        assert len([item async for item in model.items(200)]) == 200
+
+    async def keep_busy():
+        while not reading.done():
+            await model.work()
+
+    scene = await Scene().start(world)
+    world.link(scene.source, scene.slow).bandwidth = 20 * SIZE
+    pid = await scene.source.run(Busy.start)
+    model = Busy.at(pid, timeout=LONG_S)
+    reading = asyncio.ensure_future(scene.slow.run(read))
+    working = asyncio.gather(scene.other.run(keep_busy), scene.other.run(keep_busy))
+    await asyncio.sleep(1)
+    assert await scene.slow.run(Busy.at(pid, timeout=1).log) == []
+    await asyncio.gather(reading, working)
