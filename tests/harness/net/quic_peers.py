@@ -19,6 +19,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 from cryptography.x509.oid import NameOID
 
+from barrel_p2p.errors import NotConnected
 from barrel_p2p.net.connection import CloseReason, Negotiated
 from barrel_p2p.net.inbox import Batch
 from barrel_p2p.net.quic import QuicTransport
@@ -119,7 +120,13 @@ class Site:
 
     async def dial(self, to: Site | int) -> Recorder:
         host, port = ("127.0.0.1", to) if isinstance(to, int) else to.address
-        return Recorder(await self.transport.dial(host, port, timeout=5.0))
+        began = time.thread_time()
+        try:
+            return Recorder(await self.transport.dial(host, port, timeout=5.0))
+        except NotConnected as error:  # The note tells a stalled worker from a dialer that was ignored.
+            turned_away = None if isinstance(to, int) else to.transport.turned_away()
+            error.add_note(f"CPU time of the thread: {time.thread_time() - began:.2f} s; turned away: {turned_away}")
+            raise
 
 
 @contextlib.asynccontextmanager
