@@ -1,0 +1,20 @@
+"""Keeps the memory of large messages for reuse.
+
+glibc returns free memory to the kernel once it exceeds twice the largest block that the program has freed: see
+``M_MMAP_THRESHOLD`` in mallopt(3). A message and its copies take more than that, so each would pay for new pages.
+Those page faults can double the CPU time of a call with 500 kB of text.
+"""
+
+from __future__ import annotations
+
+from functools import cache
+from typing import Final
+
+#: The OS process may keep twice as much. That holds the copies of a message of 2 MB.
+BLOCK_BYTES: Final = 4 << 20
+
+
+@cache
+def keep_freed_memory() -> None:
+    """Free one block whose pages nobody has touched. Other allocators, and a tuned glibc, are unaffected."""
+    bytes(BLOCK_BYTES)
