@@ -1,12 +1,12 @@
 //! The configuration of quinn: who we are, and how connections behave.
 
+use super::connection_ids::ConnectionIds;
 use crate::quic::options::Options;
 use crate::quic::tls;
 use quinn_proto::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use quinn_proto::crypto::HandshakeTokenKey;
 use quinn_proto::{
-    ClientConfig, EndpointConfig, HashedConnectionIdGenerator, ServerConfig, TransportConfig,
-    ValidationTokenConfig,
+    ClientConfig, EndpointConfig, ServerConfig, TransportConfig, ValidationTokenConfig,
 };
 use std::io;
 use std::sync::Arc;
@@ -93,15 +93,9 @@ impl Configs {
 
 fn endpoint(reset_key: &[u8]) -> Result<EndpointConfig, String> {
     let reset_key = aws_lc_rs::hmac::Key::new(aws_lc_rs::hmac::HMAC_SHA256, reset_key);
-    // Connection ids must be recognized after a restart, too. Otherwise stale packets get no stateless reset.
-    let cid_key = aws_lc_rs::hmac::sign(&reset_key, b"connection ids");
-    let cid_key = cid_key.as_ref()[..8]
-        .try_into()
-        .map(u64::from_be_bytes)
-        .unwrap_or(0);
-    let mut config = EndpointConfig::new(Arc::new(reset_key));
+    let mut config = EndpointConfig::new(Arc::new(reset_key.clone()));
     config
-        .cid_generator(move || Box::new(HashedConnectionIdGenerator::from_key(cid_key)))
+        .cid_generator(move || Box::new(ConnectionIds::new(&reset_key)))
         .grease_quic_bit(false)
         .max_udp_payload_size(65_527)
         .map_err(|e| e.to_string())?;

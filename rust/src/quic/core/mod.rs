@@ -7,6 +7,7 @@
 mod arrivals;
 mod commands;
 mod config;
+mod connection_ids;
 mod endpoint;
 mod flush;
 mod left;
