@@ -56,7 +56,11 @@ class Lines(dict[Atom, "Line"]):
         line = self.get(node)
         if line is None or not line.is_crowded:
             return False
-        return not self.has_suspended(node, process) and Sender(process.pid, "call") not in line.callers
+        return not self.has_suspended(node, process) and not self.has_filled(node, process)
+
+    def has_filled(self, node: Atom, process: Process) -> bool:
+        """Whether the calls or replies of a process have found a channel busy since it last opened."""
+        return node in self and Sender(process.pid, "call") in self[node].callers
 
     async def wait(self, node: Atom, sender: Sender, request: object) -> None:
         """Return when a call may be sent. Raise ``Unreachable``."""
@@ -74,6 +78,13 @@ class Lines(dict[Atom, "Line"]):
         gate = self[node].gate
         gate.forget(process)
         process.released(gate)
+        return gate
+
+    def excuse_server(self, node: Atom, server: Process) -> Gate | None:
+        """Do the same after a reply. The server's own calls to that node wait in the line instead."""
+        gate = self.excuse(node, server)
+        if gate is not None:
+            self[node].callers.add(Sender(server.pid, "call"))
         return gate
 
     def excuse_calls(self, node: Atom, caller: Process | None) -> None:
@@ -107,7 +118,7 @@ class Line:
     """The waiters at the gate of one channel, or of the queue for a connection that is being made.
 
     Attributes:
-        callers: The processes whose calls have found the channel busy since it last opened. Their next calls wait.
+        callers: The processes whose calls or replies have found the channel busy since it opened. Their calls wait.
             An rpc and a call from outside of any process suspend nobody, so they wait only if the line is crowded.
         is_crowded: So much is queued that every call waits, unless its request is short.
         growth: The bytes by which the queue has grown with its latest message.

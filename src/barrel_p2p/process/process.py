@@ -311,13 +311,13 @@ class Gate:
         held, self._held = self._held, {}
         for process in held:
             process.released(self)
+        if self.line is not None and not keeps_line:
+            self.line.end()  # Its waiters wake first. The calls that wait for the gate itself are younger.
         futures, self._futures = self._futures, {}
         for future in futures:
             set_result(future, None)
-        if self.line is not None and keeps_line:
+        if self.line is not None:
             self.line.advance()
-        elif self.line is not None:
-            self.line.end()
 
     def future(self) -> asyncio.Future[None]:
         """A future that is done once the gate opens. Each waiter needs its own."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import itertools
 from collections import OrderedDict
 from collections.abc import Callable, Collection, Hashable
@@ -76,6 +77,11 @@ class SlowCallers:
     def awaited_gate(self) -> Gate | None:
         """A gate that a call waits for."""
         return next((self.gates[node] for node, _ in self.lanes if node in self.gates), None)
+
+    async def wait_for_channels(self) -> None:
+        """Wait until each channel that is busy now has drained or closed."""
+        openings = [gate.future() for gate in self.gates.values()]
+        await asyncio.gather(*openings)
 
     def _lane_of(self, call: Call) -> _Lane:
         caller, _ = call.message[1]

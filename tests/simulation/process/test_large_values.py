@@ -21,6 +21,7 @@ from barrel_p2p import (
     self_pid,
     send,
     spawn_monitor,
+    stop,
     via,
 )
 from barrel_p2p.testing.world import connection
@@ -692,3 +693,83 @@ async def test_a_stream_starves_no_call_of_its_reader_at_a_busy_server(world):
     await asyncio.sleep(1)
     assert await scene.slow.run(Busy.at(pid, timeout=1).log) == []
     await asyncio.gather(reading, working)
+
+
+@pytest.mark.parametrize("kind", ["pid", "entity", "pool", "rpc"])
+@story
+async def test_the_request_of_a_server_begins_after_its_own_replies_have_left(world, kind):
+    class Asking(Model):
+        @method
+        async def ask(self):
+            if kind == "rpc":
+                return await scene.source.node.rpc(scene.slow.name, "model", "take", [0, value(0)], timeout=1)
+            return await Model.at(scene.address(kind, scene.slow), timeout=1).take(0, value(0))
+
+    scene = await Scene().start(world)
+    model = Asking.at(await scene.source.run(Asking.start), timeout=LONG_S)
+    assert await scene.other.run(model.ask)
+    world.link(scene.source, scene.slow).bandwidth = 6 * SIZE
+    download = asyncio.gather(*(scene.slow.run(model.concurrent, number, 0.05) for number in range(20)))
+    await asyncio.sleep(0.1)
+    assert await scene.other.run(model.ask)
+    await download
+    scene.assert_unharmed()
+
+
+@pytest.mark.parametrize("kind", ["pid", "entity"])
+@story
+async def test_a_call_of_a_pool_begins_after_the_requests_of_its_own_process_have_left(world, kind):
+    async def program():
+        model = Model.at(scene.address(kind, scene.slow), timeout=LONG_S)
+        await model.log()
+        scene.slow.block(BLOCKED_S)
+        upload = asyncio.gather(*(model.take(number, value(number)) for number in range(6)))
+        await asyncio.sleep(0.1)
+        assert await Model.at(scene.address("pool", scene.slow), timeout=1).take(0, value(0))
+        await upload
+
+    scene = await Scene().start(world)
+    await scene.source.run(program)
+
+
+@story
+async def test_a_stopped_server_ends_after_its_replies_have_left(world):
+    async def download():
+        return await asyncio.gather(*(model.concurrent(number, 0.05) for number in range(20)))
+
+    scene = await Scene().start(world)
+    world.link(scene.source, scene.slow).bandwidth = 2 * SIZE
+    model = Model.at(scene.pids[scene.source], timeout=LONG_S)
+    replies = scene.slow.run(download)
+    await asyncio.sleep(0.3)
+    await scene.source.run(stop, scene.pids[scene.source])
+    await scene.source.stop()
+    assert await replies == list(map(value, range(20)))
+
+
+@pytest.mark.parametrize("uses_pool", [False, True])
+@pytest.mark.parametrize("kind", ["pid", "entity", "registry"])
+@story
+async def test_the_calls_of_a_process_keep_their_order_while_their_node_is_suspect(world, kind, uses_pool):
+    async def program():
+        calls = []
+        for number, step in enumerate(["call", "call", "cast"] * 2):
+            if step == "cast":
+                cast_method(model.take, -1, value(0) * 3)
+            else:
+                calls.append(asyncio.create_task(model.take(number, value(0) * 3)))
+            await asyncio.sleep(0)
+        await asyncio.gather(*calls)
+        return await model.log()
+
+    scene = await Scene().start(world)
+    registered = via("registry", "model")
+    await scene.slow.run(Model.start, name=registered)
+    await asyncio.sleep(10)
+    model = Model.at(registered if kind == "registry" else scene.address(kind, scene.slow), timeout=LONG_S)
+    await scene.source.run(model.log)
+    if uses_pool:  # A pool ends the line for a suspect node.
+        await scene.source.run(Model.at(scene.address("pool", scene.slow)).log)
+    scene.slow.freeze(7 if kind == "registry" else 10)  # The registry drops its names before ten seconds.
+    seen = await scene.source.run(program)
+    assert [number for number in seen if number >= 0] == [0, 1, 3, 4]

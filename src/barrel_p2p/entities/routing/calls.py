@@ -18,8 +18,8 @@ MOST_RESTARTS: Final = 256  # The processes that a call tries. Each call in fron
 async def call_entity(router: Resolver, call: NamedCall, server: Pid | None, timeout: float | None) -> Any:
     """Make a call that has ``timeout`` seconds left. ``server`` is the process of the entity, if it is known."""
     caller = current.get()
-    if caller is not None and caller.gates:
-        server = None  # The entity may move while the caller is suspended.
+    if caller is not None and caller.gates and server is not None and not call.must_wait(server.node):
+        server = None  # The entity may move while the caller is suspended. A call in a line looks again anyway.
     missed: tuple[Pid, ...] = ()
     while True:
         if server is None:
