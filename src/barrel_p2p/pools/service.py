@@ -78,6 +78,9 @@ class PoolsService(NodeService, Resolver):
     def whereis_name(self, name: Any) -> Pid | None:
         return self._calls.pick(name)
 
+    def known_pid(self, name: Any) -> Pid | None:
+        return self.whereis_name(name)
+
     def send_name(self, name: Any, sender: Process | None, message: Any) -> None:
         self._send_to(self._receiver(name), sender, message)
 

@@ -23,7 +23,16 @@ from msgspec import Struct
 
 from barrel_p2p.errors import CallError, CallTimeout, EncodeError, MessageTooLarge, Refused
 from barrel_p2p.process.api import monitor, receive
-from barrel_p2p.process.call import GEN_CALL, address_text, gen_call, isolated, timed_out
+from barrel_p2p.process.call import (
+    GEN_CALL,
+    address_text,
+    gen_call,
+    isolated,
+    known_server,
+    let_own_work_leave,
+    node_of,
+    timed_out,
+)
 from barrel_p2p.process.current import caller_in, current_process, running_task, runtime_of
 from barrel_p2p.process.lines import Line, Sender
 from barrel_p2p.process.names import ServerName
@@ -179,6 +188,9 @@ class _Reader:
         to, runtime = self._to, runtime_of(self._node)
         if isinstance(to, ServerName) and to.resolver(runtime).starts_processes:
             await to.whereis(runtime, (), self._timeout)  # its error says why the process doesn't start
+        server = known_server(to, runtime) if runtime.lines else None
+        if server is not None:
+            await let_own_work_leave(runtime, node_of(server))
         if not self._is_over:
             relay = self._relay = runtime.spawn(_relay, (to, self._request, caller_in(runtime), self._arrived))
             relay.label = "stream reader"

@@ -2,6 +2,7 @@
 
 import asyncio
 from contextvars import Context
+from itertools import product
 
 import pytest
 
@@ -695,15 +696,18 @@ async def test_a_stream_starves_no_call_of_its_reader_at_a_busy_server(world):
     await asyncio.gather(reading, working)
 
 
-@pytest.mark.parametrize("kind", ["pid", "entity", "pool", "rpc"])
+@pytest.mark.parametrize(("kind", "way"), [*product(["pid", "entity", "pool"], ["call", "stream"]), ("node", "rpc")])
 @story
-async def test_the_request_of_a_server_begins_after_its_own_replies_have_left(world, kind):
+async def test_the_request_of_a_server_begins_after_its_own_replies_have_left(world, kind, way):
     class Asking(Model):
         @method
         async def ask(self):
-            if kind == "rpc":
+            if way == "rpc":
                 return await scene.source.node.rpc(scene.slow.name, "model", "take", [0, value(0)], timeout=1)
-            return await Model.at(scene.address(kind, scene.slow), timeout=1).take(0, value(0))
+            asked = Model.at(scene.address(kind, scene.slow), timeout=1)
+            if way == "stream":
+                return [item async for item in asked.items(1)]
+            return await asked.take(0, value(0))
 
     scene = await Scene().start(world)
     model = Asking.at(await scene.source.run(Asking.start), timeout=LONG_S)
@@ -745,6 +749,23 @@ async def test_a_stopped_server_ends_after_its_replies_have_left(world):
     await scene.source.run(stop, scene.pids[scene.source])
     await scene.source.stop()
     assert await replies == list(map(value, range(20)))
+
+
+@story
+async def test_an_instance_stays_in_its_pool_while_its_end_waits_for_its_replies(world):
+    scene = await Scene().start(world)
+    pool = scene.address("pool", scene.source)
+    pid = await scene.source.run(Model.start, name=pool)
+    await asyncio.sleep(10)
+    world.link(scene.source, scene.slow).bandwidth = 2 * SIZE
+    model = Model.at(pool, timeout=LONG_S)
+    replies = asyncio.gather(*(scene.slow.run(model.concurrent, number, 0.05) for number in range(20)))
+    await asyncio.sleep(0.3)
+    stopping = asyncio.ensure_future(scene.source.run(stop, pid))
+    await asyncio.sleep(1)
+    assert not stopping.done()
+    assert await scene.other.run(pool.whereis, runtime_of(scene.other.node)) == pid
+    await asyncio.gather(stopping, replies)
 
 
 @pytest.mark.parametrize("uses_pool", [False, True])
