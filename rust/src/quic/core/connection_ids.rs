@@ -6,10 +6,7 @@
 //! bits would lose one Retry in a thousand.
 
 use aws_lc_rs::hmac;
-use quinn_proto::{
-    ConnectionId, ConnectionIdGenerator, HashedConnectionIdGenerator, InvalidCid,
-    RandomConnectionIdGenerator,
-};
+use quinn_proto::{ConnectionId, ConnectionIdGenerator, InvalidCid, RandomConnectionIdGenerator};
 use std::time::Duration;
 
 /// A short header doesn't say how long its id is, so all releases use the same length.
@@ -20,19 +17,14 @@ const NONCE_LENGTH: usize = 5;
 pub struct ConnectionIds {
     key: hmac::Key,
     nonces: RandomConnectionIdGenerator,
-    /// Knows the ids of releases up to 0.9.0, which peers still send after the restart for an upgrade.
-    legacy: HashedConnectionIdGenerator,
 }
 
 impl ConnectionIds {
     pub fn new(reset_key: &hmac::Key) -> Self {
         let secret = hmac::sign(reset_key, b"connection ids");
-        let secret = secret.as_ref();
-        let legacy_key = secret.first_chunk().copied().map_or(0, u64::from_be_bytes);
         Self {
-            key: hmac::Key::new(hmac::HMAC_SHA256, secret),
+            key: hmac::Key::new(hmac::HMAC_SHA256, secret.as_ref()),
             nonces: RandomConnectionIdGenerator::new(NONCE_LENGTH),
-            legacy: HashedConnectionIdGenerator::from_key(legacy_key),
         }
     }
 
@@ -54,7 +46,7 @@ impl ConnectionIdGenerator for ConnectionIds {
         if self.signed(nonce) == *id {
             return Ok(());
         }
-        self.legacy.validate(id)
+        Err(InvalidCid)
     }
 
     fn cid_len(&self) -> usize {
@@ -95,8 +87,8 @@ mod tests {
 
     #[test]
     fn an_upgraded_node_knows_the_ids_of_its_last_life() {
-        // 0.9.0 gave out this id with this key.
-        let id = ConnectionId::new(&[0x90, 0x74, 0xe5, 0x32, 0xda, 0x6e, 0x7f, 0x22]);
+        // Peers still send the ids of the last release, so their form must not change.
+        let id = ConnectionId::new(&[0x6e, 0x6f, 0x6e, 0x63, 0x65, 0x47, 0xc2, 0x47]);
         assert!(ids(&[b'k'; 64]).validate(&id).is_ok());
         assert!(ids(b"theirs").validate(&id).is_err());
     }
