@@ -20,8 +20,9 @@ from typing import Any, Final
 from barrel_p2p.distribution.announcement import Feature
 from barrel_p2p.distribution.control import Op
 from barrel_p2p.errors import ChannelOverflow
+from barrel_p2p.process.backpressure.gates import Gate
 from barrel_p2p.process.bounded import BoundedProcess, is_awaited_call
-from barrel_p2p.process.process import Gate, Process
+from barrel_p2p.process.process import Process
 from barrel_p2p.process.runtime import Runtime
 from barrel_p2p.term.types import Atom, Pid
 

@@ -34,9 +34,10 @@ from barrel_p2p.net.connection import BYTES_MASK, PRESSURE_MASK, WAS_LONG, Close
 from barrel_p2p.net.inbox import Batch
 from barrel_p2p.net.quic import NO_MESSAGE
 from barrel_p2p.options import Options
+from barrel_p2p.process.backpressure.gates import Gate
+from barrel_p2p.process.backpressure.queues import SendQueues
 from barrel_p2p.process.bounded import BoundedProcess
-from barrel_p2p.process.lines import Lines
-from barrel_p2p.process.process import Gate, Process
+from barrel_p2p.process.process import Process
 from barrel_p2p.process.runtime import Runtime
 from barrel_p2p.term.node_name import has_ephemeral_name, matches_any
 from barrel_p2p.term.types import Atom, Pid
@@ -67,7 +68,7 @@ IN_ORDER: Final = Urgency.NONE  # for hot paths: Python 3.11 is slow to get a me
 
 class ChannelOwner(Protocol):
     @property
-    def lines(self) -> Lines: ...
+    def send_queues(self) -> SendQueues: ...
 
     def channel_closed(self, channel: Channel, reason: CloseReason) -> None: ...
 
@@ -225,7 +226,7 @@ class Channel:
         return queued
 
     def _note(self, sender: Process | None, control: Control | None, queued: int) -> int:
-        """Note a message that waits in line. Return ``queued``, a result of ``Connection.send``, less ``WAS_LONG``."""
+        """Note a message of the main lane. Return ``queued``, a result of ``Connection.send``, less ``WAS_LONG``."""
         if queued >= WAS_LONG or self.passing is not None:
             _, before_long, end = self.connection.progress()
             if self.passing is None:
@@ -347,11 +348,8 @@ class Channel:
         self._check_limit(queued, self._first_excess)
         if self._busy_since is None:
             self._busy_since = time.monotonic()
-        self.gate.closed = True
-        line = self._owner.lines.at(self.name, self.gate)
-        line.measure(queued, self._hard_limit, self._first_excess)
-        if sender is not None:
-            sender.suspend(self.gate)
+        queue = self._owner.send_queues.at(self.name, self.gate)
+        queue.filled(sender, queued, self._hard_limit, self._first_excess)
 
     def close(self, reason: str, kind: CloseKind = "local") -> None:
         """Close the connection. Links and monitors to the peer fire with ``noconnection``."""
@@ -381,7 +379,7 @@ class Channel:
         self._busy_time = self.busy_time
         self._busy_since = None
         self._replies.clear()
-        self.gate.open(keeps_line=self.close_kind is None)
+        self.gate.open(keeps_queue=self.close_kind is None)
 
     def stream_data(self, stream: int, data: bytes, fin: bool) -> None:
         """Ignore late bytes on a handshake stream. After the handshake only ticks come there."""

@@ -12,8 +12,9 @@ from barrel_p2p.distribution.limits import ENVELOPE, HEADER, ServiceMessage, own
 from barrel_p2p.errors import ChannelOverflow, EncodeError
 from barrel_p2p.net.quic import NO_MESSAGE
 from barrel_p2p.options import Options
-from barrel_p2p.process.lines import Lines
-from barrel_p2p.process.process import Gate, Process
+from barrel_p2p.process.backpressure.gates import Gate
+from barrel_p2p.process.backpressure.queues import SendQueues
+from barrel_p2p.process.process import Process
 from barrel_p2p.support.futures import set_exception, set_result
 from barrel_p2p.term.codec import Codec
 from barrel_p2p.term.types import Atom, Pid
@@ -34,8 +35,10 @@ class Pending:
     may be as large as that of a service.
     """
 
-    def __init__(self, name: Atom, codec: Codec, options: Options, lines: Lines, cause: Hashable = None) -> None:
-        self._lines = lines
+    def __init__(
+        self, name: Atom, codec: Codec, options: Options, send_queues: SendQueues, cause: Hashable = None
+    ) -> None:
+        self._send_queues = send_queues
         self.name = name
         self.cause = cause
         self.gate = Gate()
@@ -80,11 +83,7 @@ class Pending:
         self._queue.append((sender, encoded, payload, name, urgency))
         self._size = size
         if size > self._high_water:
-            self.gate.closed = True
-            line = self._lines.at(self.name, self.gate)
-            line.measure(size, self._hard_limit)
-            if sender is not None:
-                sender.suspend(self.gate)
+            self._send_queues.at(self.name, self.gate).filled(sender, size, self._hard_limit)
 
     def __len__(self) -> int:
         return len(self._queue)
@@ -119,8 +118,8 @@ class Pending:
 
     def fail(self, error: Exception) -> None:
         self._queue.clear()
-        if self.gate.line is not None:
-            self.gate.line.is_unreachable = True
+        if self.gate.queue is not None:
+            self.gate.queue.is_unreachable = True
         self.gate.open()
         set_exception(self.future, error)
 

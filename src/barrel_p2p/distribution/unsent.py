@@ -43,7 +43,7 @@ class UnsentReplies:
         self.bytes = 0
 
     def count(self, queued: int, excess: int, *, is_reply: bool) -> None:
-        """Take the length of the queue after a message. ``excess`` of its bytes count towards no limit."""
+        """Update the budget after a send. Of the ``queued`` bytes, ``excess`` count towards no limit."""
         if is_reply and not self._is_full:
             self.bytes += max(0, queued - self._queued)
         self.bytes = min(self.bytes, queued)

@@ -16,7 +16,8 @@ from typing import Any, Final
 
 from msgspec import Struct
 
-from barrel_p2p.process.call import GEN_CALL, WITHIN, call_reference, reply_address
+from barrel_p2p.process.accepted_calls import call_reference
+from barrel_p2p.process.call import GEN_CALL, WITHIN, reply_address
 from barrel_p2p.servers.methods import KEYWORDS
 from barrel_p2p.servers.streamed import STREAM
 from barrel_p2p.term.types import Atom, ImproperList, Pid, Reference

@@ -12,7 +12,7 @@ from typing import Final, Protocol
 from barrel_p2p.distribution.context import NodeService
 from barrel_p2p.distribution.kernel import Kernel
 from barrel_p2p.pools.serving import Serving
-from barrel_p2p.process.call import accepted_calls, finish_calls
+from barrel_p2p.process.accepted_calls import accepted_calls, finish_calls
 from barrel_p2p.process.process import Process
 from barrel_p2p.support.shown import printable
 from barrel_p2p.term.types import Atom

@@ -27,7 +27,7 @@ from barrel_p2p.overlay.pacer import Pacer
 from barrel_p2p.overlay.plumtree import events
 from barrel_p2p.overlay.plumtree.machine import Plumtree, PlumtreeConfig, new_id
 from barrel_p2p.overlay.plumtree.wire import PROCESS, PlumtreeWire
-from barrel_p2p.process.process import Gate
+from barrel_p2p.process.backpressure.gates import Gate
 from barrel_p2p.process.subscribers import Subscribers
 from barrel_p2p.support.repeat_log import RepeatLog
 from barrel_p2p.term.types import Atom

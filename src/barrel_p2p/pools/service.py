@@ -30,7 +30,7 @@ from barrel_p2p.term.types import Pid
 class PoolsService(NodeService, Resolver):
     forgets_the_dead = True
     delivers_messages = True
-    keeps_order = False
+    callee = "pool"
 
     def __init__(
         self,

@@ -5,6 +5,7 @@ The modules that each operation passes:
     spawn:  spawning > runtime (the process table) > process > steps (runs the coroutine)
     send:   api > runtime > the mailbox in process or bounded, or ``Remote`` for another node
     call:   call > names (finds the server) > signals (monitors it) > as a send; deadlines has the timeout
+    wait:   backpressure (holds the senders to a busy channel or a full mailbox)
     exit:   steps > reasons > signals (tells links and monitors)
 
 ``Remote`` in signals is what the network must implement.

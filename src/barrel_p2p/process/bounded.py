@@ -11,9 +11,10 @@ from typing import TYPE_CHECKING, Any, Final, Literal
 
 from barrel_p2p._native import Waiter
 from barrel_p2p.errors import EncodeError
+from barrel_p2p.process.backpressure.gates import Gate
 from barrel_p2p.process.burst import Burst, OnDrop
 from barrel_p2p.process.isolation import CopyingWaiter
-from barrel_p2p.process.process import REDUCTIONS, RUNNING, Gate, Process, alias_in
+from barrel_p2p.process.process import REDUCTIONS, RUNNING, Process, alias_in
 from barrel_p2p.process.subject import fields_of
 from barrel_p2p.support.shown import printable
 from barrel_p2p.term.size import weigh

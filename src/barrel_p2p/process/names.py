@@ -14,6 +14,7 @@ from barrel_p2p.errors import CallTimeout, ConfigError
 from barrel_p2p.term.types import Atom, Pid
 
 if TYPE_CHECKING:
+    from barrel_p2p.process.backpressure.waits import Callee
     from barrel_p2p.process.call import NamedCall
     from barrel_p2p.process.process import Process
     from barrel_p2p.process.runtime import Runtime
@@ -26,13 +27,13 @@ class Resolver(ABC):
         forgets_the_dead: It frees the names of dead processes by itself.
         starts_processes: It starts a process for a name that has none.
         delivers_messages: Messages go by ``send_name``.
-        keeps_order: The calls and casts of a sender go to one process, so their order matters.
+        callee: What its names stand for. That decides how a call waits for a busy channel.
     """
 
     forgets_the_dead: ClassVar[bool] = False
     starts_processes: ClassVar[bool] = False
     delivers_messages: ClassVar[bool] = False
-    keeps_order: ClassVar[bool] = True
+    callee: ClassVar[Callee] = "server"
 
     @abstractmethod
     def register_name(self, name: Any, pid: Pid) -> bool | Awaitable[bool]:

@@ -14,15 +14,14 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final, cast
 
 from barrel_p2p._native import StepRunner, Waiter
+from barrel_p2p.process.backpressure.gates import Gate, Suspension
 from barrel_p2p.process.isolation import Isolation
 from barrel_p2p.process.subject import Subject
-from barrel_p2p.support.futures import set_result
 from barrel_p2p.support.shown import printable
 from barrel_p2p.term.types import Atom, ImproperList, Pid, Reference
 
 if TYPE_CHECKING:
     from barrel_p2p.metrics.meter import Meter
-    from barrel_p2p.process.lines import Line
     from barrel_p2p.process.runtime import Block, Runtime
     from barrel_p2p.process.signals import Monitor
     from barrel_p2p.process.steps import Steps
@@ -36,10 +35,6 @@ DEAD: Final = 2
 REDUCTIONS: Final = 500
 #: Seconds after which it yields in any case. Otherwise a backlog of blocking jobs would add up to one long pause.
 SLICE_S: Final = 0.1
-
-#: Seconds that a call waits because its process has sent something to another, full mailbox. It is below the default
-#: timeout of a call.
-CALL_DELAY_S: Final = 1.0
 
 _ALIAS: Final = (Atom("alias"),)
 
@@ -80,7 +75,7 @@ class Process(StepRunner):
     monitored_by: dict[Monitor, None] | None = None
     aliases: dict[bytes, bool] | None = None  # true: the first message deactivates the alias
     timers: dict[Timer, None] | None = None  # those that will send to this process, and so end with it
-    gates: dict[Gate, bool] | None = None  # true: the calls of its tasks wait too
+    gates: dict[Gate, Suspension] | None = None
     name: Atom | None = None
     group_leader: Pid | None = None
     label: Any = None
@@ -170,7 +165,7 @@ class Process(StepRunner):
 
     # --- suspension -------------------------------------------------------------------------------------------------
 
-    def suspend(self, gate: Gate) -> None:
+    def suspend(self, gate: Gate, suspension: Suspension = Suspension.ALSO_TASKS) -> None:
         """Hold this process at its next await point until ``gate`` opens.
 
         Nothing happens if the owner of the gate waits for this process, directly or through others. Both would wait for
@@ -182,7 +177,7 @@ class Process(StepRunner):
         if self.gates is None:
             self.gates = {}
         is_new = gate not in self.gates
-        self.gates[gate] = True
+        self.gates[gate] = suspension
         self.attention = True
         self.reductions = 0  # makes even a receive() that finds a message take the slow path
         if self.bounded and is_new:  # else nobody can wait for this process
@@ -218,35 +213,6 @@ class Process(StepRunner):
         while self.gates:
             await next(iter(self.gates)).future()
 
-    async def pass_gates(self, timeout: float | None = None) -> float | None:
-        """Wait for the gates before a call, and return the rest of its timeout. Raise TimeoutError if none is left.
-
-        One stuck receiver must not block the calls of all tasks to all others, nor use up their time.
-        """
-        loop = self.runtime.loop
-        while (gate := self._gate_for_calls()) is not None:
-            began = loop.time()
-            if gate.blocks_calls:
-                async with asyncio.timeout(timeout):
-                    await gate.future()
-                timeout = None if timeout is None else max(0.0, timeout - (loop.time() - began))
-                continue
-            timer = loop.call_later(CALL_DELAY_S, self._open_for_call)
-            try:
-                await gate.future()
-            finally:
-                timer.cancel()
-        return timeout
-
-    def _gate_for_calls(self) -> Gate | None:
-        gates = self.gates or {}
-        return next((gate for gate, holds_calls in gates.items() if holds_calls), None)
-
-    def _open_for_call(self) -> None:
-        for gate in list(self.gates or ()):
-            if not gate.blocks_calls:
-                gate.open()
-
     @property
     def title(self) -> str:
         """The name and the class, or the pid if it has neither."""
@@ -268,69 +234,6 @@ def alias_in(tag: Any) -> Reference | None:
     if type(tag) is ImproperList and type(tag.tail) is Reference and tag.elements == _ALIAS:
         return tag.tail
     return None
-
-
-class Gate:
-    """Makes senders wait, although ``send`` itself never waits.
-
-    A busy channel or a full mailbox has a gate. ``Process.suspend(gate)`` closes the gate and holds a process that has
-    sent there. The process runs on to its next await point. It resumes there when all gates that hold it are open.
-    Erlang suspends a process that sends to a busy port in the same way.
-
-    Attributes:
-        owner: The process of this node whose mailbox the gate guards, or None.
-        send_probe: Sends a probe to the process of another node whose mailbox the gate guards, see ``Process.probe``.
-        blocks_calls: If false, a call of a held process opens the gate after ``CALL_DELAY_S``. The next message to the
-            full mailbox closes it again.
-        line: The calls and streams that wait at the gate of a channel.
-    """
-
-    __slots__ = ("_futures", "_held", "blocks_calls", "closed", "line", "owner", "send_probe")
-
-    def __init__(self, owner: Process | None = None) -> None:
-        self.closed = False
-        self.owner = owner
-        self.send_probe: Callable[[list[Pid]], None] | None = None
-        self.blocks_calls = True
-        self.line: Line | None = None
-        self._held: dict[Process, None] = {}
-        self._futures: dict[asyncio.Future[None], None] = {}
-
-    def suspend(self, process: Process) -> None:
-        """Close the gate and hold ``process``. Only ``Process.suspend`` calls this."""
-        self.closed = True
-        self._held[process] = None
-
-    def forget(self, process: Process) -> None:
-        """Stop holding a process, without a word to it."""
-        self._held.pop(process, None)
-
-    def open(self, *, keeps_line: bool = False) -> None:
-        """Let all held processes and all waiting tasks go on. A line that is kept moves only while the gate is open."""
-        self.closed = False
-        held, self._held = self._held, {}
-        for process in held:
-            process.released(self)
-        if self.line is not None and not keeps_line:
-            self.line.end()  # Its waiters wake first. The calls that wait for the gate itself are younger.
-        futures, self._futures = self._futures, {}
-        for future in futures:
-            set_result(future, None)
-        if self.line is not None:
-            self.line.advance()
-
-    def future(self) -> asyncio.Future[None]:
-        """A future that is done once the gate opens. Each waiter needs its own."""
-        future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        if self.closed:
-            self._futures[future] = None
-            future.add_done_callback(lambda done: self._futures.pop(done, None))  # Its waiter may time out.
-        else:
-            future.set_result(None)
-        return future
-
-    def __repr__(self) -> str:
-        return f"<Gate {'closed' if self.closed else 'open'}, holds {len(self._held)}>"
 
 
 def _awaited_by(process: Process) -> Iterator[Process]:

@@ -12,7 +12,7 @@ from barrel_p2p.membership.peer import PathState
 from barrel_p2p.membership.service import Membership
 from barrel_p2p.metrics.instruments import PUBSUB_DROPPED
 from barrel_p2p.overlay.broadcast import BroadcastDriver
-from barrel_p2p.process.process import Gate
+from barrel_p2p.process.backpressure.gates import Gate
 from barrel_p2p.pubsub import send_window, wire
 from barrel_p2p.pubsub.chunks import Packer
 from barrel_p2p.pubsub.known_topics import Topics

@@ -23,8 +23,8 @@ from barrel_p2p.overlay.broadcast import TagPolicy
 from barrel_p2p.overlay.hyparview.events import Left, Notification, PeerDown, PeerUp
 from barrel_p2p.overlay.plumtree.wire import AROUND_PAYLOAD
 from barrel_p2p.overlay.service import Overlay
+from barrel_p2p.process.backpressure.gates import Gate
 from barrel_p2p.process.current import caller_in
-from barrel_p2p.process.process import Gate
 from barrel_p2p.pubsub import interests, wire
 from barrel_p2p.pubsub.exported import ExportedTopics
 from barrel_p2p.pubsub.inbox import Arrived

@@ -14,10 +14,11 @@ from msgspec import Struct, field
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.errors import EncodeError
 from barrel_p2p.metrics.instruments import PUBSUB_DROPPED
+from barrel_p2p.process.backpressure.gates import Gate
 from barrel_p2p.process.bounded import BoundedProcess, WhenFull
 from barrel_p2p.process.current import current_process
 from barrel_p2p.process.listener import listening
-from barrel_p2p.process.process import DEAD, Gate, Process
+from barrel_p2p.process.process import DEAD, Process
 from barrel_p2p.process.runtime import Runtime
 from barrel_p2p.process.signals import Monitor
 from barrel_p2p.process.threads import loop_only

@@ -16,8 +16,9 @@ from typing import Any, Final
 
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.errors import CallError, CallTimeout, EncodeError, NodeDown, NoProc
+from barrel_p2p.process.accepted_calls import call_reference
 from barrel_p2p.process.api import receive
-from barrel_p2p.process.call import GEN_CALL, call, call_reference, cast, reply_address
+from barrel_p2p.process.call import GEN_CALL, call, cast, reply_address
 from barrel_p2p.process.process import RUNNING
 from barrel_p2p.process.reasons import NOCONNECTION, NOPROC, SHUTDOWN, is_word, reason_of
 from barrel_p2p.process.runtime import Runtime

@@ -9,7 +9,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Final
 
-from barrel_p2p.process.call import GEN_CALL, RemoteCall, is_awaited
+from barrel_p2p.process.accepted_calls import is_awaited
+from barrel_p2p.process.call import GEN_CALL, RemoteCall
 from barrel_p2p.process.process import Process, alias_in
 from barrel_p2p.process.signals import Monitor
 from barrel_p2p.term.types import Atom, Pid, Reference

@@ -13,9 +13,9 @@ from msgspec import Struct
 
 from barrel_p2p.errors import ConfigError, ExitReason, NameTaken, StartError
 from barrel_p2p.process.api import exit, unlink
+from barrel_p2p.process.backpressure.gates import Gate
 from barrel_p2p.process.current import current_process
 from barrel_p2p.process.names import ServerName
-from barrel_p2p.process.process import Gate
 from barrel_p2p.process.reasons import KILL, is_orderly, reason_of
 from barrel_p2p.process.spawning import spawn_link
 from barrel_p2p.process.steps import is_unwinding

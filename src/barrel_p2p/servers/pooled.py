@@ -16,7 +16,8 @@ from traceback import walk_tb
 from typing import TYPE_CHECKING, Any, Final, Protocol, cast
 
 from barrel_p2p.errors import Exit, Refused
-from barrel_p2p.process.call import RemoteCall, is_awaited, is_cast, is_one_way
+from barrel_p2p.process.accepted_calls import is_awaited
+from barrel_p2p.process.call import RemoteCall, is_cast, is_one_way
 from barrel_p2p.process.incidents import MAX_SUBJECT
 from barrel_p2p.process.middleware import CallInfo
 from barrel_p2p.process.names import ServerName

@@ -1,4 +1,4 @@
-"""The calls that a server puts off, because its replies to their node fill the channel. Other nodes are served."""
+"""The calls that a server defers, because its replies to their node fill the channel. Other nodes are served."""
 
 from __future__ import annotations
 
@@ -8,8 +8,8 @@ from collections import OrderedDict
 from collections.abc import Callable, Collection, Hashable
 from typing import Final
 
+from barrel_p2p.process.backpressure.gates import Gate
 from barrel_p2p.process.call import is_one_way
-from barrel_p2p.process.process import Gate
 from barrel_p2p.servers.call_queue import Call
 from barrel_p2p.term.types import Atom
 
@@ -22,7 +22,7 @@ class SlowCallers:
 
     Attributes:
         gates: Of the busy channels, by node.
-        lanes: The calls that were put off, oldest first, each with its number.
+        lanes: The calls that were deferred, oldest first, each with its number.
     """
 
     __slots__ = ("_due", "_limited", "_numbers", "gates", "lanes")

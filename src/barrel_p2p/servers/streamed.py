@@ -23,18 +23,18 @@ from msgspec import Struct
 
 from barrel_p2p.errors import CallError, CallTimeout, EncodeError, MessageTooLarge, Refused
 from barrel_p2p.process.api import monitor, receive
+from barrel_p2p.process.backpressure.queues import Sender
+from barrel_p2p.process.backpressure.waits import OutgoingCall, wait_for_own_requests
 from barrel_p2p.process.call import (
     GEN_CALL,
     address_text,
     gen_call,
     isolated,
     known_server,
-    let_own_work_leave,
     node_of,
     timed_out,
 )
 from barrel_p2p.process.current import caller_in, current_process, running_task, runtime_of
-from barrel_p2p.process.lines import Line, Sender
 from barrel_p2p.process.names import ServerName
 from barrel_p2p.process.process import RUNNING, Process
 from barrel_p2p.process.reasons import DOWN, SHUTDOWN, TIMEOUT, is_signal
@@ -188,9 +188,13 @@ class _Reader:
         to, runtime = self._to, runtime_of(self._node)
         if isinstance(to, ServerName) and to.resolver(runtime).starts_processes:
             await to.whereis(runtime, (), self._timeout)  # its error says why the process doesn't start
-        server = known_server(to, runtime) if runtime.lines else None
+        server = known_server(to, runtime) if runtime.send_queues else None
         if server is not None:
-            await let_own_work_leave(runtime, node_of(server))
+            call = OutgoingCall.starting_now(runtime, "stream", self._request, self._timeout)
+            try:
+                await wait_for_own_requests(call, node_of(server))
+            except TimeoutError:
+                raise timed_out(runtime, to, self._timeout, what="item") from None
         if not self._is_over:
             relay = self._relay = runtime.spawn(_relay, (to, self._request, caller_in(runtime), self._arrived))
             relay.label = "stream reader"
@@ -318,12 +322,9 @@ async def write_stream(
                 receipt = None if count % (WINDOW // 2) else runtime.reference()
                 if receipt is not None:
                     runtime.aliases[receipt._etf] = receipts[receipt._etf] = runtime.loop.create_future()
-                was_suspended = runtime.lines.has_suspended(relay.node, process)
                 _send(process, relay, (ITEM, isolated(process, item) if relay.node == runtime.name else item, receipt))
-                if process.gates and runtime.lines.has_suspended(relay.node, process):
-                    if not was_suspended:  # Further streams must not begin, because each would send its first item.
-                        pace_caller(relay.node)
-                    await _wait_for_channel(runtime.lines[relay.node], relay)
+                if process.gates:
+                    await _wait_for_channel(process, relay, pace_caller)
                 while len(receipts) >= 2:
                     older = next(iter(receipts))
                     await asyncio.shield(receipts[older])
@@ -348,10 +349,14 @@ async def write_stream(
             del runtime.aliases[alias]
 
 
-async def _wait_for_channel(line: Line, relay: Pid) -> None:
+async def _wait_for_channel(process: Process, relay: Pid, pace_caller: Callable[[Atom], None]) -> None:
     """A busy channel holds the stream instead of its server. It waits after its item, which may change meanwhile."""
-    if line.growth >= LARGE_ITEM:
-        await line.wait(Sender(relay, "stream"))
+    queue = process.runtime.send_queues.suspending(relay.node, process)
+    if queue is None:
+        return
+    pace_caller(relay.node)  # Further streams must not begin, because each would send its first item.
+    if queue.growth >= LARGE_ITEM:
+        await queue.wait(Sender(relay, "stream"))
 
 
 async def _cancel(items: AsyncGenerator[Any, None]) -> None:

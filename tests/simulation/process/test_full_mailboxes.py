@@ -6,7 +6,8 @@ import pytest
 
 from barrel_p2p import CallTimeout, GenServer, Refused, call, cast, entity, receive, register, send, spawn
 from barrel_p2p.distribution.announcement import Feature
-from barrel_p2p.process import bounded, process
+from barrel_p2p.process import bounded
+from barrel_p2p.process.backpressure import waits
 from harness.internals import kernel_of, runtime_of
 from harness.logs import logged
 from harness.stories import story
@@ -234,7 +235,7 @@ async def test_a_full_mailbox_does_not_use_up_the_timeout_of_a_call_to_another_e
         cast(name, ("sleep", 10_000))
         for number in range(10):
             cast(name, number)
-        answers.append(await asyncio.create_task(call(neighbours[0], ("add", 7), process.CALL_DELAY_S / 2)))
+        answers.append(await asyncio.create_task(call(neighbours[0], ("add", 7), waits.CALL_DELAY_S / 2)))
 
     _, sender, name, neighbours = await setting(world, "local")
     answers = []

@@ -134,7 +134,7 @@ class Scene:
 
     def assert_unharmed(self):
         assert self._channel() is self.channel
-        assert not runtime_of(self.source.node).lines
+        assert not runtime_of(self.source.node).send_queues
 
     def address(self, kind, host):
         if kind == "entity":
@@ -233,7 +233,7 @@ async def short_streams(scene, count):
 
 
 async def answers_to_casts(scene, count, kind, name):
-    """A cast is never put off, so the whole server waits."""
+    """A cast is never deferred, so the whole server waits."""
 
     async def program():
         for number in range(count):
@@ -328,7 +328,7 @@ async def test_calls_that_a_server_puts_off_keep_their_order_with_casts(world, k
 
 
 @story
-async def test_an_entity_drops_the_calls_that_expire_while_they_are_put_off(world):
+async def test_an_entity_drops_the_calls_that_expire_while_they_are_deferred(world):
     scene = await Scene().start(world)
     model = Model.at(scene.address("entity", scene.source), timeout=BLOCKED_S / 2)
     await scene.slow.run(model.log)
@@ -339,7 +339,7 @@ async def test_an_entity_drops_the_calls_that_expire_while_they_are_put_off(worl
 
 @pytest.mark.parametrize("stop_s", [0.005, 0.5, BLOCKED_S + 0.1, BLOCKED_S + 0.2])
 @story
-async def test_a_moving_entity_leaves_what_it_has_put_off_to_its_successor(world, stop_s):
+async def test_a_moving_entity_leaves_what_it_has_deferred_to_its_successor(world, stop_s):
     noted = []
 
     class Moving(Model):
@@ -368,7 +368,7 @@ async def test_a_moving_entity_leaves_what_it_has_put_off_to_its_successor(world
 
 
 @story
-async def test_a_moving_entity_takes_the_put_off_call_that_an_open_call_needs(world):
+async def test_a_moving_entity_takes_the_deferred_call_that_an_open_call_needs(world):
     released = asyncio.Event()
     timeouts = []
 
@@ -469,7 +469,7 @@ async def test_each_wait_in_a_line_ends(world, fault):
     results = await scene.source.run(program)
     assert set(map(type, results)) == {{"blocked": CallTimeout, "killed": NodeDown, "disconnected": bool}[fault]}
     await asyncio.sleep(2 * BLOCKED_S)
-    assert not runtime_of(scene.source.node).lines
+    assert not runtime_of(scene.source.node).send_queues
 
 
 @pytest.mark.parametrize("by_rpc", [False, True])
@@ -604,7 +604,7 @@ async def test_a_call_begins_after_the_casts_of_its_own_process_have_left(world)
 
 @pytest.mark.parametrize("kind", ["pid", "entity"])
 @story
-async def test_a_timeout_fires_after_the_callers_of_put_off_calls_have_left(world, kind):
+async def test_a_timeout_fires_after_the_callers_of_deferred_calls_have_left(world, kind):
     timeouts = []
 
     class Idling(Model):

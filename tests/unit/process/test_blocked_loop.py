@@ -10,7 +10,7 @@ import pytest
 
 from barrel_p2p import Atom, GenServer, call, cast, spawn_monitor
 from barrel_p2p.process.api import receive
-from barrel_p2p.process.process import Gate
+from barrel_p2p.process.backpressure.gates import Gate
 from barrel_p2p.process.runtime import Runtime
 
 pytestmark = pytest.mark.slow

@@ -32,8 +32,8 @@ from barrel_p2p import (
     whereis,
 )
 from barrel_p2p.process.api import SCANNED_AT_ONCE
+from barrel_p2p.process.backpressure.gates import Gate
 from barrel_p2p.process.current import current_process
-from barrel_p2p.process.process import Gate
 from harness.process.processes import mailbox, new_runtime
 
 

@@ -27,7 +27,7 @@ from barrel_p2p.errors import BarrelError, MigrationError, NotConnected
 from barrel_p2p.net.connection import STOPPING, CloseKind, CloseReason
 from barrel_p2p.net.quic_connection import QuicConnection
 from barrel_p2p.options import Options
-from barrel_p2p.process.lines import Lines
+from barrel_p2p.process.backpressure.queues import SendQueues
 from barrel_p2p.support.bounded import put_newest
 from barrel_p2p.support.clock import LoopClock
 from barrel_p2p.support.machine import Driver
@@ -91,9 +91,9 @@ class Connections(Driver):
         carrier: Carrier,
         rng: Random,
         fresh_variables: Callable[[], Context],
-        lines: Lines,
+        send_queues: SendQueues,
     ) -> None:
-        self.lines: Final = lines
+        self.send_queues: Final = send_queues
         self._fresh_variables = fresh_variables
         self._loop = asyncio.get_running_loop()
         self._arbiter = Arbiter(
@@ -141,7 +141,7 @@ class Connections(Driver):
             return channel
         pending = self._pending.get(name)
         if pending is None:
-            pending = self._pending[name] = Pending(name, self._codec, self._options, self.lines, cause)
+            pending = self._pending[name] = Pending(name, self._codec, self._options, self.send_queues, cause)
             if name not in self._retired:  # not now: the caller has to note its link or monitor before this can fail
                 self._loop.call_soon(self._want, name)
         return pending

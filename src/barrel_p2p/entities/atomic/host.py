@@ -31,7 +31,7 @@ from barrel_p2p.entities.record.record import HOLD_S, Change, Record
 from barrel_p2p.entities.record.record import Reply as StoredReply
 from barrel_p2p.entities.request import Call
 from barrel_p2p.errors import EncodeError, Refused, StaleEpoch, StateUnavailable
-from barrel_p2p.process.call import is_awaited
+from barrel_p2p.process.accepted_calls import is_awaited
 from barrel_p2p.process.reasons import SHUTDOWN
 from barrel_p2p.servers.gen_server import GenServer
 from barrel_p2p.servers.methods import Method

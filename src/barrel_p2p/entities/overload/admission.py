@@ -69,12 +69,12 @@ class Backlog:
         self._waited = 0.0  # by that call
         self._has_queue = True
 
-    def update(self, process: Process, now: float, *, has_put_off_calls: bool) -> bool:
+    def update(self, process: Process, now: float, *, has_deferred_calls: bool) -> bool:
         """The process is ready for its next message. Return whether it still needs this object."""
         if self._is_serving:
             self._is_serving = False
             self._estimator.served(now, self._method)
-        self._has_queue = has_put_off_calls or bool(process.mailbox)
+        self._has_queue = has_deferred_calls or bool(process.mailbox)
         arrivals = process.taken + len(process.mailbox)
         if not self._has_queue:
             self._seen_at.clear()

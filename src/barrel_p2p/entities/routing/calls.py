@@ -6,6 +6,7 @@ from math import inf
 from typing import Any, Final
 
 from barrel_p2p.errors import EncodeError, Refused
+from barrel_p2p.process.backpressure.waits import wait_for_turn
 from barrel_p2p.process.call import GEN_CALL, OVERLOADED, WITHIN, Failure, NamedCall, overloaded
 from barrel_p2p.process.current import current
 from barrel_p2p.process.names import Resolver
@@ -19,7 +20,7 @@ async def call_entity(router: Resolver, call: NamedCall, server: Pid | None, tim
     """Make a call that has ``timeout`` seconds left. ``server`` is the process of the entity, if it is known."""
     caller = current.get()
     if caller is not None and caller.gates and server is not None and not call.must_wait(server.node):
-        server = None  # The entity may move while the caller is suspended. A call in a line looks again anyway.
+        server = None  # The entity may move while the caller is suspended. A call in a queue looks again anyway.
     missed: tuple[Pid, ...] = ()
     while True:
         if server is None:
@@ -27,8 +28,11 @@ async def call_entity(router: Resolver, call: NamedCall, server: Pid | None, tim
             timeout = call.time_left()
             if timeout == 0 and (missed or call.timeout):  # Nobody sends after its deadline.
                 raise call.timed_out()
-        if call.runtime.lines and call.must_wait(server.node):
-            has_turn = await call.wait_in_line_in_time(server.node)
+        if call.runtime.send_queues and call.must_wait(server.node):
+            try:
+                has_turn = await wait_for_turn(call, call.runtime.send_queues[server.node])
+            except TimeoutError:
+                raise call.not_sent() from None
             timeout = call.time_left()
             has_moved = router.known_pid(call.to.name) != server
             if has_moved or not has_turn or timeout == 0:
@@ -54,10 +58,10 @@ async def call_entity(router: Resolver, call: NamedCall, server: Pid | None, tim
 
 
 async def _find(router: Resolver, call: NamedCall, missed: tuple[Pid, ...]) -> Pid:
-    await call.pass_gates_in_time()
+    await call.pass_gates()
     server = await router.find_name(call.to.name, missed, call.time_left())
     assert server is not None
-    await call.pass_gates_in_time()
+    await call.pass_gates()
     return server
 
 

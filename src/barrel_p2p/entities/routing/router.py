@@ -35,10 +35,11 @@ from barrel_p2p.errors import (
     StateUnavailable,
 )
 from barrel_p2p.membership.unleased import is_gone
+from barrel_p2p.process.backpressure.gates import Gate
 from barrel_p2p.process.call import GEN_CALL, NamedCall, is_cast, isolated, overloaded
 from barrel_p2p.process.isolation import Isolation
 from barrel_p2p.process.names import Resolver, ServerName, entity
-from barrel_p2p.process.process import Gate, Process
+from barrel_p2p.process.process import Process
 from barrel_p2p.process.reasons import NOCONNECTION, TIMEOUT
 from barrel_p2p.process.signals import Monitor
 from barrel_p2p.process.traced import Within
@@ -88,6 +89,7 @@ class Router(Driver, Resolver):
     """Drives the ``Routes`` of this node."""
 
     forgets_the_dead = starts_processes = delivers_messages = True
+    callee = "entity"
 
     def __init__(
         self,

@@ -25,7 +25,7 @@ from barrel_p2p.errors import AuthError, BarrelError, HandshakeError, NotConnect
 from barrel_p2p.net.connection import CloseReason
 from barrel_p2p.net.quic_connection import QuicConnection
 from barrel_p2p.options import Options
-from barrel_p2p.process.lines import Lines
+from barrel_p2p.process.backpressure.queues import SendQueues
 from barrel_p2p.term.codec import Codec
 from barrel_p2p.term.types import Atom, Pid
 from harness.async_tests import async_fixture
@@ -117,7 +117,7 @@ class Bench(PeerListener):
         self.on_down: Callable[[], None] = lambda: None
         self.connected = asyncio.Event()
         self.connected.set()
-        self.connections = Connections(ALICE, Options(), Codec(), self, Random(1), Context, Lines())  # type: ignore[arg-type]
+        self.connections = Connections(ALICE, Options(), Codec(), self, Random(1), Context, SendQueues())  # type: ignore[arg-type]
         self.connections.listen(self)
 
     async def dial(self, attempt: Attempt) -> Handshake:

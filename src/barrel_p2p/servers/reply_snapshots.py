@@ -1,4 +1,4 @@
-"""Fixes a reply to another node, or of an entity, when its method returns.
+"""Takes a snapshot of a reply to another node, or of an entity, when its method returns.
 
 Other code runs before the reply of a task leaves, and may reuse a buffer that the reply holds. To send the reply at
 once would change its order with that code's messages, and with a crash of the server. So only its encoding comes first.
@@ -22,7 +22,7 @@ from barrel_p2p.term.refusals import copy_as
 from barrel_p2p.term.types import Atom, Pid, Reference
 
 
-class FixedAnswer(Struct):
+class AnswerSnapshot(Struct):
     """The usual form, for a ``Remote.call``. That call ends with the connection that has made the encoding."""
 
     value: Any
@@ -32,7 +32,7 @@ class FixedAnswer(Struct):
         return process.runtime.answer_remote(process, address, self.encoded)
 
 
-class FixedMessage(Struct):
+class MessageSnapshot(Struct):
     """The form ``{Tag, Reply}``."""
 
     value: Any
@@ -42,7 +42,7 @@ class FixedMessage(Struct):
         return self.try_to_send()
 
 
-class FixedCopy(Struct):
+class CopySnapshot(Struct):
     """An entity's reply to a caller of its own node. It passes the ``CopyingWaiter``, which would copy it again."""
 
     value: Any
@@ -56,24 +56,24 @@ class FixedCopy(Struct):
 
 
 #: Their ``send`` returns False if the encoding is of no use any more, as when the caller has left.
-FIXED: Final = frozenset((FixedAnswer, FixedMessage, FixedCopy))
+SNAPSHOTS: Final = frozenset((AnswerSnapshot, MessageSnapshot, CopySnapshot))
 SCALARS: Final = frozenset((type(None), bool, int, float, str, bytes, Atom, Pid))
-UNCHANGING: Final = frozenset((*SCALARS, Marker, *FIXED))
+UNCHANGING: Final = frozenset((*SCALARS, Marker, *SNAPSHOTS))
 
 
-def fixed(process: Process, from_: Any, result: Any) -> Any:
+def snapshot_reply(process: Process, from_: Any, result: Any) -> Any:
     """The result of a call in a form that no later change affects. A plain server shares it with a local caller."""
     is_plain = not issubclass(type(result), NO_VALUES)
     try:
         encoded = fast.encode_answer(process.runtime, from_[1], result) if is_plain else None
         if encoded is not None:
-            return FixedAnswer(result, encoded)
-        return _fixed_unusual(process, from_, result)
+            return AnswerSnapshot(result, encoded)
+        return _snapshot_unusual(process, from_, result)
     except EncodeError:  # Sending it reports the error.
         return result
 
 
-def _fixed_unusual(process: Process, from_: Any, result: Any) -> Any:
+def _snapshot_unusual(process: Process, from_: Any, result: Any) -> Any:
     caller, tag = from_
     runtime = process.runtime
     is_local = caller.node == runtime.name
@@ -90,12 +90,12 @@ def _fixed_unusual(process: Process, from_: Any, result: Any) -> Any:
         refusal = _snapshot(process, value)
         return Reply(refusal) if isinstance(result, Reply) else refusal
     if copying is not None:
-        return FixedCopy(copying.isolation.copy(value))
+        return CopySnapshot(copying.isolation.copy(value))
     encoded = None if alias is None else runtime.remote.encode_answer(alias, value)
     if encoded is not None:
-        return FixedAnswer(value, encoded)
+        return AnswerSnapshot(value, encoded)
     send = runtime.remote.encode_reply(process, from_, value)
-    return Reply(runtime.snapshot(value)) if send is None else FixedMessage(value, send)
+    return Reply(runtime.snapshot(value)) if send is None else MessageSnapshot(value, send)
 
 
 def _snapshot(process: Process, reply: Any) -> Any:
@@ -113,14 +113,18 @@ def _copying_waiter(process: Process, alias: object) -> CopyingWaiter | None:
     return waiter if type(waiter) is CopyingWaiter and not waiter.done() else None
 
 
-async def fixing(process: Process, from_: Any, handler: Callable[..., Awaitable[Any]], *arguments: Any) -> Any:
+async def run_and_snapshot(
+    process: Process, from_: Any, handler: Callable[..., Awaitable[Any]], *arguments: Any
+) -> Any:
     result = await handler(*arguments)
-    return result if type(result) in UNCHANGING else fixed(process, from_, result)
+    return result if type(result) in UNCHANGING else snapshot_reply(process, from_, result)
 
 
-async def fixing_buffer(process: Process, from_: Any, handler: Callable[..., Awaitable[Any]], *arguments: Any) -> Any:
-    """Fix only an array or a buffer. Middleware may still complete another result, as a commit gives a row its id."""
+async def run_and_snapshot_buffer(
+    process: Process, from_: Any, handler: Callable[..., Awaitable[Any]], *arguments: Any
+) -> Any:
+    """Take only an array or a buffer. Middleware may still complete another result, as a commit gives a row its id."""
     result = await handler(*arguments)
     value = result.value if type(result) is Reply else result
     is_buffer = isinstance(value, (bytearray, memoryview)) or hasattr(type(value), "__array_interface__")
-    return fixed(process, from_, result) if is_buffer else result
+    return snapshot_reply(process, from_, result) if is_buffer else result

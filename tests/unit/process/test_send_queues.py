@@ -1,11 +1,11 @@
-"""The waiters of one sender leave a line in order, whenever its gate opens and closes."""
+"""The waiters of one sender leave a queue in order, whenever its gate opens and closes."""
 
 import asyncio
 import random
 
 from barrel_p2p import Atom, Pid
-from barrel_p2p.process.lines import Lines, Sender
-from barrel_p2p.process.process import Gate
+from barrel_p2p.process.backpressure.gates import Gate
+from barrel_p2p.process.backpressure.queues import Sender, SendQueues
 
 NODE = Atom("a@h")
 COUNT = 40
@@ -13,7 +13,7 @@ COUNT = 40
 
 async def order_of_leaving(chance):
     async def wait(number):
-        await line.wait(Sender(Pid(NODE, 1, 0, 0), "call"))
+        await queue.wait(Sender(Pid(NODE, 1, 0, 0), "call"))
         order.append(number)
         if chance.random() < 0.3:
             gate.closed = True
@@ -21,7 +21,7 @@ async def order_of_leaving(chance):
 
     def drain():
         if gate.closed and chance.random() < 0.5:
-            gate.open(keeps_line=True)
+            gate.open(keeps_queue=True)
 
     async def network():
         while len(order) < COUNT:
@@ -31,7 +31,7 @@ async def order_of_leaving(chance):
     order = []
     gate = Gate()
     gate.closed = True
-    line = Lines().at(NODE, gate)
+    queue = SendQueues().at(NODE, gate)
     await asyncio.gather(*map(wait, range(COUNT)), network())
     return order
 

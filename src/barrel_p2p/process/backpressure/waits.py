@@ -1,0 +1,190 @@
+"""The waits of a call before it is sent. Each raises TimeoutError if it uses up the call's time."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from collections.abc import AsyncIterator
+from enum import Enum, auto
+from typing import TYPE_CHECKING, Any, Final, Literal
+
+from msgspec import Struct
+
+from barrel_p2p.process.backpressure.gates import Gate, Suspension
+from barrel_p2p.process.backpressure.queues import Sender, SendQueue, Unreachable
+from barrel_p2p.process.current import caller_in
+from barrel_p2p.process.process import Process
+from barrel_p2p.support.blocks import asynccontextmanager
+from barrel_p2p.term.types import Atom
+
+if TYPE_CHECKING:
+    from barrel_p2p.process.runtime import Runtime
+
+#: Seconds that a call waits because its process has sent something to another, full mailbox. It is below the default
+#: timeout of a call.
+CALL_DELAY_S: Final = 1.0
+#: A call that has used less of its time keeps its whole timeout, because calls with equal timeouts share a timer.
+WORTH_COUNTING: Final = 0.01
+
+#: What a call is addressed to. A ``server`` is one process, by its pid or by a name.
+Callee = Literal["server", "entity", "pool", "rpc", "stream"]
+
+
+class Wait(Enum):
+    """What a call waits for."""
+
+    SUSPENSION = auto()  # Its process is suspended for a message or a cast.
+    OTHER_MAILBOX = auto()  # Its process is suspended at a gate that holds a call for ``CALL_DELAY_S`` at most.
+    OWN_REQUESTS = auto()  # The calls or replies of its process fill the channel.
+    TURN = auto()  # It is in the queue of the channel.
+
+
+class OutgoingCall(Struct, eq=False):
+    """A call with its one deadline, by the clock of the event loop. A wait that doesn't count postpones it."""
+
+    runtime: Runtime
+    callee: Callee
+    request: Any
+    timeout: float | None
+    deadline: float
+
+    @staticmethod
+    def starting_now(runtime: Runtime, callee: Callee, request: Any, timeout: float | None) -> OutgoingCall:
+        deadline = math.inf if timeout is None else runtime.loop.time() + timeout
+        return OutgoingCall(runtime, callee, request, timeout, deadline)
+
+    def time_left(self) -> float | None:
+        """The timeout for the next step. It is rounded, because calls with equal timeouts share a timer."""
+        left = self.deadline - self.runtime.loop.time()
+        if self.timeout is None or left >= self.timeout - WORTH_COUNTING:
+            return self.timeout
+        return max(0.0, round(left, 2))
+
+
+def counts_towards_timeout(call: OutgoingCall, wait: Wait, gate: Gate) -> bool:
+    """Whether the timeout of a call runs during a wait at this gate. It pauses only behind the caller's own data."""
+    caller = caller_in(call.runtime)
+    if caller is None:
+        return True
+    if wait in (Wait.OWN_REQUESTS, Wait.OTHER_MAILBOX):
+        return False
+    if call.callee in ("pool", "entity") and not _is_own_task(caller):
+        return True  # Such tasks pile up, as with one for each web request.
+    if wait is Wait.SUSPENSION:
+        return False
+    if call.callee in ("pool", "rpc"):
+        return True
+    return gate.queue is not None and gate.queue.is_congested_by_others(caller)
+
+
+async def wait_until_sendable(call: OutgoingCall, node: Atom) -> None:
+    """Wait until the channel to a node takes a call, which must then be sent without an await.
+
+    Raises:
+        Unreachable: The connection could not be made.
+    """
+    await wait_for_own_requests(call, node)
+    while must_wait(call, node):
+        queue = call.runtime.send_queues[node]
+        if await wait_for_turn(call, queue):
+            return
+        if queue.is_unreachable:
+            raise Unreachable
+
+
+def must_wait(call: OutgoingCall, node: Atom) -> bool:
+    """Whether a call needs a turn in the queue for a node."""
+    queue = call.runtime.send_queues.get(node)
+    return queue is not None and queue.holds(_sender_of(call), call.request)
+
+
+async def wait_for_turn(call: OutgoingCall, queue: SendQueue) -> bool:
+    """Return whether it is the call's turn. Otherwise the way to the node has changed, and so may the server."""
+    async with _limit(call, Wait.TURN, queue.gate):
+        return await queue.wait(_sender_of(call))
+
+
+async def wait_for_own_requests(call: OutgoingCall, node: Atom) -> bool:
+    """Let the calls and replies of a process leave before its own task goes on. Return whether it has waited.
+
+    Calls of servers and entities need no such wait, because they queue behind those requests.
+    """
+    caller = caller_in(call.runtime)
+    queue = call.runtime.send_queues.get(node)
+    if caller is None or queue is None or not queue.has_unsent_requests(caller) or not _is_own_task(caller):
+        return False
+    is_spawned = caller.coro is not None
+    if call.callee != "pool" and not (is_spawned and call.callee in ("rpc", "stream")):
+        return False
+    async with _limit(call, Wait.OWN_REQUESTS, queue.gate):
+        await queue.gate.future()
+    return True
+
+
+async def pass_gates(call: OutgoingCall) -> None:
+    """Wait while the caller is suspended for what it has sent."""
+    caller = caller_in(call.runtime)
+    while caller is not None and (gate := gate_for_calls(caller)) is not None:
+        if gate.blocks_calls:
+            async with _limit(call, Wait.SUSPENSION, gate):
+                await gate.future()
+        else:
+            async with _limit(call, Wait.OTHER_MAILBOX, gate):
+                await _wait_briefly(caller, gate)
+
+
+def gate_for_calls(process: Process) -> Gate | None:
+    """A gate that holds the calls of all tasks of a process."""
+    gates = process.gates or {}
+    return next((gate for gate, suspension in gates.items() if suspension is Suspension.ALSO_TASKS), None)
+
+
+def resume_caller(runtime: Runtime, callee: Callee, node: Atom) -> None:
+    """The call that was just sent may have suspended its process. Hold up only the further calls to that node."""
+    caller = caller_in(runtime)
+    queue = runtime.send_queues.suspending(node, caller)
+    if caller is None or queue is None:
+        return
+    if callee == "pool":  # Its calls have no order, and each one waits for room.
+        queue.resume(caller)
+    else:
+        queue.resume_caller(caller)
+
+
+@asynccontextmanager
+async def _limit(call: OutgoingCall, wait: Wait, gate: Gate) -> AsyncIterator[None]:
+    if counts_towards_timeout(call, wait, gate):
+        async with asyncio.timeout(call.time_left()):
+            yield
+        return
+    loop = call.runtime.loop
+    began = loop.time()
+    yield
+    call.deadline += loop.time() - began
+
+
+async def _wait_briefly(caller: Process, gate: Gate) -> None:
+    """One stuck receiver must not block the calls of all tasks to all others."""
+    timer = caller.runtime.loop.call_later(CALL_DELAY_S, _open_for_call, caller)
+    try:
+        await gate.future()
+    finally:
+        timer.cancel()
+
+
+def _open_for_call(caller: Process) -> None:
+    for gate in list(caller.gates or ()):
+        if not gate.blocks_calls:
+            gate.open()
+
+
+def _sender_of(call: OutgoingCall) -> Sender:
+    caller = caller_in(call.runtime)
+    pid = call.runtime.pid if caller is None else caller.pid
+    if call.callee == "server" or call.callee == "entity":
+        return Sender(pid, "call")
+    return Sender(pid, call.callee)
+
+
+def _is_own_task(process: Process) -> bool:
+    return asyncio.current_task() is process.task
