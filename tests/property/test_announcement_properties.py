@@ -17,7 +17,7 @@ from barrel_p2p.net.byte_machine import Failed
 from harness.distribution.pairs import ALICE, BOB, HandshakePair, events_of, handshake_acceptor, handshake_dialer
 
 ANNOUNCING = DEFAULT | Flags.ANNOUNCES
-GOOD = {"release": "0.3.0rc1+build.7", "oldest": 2, "newest": 9, "features": ["barrel_p2p_votes", "fragments_v2"]}
+GOOD = {"release": "0.3.0rc1+build.7", "oldest": 2, "newest": 99, "features": ["barrel_p2p_votes", "fragments_v2"]}
 READ = Announcement("0.3.0rc1+build.7", 2, 9, frozenset({"barrel_p2p_votes", "fragments_v2"}))
 
 Machine = HandshakeDialer | HandshakeAcceptor
@@ -59,7 +59,7 @@ def outcome(role: str, framing: Framing, announcement: bytes, chunk: int = 1000)
 
 
 def test_the_bytes_of_an_announcement() -> None:
-    body = b'{"release":"0.3.0rc1+build.7","oldest":2,"newest":9,"features":["barrel_p2p_votes","fragments_v2"]}'
+    body = b'{"release":"0.3.0rc1+build.7","oldest":2,"newest":99,"features":["barrel_p2p_votes","fragments_v2"]}'
     assert wire.announcement(READ) == b"A\x00\x63" + body
 
 
