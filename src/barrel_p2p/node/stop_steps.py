@@ -26,6 +26,7 @@ from barrel_p2p.streams.service import Streams
 
 PROCESSES_S: Final = 5.0  # The longest wait for processes to end. It applies again after they are killed.
 CLOSING_S: Final = 7.0  # The last messages and the files share this time.
+SERVICES_S: Final = 11.0  # A slow peer leaves this time to the last reminders, broadcasts, goodbyes and files.
 
 
 class Phase(Enum):
@@ -97,5 +98,6 @@ class StopSteps:
         await self._kernel.runtime.stop(timeout=min(PROCESSES_S, left_s / 2))
 
     async def _send_last_messages(self) -> None:
+        self._kernel.spawner.guests.close()
         self._services[Overlay].broadcasts.hand_over()
-        await last_messages.flush(self._kernel, self._services[Membership])
+        await last_messages.flush(self._kernel, self._services[Membership], self._deadline.left(SERVICES_S))

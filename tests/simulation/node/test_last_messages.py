@@ -4,7 +4,9 @@ import asyncio
 
 import pytest
 
-from barrel_p2p import receive, send, spawn
+from barrel_p2p import NodeDown, receive, send, spawn
+from barrel_p2p.testing.world import connection
+from harness.logs import warnings_of
 from harness.stories import story
 
 
@@ -94,3 +96,62 @@ async def test_a_stop_does_not_wait_for_a_neighbour_that_came_after_the_last_bro
     await world.until(lambda: newcomer.node.ready)
     newcomer.block(8)
     await asyncio.wait_for(alice.stop(), 2)
+
+
+SIZE = 50_000
+LOSS = "replies or messages may be lost"
+
+
+async def send_over_slow_link(world, monkeypatch, count):
+    """Each message takes a second."""
+    monkeypatch.setattr(connection, "WINDOW", SIZE)
+    alice, bob = await world.cluster(2, send_high_water=SIZE)
+    received = []
+
+    async def reader():
+        while True:
+            received.append(await receive())
+
+    pid = await bob.run(spawn, reader)
+    world.link(alice, bob).bandwidth = SIZE
+    await alice.run(lambda: [send(pid, bytes(SIZE)) for _ in range(count)])
+    return alice, bob, received
+
+
+@story
+async def test_a_stop_waits_while_a_peer_takes_its_messages(world, monkeypatch):
+    alice, _, received = await send_over_slow_link(world, monkeypatch, 30)
+    await alice.stop()
+    assert len(received) == 30
+    assert not warnings_of(world, LOSS)
+
+
+@story
+async def test_a_stop_warns_when_it_gives_up_on_a_peer_that_takes_nothing(world, monkeypatch):
+    alice, bob, _ = await send_over_slow_link(world, monkeypatch, 30)
+    bob.block(60)
+    await asyncio.wait_for(alice.stop(), 8)
+    assert warnings_of(world, f"{LOSS}. That node has taken nothing")
+
+
+@story
+async def test_a_slow_peer_does_not_hold_a_stop_beyond_its_deadline(world, monkeypatch):
+    alice, _, received = await send_over_slow_link(world, monkeypatch, 200)
+    await asyncio.wait_for(alice.stop(), 115)
+    assert len(received) > 90
+    assert warnings_of(world, f"{LOSS}. The stop has no time left")
+
+
+@story
+async def test_no_function_begins_while_the_last_messages_leave(world, monkeypatch):
+    begun = []
+    alice, _, _ = await send_over_slow_link(world, monkeypatch, 30)
+    alice.node.export(begun.append, module="log", name="append")
+    carol = await world.start("carol", contact_nodes=[alice.name])
+    await carol.run(carol.node.connect, alice.name)
+    stopping = asyncio.ensure_future(alice.stop())
+    await asyncio.sleep(20)
+    with pytest.raises(NodeDown):
+        await carol.run(carol.node.rpc, alice.name, "log", "append", [1])
+    assert not stopping.done() and not begun
+    await stopping

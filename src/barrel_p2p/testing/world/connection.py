@@ -139,6 +139,18 @@ class SimulatedConnection(Connection):
     def progress(self) -> tuple[int, int, int]:
         return self._through, self._before_long, self._end
 
+    @property
+    def taken(self) -> int:
+        """A simulated packet arrives at once, but a real peer acknowledges a long message bit by bit."""
+        bandwidth = self._link.bandwidth
+        if bandwidth is None or self._stalled or not self._link.works:
+            return self._through
+        for arrival_ms, packet in self._in_flight:
+            if not isinstance(packet[0], _Passing):
+                on_its_way = int((arrival_ms - self._clock.ms) * bandwidth / 1000)
+                return self._through + max(0, sum(map(len, packet)) - on_its_way)
+        return self._through
+
     def send_urgent(self, control: tuple[Any, ...], message: Any) -> None:
         if not self.closed:
             self._ahead.append(_Urgent(self._encode(control, message)))
