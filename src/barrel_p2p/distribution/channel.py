@@ -150,7 +150,7 @@ class Channel:
         self.is_published = bool(connected.flags & Flags.PUBLISHED)
         self.connection = connection
         self.proven = proven
-        self.gate = Gate()
+        self.gate = Gate(progress=connection)
         self.passing: Passing | None = None
         self.before_send: Callable[[Atom | None], None] | None = None
         self._anonymous = anonymous
@@ -211,7 +211,7 @@ class Channel:
         else:
             queued = self.connection.send(control, message)
         self.sent_messages += 1
-        return 0 if queued is None else self._note(sender, control, queued)
+        return 0 if queued is None else self._note(sender, control, queued, message)
 
     def put_system(self, control: Control, message: Any, urgency: Urgency) -> int:
         """The same for a message of the library. Signals of processes may pass it."""
@@ -225,7 +225,7 @@ class Channel:
         self.sent_system_messages += 1
         return queued
 
-    def _note(self, sender: Process | None, control: Control | None, queued: int) -> int:
+    def _note(self, sender: Process | None, control: Control | None, queued: int, message: Any = None) -> int:
         """Note a message of the main lane. Return ``queued``, a result of ``Connection.send``, less ``WAS_LONG``."""
         if queued >= WAS_LONG or self.passing is not None:
             _, before_long, end = self.connection.progress()
@@ -234,14 +234,14 @@ class Channel:
             if queued >= WAS_LONG:
                 self.passing.until = end
             if control is not None:
-                self.passing.waits(sender, control, end)
+                self.passing.waits(sender, control, end, message)
         return queued & PRESSURE_MASK
 
     def _sent_much(self, sender: Process | None, control: Control, queued: int, message: Any = None) -> None:
         """Handle a long message, a queue above the high-water mark, or a receiver that may be full."""
         if self._backpressure is not None:
             self._backpressure.suspend_sender(sender, control, message)
-        if (queued := self._note(sender, control, queued)) > self._busy_above:
+        if (queued := self._note(sender, control, queued, message)) > self._busy_above:
             self._busy(sender, queued, control, message)
 
     def pass_on(self) -> None:
@@ -344,12 +344,13 @@ class Channel:
             excess = queued - self._busy_above
             room = self._hard_limit - self._busy_above
             self._first_excess = excess if excess > room // 2 else 0
-        self._replies.count(queued, self._first_excess, is_reply=control is not None and is_reply(control, message))
+        was_reply = control is not None and is_reply(control, message)
+        self._replies.count(queued, self._first_excess, is_reply=was_reply)
         self._check_limit(queued, self._first_excess)
         if self._busy_since is None:
             self._busy_since = time.monotonic()
         queue = self._owner.send_queues.at(self.name, self.gate)
-        queue.filled(sender, queued, self._hard_limit, self._first_excess)
+        queue.filled(sender, queued, self._hard_limit, self._first_excess, is_reply=was_reply)
 
     def close(self, reason: str, kind: CloseKind = "local") -> None:
         """Close the connection. Links and monitors to the peer fire with ``noconnection``."""

@@ -66,7 +66,7 @@ class LimitedChannel(Channel):
         self.sent_messages += 1
         return self._note(sender, control, queued)
 
-    def _note(self, sender: Process | None, control: Control | None, queued: int) -> int:
+    def _note(self, sender: Process | None, control: Control | None, queued: int, message: Any = None) -> int:
         return queued & PRESSURE_MASK
 
     def _with_binaries(self, message: Any) -> Any:

@@ -23,8 +23,14 @@ REPLY_FACTOR: Final = 2
 def is_reply(control: tuple[Any, ...], message: Any) -> bool:
     """Whether a message is the reply to a call, the result of an rpc, or an item of a stream."""
     if control[0] == Op.PAYLOAD_MONITOR_P_EXIT:
-        return type(message) is tuple and len(message) == 3 and is_word(message[1], "return")
+        return is_result(control, message)
     return control[0] in (Op.ANSWER, Op.ALIAS_SEND, Op.ALIAS_SEND_TT) or is_signal(message, ITEM, 3)
+
+
+def is_result(control: tuple[Any, ...], message: Any) -> bool:
+    """Whether a message is the exit reason that carries the result of an rpc."""
+    is_down = control[0] == Op.PAYLOAD_MONITOR_P_EXIT
+    return is_down and type(message) is tuple and len(message) == 3 and is_word(message[1], "return")
 
 
 class UnsentReplies:

@@ -75,6 +75,7 @@ class Process(StepRunner):
     monitored_by: dict[Monitor, None] | None = None
     aliases: dict[bytes, bool] | None = None  # true: the first message deactivates the alias
     timers: dict[Timer, None] | None = None  # those that will send to this process, and so end with it
+    timer_mail: deque[Any] | None = None  # messages of timers that may be in the mailbox, oldest first
     gates: dict[Gate, Suspension] | None = None
     name: Atom | None = None
     group_leader: Pid | None = None
@@ -127,6 +128,26 @@ class Process(StepRunner):
     def queued(self) -> int:
         """The length of the mailbox, as its bound and the metrics count it."""
         return len(self.mailbox) + self.held
+
+    def note_timer(self, message: Any) -> None:
+        """A timer sends this message next. No sender can rely on its order with the calls that wait."""
+        if not self.queued:
+            self.timer_mail = None
+            return
+        if self.timer_mail is None:
+            self.timer_mail = deque()
+        while len(self.timer_mail) > len(self.mailbox):
+            self.timer_mail.popleft()
+        self.timer_mail.append(message)
+
+    def take_timer_note(self, message: Any) -> bool:
+        """Whether the message that has just left the mailbox came from a timer."""
+        mail = self.timer_mail
+        if not mail or not any(each is message for each in mail):
+            return False
+        while mail.popleft() is not message:
+            pass
+        return True
 
     def count_waiting(self, call: Any) -> bool:
         """Count a call that has left the mailbox as waiting, until ``end_waiting``. False: the bound turns it away."""

@@ -57,8 +57,16 @@ class Timer:
     def _fire(self, to: Any) -> None:
         self.has_fired = True
         self._forget()
+        receiver = self._local_receiver(to)
+        if receiver is not None:
+            receiver.note_timer(self.message)
         with suppress(NoProc):  # a name that is gone is ignored like a dead pid
             self._runtime.send(None, to, self.message)
+
+    def _local_receiver(self, to: Any) -> Process | None:
+        if type(to) is Pid:
+            return self._runtime.find(to)
+        return self._runtime.find_name(to) if isinstance(to, str) else None
 
     def _forget(self) -> None:
         if self._handle is not None:

@@ -23,6 +23,7 @@ from msgspec import Struct
 
 from barrel_p2p.errors import CallError, CallTimeout, EncodeError, MessageTooLarge, Refused
 from barrel_p2p.process.api import monitor, receive
+from barrel_p2p.process.backpressure.backlog import LARGE
 from barrel_p2p.process.backpressure.queues import Sender
 from barrel_p2p.process.backpressure.waits import OutgoingCall, wait_for_own_requests
 from barrel_p2p.process.call import (
@@ -56,8 +57,6 @@ CANCELLED: Final = Atom("cancelled")
 
 #: Items that a generator may be ahead of its reader. That allows 160 items a second at a round trip of 100 ms.
 WINDOW: Final = 16
-#: Bytes from which an item also waits for a busy channel. Tokens don't, or each would wait for a large item of others.
-LARGE_ITEM: Final = 16 << 10
 
 
 class _End(Struct):
@@ -355,7 +354,7 @@ async def _wait_for_channel(process: Process, relay: Pid, pace_caller: Callable[
     if queue is None:
         return
     pace_caller(relay.node)  # Further streams must not begin, because each would send its first item.
-    if queue.growth >= LARGE_ITEM:
+    if queue.growth >= LARGE:  # Otherwise each token would wait for a large item of others.
         await queue.wait(Sender(relay, "stream"))
 
 

@@ -6,7 +6,7 @@ import logging
 from typing import TYPE_CHECKING, Any
 
 from barrel_p2p.process.call import SYSTEM
-from barrel_p2p.process.reasons import NOCONNECTION, is_word
+from barrel_p2p.process.reasons import NOCONNECTION, is_signal, is_word
 from barrel_p2p.process.signals import Genuine
 from barrel_p2p.process.system import ERROR, NOT_ALLOWED, OK, PROBE, is_refused, reply_safely, request_text
 from barrel_p2p.servers.results import Stop
@@ -17,6 +17,11 @@ if TYPE_CHECKING:
     from barrel_p2p.servers.server_loop import ServerLoop
 
 logger = logging.getLogger("barrel_p2p.process")
+
+
+def is_probe(message: Any) -> bool:
+    """Whether a message only asks if the server is responsive."""
+    return is_signal(message, SYSTEM, 3) and is_word(message[2], PROBE)
 
 
 def handle_system(loop: ServerLoop, message: tuple[Any, Any, Any]) -> None:

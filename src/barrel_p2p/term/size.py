@@ -39,6 +39,20 @@ def codec_within(levels: int) -> Codec:
     return Codec(max_depth=MAX_DEPTH - levels, max_bytes=(1 << 32) - 1).without_native_records()
 
 
+def is_shorter(term: Any, limit: int) -> bool:
+    """Whether a term can be encoded in ``limit`` bytes. The encoder stops there, so a large term costs little."""
+    try:
+        _codec_up_to(limit).encode(term)
+    except EncodeError:
+        return False
+    return True
+
+
+@cache
+def _codec_up_to(limit: int) -> Codec:
+    return Codec(max_bytes=limit)
+
+
 def fits(term: Any, limit: int) -> bool:
     """Whether the encoding of a term takes at most ``limit`` bytes, and the term itself ``IN_MEMORY`` times as many.
 

@@ -726,8 +726,8 @@ async def test_a_call_of_a_pool_begins_after_the_requests_of_its_own_process_hav
     async def program():
         model = Model.at(scene.address(kind, scene.slow), timeout=LONG_S)
         await model.log()
-        scene.slow.block(BLOCKED_S)
-        upload = asyncio.gather(*(model.take(number, value(number)) for number in range(6)))
+        world.link(scene.source, scene.slow).bandwidth = 6 * SIZE
+        upload = asyncio.gather(*(model.take(number, value(number)) for number in range(12)))
         await asyncio.sleep(0.1)
         assert await Model.at(scene.address("pool", scene.slow), timeout=1).take(0, value(0))
         await upload

@@ -5,7 +5,7 @@ from contextvars import Context
 
 import pytest
 
-from barrel_p2p import CallTimeout, GenServer, entity, method, receive, spawn_monitor, via
+from barrel_p2p import CallTimeout, GenServer, cast_method, entity, method, receive, spawn_monitor, via
 from barrel_p2p.testing.world import connection
 from harness.stories import story
 
@@ -32,11 +32,15 @@ def small_window(monkeypatch):
 
 class Store(GenServer):
     async def init(self, key=None):
-        pass
+        self.firsts = []
 
     @method
     async def put(self, data):
-        pass
+        self.firsts += data[:1]
+
+    @method
+    async def first_bytes(self):
+        return self.firsts
 
 
 async def put(data):
@@ -85,6 +89,10 @@ class Scene:
             else:
                 outcome.extend((True, self.world.now - began))
 
+        await self.run_as(sender, program)
+        return outcome
+
+    async def run_as(self, sender, program):
         async def start():
             if sender == "block":
                 await program()
@@ -95,7 +103,6 @@ class Scene:
                 assert (await receive())[-1] == "normal"
 
         await self.caller.run(start)
-        return outcome
 
 
 @pytest.mark.parametrize(("sender", "address", "timeout"), CELLS)
@@ -105,3 +112,70 @@ async def test_whether_a_timeout_runs_behind_the_senders_own_call(world, sender,
     is_answered, seconds = await scene.fill_and_call(sender, address)
     assert is_answered == (timeout == "pauses")
     assert seconds > 2 * TIMEOUT_S if is_answered else seconds == pytest.approx(TIMEOUT_S, abs=0.05)
+
+
+@pytest.mark.parametrize("address", ADDRESSES)
+@pytest.mark.parametrize("sender", TABLE)
+@story
+async def test_each_call_times_out_at_a_peer_that_takes_nothing(world, sender, address):
+    scene = await Scene().start(world)
+    world.link(scene.caller, scene.host).bandwidth = None
+    scene.host.block(30)
+    is_answered, seconds = await scene.fill_and_call(sender, address)
+    assert not is_answered
+    assert seconds == pytest.approx(TIMEOUT_S, abs=TIMEOUT_S / 10)
+
+
+@pytest.mark.parametrize("address", ADDRESSES)
+@pytest.mark.parametrize("sender", ["spawned process", "block", "no process"])
+@story
+async def test_a_gather_ends_with_its_timeouts_at_a_peer_that_takes_nothing(world, sender, address):
+    async def program():
+        for _ in range(2):
+            began = world.now
+            calls = [scene.put(address, bytes(2 * SIZE), TIMEOUT_S) for _ in range(6)]
+            errors = await asyncio.gather(*calls, return_exceptions=True)
+            assert all(isinstance(error, CallTimeout) for error in errors)
+            assert world.now - began < 1.5 * TIMEOUT_S
+
+    scene = await Scene().start(world)
+    scene.host.block(30)
+    await scene.run_as(sender, program)
+
+
+@story
+async def test_short_stalls_do_not_add_up(world):
+    async def program():
+        await asyncio.gather(*(scene.put("pid", bytes(2 * SIZE), TIMEOUT_S) for _ in range(40)))
+
+    async def stall_often():
+        while True:
+            await asyncio.sleep(1)
+            scene.host.block(TIMEOUT_S / 3)
+
+    scene = await Scene().start(world)
+    world.link(scene.caller, scene.host).bandwidth = 10 * SIZE
+    stalling = asyncio.create_task(stall_often())
+    await scene.run_as("block", program)
+    stalling.cancel()
+
+
+@story
+async def test_a_process_that_a_timeout_has_resumed_does_not_run_ahead_of_its_tasks(world):
+    async def program():
+        hasty = [scene.put("pid", bytes(2 * SIZE), TIMEOUT_S) for _ in range(6)]
+        await asyncio.gather(*hasty, return_exceptions=True)
+        buffer = bytearray(2 * SIZE)
+        tasks = []
+        for number in (1, 3, 5):
+            buffer[0] = number
+            tasks.append(asyncio.create_task(store.put(buffer)))
+            await asyncio.sleep(0)
+            cast_method(store.put, bytes([number + 1]))
+        await asyncio.gather(*tasks)
+        assert list(filter(None, await store.first_bytes())) == [1, 2, 3, 4, 5, 6]
+
+    scene = await Scene().start(world)
+    store = Store.at(scene.addresses["pid"], timeout=60)
+    scene.host.block(3 * TIMEOUT_S)
+    await scene.run_as("spawned process", program)

@@ -4,6 +4,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from barrel_p2p.distribution.announcement import Feature
 from barrel_p2p.distribution.control import Op, reg_send
 from barrel_p2p.distribution.passing import Passing
 from barrel_p2p.term.types import Atom, Pid
@@ -83,3 +84,18 @@ def test_a_sender_passes_again_once_its_signals_are_through():
     passing.forget(150)
     assert passing.allows(None, (Op.SEND_SENDER, ANN, SINK)) and passing.after == 100
     assert not passing.allows(None, (Op.SEND_SENDER, BOB, SINK))
+
+
+@pytest.mark.parametrize("sender", [ANN, NOBODY])
+def test_a_call_passes_only_the_calls_of_its_sender_to_other_servers(sender):
+    def call_of(server):
+        return (Op.CALL, sender, server, REF)
+
+    store, cache, rpc = Atom("store"), Atom("cache"), Atom(Feature.RPC_CALLS.value)
+    for first, later in [(SINK, OTHER), (store, cache)]:
+        assert behind(call_of(first)).allows(None, call_of(later))
+        assert behind((Op.DEMONITOR_P, sender, first, REF)).allows(None, call_of(later))
+    for first, later in [(SINK, SINK), (store, store), (SINK, store), (store, SINK), (store, rpc), (rpc, store)]:
+        assert not behind(call_of(first)).allows(None, call_of(later))
+    assert not behind((Op.SEND_SENDER, sender, SINK)).allows(None, call_of(OTHER))
+    assert not behind(call_of(SINK)).allows(None, (Op.SEND_SENDER, sender, OTHER))

@@ -19,7 +19,7 @@ MOST_RESTARTS: Final = 256  # The processes that a call tries. Each call in fron
 async def call_entity(router: Resolver, call: NamedCall, server: Pid | None, timeout: float | None) -> Any:
     """Make a call that has ``timeout`` seconds left. ``server`` is the process of the entity, if it is known."""
     caller = current.get()
-    if caller is not None and caller.gates and server is not None and not call.must_wait(server.node):
+    if caller is not None and caller.gates and server is not None and not call.must_wait(server):
         server = None  # The entity may move while the caller is suspended. A call in a queue looks again anyway.
     missed: tuple[Pid, ...] = ()
     while True:
@@ -28,9 +28,9 @@ async def call_entity(router: Resolver, call: NamedCall, server: Pid | None, tim
             timeout = call.time_left()
             if timeout == 0 and (missed or call.timeout):  # Nobody sends after its deadline.
                 raise call.timed_out()
-        if call.runtime.send_queues and call.must_wait(server.node):
+        if call.runtime.send_queues and call.must_wait(server):
             try:
-                has_turn = await wait_for_turn(call, call.runtime.send_queues[server.node])
+                has_turn = await wait_for_turn(call, call.runtime.send_queues[server.node], server)
             except TimeoutError:
                 raise call.not_sent() from None
             timeout = call.time_left()

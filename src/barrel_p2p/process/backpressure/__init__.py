@@ -1,6 +1,34 @@
-"""Makes senders wait for a busy channel or a full mailbox.
+"""Makes senders wait for a busy channel or a full mailbox. docs/concepts/backpressure.md has the rules for users.
 
-gates.py    a ``Gate`` suspends the processes that have sent a message or a cast to something full
-queues.py   a ``SendQueue`` has the calls that wait for one busy channel, and knows who has filled that channel
-waits.py    the waits of a call before it is sent, and whether they count towards its timeout
+A message or a cast is encoded at once. If it finds its channel busy, a ``Gate`` suspends its process. A call waits
+*before* it is encoded, in the ``SendQueue`` of its channel, and holds up no work for other nodes. It waits if the calls
+or replies of its own process have filled the channel, or if the channel is congested. A reply can't wait, so a server
+defers further calls of a slow node (``servers/slow_callers.py``).
+
+What stays ordered:
+
+- The calls of one sender to one server. Other short requests go before large ones.
+- A spawned process and the calls of its tasks: it is suspended while they fill the channel. Otherwise it could change
+  their arguments, or overtake them with a cast.
+
+What is bounded:
+
+- The bytes in a channel. Above half of ``send_hard_limit`` it is congested, and only tiny calls enter without a turn.
+  Replies have a budget of their own (``distribution/unsent.py``).
+- The work when a channel drains. Waiters are woken only until it is busy again.
+
+What ends each wait:
+
+- The channel drains or closes, or the mailbox has room. Nothing else ends the suspension for a message or a cast.
+- A call is cancelled, or times out. ``waits.counts_towards_timeout`` decides whether its timeout runs meanwhile. A
+  paused timeout still ends the wait for a channel once the peer has taken nothing for that long.
+- A process that waits for the calls of its tasks goes on when one has timed out, and none is left in the queue.
+
+The modules::
+
+    gates.py    suspends processes
+    queues.py   holds calls and streams, and records who has filled a channel
+    backlog.py  orders the requests in a queue
+    waits.py    the waits of a call, and the rule for its timeout
+    stalls.py   ends the waits for a peer that takes nothing
 """

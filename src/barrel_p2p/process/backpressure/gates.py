@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from enum import Enum, auto
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final, Protocol
 
 from barrel_p2p.support.futures import set_result
 from barrel_p2p.term.types import Pid
@@ -23,6 +23,18 @@ class Suspension(Enum):
     ALSO_TASKS = auto()
 
 
+class Progress(Protocol):
+    """Two places among the bytes that were ever sent on a channel."""
+
+    @property
+    def written(self) -> int:
+        """Their end."""
+
+    @property
+    def taken(self) -> int:
+        """Up to where the peer has taken them."""
+
+
 class Gate:
     """Makes senders wait, although ``send`` itself never waits.
 
@@ -32,17 +44,19 @@ class Gate:
 
     Attributes:
         owner: The process of this node whose mailbox the gate guards, or None.
+        progress: Of the channel that the gate guards, or None.
         send_probe: Sends a probe to the process of another node whose mailbox the gate guards, see ``Process.probe``.
         blocks_calls: If false, a call of a held process opens the gate after ``CALL_DELAY_S``. The next message to the
             full mailbox closes it again.
         queue: The calls and streams that wait at the gate of a channel.
     """
 
-    __slots__ = ("_futures", "_held", "blocks_calls", "closed", "owner", "queue", "send_probe")
+    __slots__ = ("_futures", "_held", "blocks_calls", "closed", "owner", "progress", "queue", "send_probe")
 
-    def __init__(self, owner: Process | None = None) -> None:
+    def __init__(self, owner: Process | None = None, *, progress: Progress | None = None) -> None:
         self.closed = False
         self.owner = owner
+        self.progress: Final = progress
         self.send_probe: Callable[[list[Pid]], None] | None = None
         self.blocks_calls = True
         self.queue: SendQueue | None = None

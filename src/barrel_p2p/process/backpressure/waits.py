@@ -5,16 +5,19 @@ from __future__ import annotations
 import asyncio
 import math
 from collections.abc import AsyncIterator
+from contextlib import AbstractAsyncContextManager, nullcontext
 from enum import Enum, auto
 from typing import TYPE_CHECKING, Any, Final, Literal
 
 from msgspec import Struct
 
+from barrel_p2p.process.backpressure.backlog import LARGE, Server
 from barrel_p2p.process.backpressure.gates import Gate, Suspension
 from barrel_p2p.process.backpressure.queues import Sender, SendQueue, Unreachable
 from barrel_p2p.process.current import caller_in
 from barrel_p2p.process.process import Process
 from barrel_p2p.support.blocks import asynccontextmanager
+from barrel_p2p.term.size import is_shorter
 from barrel_p2p.term.types import Atom
 
 if TYPE_CHECKING:
@@ -77,31 +80,35 @@ def counts_towards_timeout(call: OutgoingCall, wait: Wait, gate: Gate) -> bool:
     return gate.queue is not None and gate.queue.is_congested_by_others(caller)
 
 
-async def wait_until_sendable(call: OutgoingCall, node: Atom) -> None:
+async def wait_until_sendable(call: OutgoingCall, node: Atom, server: Server) -> None:
     """Wait until the channel to a node takes a call, which must then be sent without an await.
 
     Raises:
         Unreachable: The connection could not be made.
     """
     await wait_for_own_requests(call, node)
-    while must_wait(call, node):
+    while must_wait(call, node, server):
         queue = call.runtime.send_queues[node]
-        if await wait_for_turn(call, queue):
+        if await wait_for_turn(call, queue, server):
             return
         if queue.is_unreachable:
             raise Unreachable
 
 
-def must_wait(call: OutgoingCall, node: Atom) -> bool:
+def must_wait(call: OutgoingCall, node: Atom, server: Server | None) -> bool:
     """Whether a call needs a turn in the queue for a node."""
     queue = call.runtime.send_queues.get(node)
-    return queue is not None and queue.holds(_sender_of(call), call.request)
+    return queue is not None and queue.holds(_sender_of(call), call.request, server)
 
 
-async def wait_for_turn(call: OutgoingCall, queue: SendQueue) -> bool:
-    """Return whether it is the call's turn. Otherwise the way to the node has changed, and so may the server."""
+async def wait_for_turn(call: OutgoingCall, queue: SendQueue, server: Server | None = None) -> bool:
+    """Return whether it is the call's turn. Otherwise the way to the node has changed, and so may the server.
+
+    The calls of a sender to one ``server`` keep their order.
+    """
+    is_short = is_shorter(call.request, LARGE)
     async with _limit(call, Wait.TURN, queue.gate):
-        return await queue.wait(_sender_of(call))
+        return await queue.wait(_sender_of(call), server, is_short=is_short)
 
 
 async def wait_for_own_requests(call: OutgoingCall, node: Atom) -> bool:
@@ -151,16 +158,36 @@ def resume_caller(runtime: Runtime, callee: Callee, node: Atom) -> None:
         queue.resume_caller(caller)
 
 
+def note_timeout(runtime: Runtime, node: Atom) -> None:
+    """A call of the current code to a node has timed out."""
+    caller = caller_in(runtime)
+    queue = runtime.send_queues.get(node)
+    if caller is not None and queue is not None:
+        queue.note_timeout(caller)
+
+
 @asynccontextmanager
 async def _limit(call: OutgoingCall, wait: Wait, gate: Gate) -> AsyncIterator[None]:
-    if counts_towards_timeout(call, wait, gate):
-        async with asyncio.timeout(call.time_left()):
-            yield
-        return
+    """Apply the call's timeout to a wait."""
     loop = call.runtime.loop
     began = loop.time()
-    yield
-    call.deadline += loop.time() - began
+    counts = counts_towards_timeout(call, wait, gate)
+    try:
+        async with asyncio.timeout(call.time_left()) if counts else _stall_limit(call, wait, gate):
+            yield
+    except TimeoutError:
+        if gate.queue is not None:
+            note_timeout(call.runtime, gate.queue.node)
+        raise
+    if not counts:
+        call.deadline += loop.time() - began
+
+
+def _stall_limit(call: OutgoingCall, wait: Wait, gate: Gate) -> AbstractAsyncContextManager[None]:
+    """The call of a suspended process has not begun, as in Erlang. Its server may even be on another node."""
+    if wait is Wait.SUSPENSION or gate.queue is None or call.timeout is None or call.timeout == math.inf:
+        return nullcontext()
+    return gate.queue.stalls.limit(call.timeout)
 
 
 async def _wait_briefly(caller: Process, gate: Gate) -> None:
