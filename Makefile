@@ -203,8 +203,9 @@ bench-payloads: optimized erlang $(VENV)/.rivals $(VENV)/.newest-rivals  ## Call
 bench-tables: optimized newest  ## Maps, the registry and broadcasts on three hosts, beside Mnesia and pg (some five minutes)
 	$(BIN)/python -m benchmarks tables
 
-bench-paths: optimized erlang  ## Slow and lossy paths, beside TCP with CUBIC and with BBR (root only, some fifteen minutes)
+bench-paths: optimized erlang $(VENV)/.rivals  ## Slow and lossy paths, beside TCP with CUBIC and with BBR, and beside gRPC (root only, some fifteen minutes)
 	$(BIN)/python -m benchmarks paths
+	$(BIN)/python -m benchmarks short-call
 
 bench-durable: optimized postgres restate  ## Durable calls beside replicated PostgreSQL and Restate (under three minutes)
 	$(BIN)/python -m benchmarks durable

@@ -11,6 +11,7 @@ BENCHMARKS: Final = {
     "payloads": ("payloads.run", "calls with records beside pickle, msgspec and gRPC"),
     "tables": ("tables.run", "maps, the registry and broadcasts beside Mnesia and pg"),
     "paths": ("paths", "an upload and calls on slow and lossy paths, over QUIC and TCP"),
+    "short-call": ("short_call", "a short call beside uploads on a slow path, next to gRPC"),
     "durable": ("durable.run", "durable calls beside replicated PostgreSQL and Restate"),
     "load": ("load.run", "three hosts that get more calls than they can answer"),
     "group_send": ("group_send", "the layer for Django Channels beside channels_redis"),

@@ -21,6 +21,7 @@ LAYERS: Final = {"ours": "barrel_p2p", "redis": "channels_redis", "redis_pubsub"
 BALANCERS: Final = {"pool": "barrel_p2p pool", "pids": "calls by pid", "grpc": "gRPC", "nats": "NATS queue group"}
 POOL_TARGETS: Final = {"pids": 0.7, "grpc": 4.0, "nats": 2.5}  # the pool's rate, as a multiple of theirs
 CARRIERS: Final = {"ours": "QUIC", "cubic": "inet_tcp with CUBIC", "bbr": "inet_tcp with BBR"}
+CALLERS: Final = {"handlers": "barrel_p2p, web handlers", "process": "barrel_p2p, one process", "grpc": "gRPC"}
 STORES: Final = {"embedded": "embedded", "postgres": "PostgreSQL", "pool": "asyncpg without entities"}
 KEYS: Final = {"hot": "one key", "few": "200 keys", "new": "new keys"}
 TABLE_SYSTEMS: Final = {"ours": "barrel_p2p", "baseline": "the baseline", "otp": "Mnesia and pg, unencrypted"}
@@ -86,6 +87,7 @@ def text(results: Path = RESULTS) -> str:
         "payloads": ("Records and arrays", lambda _: "These figures have [their own page](payloads.md)."),
         "tables": ("Maps, the registry and broadcasts", tables),
         "paths": ("Slow and lossy paths", paths),
+        "short_call": ("A short call beside uploads", short_call),
         "durable": ("Durable calls", durable),
         "load": ("Overload", overload),
         "group_send": ("Django Channels", group_send),
@@ -263,6 +265,11 @@ def table_targets(document: Document) -> str:
 def paths(document: Document) -> str:
     titles = {row["work"]: row["work"] for row in document["rows"]}
     return _by_system("rate, round trip and loss of the path", document["rows"], "work", titles, CARRIERS)
+
+
+def short_call(document: Document) -> str:
+    titles = {row["work"]: row["work"] for row in document["rows"]}
+    return _by_system("rate and round trip of the path", document["rows"], "work", titles, CALLERS)
 
 
 def durable(document: Document) -> str:
