@@ -102,6 +102,7 @@ nav:
   - Concepts:
       - Processes: concepts/processes.md
       - Connections: concepts/connections.md
+      - Backpressure: concepts/backpressure.md
       - Membership: concepts/membership.md
       - Gossip: concepts/gossip.md
       - Replication: concepts/replication.md
