@@ -10,6 +10,7 @@ from barrel_p2p import (
     Applied,
     ChildSpec,
     ConfigError,
+    DynamicSupervisor,
     Entity,
     GenServer,
     NameTaken,
@@ -22,6 +23,7 @@ from barrel_p2p import (
     receive,
     self_pid,
     spawn_link,
+    whereis,
 )
 from harness.waiting import until
 
@@ -198,6 +200,88 @@ async def test_a_server_replaces_its_own_middleware_and_no_other(cluster):
         server = await crash_twice(lambda: add(("outer", self_pid()), ("inner", self_pid())))
         await call(server, "hello", None)
     assert runs == ["first", "second", ("outer", server), ("inner", server)]
+
+
+def add_middleware(node, runs, label):
+    node.around_calls(lambda call: nullcontext(runs.append(label)))
+
+
+class Plugin(GenServer):
+    async def init(self, node, runs, label):
+        add_middleware(node, runs, label)
+
+
+async def install_plugin(node, runs, label):
+    add_middleware(node, runs, label)
+
+
+async def middleware_of_a_call(runs):
+    runs.clear()
+    await call(await Server.start(list, asyncio.Queue()), "hello", None)
+    return runs
+
+
+async def kill(pid):
+    monitor(pid)
+    exit(pid, "kill")
+    await receive()
+
+
+@pytest.mark.parametrize("plugin", [Plugin, install_plugin])
+@pytest.mark.parametrize("kind", [Supervisor, DynamicSupervisor])
+async def test_siblings_keep_each_others_middleware(cluster, kind, plugin):
+    node = await cluster.node("alice")
+    runs = []
+    async with node.process():
+        supervisor = await kind.start_link()
+        for count, label in enumerate(["permissions", "audit", "logging"], 1):
+            child = await kind.start_child(
+                supervisor, ChildSpec("x", (plugin, (node, runs, label)), restart="temporary")
+            )
+            assert len(await middleware_of_a_call(runs)) == count
+            await kill(child)
+        assert runs == ["permissions", "audit", "logging"]
+
+
+async def test_a_restarted_supervisor_gives_each_child_its_own_middleware_back(cluster):
+    class Plugins(Supervisor):
+        async def init(self):
+            run = next(numbers)
+            return [ChildSpec(id, (Plugin, (node, runs, (id, run)))) for id in (["a", "b"] if run == 1 else ["b"])]
+
+    node = await cluster.node("alice")
+    runs = []
+    numbers = iter([1, 2])
+    async with node.process():
+        top = await Supervisor.start_link([ChildSpec("plugins", Plugins)])
+        await Supervisor.terminate_child(top, "plugins")
+        await Supervisor.restart_child(top, "plugins")
+        assert await middleware_of_a_call(runs) == [("a", 1), ("b", 2)]
+
+
+async def test_a_restarted_dynamic_supervisor_tells_its_children_by_their_arguments(cluster):
+    node = await cluster.node("alice")
+    runs = []
+    async with node.process():
+        top = await Supervisor.start_link([ChildSpec("jobs", DynamicSupervisor, name="jobs")])
+        for labels in ["a", "b"], ["c", "b"]:
+            for label in labels:
+                await DynamicSupervisor.start_child(whereis("jobs"), Plugin, node, runs, label)
+            await Supervisor.terminate_child(top, "jobs")
+            await Supervisor.restart_child(top, "jobs")
+        assert await middleware_of_a_call(runs) == ["a", "b", "c"]
+
+
+async def test_children_of_two_supervisors_keep_their_middleware(cluster):
+    node = await cluster.node("alice")
+    runs = []
+    async with node.process():
+        top = await Supervisor.start_link()
+        for label in "a", "b":
+            children = [ChildSpec("plugin", (Plugin, (node, runs, label)))]
+            await Supervisor.start_child(top, ChildSpec(label, (Supervisor, (children,))))
+            await Supervisor.terminate_child(top, label)
+        assert await middleware_of_a_call(runs) == ["a", "b"]
 
 
 async def test_other_options_stay_an_error(cluster):

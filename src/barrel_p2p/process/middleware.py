@@ -2,19 +2,21 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Hashable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, AsyncContextDecorator, ContextDecorator
 from contextvars import copy_context
 from dataclasses import dataclass
 from inspect import isasyncgenfunction, iscoroutine, iscoroutinefunction, isgeneratorfunction
-from itertools import count
 from typing import Any, Literal
+
+from msgspec import Struct
 
 from barrel_p2p.errors import Refused
 from barrel_p2p.process.crash_context import forget_crash, note_crash
 from barrel_p2p.process.current import current
-from barrel_p2p.process.installers import Installers
+from barrel_p2p.process.lineage import Lineage, own_lineage
 from barrel_p2p.process.reasons import ungrouped
+from barrel_p2p.term.types import Pid
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,48 +41,54 @@ class CallInfo:
 Middleware = Callable[[CallInfo], AbstractContextManager[object] | AbstractAsyncContextManager[object]]
 
 
+class _Origin(Struct, frozen=True):
+    """The supervised child that has added a middleware.
+
+    Attributes:
+        names: Those of the process, of its class or function, and of the factory.
+    """
+
+    lineage: Lineage
+    pid: Pid
+    names: tuple[str | None, str, str]
+
+    def replaces(self, earlier: _Origin) -> bool:
+        if self.names != earlier.names or earlier.lineage.runtime.runs(earlier.pid):
+            return False
+        return self.lineage.continues(earlier.lineage)
+
+
 class MiddlewareChain:
     """The middleware of a node, of which the first is the outermost.
 
-    Middleware has no name under which a restarted process could replace it. Its origin serves as one.
+    Middleware has no name under which a restarted child could replace it. Its origin serves as one.
     """
 
     def __init__(self) -> None:
         self.factories: list[Middleware] = []
-        self._replaceable: dict[Hashable, Middleware] = {}
-        self._installers = Installers()
+        self._origins: dict[int, _Origin] = {}  # by the position in ``factories``
 
     def add(self, factory: Middleware) -> None:
         origin = _origin_of(factory)
-        if origin is None:
-            self.factories.append(factory)
-            return
-        for number in count():  # One origin may add several, as in a loop.
-            key = origin, number
-            if key not in self._replaceable:
-                self.factories.append(factory)
-                break
-            if self._installers.has_ended(key):
-                position = self.factories.index(self._replaceable[key])
-                self.factories[position] = factory
-                break
-        self._replaceable[key] = factory
-        self._installers.note(key)
+        if origin is not None:
+            for position, earlier in self._origins.items():
+                if origin.replaces(earlier):
+                    self.factories[position] = factory
+                    self._origins[position] = origin
+                    return
+            self._origins[len(self.factories)] = origin
+        self.factories.append(factory)
 
 
-def _origin_of(factory: Middleware) -> Hashable | None:
-    """The names of the current process, of its class or function, and of the factory.
-
-    None unless the process is the child of a supervisor, because nothing else restarts.
-    """
+def _origin_of(factory: Middleware) -> _Origin | None:
+    """None unless the current process is the child of a supervisor, because nothing else restarts."""
     process = current.get()
-    if process is None or process.coro is None:
-        return None
-    runtime = process.runtime
-    if process.pid not in runtime.supervisors and runtime.starting_supervisors.isdisjoint(process.links or ()):
+    lineage = own_lineage()
+    if process is None or process.coro is None or lineage is None:
         return None
     code = process.label or getattr(process.coro, "__qualname__", None)
-    return process.name, str(code), getattr(factory, "__qualname__", type(factory).__qualname__)
+    factory_name = getattr(factory, "__qualname__", type(factory).__qualname__)
+    return _Origin(lineage, process.pid, (process.name, str(code), factory_name))
 
 
 def is_of_library(code: object) -> bool:

@@ -15,6 +15,7 @@ from barrel_p2p.errors import ConfigError, ExitReason, NameTaken, StartError
 from barrel_p2p.process.api import exit, unlink
 from barrel_p2p.process.backpressure.gates import Gate
 from barrel_p2p.process.current import current_process
+from barrel_p2p.process.lineage import Lineage
 from barrel_p2p.process.names import ServerName
 from barrel_p2p.process.reasons import KILL, is_orderly, reason_of
 from barrel_p2p.process.spawning import spawn_link
@@ -208,6 +209,7 @@ class Child(Struct):
     """
 
     spec: ChildSpec
+    lineage: Lineage
     pid: Pid | None = None
     restarting: bool = False
     started_at: float | None = None

@@ -18,6 +18,7 @@ from barrel_p2p.metrics.telemetry import OTHER
 from barrel_p2p.process.api import exit, process_flag, unlink
 from barrel_p2p.process.call import GEN_CAST, call, find_server, is_in_vain
 from barrel_p2p.process.current import current_process
+from barrel_p2p.process.lineage import Lineage, inherited_lineage
 from barrel_p2p.process.process import Process
 from barrel_p2p.process.reasons import KILL, SHUTDOWN, is_orderly, is_word, user_traceback
 from barrel_p2p.process.requests import send_request
@@ -87,18 +88,26 @@ class Supervision:
 
     # --- starts and restarts ------------------------------------------------------------------------------------------
 
+    def new_child(self, spec: ChildSpec, identity: Any) -> Child:
+        """``identity`` tells the child from its siblings after a restart of this supervisor."""
+        process = self._process
+        lineage = Lineage(process.runtime, process.pid, inherited_lineage.get(), (process.name, self.title, identity))
+        return Child(spec, lineage)
+
     async def start(self, child: Child) -> None:
         """Start one child, or raise ``StartError``. If its ``init`` returns ``IGNORE``, it stays without a process."""
         child.pid = None
         child.end_pause()
         runtime = self._process.runtime
         runtime.starting_supervisors.add(self._process.pid)
+        token = inherited_lineage.set(child.lineage)
         try:
             child.pid = await child.spec.launch()
         except StartError as error:
             if not is_word(error.reason, "ignore"):
                 raise
         finally:
+            inherited_lineage.reset(token)
             runtime.starting_supervisors.discard(self._process.pid)
         child.restarting = False
         child.started_at = runtime.loop.time()

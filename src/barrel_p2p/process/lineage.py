@@ -1,0 +1,58 @@
+"""Tells whether two processes are runs of the same supervised child."""
+
+from __future__ import annotations
+
+from contextvars import ContextVar
+from typing import TYPE_CHECKING, Any, Final
+
+from msgspec import Struct
+
+from barrel_p2p.process.current import current
+from barrel_p2p.term.types import Pid
+
+if TYPE_CHECKING:
+    from barrel_p2p.process.runtime import Runtime
+
+#: A supervisor sets it while it starts a child. The child inherits it, and so does whatever the child starts.
+inherited_lineage: Final[ContextVar[Lineage | None]] = ContextVar("barrel_p2p_lineage", default=None)
+
+
+class Lineage(Struct, frozen=True, eq=False):
+    """The place of a child in its supervision tree. It stays the same object while the supervisor runs.
+
+    Attributes:
+        parent: The lineage of the supervisor, or of the child that has started the supervisor.
+        identity: What identifies the child after a restart of its supervisor.
+    """
+
+    runtime: Runtime
+    supervisor: Pid
+    parent: Lineage | None
+    identity: tuple[Any, ...]
+
+    def continues(self, earlier: Lineage) -> bool:
+        """Whether both stand for one child, whose supervisors may have been restarted."""
+        if self is earlier:
+            return True
+        if earlier.runtime.runs(earlier.supervisor) or not _are_equal(self.identity, earlier.identity):
+            return False
+        if self.parent is None or earlier.parent is None:
+            return self.parent is earlier.parent
+        return self.parent.continues(earlier.parent)
+
+
+def own_lineage() -> Lineage | None:
+    """None unless the current process is the child of a supervisor."""
+    process = current.get()
+    if process is None:
+        return None
+    runtime = process.runtime
+    is_starting = not runtime.starting_supervisors.isdisjoint(process.links or ())
+    return inherited_lineage.get() if is_starting or process.pid in runtime.supervisors else None
+
+
+def _are_equal(one: object, other: object) -> bool:
+    try:
+        return one == other
+    except Exception:  # The arguments of a child may refuse a comparison, as arrays do.
+        return False
