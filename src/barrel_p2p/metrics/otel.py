@@ -44,7 +44,7 @@ def instrument(node: Measured, meter_provider: MeterProvider | None = None) -> I
         instrument(node)                  # before the start, because histograms miss earlier values
         async with node: ...
 
-    A second call for the same node and provider replaces the first.
+    Further calls for the same node and provider count nothing twice. The metrics go on until all results are stopped.
 
     Args:
         node: Its name is the attribute ``node`` of every value.
@@ -62,9 +62,30 @@ def instrument(node: Measured, meter_provider: MeterProvider | None = None) -> I
     return Instrumentation(node, meter, metrics.Observation, lambda: meter_provider or metrics.get_meter_provider())
 
 
+class Instrumentation:
+    """The result of ``instrument``."""
+
+    def __init__(self, node: Measured, meter: Meter, observation: type[Observation], provider: Provider) -> None:
+        self._reporter = _find_reporter(node, provider()) or _Reporter(node, meter, observation, provider)
+        self._reporter.hold()
+        self._is_stopped = False
+
+    def stop(self) -> None:
+        """Report no more values, unless another instrumentation of this node and provider goes on."""
+        if not self._is_stopped:
+            self._is_stopped = True
+            self._reporter.release()
+
+
 #: The latest last. Its node keeps each one alive.
-_active: weakref.WeakKeyDictionary[Instrumentation, None] = weakref.WeakKeyDictionary()
+_active: weakref.WeakKeyDictionary[_Reporter, None] = weakref.WeakKeyDictionary()
 _active_lock: Final = threading.Lock()
+
+
+def _find_reporter(node: Measured, provider: object) -> _Reporter | None:
+    with _active_lock:
+        candidates = list(_active)
+    return next((each for each in candidates if each._node is node and each._provider() is provider), None)
 
 
 def _observe(one: Instrument, provider: Provider, options: CallbackOptions) -> Iterable[Observation]:
@@ -75,10 +96,11 @@ def _observe(one: Instrument, provider: Provider, options: CallbackOptions) -> I
     return [observation for each in latest.values() for observation in each._observations(one)]
 
 
-class Instrumentation:
-    """The result of ``instrument``."""
+class _Reporter:
+    """Reports one node to one provider. Their instrumentations share it, or histograms would get each value twice."""
 
     def __init__(self, node: Measured, meter: Meter, observation: type[Observation], provider: Provider) -> None:
+        self._holders = 0
         self._provider = provider
         self._telemetry = node.telemetry
         self._node = node  # A worker gets its name only when it starts.
@@ -91,18 +113,20 @@ class Instrumentation:
             except Exception:  # the provider's fault; the other instruments still work
                 log.exception("OpenTelemetry refused the instrument %s", one.name)
         self._end = node.telemetry.listen(self._record)
-        with _active_lock:
-            earlier = [each for each in _active if each._node is node]
-            _active[self] = None
-        for each in earlier:
-            if each._provider() is provider():  # The histograms would get each value twice.
-                each.stop()
 
-    def stop(self) -> None:
-        """Report no more values. OpenTelemetry can't remove an instrument."""
+    def hold(self) -> None:
         with _active_lock:
-            _active.pop(self, None)
-        self._end()
+            self._holders += 1
+            _active.pop(self, None)  # It becomes the latest.
+            _active[self] = None
+
+    def release(self) -> None:
+        """The last release ends the reports. OpenTelemetry can't remove an instrument."""
+        with _active_lock:
+            self._holders -= 1
+            if not self._holders:
+                del _active[self]
+                self._end()
 
     def _register(self, one: Instrument, meter: Meter) -> None:
         observe = partial(_observe, one, self._provider)

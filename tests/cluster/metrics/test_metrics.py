@@ -12,6 +12,7 @@ import pytest
 
 from barrel_p2p import ConfigError, HandshakeError, Node, NotConnected, call, receive, self_pid, send, spawn
 from barrel_p2p.metrics import instrument, otel, prometheus_text
+from barrel_p2p.metrics.instruments import BATCH_SIZE
 from barrel_p2p.metrics.telemetry import Distribution
 from harness.cluster import Cluster, new_cluster
 from harness.process.processes import Echo
@@ -345,3 +346,25 @@ async def test_nodes_may_be_instrumented_before_the_provider_is_set(
     api.set_meter_provider(meters)
     counted = [point.attributes["node"] for point in points(reader)["barrel_p2p.process.count"]]
     assert sorted(counted) == [node.name for node in nodes]
+
+
+@pytest.mark.parametrize("first_to_stop", [0, 1])
+async def test_metrics_go_on_until_the_last_instrumentation_stops(cluster: Cluster, first_to_stop: int) -> None:
+    reader, meters = provider()
+    node = await cluster.node("alice")
+    instrumentations = [instrument(node, meters), instrument(node, meters)]
+
+    def count_another_batch() -> int:
+        node.telemetry.record(BATCH_SIZE, 1, "function")
+        (point,) = points(reader)[BATCH_SIZE.name]
+        return point.count
+
+    assert count_another_batch() == 1
+    stopped = instrumentations.pop(first_to_stop)
+    stopped.stop()
+    stopped.stop()
+    assert count_another_batch() == 2
+    assert len(points(reader)["barrel_p2p.process.count"]) == 1
+    instrumentations.pop().stop()
+    assert count_another_batch() == 2
+    assert "barrel_p2p.process.count" not in points(reader)
