@@ -7,13 +7,16 @@ its ``init`` again.
 from __future__ import annotations
 
 from collections.abc import Hashable
-from typing import TYPE_CHECKING
+from contextvars import ContextVar
+from typing import TYPE_CHECKING, Final
 
 from barrel_p2p.process.current import current
 from barrel_p2p.term.types import Pid
 
 if TYPE_CHECKING:
     from barrel_p2p.process.runtime import Runtime
+
+_latest_export: Final[ContextVar[tuple[Pid, object] | None]] = ContextVar("barrel_p2p_latest_export", default=None)
 
 
 class Installers:
@@ -38,3 +41,16 @@ class Installers:
             return False
         runtime, pid = self._processes[key]
         return not runtime.runs(pid)
+
+
+def note_export(what: object) -> None:
+    """The calling code has exported a function or a module."""
+    process = current.get()
+    if process is not None:
+        _latest_export.set((process.pid, what))
+
+
+def is_latest_export(result: object, pid: Pid) -> bool:
+    """``export`` returns its argument, so a callback that ends with ``return node.export(...)`` has this result."""
+    latest = _latest_export.get()
+    return latest is not None and latest[0] == pid and latest[1] is result

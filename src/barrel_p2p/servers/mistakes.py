@@ -6,6 +6,7 @@ from collections.abc import Callable
 from inspect import isabstract, isasyncgenfunction, iscoroutinefunction, unwrap
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
+from barrel_p2p.process.installers import is_latest_export
 from barrel_p2p.process.middleware import is_of_library
 from barrel_p2p.process.process import Process
 from barrel_p2p.process.reasons import is_orderly
@@ -48,7 +49,9 @@ def warn_of_skipped_terminate(server: GenServer, process: Process) -> None:
 
 
 def check_yielded(value: object, server: GenServer) -> None:
-    if value is not None and value is not IGNORE and not isinstance(value, Stop):
+    if value is None or value is IGNORE or isinstance(value, Stop):
+        return
+    if not is_latest_export(value, server._loop.process.pid):
         raise TypeError(f"{server._title}.init must yield nothing: keep what it has opened in an attribute of self")
 
 
