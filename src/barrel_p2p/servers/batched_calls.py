@@ -30,17 +30,17 @@ class BatchedCall:
     Attributes:
         running: The batches that have begun with its items, and have not ended.
         failure: The error of this call's latest failed batch.
-        has_ended: Its method has returned or raised.
+        task: Runs its method. None once the method has returned or raised.
     """
 
-    __slots__ = ("_waits", "failure", "has_ended", "meter", "process", "running")
+    __slots__ = ("_waits", "failure", "meter", "process", "running", "task")
 
     def __init__(self, process: Process) -> None:
         self.process: Final = process
         self.meter: Meter | None = process.meter
         self.running: Final[dict[Batch, None]] = {}
         self.failure: _Failure | None = None
-        self.has_ended = False
+        self.task = asyncio.current_task()
         self._waits = 0
 
     async def wait_for(self, result: Awaitable[Any]) -> Any:
@@ -61,7 +61,7 @@ class BatchedCall:
         if self._waits and self.meter is not None:
             self.meter.add_busy(1)
         self.meter = None
-        self.has_ended = True
+        self.task = None
 
 
 class Batch:

@@ -181,6 +181,7 @@ class Batches:
 class _Entry(Struct):
     item: Any
     call: BatchedCall | None
+    task: asyncio.Task[Any] | None  # It has submitted the item.
     due: float  # From then on, it waits for no further items.
 
 
@@ -194,6 +195,7 @@ class _Queue:
         self._loop: Final = server_loop.process.runtime.loop
         self._contains_exit: Final = server_loop.survives("handle_call")
         self._waiting: Final[dict[asyncio.Future[Any], _Entry]] = {}
+        self._latest: Final[dict[BatchedCall, _Entry]] = {}  # of each call, while that entry waits
         self._taken: list[asyncio.Future[Any]] = []
         self._last_calls: list[BatchedCall] = []  # of the latest batch
         self._filled: asyncio.Future[None] | None = None
@@ -204,7 +206,9 @@ class _Queue:
         if call is None:  # No batch is a call.
             self._refuse_own_batch()
         result = self._loop.create_future()
-        self._waiting[result] = _Entry(item, call, self._loop.time() + self._function.wait)
+        self._waiting[result] = _Entry(item, call, asyncio.current_task(), self._loop.time() + self._function.wait)
+        if call is not None:
+            self._latest[call] = self._waiting[result]
         if self.batch is None:
             self._open_batch()
         elif self._is_full():
@@ -212,15 +216,23 @@ class _Queue:
         try:
             return await (result if call is None else call.wait_for(result))
         finally:
-            self._waiting.pop(result, None)
+            if result in self._waiting:
+                self._remove(result)
             del result  # It may hold an error, whose traceback holds this frame.
 
     def cancel(self) -> None:
         for result in self._waiting:
             result.cancel()
         self._waiting.clear()
+        self._latest.clear()
         if self.batch is not None and not self.batch.task.cancelling():
             self.batch.task.cancel()
+
+    def _remove(self, result: asyncio.Future[Any]) -> _Entry:
+        entry = self._waiting.pop(result)
+        if entry.call is not None and self._latest.get(entry.call) is entry:
+            del self._latest[entry.call]
+        return entry
 
     def _refuse_own_batch(self) -> None:
         task = asyncio.current_task()
@@ -272,15 +284,24 @@ class _Queue:
     async def _let_calls_return(self) -> None:
         """The results of the last batch may lie in a buffer that this one overwrites. A return fixes the reply."""
         for _ in range(TURNS_TO_RETURN):
-            if all(call.has_ended for call in self._last_calls):
+            if not any(map(self._may_return, set(self._last_calls))):
                 return
             await asyncio.sleep(0)
+
+    def _may_return(self, call: BatchedCall) -> bool:
+        """Whether a call can end before the next batch. An item of its background task doesn't prevent that."""
+        if call.task is None:
+            return False
+        entry = self._latest.get(call)
+        if entry is None or entry.task is None:
+            return True
+        return entry.task is not call.task and not is_waiting_for(call.task, entry.task)
 
     def _take(self) -> list[Any]:
         assert self.batch is not None
         awaited = (result for result in self._waiting if not result.cancelled())
         self._taken = list(islice(awaited, self._function.size))
-        entries = [self._waiting.pop(result) for result in self._taken]
+        entries = [self._remove(result) for result in self._taken]
         self._last_calls = [entry.call for entry in entries if entry.call is not None]
         self.batch.begin(self._last_calls)
         return [entry.item for entry in entries]

@@ -57,6 +57,7 @@ class Blurred(Refused):
 class Engine(GenServer):
     async def init(self, key=None):
         self.lock = asyncio.Lock()
+        self.prefetches = []
         self.outputs = [bytearray(1) for _ in range(4)]
 
     async def _render(self, page):
@@ -103,6 +104,16 @@ class Engine(GenServer):
     @method(max_concurrency=12)
     async def row(self, way, page):
         return await WAYS[way](self._rows(page))
+
+    @method(max_concurrency=12)
+    async def prefetching_row(self, page):
+        row = asyncio.create_task(nested(self._rows(page)))
+        self.prefetches.append(asyncio.create_task(self._prefetch()))
+        return await row
+
+    async def _prefetch(self):
+        await asyncio.sleep(0.005)  # while the batch of its call runs
+        await self._rows(255)
 
     @batched(4)
     async def _rows(self, pages):
@@ -232,6 +243,45 @@ async def test_the_next_batch_overwrites_no_reply(world):
     for way in WAYS:
         rows = await asyncio.gather(*(caller.run(engine.row, way, page) for page in range(30)))
         assert b"".join(rows) == bytes(range(30)), way
+
+
+@story
+async def test_an_item_of_a_background_task_overwrites_no_reply(world):
+    caller, engine, _ = await serve(world)
+    assert await caller.run(engine.prefetching_row, 7) == bytes([7])
+
+
+@pytest.mark.parametrize("way", ["directly", "gathered"])
+@story
+async def test_a_batch_does_not_wait_for_calls_that_await_it(world, way):
+    """The measure is the same work in ``init``, which has no reply."""
+
+    class Model(GenServer):
+        async def init(self):
+            await self.generate()
+
+        @method(concurrent=True)
+        async def generate(self):
+            counting = asyncio.create_task(count_turns())
+            for token in range(10):
+                await WAYS[way](self._next(token))
+            counting.cancel()
+
+        @batched(4)
+        async def _next(self, tokens):
+            return tokens
+
+    async def count_turns():
+        turns.append(0)
+        while True:
+            turns[-1] += 1
+            await asyncio.sleep(0)
+
+    turns = []
+    (host,) = await world.cluster(1)
+    await host.run(Model.at(await host.run(Model.start)).generate)
+    in_init, in_call = turns
+    assert in_call == in_init
 
 
 @story
