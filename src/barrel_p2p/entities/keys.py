@@ -12,9 +12,8 @@ from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.errors import ConfigError, DecodeError
 from barrel_p2p.storage.contract import KIND, PARTS
 from barrel_p2p.support.shown import printable, shown
-from barrel_p2p.term.attrs_classes import warn_of_changed_key
 from barrel_p2p.term.codec import Codec
-from barrel_p2p.term.former_keys import former_key
+from barrel_p2p.term.former_keys import former_key, warn_of_changed_key
 from barrel_p2p.term.keys import key_bytes, term_key
 from barrel_p2p.term.size import fits, size_within
 from barrel_p2p.term.texts import text_if_valid
@@ -46,7 +45,7 @@ class Key:
             if not fits(term, MAX_KEY):
                 raise ValueError(f"the key of an entity takes at most {MAX_KEY} bytes")
             size_within(term, AROUND_KEY)
-            warn_of_changed_key(self.id, key_bytes)
+            warn_of_changed_key(term)
 
     @property
     def part(self) -> int:

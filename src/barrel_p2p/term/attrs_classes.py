@@ -5,45 +5,27 @@ from __future__ import annotations
 import inspect
 import logging
 import sys
-from collections.abc import Callable, Container
+from collections.abc import Container
 from functools import cached_property
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from barrel_p2p.term import plain_classes
 from barrel_p2p.term.versions import is_first
 
 log = logging.getLogger("barrel_p2p.term")
 
-Key = TypeVar("Key")
-
 #: The attribute of ``cache_hash``. It travels as None, because each OS process hashes texts with a secret of its own.
 CACHED_HASH: Final = "_attrs_cached_hash"
 
-#: The registered classes whose bytes had their caches up to 0.8.0, by their encoded names. A warning removes its class.
-_with_caches: Final[dict[bytes, type]] = {}
+#: The registered classes whose bytes had their caches up to 0.8.0, by their names. A warning removes its class.
+with_caches: Final[dict[str, type]] = {}
 
 
 def note_caches(kind: type, name: str) -> None:
-    """Prepare ``warn_of_changed_key`` for a class that is being registered."""
+    """Prepare ``former_keys.warn_of_changed_key`` for a class that is being registered."""
     hashing = getattr(kind.__hash__, "__code__", None)
     if cached_properties(kind) or (hashing is not None and CACHED_HASH in hashing.co_names):
-        encoded = name.encode()
-        _with_caches[bytes([len(encoded) % 256]) + encoded] = kind  # An atom's length stands before its text.
-
-
-def warn_of_changed_key(key: Key, encode: Callable[[Key], bytes]) -> None:
-    """Warn once for each class in a key or id that 0.8.0 may have stored under other bytes."""
-    if not _with_caches:
-        return
-    data = encode(key)
-    for name in list(_with_caches):
-        if name in data and (kind := _with_caches.pop(name, None)) is not None:
-            text = (
-                "%s is part of an entity's key or of an id, and has cache_hash or a cached_property. If 0.8.0 or "
-                "earlier has stored such keys or ids, their entities may start empty, and retries may run twice. "
-                "See docs/internals/older-releases.md. Newer data needs no change"
-            )
-            log.warning(text, plain_classes.name_of(kind))
+        with_caches[name] = kind
 
 
 def cached_properties(kind: type) -> frozenset[str]:

@@ -2,18 +2,26 @@
 
 Those releases encoded a list of integers from 0 to 255 as plain bytes, even if some were members of a registered
 ``IntEnum``. Since 0.4.0 such members keep their class. So the list has other bytes in rows, map keys and digests.
+
+Up to 0.8.0, an object of attrs had its caches in its bytes. Such a key only gets a warning.
 """
 
 from __future__ import annotations
 
-from collections.abc import Hashable
+import logging
+from collections.abc import Hashable, Iterator, Mapping
 from contextlib import suppress
 from operator import is_
 from typing import Any, Final
 
 from barrel_p2p.errors import EncodeError
-from barrel_p2p.term import classes
+from barrel_p2p.term import classes, plain_classes
+from barrel_p2p.term.attrs_classes import with_caches
+from barrel_p2p.term.maps import TermMap
+from barrel_p2p.term.types import STRUCT, Atom, ImproperList
 from barrel_p2p.term.values import outgoing
+
+log = logging.getLogger("barrel_p2p.term")
 
 MAX_BYTE_LIST: Final = 65_535  # The longest list that the external term format writes as bytes.
 
@@ -56,6 +64,40 @@ def has_byte_list(term: Any) -> bool:
             with suppress(EncodeError):  # The codec writes it by itself, as it does a pid.
                 unseen.append(outgoing(part, exact=False, for_keys=True))
     return False
+
+
+def warn_of_changed_key(key: Any) -> None:
+    """Warn once for each class in a key or id that 0.8.0 may have stored under other bytes."""
+    if not with_caches:
+        return
+    for name in _struct_names(key):
+        if (kind := with_caches.pop(name, None)) is not None:
+            text = (
+                "%s is part of an entity's key or of an id, and has cache_hash or a cached_property. If 0.8.0 or "
+                "earlier has stored such keys or ids, their entities may start empty, and retries may run twice. "
+                "See docs/internals/older-releases.md. Newer data needs no change"
+            )
+            log.warning(text, plain_classes.name_of(kind))
+
+
+def _struct_names(term: Any) -> Iterator[Atom]:
+    """The names of the classes whose objects are parts of a term."""
+    unseen = [term]
+    while unseen:
+        part = unseen.pop()
+        if part is None or isinstance(part, (str, bytes, int, float)):
+            continue
+        if type(part) in classes.written or not isinstance(part, (list, tuple, dict, TermMap, ImproperList)):
+            with suppress(EncodeError):  # The codec writes it by itself, as it does a pid.
+                unseen.append(outgoing(part, exact=False, for_keys=True))
+        elif isinstance(part, ImproperList):
+            unseen += (*part.elements, part.tail)
+        elif isinstance(part, Mapping):
+            if isinstance(name := part.get(STRUCT), Atom):
+                yield name
+            unseen += (*part, *part.values())
+        else:
+            unseen += part
 
 
 def _former(term: Any) -> Any:

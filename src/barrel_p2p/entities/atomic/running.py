@@ -22,8 +22,7 @@ from barrel_p2p.process.names import ServerName
 from barrel_p2p.process.process import Process
 from barrel_p2p.servers.gen_server import GenServer
 from barrel_p2p.servers.results import Stop
-from barrel_p2p.term.attrs_classes import warn_of_changed_key
-from barrel_p2p.term.keys import canonical
+from barrel_p2p.term.former_keys import warn_of_changed_key
 
 KEY_PREFIX: Final = "bp2p-"
 
@@ -46,7 +45,7 @@ def idempotency_key(*parts: Any) -> str:
     if run is None:
         raise NotInProcess("idempotency_key works only within a @method(atomic=True) or an entity's handle_reminder")
     key = KEY_PREFIX + digest((run.scope(), parts)).hex()
-    warn_of_changed_key(parts, canonical)
+    warn_of_changed_key(parts)
     run.keys.add(key)
     return key
 
