@@ -6,7 +6,8 @@ RUN pip install --no-cache-dir "$(echo /tmp/dist/*-manylinux*_$(uname -m).whl)[d
 
 # Keys and certificates of the node are written to /srv/data. With a cluster secret, nobody misses them later.
 WORKDIR /srv
-RUN chown 1000:1000 /srv
+# As in /tmp, any user may write here, and only the owner of a file may replace it.
+RUN chmod 1777 /srv
 USER 1000:1000
 COPY examples/deploy/shop.py .
 
@@ -17,4 +18,5 @@ HEALTHCHECK --interval=5s --start-period=60s CMD test "$(find /tmp/ready -mmin -
 
 # A container can have several addresses, and the name of its node has one. It is the IPv4 address at which the other
 # nodes find this one in DNS, or else the first. Without an IPv4 address it is the host name.
-CMD ["sh", "-c", "own=$(hostname -i | grep -Eo '([0-9]+[.]){3}[0-9]+'); [ -n \"$BARREL_NAME\" ] || ip=$({ getent ahostsv4 \"${BARREL_CONTACT_NODES##*@}\"; echo \"$own\"; } | grep -Fow \"$own\" | head -n 1); exec barrel start \"${BARREL_NAME:-shop@${ip:-$(hostname)}}\" --app shop:main"]
+# The shell is process 1 while it waits for DNS, so it gets SIGTERM only with a trap.
+CMD ["sh", "-c", "trap 'exit 143' TERM; own=$(hostname -i | grep -Eo '([0-9]+[.]){3}[0-9]+'); [ -n \"$BARREL_NAME\" ] || ip=$({ getent ahostsv4 \"${BARREL_CONTACT_NODES##*@}\"; echo \"$own\"; } | grep -Fow \"$own\" | head -n 1); exec barrel start \"${BARREL_NAME:-shop@${ip:-$(hostname)}}\" --app shop:main"]

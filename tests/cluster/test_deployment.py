@@ -336,6 +336,25 @@ def test_the_steps_apply_the_image_that_they_push(manifest: str) -> None:
     assert f"kubectl rollout status {workload['kind'].lower()}/{workload['metadata']['name']}" in steps
 
 
+def test_sigterm_ends_a_container_that_waits_for_dns(tmp_path: Path) -> None:
+    skip_without_namespaces()
+    programs = {"hostname": "echo 127.0.0.1", "getent": "kill -TERM 1", "barrel": "echo started"}
+    for name, script in programs.items():
+        (tmp_path / name).write_text(f"#!/bin/sh\n{script}\n")
+        (tmp_path / name).chmod(0o755)
+    environ = {"PATH": f"{tmp_path}{os.pathsep}{PATH}"}
+    words = ["unshare", "--pid", "--kill-child", *COMMAND]
+    ended = subprocess.run(words, env=environ, capture_output=True, text=True, timeout=60, check=False)
+    assert (ended.returncode, ended.stdout) == (128 + signal.SIGTERM, "")
+
+
+def test_any_user_may_write_to_the_working_directory_of_the_image(tmp_path: Path) -> None:
+    for line in (EXAMPLE / "Dockerfile").read_text().splitlines():
+        if line.startswith("RUN") and "/srv" in line:
+            subprocess.run(shlex.split(line.removeprefix("RUN").replace("/srv", str(tmp_path))), check=True)
+    assert tmp_path.stat().st_mode & 0o7777 == 0o1777
+
+
 def test_secrets_stay_out_of_git_and_out_of_the_image() -> None:
     assert "secrets/" in (ROOT / ".gitignore").read_text().splitlines()
     copied = [line.split()[1] for line in (EXAMPLE / "Dockerfile").read_text().splitlines() if line.startswith("COPY")]

@@ -138,6 +138,20 @@ def test_sigterm_stops_the_first_process_of_a_container(tmp_path: Path) -> None:
     assert output_of(outside) == ("cleaned up\nresult None\n", "")
 
 
+def test_sigterm_ends_the_first_process_of_a_container_while_it_imports_its_app(tmp_path: Path) -> None:
+    skip_without_namespaces()
+    (tmp_path / "shop.py").write_text("import time\nprint('importing', flush=True)\nwhile True: time.sleep(0.01)\n")
+    command = [sys.executable, "-m", "barrel_p2p.cli", "start", "shop@127.0.0.1", "--app", "shop:main"]
+    words = ["unshare", "--pid", "--kill-child", *command, "--cookie", "secret"]
+    with subprocess.Popen(words, cwd=tmp_path, stdout=subprocess.PIPE, text=True) as outside:
+        try:
+            assert outside.stdout.readline() == "importing\n"
+            os.kill(int(Path(f"/proc/{outside.pid}/task/{outside.pid}/children").read_text()), signal.SIGTERM)
+            assert outside.wait(60) == 128 + signal.SIGTERM
+        finally:
+            outside.kill()
+
+
 @pytest.mark.parametrize("loop", ["asyncio", "uvloop"])
 def test_a_second_signal_ends_a_program_that_is_blocked(loop: str, tmp_path: Path) -> None:
     program = started(tmp_path, loop, "blocked")
