@@ -64,7 +64,8 @@ def client(**options: Unpack[NodeOptions]) -> Node:
 
     Args:
         options: The options of ``Node``, except ``data_dir``. A client ignores the ``data_dir``, ``listen_port`` and
-            ``ready_file`` of the file that ``BARREL_CONFIG`` names.
+            ``ready_file`` of the file that ``BARREL_CONFIG`` names. It also leaves any ``ready_file`` alone while a
+            node with a name has that file.
 
     Raises:
         ConfigError: An option is invalid, or there is no room for temporary files.

@@ -1,6 +1,9 @@
 """``ready_file``: a file that shows probes whether a node is healthy. A probe then needs no program in Python.
 
 The event loop renews the time of the file, so a blocked loop leaves an old file. A node that stops removes the file.
+
+A script beside a node has the node's environment, and so its client gets the same option. A named node therefore locks
+a second file, and a client leaves the ready file alone while that lock is held.
 """
 
 from __future__ import annotations
@@ -9,11 +12,13 @@ import asyncio
 import logging
 import os
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
 from barrel_p2p.distribution.context import NodeService
 from barrel_p2p.errors import ConfigError
+from barrel_p2p.support.platform import filesystem
 
 log = logging.getLogger("barrel_p2p.ready_file")
 
@@ -31,14 +36,18 @@ class ReadyFile(NodeService):
         ConfigError: The file can't be written.
     """
 
-    def __init__(self, path: Path, is_ready: Callable[[], bool]) -> None:
+    def __init__(self, path: Path, is_ready: Callable[[], bool], *, is_client: bool = False) -> None:
         self._path = path
         self._is_ready = is_ready
+        self._is_client = is_client
+        self._lock_path = Path(f"{path}.lock")
+        self._lock: int | None = None
         self._refused = False
         self._exists = False
         self._loop = asyncio.get_running_loop()
         try:
-            path.unlink(missing_ok=True)
+            if self._may_change():
+                path.unlink(missing_ok=True)
         except OSError as error:
             raise ConfigError(f"ready_file: can't replace {path}: {error.strerror}", "ready_file") from None
         if not os.access(path.parent, os.W_OK | os.X_OK):
@@ -54,6 +63,9 @@ class ReadyFile(NodeService):
     def _renew(self) -> None:
         ready = self._is_ready()
         self._timer = self._loop.call_later(PERIOD_S if ready else FIRST_S, self._renew)
+        self._take_lock()
+        if not self._may_change():
+            return
         if not ready:
             if self._exists:
                 self._remove()
@@ -66,17 +78,50 @@ class ReadyFile(NodeService):
                 log.warning("can't write the ready_file %s, so probes fail: %s", self._path, error.strerror)
             self._refused = True
 
-    async def drain(self) -> None:
-        self.stop()
+    def _take_lock(self) -> None:
+        """Workers share a ready file. One of them has the lock, and another takes it when that worker ends."""
+        if not self._is_client and self._lock is None:
+            with suppress(OSError):
+                self._lock = _locked(filesystem.open_private(self._lock_path, follow_links=False))
 
-    def stop(self) -> None:
-        """Remove the file. Idempotent."""
+    def _may_change(self) -> bool:
+        if not self._is_client:
+            return True
+        try:
+            filesystem.close_locked(_locked(filesystem.open_to_read(self._lock_path)))
+        except (BlockingIOError, PermissionError):  # The node may run as another user.
+            return False
+        except OSError:  # No node has left a lock here.
+            pass
+        return True
+
+    async def drain(self) -> None:
         self._timer.cancel()
         self._remove()
 
+    def stop(self) -> None:
+        """Remove the file and its lock. Idempotent."""
+        self._timer.cancel()
+        self._remove()
+        lock, self._lock = self._lock, None
+        if lock is not None:
+            with suppress(OSError):
+                filesystem.remove_locked(self._lock_path, lock)
+
     def _remove(self) -> None:
         self._exists = False
+        if not self._may_change():
+            return
         try:
             self._path.unlink(missing_ok=True)
         except OSError as error:
             log.warning("can't remove the ready_file %s: %s", self._path, error.strerror)
+
+
+def _locked(descriptor: int) -> int:
+    try:
+        filesystem.lock(descriptor)
+    except OSError:
+        os.close(descriptor)
+        raise
+    return descriptor

@@ -181,6 +181,31 @@ async def test_a_client_leaves_the_directory_the_port_and_the_ready_file_to_the_
         barrel_p2p.client(**load() | {"data_dir": "other"})
 
 
+async def test_a_client_has_a_ready_file_only_while_no_named_node_has_it(cluster: Cluster, tmp_path: Path) -> None:
+    ready = tmp_path / "ready"
+    bob = Node("bob@127.0.0.1", **cluster.options("bob", ready_file=ready))
+    with bob.hold_readiness():
+        await bob.start()
+        async with client(cluster, ready_file=ready) as script:
+            await script.connect(bob.name)
+            assert script.ready
+            assert not ready.exists()
+    try:
+        await until(ready.exists)
+        async with client(cluster, ready_file=ready):
+            assert ready.exists()
+        assert ready.exists()
+    finally:
+        await bob.stop()
+    assert not ready.exists()
+    assert not ready.with_suffix(".lock").exists()
+
+    async with client(cluster, ready_file=ready):
+        await until(ready.exists)
+    assert not ready.exists()
+    assert not ready.with_suffix(".lock").exists()
+
+
 VISITS = """
 import asyncio, gc, json, os, sys, weakref
 from concurrent.futures import ThreadPoolExecutor
