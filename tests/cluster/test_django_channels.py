@@ -13,6 +13,8 @@ from contextlib import AsyncExitStack
 import pytest
 from asgiref.sync import async_to_sync
 from channels.exceptions import ChannelFull, MessageTooLarge
+from django.forms.utils import ErrorDict, ErrorList
+from django.utils.datastructures import MultiValueDict
 from django.utils.safestring import mark_safe
 
 from barrel_p2p import ConfigError, Node
@@ -335,3 +337,13 @@ async def test_concurrent_senders_wait_for_a_reader_too(layers, sender, monkeypa
     await asyncio.gather(*(both[sender].group_send("room", {"number": number}) for number in range(2000)))
     await both[sender].send(channel, END)
     assert sorted(await reading) == list(range(2000))
+
+
+async def test_a_container_arrives_as_its_methods_show_it(layers):
+    sender, receiver = await layers()
+    channel = await receiver.new_channel()
+    errors = ErrorDict(renderer=object())
+    errors["amount"] = ErrorList(["Enter a whole number."], renderer=object())
+    message = {"type": "refused", "errors": (errors,), "query": MultiValueDict({"page": ["1", "2"]})}
+    await sender.send(channel, message)
+    assert await take(receiver, channel) == [json.loads(json.dumps(message))]

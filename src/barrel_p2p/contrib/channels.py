@@ -18,6 +18,8 @@ __all__ = ["ChannelLayer"]
 #: Bytes of an encoded message. The specification asks for 1 MB of JSON, where a float takes less than half the room.
 MAX_MESSAGE: Final = 3 << 20
 
+_SCALARS: Final = frozenset({str, bytes, int, float, bool, type(None)})
+
 
 class ChannelLayer(BaseChannelLayer):  # type: ignore[misc]
     """Connects the workers of a Django site with each other, in place of Redis.
@@ -108,10 +110,26 @@ class ChannelLayer(BaseChannelLayer):  # type: ignore[misc]
 def _encode(message: dict[str, Any]) -> bytes:
     if not isinstance(message, dict):
         raise TypeError(f"a message is a dict, not {message!r:.80}")
-    data = msgpack.encode(message, enc_hook=_plain)
+    data = msgpack.encode(_shown(message), enc_hook=_plain)
     if len(data) > MAX_MESSAGE:
         raise exceptions.MessageTooLarge(f"the message has {len(data)} bytes, and at most {MAX_MESSAGE} are allowed")
     return data
+
+
+def _shown(value: object) -> object:
+    """Read containers through their methods. msgspec reads the base class, which is empty in Django's ``ErrorList``."""
+    if isinstance(value, dict):
+        if type(value) is dict and _SCALARS.issuperset(map(type, value.values())):
+            return value
+        shown = dict(value.items())
+        for key, item in shown.items():
+            shown[key] = _shown(item)
+        return shown
+    if isinstance(value, (list, tuple)):
+        if type(value) is list and _SCALARS.issuperset(map(type, value)):
+            return value
+        return list(map(_shown, value))
+    return value
 
 
 def _plain(value: object) -> str:
