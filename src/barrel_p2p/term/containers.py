@@ -1,0 +1,49 @@
+"""Warns of subclasses of ``list`` and ``dict`` that show other items than their base class stores.
+
+The codec writes the stored items. That can't change, because keys and digests depend on these bytes.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections import OrderedDict
+from functools import lru_cache
+from itertools import islice
+from typing import Any
+
+from barrel_p2p.term.versions import is_first, was_told
+
+log = logging.getLogger("barrel_p2p.term")
+
+
+def check_contents(value: list[Any] | dict[Any, Any]) -> None:
+    """The codec calls this for each object of such a subclass, unless the class is registered."""
+    kind: type = type(value)
+    if not _has_own_iteration(kind) or was_told(kind, "contents"):
+        return
+    if _shows_other_items(value) and is_first(kind, "contents"):
+        base = "list" if isinstance(value, list) else "dict"
+        plain = "list(value)" if isinstance(value, list) else "dict(value.items())"
+        text = "%s.%s shows other items than its base class %s stores, and only the stored items are sent. Send %s"
+        log.warning(text, kind.__module__, kind.__qualname__, base, plain)
+
+
+@lru_cache(1024)
+def _has_own_iteration(kind: Any) -> bool:
+    if issubclass(kind, list):
+        return kind.__iter__ is not list.__iter__
+    base = OrderedDict if issubclass(kind, OrderedDict) else dict
+    return kind.__iter__ is not base.__iter__ or kind.items is not base.items
+
+
+def _shows_other_items(value: list[Any] | dict[Any, Any]) -> bool:
+    """One further item is enough to tell, and the iterator may never end."""
+    try:
+        if isinstance(value, list):
+            items = list.copy(value)
+            return list(islice(value, len(items) + 1)) != items
+        pairs = dict(dict.items(value))
+        limit = len(pairs) + 1
+        return set(islice(value, limit)) != pairs.keys() or dict(islice(value.items(), limit)) != pairs
+    except Exception:  # The class's own code has failed, which must not fail the send.
+        return False
