@@ -15,7 +15,7 @@ from websockets.sync.client import connect
 
 from barrel_p2p import ConfigError
 from barrel_p2p.contrib.socketio import Manager
-from harness.waiting import block_until
+from harness.waiting import block_until, until
 
 pytestmark = pytest.mark.slow
 
@@ -109,3 +109,25 @@ def test_the_manager_takes_a_json_module_and_refuses_a_blocking_server():
     assert manager.json is module
     with pytest.raises(ConfigError, match="AsyncServer"):
         socketio.Server(async_mode="threading", client_manager=manager)
+
+
+async def test_an_initialized_manager_listens_without_a_browser(tmp_path):
+    options = {"slots": 2, "cookie": "secret", "data_dir": tmp_path / "web", "discovery_dir": tmp_path / "found"}
+    manager = Manager("web-{slot}@127.0.0.1", **options)
+    socketio.AsyncServer(async_mode="asgi", client_manager=manager)
+    manager.initialize()
+    answers = []
+    number = manager._generate_ack_id("browser", answers.append)
+    acknowledgement = {
+        "method": "callback",
+        "host_id": manager.host_id,
+        "sid": "browser",
+        "id": number,
+        "args": ["yes"],
+    }
+    try:
+        await manager._publish(acknowledgement)
+        await until(lambda: answers == ["yes"])
+    finally:
+        manager.thread.cancel()
+        await manager._layer.close()

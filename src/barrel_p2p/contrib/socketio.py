@@ -6,6 +6,7 @@ import asyncio
 import math
 import uuid
 from collections.abc import AsyncIterator
+from contextlib import suppress
 from typing import Any, Final
 
 from socketio.async_pubsub_manager import AsyncPubSubManager
@@ -54,6 +55,7 @@ class Manager(AsyncPubSubManager):  # type: ignore[misc]
         super().__init__(channel=channel, write_only=write_only, logger=logger, json=json)
         self._layer = Layer(self, name, options, "socketio", lambda _: CAPACITY, expiry=EXPIRY_S, group_expiry=math.inf)
         self._inbox = ""
+        self._is_initialized = False
         self._subscribing = asyncio.Lock()
         self._subscribed = asyncio.Event()
 
@@ -64,22 +66,32 @@ class Manager(AsyncPubSubManager):  # type: ignore[misc]
 
     def initialize(self) -> None:
         self.host_id = uuid.uuid4().hex  # Forked workers would share it, and take each other's messages for their own.
+        self._is_initialized = True
         super().initialize()
 
     async def pre_connect(self, eio_sid: str, namespace: str) -> Any:
         """The first browser waits for the subscription, so that it misses nothing."""
+        await self._subscribe()
+        return await super().pre_connect(eio_sid, namespace)
+
+    async def _subscribe(self) -> None:
+        if self._subscribed.is_set() or self.write_only:
+            return
         async with self._subscribing:
-            if not (self._subscribed.is_set() or self.write_only):
+            if not self._subscribed.is_set():
                 self._inbox = await self._layer.new_channel("socketio")
                 await self._layer.group_add(self.channel, self._inbox)
                 self._subscribed.set()
-        return await super().pre_connect(eio_sid, namespace)
 
     async def _publish(self, data: dict[str, Any]) -> None:
+        if self._is_initialized:  # An acknowledgement must not overtake the subscription.
+            await self._subscribe()
         await self._layer.group_send(self.channel, self.json.dumps(data).encode())
 
     async def _listen(self) -> AsyncIterator[str]:
         """It must not raise, because python-socketio would log the error and call it again without a pause."""
+        with suppress(Exception):  # The next browser or emit tries again, and gets the error.
+            await self._subscribe()
         await self._subscribed.wait()
         while True:
             yield (await self._layer.receive(self._inbox)).decode()
