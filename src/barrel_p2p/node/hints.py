@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from typing import Final
 
 _RIGHT_FORMS: Final = {
@@ -18,3 +19,12 @@ def missing_attribute(node: object, name: str) -> object:
     if name in _RIGHT_FORMS and not hasattr(type(node), name):
         raise AttributeError(f"Node has no attribute {name!r}: use {_RIGHT_FORMS[name]}")
     return object.__getattribute__(node, name)  # raises the error of Python, or that of a property
+
+
+def refuse_keywords(method: str, keywords: Collection[str]) -> None:
+    """Erlang has no keyword arguments, so an rpc passes none on."""
+    if keywords:
+        raise TypeError(
+            f"{method}() got an unexpected keyword argument {next(iter(keywords))!r}: pass the function's arguments by "
+            f'position in a list, as in node.{method}(..., "math", "pow", [2.0, 3.0])'
+        )
