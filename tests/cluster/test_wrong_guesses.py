@@ -2,7 +2,7 @@
 
 import pytest
 
-from barrel_p2p import Node
+from barrel_p2p import DynamicSupervisor, GenServer, Node, RemoteError, Supervisor
 from barrel_p2p.cli import sim
 from barrel_p2p.testing import load, standard
 from barrel_p2p.testing.simulate import needed_duration
@@ -57,6 +57,103 @@ async def test_an_exported_function_stays_and_an_rpc_asks_for_its_module(cluster
             await node.rpc(node.name, guess, [1, 2])
     node.rpc_cast(node.name, add, [1, 2])
     assert any("names of a module and a function" in line for line in warnings_in(caplog))
+
+
+async def test_an_rpc_with_keywords_shows_the_list_of_arguments(cluster):
+    node = await cluster.node("alice")
+    for method, to in (node.rpc, node.name), (node.rpc_multicall, [node.name]), (node.rpc_cast, node.name):
+        with pytest.raises(TypeError, match=r"unexpected keyword argument 'limit': .* by position in a list"):
+            await method(to, "catalog", "search", limit=3)
+
+
+async def test_an_rpc_with_wrong_arguments_mentions_them_and_reveals_no_export(cluster):
+    async def error_text():
+        with pytest.raises(RemoteError, match="positional arguments") as raised:
+            await alice.rpc(bob.name, "catalog", "search", ["tea", 3], None)
+        return str(raised.value)
+
+    alice, bob = await cluster.node("alice"), await cluster.node("bob")
+    without_export = await error_text()
+    bob.export(lambda query, *, limit=10: [], module="catalog", name="search")
+    assert await error_text() == without_export
+
+
+async def test_a_class_after_the_name_of_a_map_leads_to_an_annotation(cluster):
+    node = await cluster.node("alice")
+    for method in node.maps.open, node.maps.aopen:
+        with pytest.raises(TypeError, match=r"ReplicatedMap\[str, Price\]"):
+            await method("prices", int)
+
+
+@pytest.mark.parametrize("kind", [Supervisor, DynamicSupervisor])
+def test_start_of_a_supervisor_leads_to_start_link_and_hides_nothing(kind):
+    class Starter:
+        def start(self):
+            return self
+
+    class Own(kind, Starter):
+        pass
+
+    with pytest.raises(AttributeError, match=rf"use await {kind.__name__}.start_link\("):
+        kind.start([])
+    own = Own()
+    assert own.start() is Own.start(own) is own
+
+
+@pytest.mark.parametrize("keyword", ["name", "timeout", "node"])
+async def test_a_keyword_that_init_does_not_get_warns_once(cluster, caplog, keyword):
+    class Fetcher(GenServer):
+        async def init(self, url, name="", timeout=30, node=None):
+            pass
+
+    class Flexible(GenServer):
+        async def init(self, *name, **timeout):
+            pass
+
+    node = await cluster.node("alice")
+    values = {"name": "fetcher", "timeout": 60, "node": node}
+    given = {keyword: values[keyword]}
+    async with node.process():
+        await GenServer.stop(await Fetcher.start("url"))
+        await GenServer.stop(await Fetcher.start("url", *values.values(), **given))
+        await GenServer.stop(await Flexible.start(**given))
+        assert not warnings_in(caplog)
+        for _ in range(2):
+            await GenServer.stop(await Fetcher.start("url", **given))
+    (warning,) = warnings_in(caplog)
+    assert f"Fetcher.init doesn't get {keyword}=" in warning
+
+
+async def test_the_name_of_a_supervisor_warns_too(cluster, caplog):
+    class Shop(Supervisor):
+        async def init(self, *, name="shop"):
+            return []
+
+    node = await cluster.node("alice")
+    async with node.process():
+        await Shop.start_link(name="outlet")
+    (warning,) = warnings_in(caplog)
+    assert "Shop.init doesn't get name=" in warning
+
+
+@pytest.mark.parametrize("is_stored_as_text", [True, False])
+async def test_a_miss_beside_an_equal_key_warns_once_for_each_map(cluster, caplog, is_stored_as_text):
+    def index(table):
+        with pytest.raises(KeyError):
+            table[asked]
+
+    node = await cluster.node("alice")
+    stored, asked = (str(node.name), node.name) if is_stored_as_text else (node.name, str(node.name))
+    for count, read in enumerate([index, lambda table: table.get(asked), lambda table: asked in table]):
+        table = node.maps.open(f"weights {count}")
+        read(table)
+        table[stored] = 7
+        assert table[stored] == 7
+        assert len(warnings_in(caplog)) == count
+        assert not read(table)
+        assert not read(table)
+        assert len(warnings_in(caplog)) == count + 1
+    assert all("str(node.name)" in warning for warning in warnings_in(caplog))
 
 
 @pytest.mark.parametrize(("duration", "is_late"), [(24, True), (25, False)])

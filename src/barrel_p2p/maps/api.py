@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from typing import Any
+from typing import Any, Never
 
 from barrel_p2p.errors import MapClosed
 from barrel_p2p.maps.map import PREFIX, ReplicatedMap
@@ -34,7 +34,7 @@ class Maps:
     def open(
         self,
         name: str,
-        *,
+        *misplaced: Never,
         validator: Validator | None = None,
         persist: bool = False,
         prune_on_peer_down: bool = False,
@@ -75,6 +75,7 @@ class Maps:
             ConfigError: The name or an option is invalid, the map is open with other options, or its file can't be
                 opened. The file of a later release is refused, and stays unchanged.
         """
+        _refuse_positional(misplaced)
         atom = _map_name(name)
         options = MapOptions(
             validator,
@@ -94,7 +95,7 @@ class Maps:
             pass
         return self._service.opened[atom][0]
 
-    async def aopen(self, name: str, **options: Any) -> ReplicatedMap:
+    async def aopen(self, name: str, *misplaced: Never, **options: Any) -> ReplicatedMap:
         """Do the same as ``open`` in steps, so that reading a large file doesn't block the event loop.
 
         ::
@@ -105,6 +106,7 @@ class Maps:
             ConfigError: As for ``open``.
             MapClosed: The map was closed meanwhile.
         """
+        _refuse_positional(misplaced)
         atom = _map_name(name)
         for _ in self._service.steps_to_open(atom, MapOptions(**options)):
             await asyncio.sleep(0)
@@ -129,6 +131,14 @@ class Maps:
     def names(self) -> list[Atom]:
         """Return the names of the maps that are open on this node."""
         return list(self._service.opened)
+
+
+def _refuse_positional(misplaced: tuple[object, ...]) -> None:
+    if misplaced:
+        raise TypeError(
+            "a map takes only its name by position. Give its types in an annotation, as in "
+            '`prices: ReplicatedMap[str, Price] = node.maps.open("prices")`, and check its values with validator='
+        )
 
 
 def _map_name(name: str) -> Atom:

@@ -124,6 +124,7 @@ class ReplicatedMap(MutableMapping[Key, Value]):
         try:
             value: Value = self._view[index].value
         except KeyError:
+            self._check_miss(key)
             raise KeyError(key) from None
         return value if value.__class__ in _FIXED else self._copy(value)
 
@@ -142,10 +143,25 @@ class ReplicatedMap(MutableMapping[Key, Value]):
     def get(self, key: Key, default: Any = None) -> Any:
         """Return the value of a key, or ``default``."""
         entry = self._view.get(self._index(key))
-        return default if entry is None else self._copy(entry.value)
+        if entry is None:
+            self._check_miss(key)
+            return default
+        return self._copy(entry.value)
 
     def __contains__(self, key: object) -> bool:
-        return self._index(key) in self._view
+        if self._index(key) in self._view:
+            return True
+        self._check_miss(key)
+        return False
+
+    def _check_miss(self, key: object) -> None:
+        """An ``Atom`` equals its text in Python, but is another key here. The index of an ``Atom`` is itself."""
+        if (type(key) is str and key in self._view) or (type(key) is Atom and key.encode() in self._view):
+            text = (
+                "a lookup in the map %s has missed an equal key, because an Atom and its text are two keys. "
+                "The name of a node is an Atom: use str(node.name) for writes and reads"
+            )
+            self._context.runtime.once.warning(text, self.name, cause=self.name)
 
     def _index(self, key: Any) -> Hashable:
         """Only keys with lists in them have a former form."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import lru_cache
 from inspect import isabstract, isasyncgenfunction, iscoroutinefunction, unwrap
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
@@ -12,6 +13,7 @@ from barrel_p2p.process.process import Process
 from barrel_p2p.process.reasons import is_orderly
 from barrel_p2p.process.runtime import Runtime
 from barrel_p2p.servers.results import IGNORE, Stop
+from barrel_p2p.term.hints import signature_of
 
 if TYPE_CHECKING:
     from barrel_p2p.servers.gen_server import GenServer
@@ -36,6 +38,48 @@ def warn_of_unused_arguments(server: GenServer, runtime: Runtime) -> None:
     has_constructor = kind.__init__ is not object.__init__ and not is_of_library(kind.__init__)
     if has_constructor and is_of_library(server.init):
         runtime.once.warning("%s ignores the arguments of its start: %s", server._title, USE_INIT, cause=server._title)
+
+
+def warn_of_kept_keywords(kind: Any, runtime: Runtime, positional: int, **kept: object) -> None:
+    """Warn if ``init`` has a parameter that gets no value, because the start keeps that keyword for itself.
+
+    Args:
+        kind: The class of a server or a supervisor.
+        positional: The number of arguments that ``init`` gets by position.
+    """
+    for keyword, value in kept.items():
+        if value is not None and keyword in _keywords_left(kind.init, positional):
+            text = "%s.init doesn't get %s=, because its start takes that keyword: pass it by position, or rename it"
+            runtime.once.warning(text, kind.__name__, keyword, cause=(kind.__name__, keyword))
+
+
+@lru_cache(1024)
+def _keywords_left(init: Callable[..., Any], positional: int) -> frozenset[str]:
+    """The named parameters that neither ``self`` nor the positional arguments fill."""
+    try:
+        parameters = list(signature_of(init).parameters.values())
+    except (TypeError, ValueError):  # A decorator has hidden the signature.
+        return frozenset()
+    unfilled = [each.name for each in parameters[1 + positional :] if each.kind is each.POSITIONAL_OR_KEYWORD]
+    keyword_only = [each.name for each in parameters if each.kind is each.KEYWORD_ONLY]
+    return frozenset(unfilled + keyword_only)
+
+
+class MissingStart:
+    """Leads from ``start`` of a supervisor to ``start_link``. It hides no ``start`` of a subclass or a mixin."""
+
+    def __init__(self, example: str) -> None:
+        self._example = example
+
+    def __set_name__(self, owner: type, name: str) -> None:
+        self._owner: Any = owner
+
+    def __get__(self, instance: object, kind: type) -> Any:
+        mixins = super(self._owner, kind if instance is None else instance)
+        if hasattr(mixins, "start"):
+            return mixins.start
+        form = f"await {kind.__name__}.start_link({self._example})"
+        raise AttributeError(f"{kind.__name__} has no attribute 'start', because a supervisor is linked: use {form}")
 
 
 def warn_of_skipped_terminate(server: GenServer, process: Process) -> None:
