@@ -89,8 +89,12 @@ class Pending:
         return len(self._queue)
 
     def count_messages(self) -> int:
-        """How many messages come from processes. Services recover from a loss, and links and monitors fire."""
-        return sum(payload is not None and name is None for _, _, payload, name, _ in self._queue)
+        """How many messages come from the program, and not from the node's own processes, as the answer to a ping does.
+
+        Services recover from a loss, and links and monitors fire.
+        """
+        senders = [sender for sender, _, payload, name, _ in self._queue if payload is not None and name is None]
+        return sum(sender is None or sender.pid not in sender.runtime.protected for sender in senders)
 
     def hand_over(self, channel: Channel, too_large: OnTooLarge) -> None:
         """Send the queue on ``channel``. Release the waiting senders and those who await the channel."""

@@ -11,6 +11,7 @@ from barrel_p2p.membership.service import Membership
 from barrel_p2p.testing.scenario import Network
 from barrel_p2p.testing.world import World
 from harness.internals import service_of
+from harness.logs import warnings_of
 from harness.samples import seeds
 from harness.stories import story
 
@@ -53,6 +54,19 @@ async def test_a_cluster_that_stops_as_a_whole_waits_for_nobody(world):
     began = world.now
     await asyncio.gather(*(host.stop() for host in hosts))
     assert world.now - began < ROUND_S
+
+
+@story
+async def test_only_messages_of_the_program_count_as_lost_beside_a_busy_neighbour(world):
+    *_, leaving = await world.cluster(8)
+    await asyncio.sleep(3)
+    busy = world.hosts[leaving.node.active_view()[0]]
+    busy.block(0.05)
+    await leaving.stop()
+    await asyncio.sleep(15)
+    assert not warnings_of(world)
+    await busy.run(send, ("nobody", leaving.name), "hello")
+    await world.until(lambda: warnings_of(world, "queued messages lost: 1"))
 
 
 @story
