@@ -7,7 +7,8 @@ and a str has its UTF-8 bytes.
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Iterable, Iterator, Mapping, MutableMapping, Sequence
+from _thread import get_ident
+from collections.abc import Hashable, ItemsView, Iterable, Iterator, Mapping, MutableMapping, Sequence, ValuesView
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass
 from typing import Any, Final, Never, NoReturn, TypeVar, overload
@@ -60,7 +61,7 @@ class MapStatistics:
     refused: dict[str, int]
 
 
-@loop_only("_context.runtime", but="get statistics")
+@loop_only("_context.runtime", but="get items statistics values")
 class ReplicatedMap(MutableMapping[Key, Value]):
     """A map that is shared by all nodes that open it. ``node.maps.open`` returns one.
 
@@ -178,9 +179,23 @@ class ReplicatedMap(MutableMapping[Key, Value]):
     def __iter__(self) -> Iterator[Key]:
         """Iterate over the keys in the order in which this node learned of them.
 
-        As with a dict, the map must not change meanwhile. A loop that awaits needs ``list(m)``.
+        As with a dict, the map must not change meanwhile. A loop that awaits needs ``list(m)``. Another thread
+        iterates over a snapshot.
         """
-        return (self._copy(entry.key) for entry in self._view.values())
+        return (self._copy(entry.key) for entry in self._entries())
+
+    def items(self) -> ItemsView[Key, Value]:
+        """Return a view of the keys with their values."""
+        return _Items(self)
+
+    def values(self) -> ValuesView[Value]:
+        """Return a view of the values."""
+        return _Values(self)
+
+    def _entries(self) -> Iterable[Entry]:
+        """Another thread gets a snapshot, because the event loop may change the map meanwhile."""
+        entries = self._view.values()
+        return entries if get_ident() == self._context.runtime.thread else list(entries)
 
     def __eq__(self, other: object) -> bool:
         if not isinstance(other, Mapping):
@@ -420,6 +435,23 @@ class ReplicatedMap(MutableMapping[Key, Value]):
 
     def _check_open(self) -> None:
         len(self._view)
+
+
+class _Items(ItemsView[Any, Any]):
+    """The inherited view looks each key up again, and another thread may find it removed by then."""
+
+    _mapping: ReplicatedMap[Any, Any]
+
+    def __iter__(self) -> Iterator[tuple[Any, Any]]:
+        copy = self._mapping._copy
+        return ((copy(entry.key), copy(entry.value)) for entry in self._mapping._entries())
+
+
+class _Values(ValuesView[Any]):
+    _mapping: ReplicatedMap[Any, Any]
+
+    def __iter__(self) -> Iterator[Any]:
+        return (self._mapping._copy(entry.value) for entry in self._mapping._entries())
 
 
 class _Closed(Mapping[Hashable, Entry]):
