@@ -78,7 +78,7 @@ class GlobalNames:
 
     @property
     def registered(self) -> list[Any]:
-        return [entry.name for entry in self._core.names.entries.values()]
+        return [entry.name for entry in list(self._core.names.entries.values())]
 
     @property
     def known(self) -> list[Atom]:

@@ -52,11 +52,11 @@ class Members:
         group = self._groups.get(key)
         if group is None:
             return []
-        return [pid for pid, times in group.times.items() for _ in range(max(times))]
+        return [pid for pid, times in group.times.copy().items() for _ in range(max(times))]
 
     def groups(self, scope: Atom) -> list[Any]:
         """The groups of a scope."""
-        return [group.name for key, group in self._groups.items() if key[0] == scope]
+        return [group.name for key, group in self._groups.copy().items() if key[0] == scope]
 
     def update(self, source: int, told: Iterable[tuple[Name, int]]) -> list[Change]:
         """Note how often processes are in groups, as one source says. Return the changes in order."""

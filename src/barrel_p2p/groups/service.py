@@ -104,8 +104,8 @@ class GroupsService(NodeService):
         """How much of what nodes told by ``pg`` was refused, as ``"scope: reason"``."""
         return {
             f"{name}: {reason}": count
-            for name, scope in self._scopes.items()
-            for reason, count in scope.machine.refused.items()
+            for name, scope in self._scopes.copy().items()
+            for reason, count in scope.machine.refused.copy().items()
         }
 
     # --- what happens -------------------------------------------------------------------------------------------------

@@ -214,7 +214,7 @@ class OwnedMap:
         return self._index.checksums.get(node, 0)
 
     def names(self) -> list[Any]:
-        return [entries[0].key[0] for entries in self._index.shown.values()]
+        return [entries[0].key[0] for entries in list(self._index.shown.values())]
 
     def __len__(self) -> int:
         return len(self.state.map)

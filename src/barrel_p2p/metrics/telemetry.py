@@ -136,7 +136,7 @@ class Telemetry:
 
     def _series(self, instrument: Instrument) -> dict[Values, float | Distribution]:
         found: dict[Values, float | Distribution] = {
-            values: buckets.distribution() for values, buckets in self._distributions.get(instrument, {}).items()
+            values: buckets.distribution() for values, buckets in self._distributions.get(instrument, {}).copy().items()
         }
         found |= self._counts.get(instrument, {})
         source = self._sources.get(instrument)

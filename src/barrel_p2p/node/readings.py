@@ -59,11 +59,11 @@ class Readings(PeerListener, NodeService):
             return int(sum(faults) + sum(count for _, count in dropped()))
 
         def mailboxes() -> list[int]:
-            return [process.queued for process in processes.values()]
+            return [process.queued for process in list(processes.values())]
 
         observe = kernel.telemetry.observe
         observe(i.STRANGERS, lambda: _one(carrier.strangers()))
-        observe(i.TURNED_AWAY, lambda: [((why,), count) for why, count in carrier.turned_away().items()])
+        observe(i.TURNED_AWAY, lambda: [((why,), count) for why, count in dict(carrier.turned_away()).items()])
         observe(i.CHANNELS, lambda: _one(len(connections.channels)))
         observe(i.QUEUED, lambda: [((peer,), one.connection.queued) for peer, one in connections.channels.items()])
         observe(i.ROUND_TRIP, lambda: self._transport("rtt_us", 1e-6))
@@ -81,7 +81,7 @@ class Readings(PeerListener, NodeService):
         observe(i.REQUEST_DROPPED, lambda: _one(refusals().get(f"{SEARCH}: overloaded", 0)))
         observe(i.ENTRIES, lambda: [((name,), size) for name, size in replication.sizes.items()])
         observe(i.PROCESSES, lambda: _one(len(processes)))
-        observe(i.RESTARTS, lambda: [((name,), count) for name, count in kernel.runtime.restarts.items()])
+        observe(i.RESTARTS, lambda: [((name,), count) for name, count in kernel.runtime.restarts.copy().items()])
         observe(i.MAILBOXES, lambda: _one(sum(mailboxes())))
         observe(i.LONGEST_MAILBOX, lambda: _one(max(mailboxes(), default=0)))
 

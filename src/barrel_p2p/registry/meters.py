@@ -119,19 +119,19 @@ class Meters:
         self._telemetry.count(SERVICE_FAILURES, self.track(name, budget), "cancelled")
 
     def _pool_instances(self) -> Iterator[tuple[Values, float]]:
-        for label in self._pools:
+        for label in list(self._pools):
             yield (label,), len(self._lookup(self.names[label]))
 
     def _abandoned(self) -> Iterator[tuple[Values, float]]:
-        for label, meter in self.offered.items():
+        for label, meter in self.offered.copy().items():
             if label in self._pools or meter.abandoned:
                 yield (label,), meter.abandoned
 
     def _instances(self) -> Iterator[tuple[Values, float]]:
-        for label, name in self.names.items():
+        for label, name in self.names.copy().items():
             yield (label,), len(self._lookup(name))
 
     def _calls(self) -> Iterator[tuple[Values, float]]:
-        for label, meter in self.offered.items():
-            for outcome, count in meter.outcomes.items():
+        for label, meter in self.offered.copy().items():
+            for outcome, count in meter.outcomes.copy().items():
                 yield (label, outcome), count

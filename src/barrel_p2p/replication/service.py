@@ -132,7 +132,7 @@ class Replication(PeerListener, NodeService):
     @property
     def sizes(self) -> dict[str, int]:
         """About how many entries each replica has, if its type can tell."""
-        sizes = {name: replica.machine.size for name, replica in self._replicas.items()}
+        sizes = {name: replica.machine.size for name, replica in self._replicas.copy().items()}
         return {name: size for name, size in sizes.items() if size is not None}
 
     @property
@@ -140,8 +140,8 @@ class Replication(PeerListener, NodeService):
         """How many parts of messages were refused, by replica and reason."""
         return {
             f"{name}: {reason}": count
-            for name, replica in self._replicas.items()
-            for reason, count in replica.machine.refused.items()
+            for name, replica in self._replicas.copy().items()
+            for reason, count in replica.machine.refused.copy().items()
         }
 
     def _membership_changed(self, what: Notification) -> None:

@@ -170,7 +170,7 @@ class Batches:
     def awaited_by(self, task: asyncio.Task[Any]) -> asyncio.Task[Any] | None:
         """A running batch that has an item of this task's call."""
         call = self.calls.get(task)
-        return None if call is None else next((batch.task for batch in call.running), None)
+        return None if call is None else next((batch.task for batch in list(call.running)), None)
 
     def cancel(self) -> None:
         """Cancel all items and batches, because the server ends. Its cleanup may still submit further items."""

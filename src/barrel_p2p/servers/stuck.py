@@ -99,23 +99,24 @@ class Orphans:
 
     def _running(self) -> list[tuple[object, float]]:
         process = self._loop.process
-        known = self._left_at
-        self._left_at = {}
+        left_at = {}  # Another thread may read the metrics, and must never find the attribute half filled.
         handlers: dict[Reference | None, tuple[object, float]] = {}
         for from_, coroutine in self._calls():
             alias = alias_in(from_[1])
             if has_left(process, from_):
-                self._left_at[alias] = known.get(alias, process.runtime.now())
-            handlers[alias] = (coroutine, self._left_at.get(alias, inf))
+                left_at[alias] = self._left_at.get(alias, process.runtime.now())
+            handlers[alias] = (coroutine, left_at.get(alias, inf))
+        self._left_at = left_at
         return sorted(handlers.values(), key=itemgetter(1))
 
     def _calls(self) -> Iterator[tuple[Any, object]]:
         """The ``from_`` and the coroutine of each call. Tasks come last, because the loop may only wait for one."""
         loop = self._loop
-        if is_call(loop.message):
-            yield loop.message[1], loop.process.coro
+        message = loop.message
+        if is_call(message):
+            yield message[1], loop.process.coro
         if loop.methods is not None:
-            for task, from_ in loop.methods.running.items():
+            for task, from_ in loop.methods.running.copy().items():
                 batch = None if loop.batches is None else loop.batches.awaited_by(task)
                 yield from_, (batch or task).get_coro()
 

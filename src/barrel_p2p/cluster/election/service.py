@@ -234,7 +234,7 @@ class ElectionService(NodeService):
 
     @property
     def refused(self) -> dict[str, int]:
-        return {f"{VOTES}: {reason}": count for reason, count in self._votes.machine.refused.items()}
+        return {f"{VOTES}: {reason}": count for reason, count in self._votes.machine.refused.copy().items()}
 
 
 async def _erlang_candidates(context: ServiceContext, node: Atom) -> list[tuple[Any, Pid]] | None:

@@ -160,7 +160,7 @@ class Host(TableMachine[events.Event, events.Action]):
 
     def running(self) -> list[Any]:
         """The keys whose processes run here."""
-        return [process.key.term for process in self._processes.values() if process.pid is not None]
+        return [process.key.term for process in list(self._processes.values()) if process.pid is not None]
 
     def count_wanted(self) -> int:
         """How many keys wait for a process."""

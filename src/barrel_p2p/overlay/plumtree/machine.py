@@ -205,7 +205,7 @@ class Plumtree(TableMachine[Event, Action]):
     def missing_from_neighbours(self) -> int:
         """The same without those whose announcers have all left. Nothing is wrong if these never arrive."""
         neighbours = {*self._eager, *self._lazy}
-        return sum(not neighbours.isdisjoint(entry.announcers) for entry in self._missing.values())
+        return sum(not neighbours.isdisjoint(entry.announcers) for entry in list(self._missing.values()))
 
     def has_seen(self, id: bytes) -> bool:
         """Whether a broadcast has arrived. Its announcements then change nothing."""

@@ -79,7 +79,7 @@ class EmbeddedStore(PeerListener, NodeService):
         await self.known.close()
 
     def _count_voters(self) -> Iterator[tuple[tuple[str, str], int]]:
-        for name, kind in self.kinds.items():
+        for name, kind in self.kinds.copy().items():
             roster = kind.machine.record.roster
             voters = () if roster is None else roster.present.members
             up = sum(map(kind.machine.peers.is_alive, voters))
@@ -87,7 +87,7 @@ class EmbeddedStore(PeerListener, NodeService):
             yield (name, "missing"), len(voters) - up
 
     def _counts(self, count: Callable[[KindStore], int]) -> list[tuple[tuple[str], int]]:
-        return [((name,), count(kind)) for name, kind in self.kinds.items()]
+        return [((name,), count(kind)) for name, kind in self.kinds.copy().items()]
 
     # --- peers --------------------------------------------------------------------------------------------------------
 

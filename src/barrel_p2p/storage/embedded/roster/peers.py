@@ -106,5 +106,5 @@ class Peers:
 
     def in_step(self, roster: Roster) -> dict[int, Status]:
         """The statuses of the hosts that know this step of the roster, by voter id."""
-        statuses = {voter_id: self.statuses[name] for voter_id, name in self.names.items()}
-        return {voter_id: status for voter_id, status in statuses.items() if status.roster == roster}
+        statuses = {voter_id: self.statuses.get(name) for voter_id, name in self.names.copy().items()}
+        return {voter_id: status for voter_id, status in statuses.items() if status and status.roster == roster}
