@@ -18,7 +18,7 @@ from harness.distribution.pairs import ALICE, BOB, HandshakePair, events_of, han
 
 ANNOUNCING = DEFAULT | Flags.ANNOUNCES
 GOOD = {"release": "0.3.0rc1+build.7", "oldest": 2, "newest": 99, "features": ["barrel_p2p_votes", "fragments_v2"]}
-READ = Announcement("0.3.0rc1+build.7", 2, 9, frozenset({"barrel_p2p_votes", "fragments_v2"}))
+READ = Announcement("0.3.0rc1+build.7", 2, 99, frozenset({"barrel_p2p_votes", "fragments_v2"}))
 
 Machine = HandshakeDialer | HandshakeAcceptor
 everywhere = pytest.mark.parametrize(
@@ -60,7 +60,7 @@ def outcome(role: str, framing: Framing, announcement: bytes, chunk: int = 1000)
 
 def test_the_bytes_of_an_announcement() -> None:
     body = b'{"release":"0.3.0rc1+build.7","oldest":2,"newest":99,"features":["barrel_p2p_votes","fragments_v2"]}'
-    assert wire.announcement(READ) == b"A\x00\x63" + body
+    assert wire.announcement(READ) == b"A\x00\x64" + body
 
 
 def test_this_release_can_read_its_own_announcement_and_works_with_one_predecessor() -> None:
