@@ -14,6 +14,7 @@ nodes with ``Feature.STREAM_RECEIPTS`` add two receipts:
 from __future__ import annotations
 
 import asyncio
+import re
 from collections import deque
 from collections.abc import Callable
 from typing import Final
@@ -36,6 +37,7 @@ HIGH_WATER: Final = 1 << 20
 #: The peer can't send while this many bytes are unread (``stream_receive_window`` of the extension).
 WINDOW: Final = 8 << 20
 
+_NEWLINE: Final = re.compile(b"\n")  # Unlike ``bytes.find``, it also searches a memoryview.
 _FINISHED: Final = -1
 _GONE: Final = -2
 
@@ -107,6 +109,28 @@ class ByteStream:
 
         The bytes stay in the buffer until the call returns, so a cancellation loses none.
         """
+        await self._fill(most, least)
+        return self._take(most)
+
+    async def read_line(self, limit: int) -> bytes:
+        """Return the bytes up to a newline, or up to the end. Raise ValueError if more than ``limit`` precede it."""
+        length = searched = 0  # of the pieces without a newline
+        newline = None
+        while newline is None and length <= limit:
+            await self._fill(length + READ_SIZE, length + 1)
+            if searched >= len(self._buffer):
+                break
+            piece = self._buffer[searched]
+            newline = _NEWLINE.search(piece)
+            length += len(piece) if newline is None else newline.start()
+            searched += 1
+        line = self._take(length if newline is None else length + 1)
+        if length > limit:
+            raise ValueError(f"{self.peer} has sent a line of more than {limit} bytes: raise the limit of readline")
+        return line
+
+    async def _fill(self, most: int, least: int) -> None:
+        """Wait until the buffer has ``least`` bytes, or all that will come. Fetch no more than ``most``."""
         while True:
             if self._unbroken >= TURN_BYTES:
                 self._unbroken = 0
@@ -115,7 +139,7 @@ class ByteStream:
                 raise StreamError("another task is reading this stream: only one may, or the bytes would get mixed up")
             has_more = self._fetch(min(most - self._buffered, READ_SIZE))
             if self._buffered >= least or not (self._receiving or self._read_error):
-                return self._take(most)
+                return
             if self._read_error is not None:
                 self._update()
                 self._has_reported_loss |= not isinstance(self._read_error, StreamClosed)
