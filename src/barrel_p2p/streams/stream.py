@@ -21,6 +21,7 @@ from barrel_p2p.term.types import Atom, Pid
 
 #: A file is read in pieces of this size. The next piece is read while the last one is sent. 4 MiB was no faster.
 FILE_PIECE: Final = 1 << 20
+LINE_LIMIT: Final = 64 << 10  # as in asyncio
 
 
 @loop_only("_runtime")
@@ -99,6 +100,25 @@ class Stream:
         if len(data) < n:
             raise asyncio.IncompleteReadError(data, n)
         return data
+
+    async def readline(self, *, limit: int = LINE_LIMIT) -> bytes:
+        """Read one line with its newline, as ``asyncio.StreamReader`` does.
+
+        >>> request = await stream.readline()
+
+        Args:
+            limit: The most bytes before the newline. Default: 64 KiB.
+
+        Returns:
+            The line. The last line of a stream may lack its newline. After it, the result is ``b""``.
+
+        Raises:
+            ValueError: The line is longer than ``limit``. The part that was read is dropped, and further reads may
+                return its rest. The other errors are those of ``read``.
+        """
+        if limit <= 0:
+            raise ValueError(f"limit must be a number of bytes above 0, not {limit!r}")
+        return await self._bytes.read_line(limit)
 
     async def __aiter__(self) -> AsyncIterator[bytes]:
         while piece := await self._bytes.read(READ_SIZE):

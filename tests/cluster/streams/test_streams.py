@@ -110,6 +110,34 @@ async def test_any_buffer_can_be_written_and_reads_take_as_much_as_is_asked(clus
         await stream.readexactly(1)
 
 
+async def test_lines_are_read_whatever_their_pieces(cluster: Cluster) -> None:
+    alice, bob = await two(cluster)
+    bob.streams.register_acceptor("echo", echo_stream)
+    long_line = b"x" * 600_000 + b"\n"
+    async with await alice.streams.open("echo", BOB) as stream:
+        await stream.write(b"one\n\ntw")
+        assert [await stream.readline(), await stream.readline()] == [b"one\n", b"\n"]
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(stream.readline(), 0.01)
+        await stream.write(b"o\n" + long_line + b"abc" + b"12345\n" + b"1234\n" + b"last")
+        await stream.close()
+        assert await stream.readline() == b"two\n", "a cancelled read loses nothing"
+        assert await stream.readline(limit=600_000) == long_line
+        assert await stream.readexactly(3) == b"abc"
+        with pytest.raises(ValueError, match="more than 4 bytes"):
+            await stream.readline(limit=4)
+        assert [await stream.readline(limit=4) for _ in range(3)] == [b"1234\n", b"last", b""]
+
+
+async def test_a_line_without_an_end_fails_at_its_limit(cluster: Cluster) -> None:
+    alice, bob = await two(cluster)
+    bob.streams.register_acceptor("echo", echo_stream)
+    async with await alice.streams.open("echo", BOB) as stream:
+        await stream.write(bytes((64 << 10) + 1))
+        with pytest.raises(ValueError, match="more than 65536 bytes"):
+            await stream.readline()
+
+
 @pytest.mark.smoke("streams")
 async def test_a_file_is_sent_with_its_progress(cluster: Cluster, tmp_path: Path) -> None:
     alice, bob = await two(cluster)

@@ -385,8 +385,9 @@ ENTITIES = [
 
 
 async def talk(stream):
-    await stream.write(b"hello")
+    await stream.write(b"hello\n")
     await stream.readexactly(1)
+    await stream.readline()
     await stream.close()
     await collect(stream)
 
@@ -420,5 +421,5 @@ COVERED_BY = {
     "Global.del_lock": ["Global.set_lock"],
     "ReplicatedMap.aclear": ["ReplicatedMap.aupdate"],
     "Reminders.remind_after": ["Reminders.remind"],
-    "Streams.open": ["Stream.read", "Stream.readexactly", "Stream.write", "Stream.close"],
+    "Streams.open": ["Stream.read", "Stream.readexactly", "Stream.readline", "Stream.write", "Stream.close"],
 }
