@@ -14,7 +14,7 @@ from typing import Final
 from barrel_p2p.replication.entry import Entry
 from barrel_p2p.support.tables import add_count, remove_inner
 from barrel_p2p.term.codec import untrack
-from barrel_p2p.term.keys import is_same
+from barrel_p2p.term.keys import is_same_term
 from barrel_p2p.term.types import Atom
 
 _node_of: Final = attrgetter("node")
@@ -55,7 +55,7 @@ class OwnedIndex:
             return True
         before, old, after = _split(self.shown[index], node)
         self._set(index, (*before, entry, *after))
-        return old is None or not is_same(old.value, entry.value)
+        return old is None or not is_same_term(old.value, entry.value)
 
     def hide(self, index: Hashable, node: Atom) -> bool:
         """Return whether the entry was shown."""

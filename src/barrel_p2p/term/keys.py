@@ -94,6 +94,16 @@ def is_same(one: Any, other: Any) -> bool:
         return canonical(one) == canonical(other)
 
 
+def is_same_term(one: Any, other: Any) -> bool:
+    """Whether no reader can tell two terms apart. ``==`` may skip fields or time zones, and takes ``True`` for 1."""
+    if one is other:
+        return True
+    try:
+        return is_same(one, other) and _verbatim.canonical(one) == _verbatim.canonical(other)
+    except EncodeError:  # such as a fun that no node reads any more
+        return False
+
+
 def term_map(pairs: list[tuple[Any, Any]]) -> Mapping[Any, Any]:
     """The Erlang map of pairs with distinct keys: a ``dict`` if it can hold them, else a ``TermMap``."""
     return _codec.map(pairs)
