@@ -86,3 +86,20 @@ class Members:
             if not group.times:
                 del self._groups[key]
         return max(new) - max(old)
+
+
+class Listing:
+    """The result of ``Members.of``, computed once until ``outdate``. Don't change it."""
+
+    def __init__(self, members: Members, key: GroupKey) -> None:
+        self._members = members
+        self._key = key
+        self._pids: list[Pid] | None = None
+
+    def get(self) -> list[Pid]:
+        if self._pids is None:
+            self._pids = self._members.of(self._key)
+        return self._pids
+
+    def outdate(self) -> None:
+        self._pids = None

@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Hashable, Iterable, Sequence
-from functools import partial
 from typing import Any, Final
 
 from msgspec import Struct, field
 
 from barrel_p2p.distribution.context import NodeService, ServiceContext
 from barrel_p2p.groups import pg_events as pg
-from barrel_p2p.groups.members import OVERLAY, PG, Change, Members, group_key
+from barrel_p2p.groups.members import OVERLAY, PG, Change, Listing, Members, group_key
 from barrel_p2p.groups.memberships import Join, Leave, Memberships, Name
 from barrel_p2p.groups.monitors import Monitors
 from barrel_p2p.groups.pg import GroupList
@@ -38,6 +37,14 @@ class _Ours(Struct):
     names: dict[Hashable, Name] = field(default_factory=dict)  # by the key of scope and group
 
 
+class _GroupFeed(Latest[list[Pid]]):
+    """The feeds of a group share one list of its members, because each member may watch the group."""
+
+    def __init__(self, listing: Listing) -> None:
+        super().__init__(listing.get, list.copy)
+        self.listing = listing
+
+
 class GroupsService(NodeService):
     def __init__(self, context: ServiceContext, replication: Replication, membership: Membership) -> None:
         self._context = context
@@ -53,7 +60,7 @@ class GroupsService(NodeService):
         )
         self.members = Members()
         self.monitors = Monitors(context.runtime)
-        self._watches: Watches[Latest[list[Pid]]] = Watches(context.runtime)
+        self._watches: Watches[_GroupFeed] = Watches(context.runtime)
         self._ours: dict[Pid, _Ours] = {}
         self._replica = replication.open(
             GROUPS, self._state, notify=self._changed, slices=delta_slices, joins_deltas=True
@@ -112,8 +119,9 @@ class GroupsService(NodeService):
 
     def open_watch(self, scope: str, group: Any) -> Watch[list[Pid]]:
         key = group_key(self.scope(scope).name, group)
-        feed = Latest(partial(self.members.of, key), list.copy)
-        return self._watches.open(feed, key)
+        sibling = next(iter(self._watches.feeds_of(key)), None)
+        listing = Listing(self.members, key) if sibling is None else sibling.listing
+        return self._watches.open(_GroupFeed(listing), key)
 
     def scope(self, name: str) -> Scope:
         """The scope of that name. It starts with its first use."""
@@ -143,7 +151,9 @@ class GroupsService(NodeService):
         self.monitors.tell(changes)
         if self._watches.by_key:
             for change in changes:
-                self._watches.wake(group_key(change.scope, change.group))
+                for feed in self._watches.feeds_of(group_key(change.scope, change.group)):
+                    feed.listing.outdate()
+                    feed.changed.set()
 
     # --- stopping -----------------------------------------------------------------------------------------------------
 

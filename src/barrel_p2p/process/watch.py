@@ -10,6 +10,7 @@ The models are tokio's ``watch`` and the work queue of Kubernetes.
 from __future__ import annotations
 
 import asyncio
+from _thread import get_ident
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Hashable, Iterable
 from enum import Enum, auto
@@ -31,6 +32,9 @@ class Nothing(Enum):
     """The reader has caught up. ``None`` can't say that, because it may be an item."""
 
     NEW = auto()
+
+
+NOTHING: Final = Nothing.NEW  # The member of an enum is slow to look up.
 
 
 class Watch(Generic[Item]):
@@ -58,18 +62,38 @@ class Watch(Generic[Item]):
         return self
 
     async def __anext__(self) -> Item:
-        runtime_of(self._runtime)  # checks the thread
+        runtime = self._runtime
+        if get_ident() != runtime.thread:
+            runtime_of(runtime)  # raises
         feed = self._feed
+        readers = runtime.watch_readers
         self._taken += 1
         if feed.has_ended or self._taken % ITEMS_PER_TURN == 0:  # A loop that watches again must not block either.
             await asyncio.sleep(0)
+        turns_to_skip = 2  # The last item may have used up the slice. The readers that it has held up go first.
         while not feed.has_ended:
-            item = feed.take()
-            if not isinstance(item, Nothing):
+            if not readers.may_read():
+                for _ in range(turns_to_skip):
+                    await asyncio.sleep(0)
+            elif (item := feed.take()) is not NOTHING:
                 return item
-            feed.changed.clear()
-            await feed.changed.wait()
+            else:
+                feed.changed.clear()
+                task = asyncio.current_task(runtime.loop)
+                readers.waiting[task] = feed.changed
+                try:
+                    await feed.changed.wait()
+                finally:
+                    del readers.waiting[task], task  # The task may hold an error, whose traceback holds this frame.
+            turns_to_skip = 1
         raise StopAsyncIteration
+
+    async def aclose(self) -> None:
+        """End the loop, as for an async generator. It also ends a read that waits in another task."""
+        runtime_of(self._runtime)  # checks the thread
+        if not self._feed.has_ended:
+            self._feed.end()
+            self._release()
 
     def __del__(self) -> None:
         """A finalizer may run in any thread, and in the middle of a change."""
@@ -96,15 +120,21 @@ class Feed(ABC, Generic[Item]):
 class Latest(Feed[Item]):
     """Gives the result of ``read`` whenever it differs from the last one. The reader may change its ``copy``."""
 
-    def __init__(self, read: Callable[[], Item], copy: Callable[[Item], Item] = lambda item: item) -> None:
+    def __init__(
+        self,
+        read: Callable[[], Item],
+        copy: Callable[[Item], Item] = lambda item: item,
+        is_same: Callable[[Item, Item], bool] = is_same,
+    ) -> None:
         super().__init__()
         self._read = read
         self._copy = copy
+        self._is_same = is_same
         self._last: Item | Nothing = Nothing.NEW
 
     def take(self) -> Item | Nothing:
         present = self._read()
-        if is_same(present, self._last):
+        if self._last is not NOTHING and self._is_same(present, self._last):
             return Nothing.NEW
         self._last = present
         return self._copy(present)
