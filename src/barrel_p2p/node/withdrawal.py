@@ -12,7 +12,7 @@ from typing import Final, Protocol
 from barrel_p2p.distribution.context import NodeService
 from barrel_p2p.distribution.kernel import Kernel
 from barrel_p2p.pools.serving import Serving
-from barrel_p2p.process.accepted_calls import accepted_calls, finish_calls
+from barrel_p2p.process.accepted_calls import accepted_calls, finish_calls, is_at_work
 from barrel_p2p.process.process import Process
 from barrel_p2p.support.shown import printable
 from barrel_p2p.term.types import Atom
@@ -48,7 +48,8 @@ class Withdrawal(NodeService):
                 await finish_calls(self._kernel.runtime)
                 await self._pools.finish_casts()
         except TimeoutError:
-            calls = accepted_calls(self._kernel.runtime)
+            runtime = self._kernel.runtime
+            calls = [call for call in accepted_calls(runtime) if is_at_work(runtime, call)]
             self._warn("unanswered calls", Counter(call.target for call in calls if call.target is not None))
             casts = Counter({server.process: server.count_casts() for server in self._pools.servers()})
             self._warn("unfinished casts", casts)

@@ -43,7 +43,13 @@ async def finish_calls(runtime: Runtime) -> None:
     A proxy monitors the server with the reference of the caller, which may live on a third node.
     """
     calls = accepted_calls(runtime)
-    await wait_until(lambda: not any(m.target and m in (m.target.monitored_by or ()) for m in calls), FINISH_STEP)
+    await wait_until(lambda: not any(is_at_work(runtime, call) for call in calls), FINISH_STEP)
+
+
+def is_at_work(runtime: Runtime, call: Monitor) -> bool:
+    """Whether an accepted call is still worth waiting for. A stream that waits in a watch would never end."""
+    is_open = call.target is not None and call in (call.target.monitored_by or ())
+    return is_open and not runtime.watch_readers.only_watches(call.ref)
 
 
 def accepted_calls(runtime: Runtime) -> list[Monitor]:
