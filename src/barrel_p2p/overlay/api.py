@@ -78,7 +78,8 @@ class Gossip:
                 bound, because a broadcast waits for no subscriber.
 
         Raises:
-            Exit: The queue was full, and ``when_full`` is ``exit``. The block is cancelled first.
+            Exit: The queue was full, and ``when_full`` is ``exit``. The block is cancelled first. In an async
+                generator, the next read raises it instead.
         """
         by_tag = self._driver.subscribers
         with listening(self._context.runtime, tag, max_mailbox, when_full, _payload_of) as listener:

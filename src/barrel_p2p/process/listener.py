@@ -7,20 +7,26 @@ subscriber. That process isn't the current one. A task can therefore have severa
 from __future__ import annotations
 
 import asyncio
+import inspect
 from _thread import get_ident
 from collections.abc import Callable, Iterator
+from functools import partial
 from typing import Any, Final, Self
 
 from barrel_p2p._native import Waiter
 from barrel_p2p.errors import ReceiveConflict
 from barrel_p2p.process.bounded import BoundedProcess, WhenFull
 from barrel_p2p.process.current import caller_in, runtime_of
-from barrel_p2p.process.process import RUNNING, Process
-from barrel_p2p.process.runtime import Block, Runtime
+from barrel_p2p.process.process import EXITING, RUNNING, Process
+from barrel_p2p.process.reasons import NORMAL, SHUTDOWN
+from barrel_p2p.process.runtime import Block, Runtime, exit_of
 from barrel_p2p.support.blocks import contextmanager
 from barrel_p2p.support.waiting import raise_next_turn
 
 Unwrap = Callable[[Any], Any]
+
+#: The functions that enter a block for their caller: those of context managers, and that of ``AsyncExitStack``.
+_ENTERING: Final = ("__aenter__", "enter_async_context")
 
 
 @contextmanager
@@ -30,17 +36,87 @@ def listening(
     """Make a listener for a block. The caller subscribes its ``process``."""
     runtime_of(runtime)  # checks the thread
     owner = caller_in(runtime)
-    with Block(runtime, None, max_mailbox, when_full, is_current=False) as process:
+    is_in_generator = _is_entered_by_generator()
+    block_type = _GeneratorBlock if is_in_generator else Block
+    with block_type(runtime, None, max_mailbox, when_full, is_current=False) as process:
         process.label = f"listener of {topic!r:.80}"
         if owner is not None and isinstance(process, BoundedProcess):
             process.gate.owner = owner  # It empties the mailbox, so it must never wait for room in it.
-        listener = Listener(process, owner, unwrap)
-        runtime.on_stopped[listener.wake] = None
+        wake = partial(_wake, process)
+        runtime.on_stopped[wake] = None
         try:
-            yield listener
+            with _ending_with_failed_task(process, owner):
+                yield Listener(process, owner, unwrap, raises_exit=is_in_generator)
         finally:
-            del runtime.on_stopped[listener.wake]
-            listener.wake()  # The end of the process would cancel a reader in another task.
+            del runtime.on_stopped[wake]
+            wake()  # The end of the process would cancel a reader in another task.
+
+
+def _is_entered_by_generator() -> bool:
+    """Whether the ``async with`` statement is in an async generator. Context managers in between don't count."""
+    frame = inspect.currentframe()
+    while frame is not None and frame.f_code.co_name not in _ENTERING:
+        frame = frame.f_back
+    while frame is not None:
+        caller = frame.f_back
+        is_generator = bool(frame.f_code.co_flags & inspect.CO_ASYNC_GENERATOR)
+        is_manager = is_generator and caller is not None and caller.f_code.co_name == "__aenter__"
+        if not (is_manager or frame.f_code.co_name in _ENTERING):
+            return is_generator
+        frame = caller
+    return False
+
+
+class _GeneratorBlock(Block):
+    """An exit signal cancels no task. While the generator is suspended, its task runs other code (PEP 789)."""
+
+    def unwind(self, *, hard: bool) -> None:
+        _wake(self.process)
+
+    def __exit__(self, kind: Any, error: BaseException | None, traceback: Any) -> None:
+        if error is not None:
+            self.process.task = None  # No cancellation is the block's own, so none becomes an ``Exit``.
+        super().__exit__(kind, error, traceback)
+
+
+@contextmanager
+def _ending_with_failed_task(process: Process, owner: Process | None) -> Iterator[None]:
+    """A block can outlive its task: Starlette leaves the generator of a response to the garbage collector.
+
+    A task that returns may have left the block open on purpose, as a start-up hook does.
+    """
+    task = process.task
+    if task is None:
+        yield
+        return
+    spawned = owner if owner is not None and owner.coro is not None and owner.task is task else None
+
+    def end_if_failed(ended: asyncio.Task[Any]) -> None:
+        has_raised = bool(ended.get_stack(limit=1))  # ``exception()`` would keep asyncio from logging the error.
+        has_crashed = spawned is not None and spawned.exit_reason != NORMAL  # The task of a process raises nothing.
+        if ended.cancelled() or has_raised or has_crashed:
+            _end(process)
+
+    task.add_done_callback(end_if_failed)
+    try:
+        yield
+    finally:
+        task.remove_done_callback(end_if_failed)
+        del task  # It may hold an error, whose traceback holds this frame.
+
+
+def _end(process: Process) -> None:
+    """Unsubscribe a listener before the end of its block, and drop its queue."""
+    _wake(process)
+    process.runtime.finish(process, SHUTDOWN)
+
+
+def _wake(process: Process) -> None:
+    """Let a waiting reader see that no more messages will come."""
+    waiter = process.waiter
+    if waiter is not None:
+        process.waiter = None
+        waiter.set_result(None)
 
 
 class Listener:
@@ -49,15 +125,17 @@ class Listener:
     Args:
         owner: The process in which the block runs, if there is one.
         unwrap: Turns a message of the mailbox into an item.
+        raises_exit: Whether a read raises ``Exit`` after an exit signal, because no cancellation reports it.
     """
 
-    __slots__ = ("_owner", "_runtime", "_unwrap", "process")
+    __slots__ = ("_owner", "_raises_exit", "_runtime", "_unwrap", "process")
 
-    def __init__(self, process: Process, owner: Process | None, unwrap: Unwrap | None) -> None:
+    def __init__(self, process: Process, owner: Process | None, unwrap: Unwrap | None, *, raises_exit: bool) -> None:
         self.process: Final = process
         self._runtime = process.runtime
         self._owner = owner
         self._unwrap = unwrap
+        self._raises_exit = raises_exit
 
     def __aiter__(self) -> Self:
         return self
@@ -77,7 +155,7 @@ class Listener:
         elif process.should_yield():
             self._begin_slice()  # before the pause, which may be cancelled each time
             await asyncio.sleep(0)
-        while not process.mailbox:
+        while not process.mailbox or (self._raises_exit and process.status != RUNNING):
             await self._wait()
         message = process.mailbox.popleft()
         process.taken += 1
@@ -85,15 +163,16 @@ class Listener:
             process.release_senders()
         return message if self._unwrap is None else self._unwrap(message)
 
-    def wake(self) -> None:
-        """Let a waiting reader see that no more messages will come."""
-        waiter = self.process.waiter
-        if waiter is not None:
-            self.process.waiter = None
-            waiter.set_result(None)
+    async def aclose(self) -> None:
+        """End the loop, as for an async generator. The subscription ends, and the queued messages are dropped."""
+        runtime_of(self._runtime)  # checks the thread
+        if self.process.status == RUNNING:  # Else the end of the block must still raise ``Exit``.
+            _end(self.process)
 
     async def _wait(self) -> None:
         process = self.process
+        if self._raises_exit and process.status == EXITING:
+            await raise_next_turn(exit_of(process))
         if process.status != RUNNING or self._runtime.has_stopped:
             await raise_next_turn(StopAsyncIteration())
         if process.waiter is not None:

@@ -149,7 +149,8 @@ class Topics:
             when_full: ``wait`` slows the publishers, ``drop`` skips messages, and ``exit`` ends the block.
 
         Raises:
-            Exit: The queue was full, and ``when_full`` is ``exit``. The block is cancelled first.
+            Exit: The queue was full, and ``when_full`` is ``exit``. The block is cancelled first. In an async
+                generator, the next read raises it instead.
         """
         key = topic_key(topic)
         with listening(self._runtime, topic, max_mailbox, when_full) as listener:
