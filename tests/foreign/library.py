@@ -273,6 +273,10 @@ class Library:
         """The name and the node of each service that this node knows."""
         return [key for key, _ in self._registry.live()]
 
+    def metadata(self) -> list[Any]:
+        """The metadata of each of these services."""
+        return [entry[4] for _, entry in self._registry.live()]
+
     def _remove_services(self, node: str) -> None:
         entries = self._registry.entries
         self._registry.entries = {index: entry for index, entry in entries.items() if entry[0][1] != node}

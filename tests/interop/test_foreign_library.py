@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import time
 from contextlib import AsyncExitStack, suppress
+from functools import partial
 
 import pytest
 
@@ -130,6 +131,25 @@ async def test_an_erlang_node_that_is_no_neighbour_hears_of_earlier_services(clu
         erl.library.tell_members(alice.name)
         await until(lambda: erl.library.services() == [("early", alice.name)])
         assert alice.active_view() == []
+
+
+@pytest.mark.slow
+async def test_an_erlang_node_takes_an_update_for_a_newer_entry(cluster: Cluster) -> None:
+    alice = await cluster.node("alice")
+    async with ForeignNode(ERL, cookie=COOKIE) as erl:
+        erl.library.join()
+        await connect(alice, erl)
+        await alice.join(ERL)
+        alice.registry.register("web")
+        await until(erl.library.metadata)
+
+        def has_weight(weight: int) -> bool:
+            [meta] = erl.library.metadata()
+            return meta == {Atom("weight"): weight}
+
+        for weight in range(5):
+            alice.registry.update("web", {Atom("weight"): weight})
+            await until(partial(has_weight, weight))
 
 
 @pytest.mark.slow

@@ -100,6 +100,26 @@ class Registry:
             raise NoProc(NOPROC, f"{pid!r} can't offer {name!r}: {self._runtime.name} has stopped")
         self._service.register(name, pid, {} if meta is None else meta)
 
+    def update(self, name: Any, meta: Mapping[Any, Any]) -> None:
+        """Replace the metadata of a service of this node in one step, so that no node sees the service gone.
+
+        ::
+
+            node.registry.update("web", {"port": 8000, "weight": 5})
+
+        Subscribers get ``service_registered`` again.
+
+        Raises:
+            NoProc: This node offers no service of that name.
+            ValueError: ``meta`` isn't a mapping, or is too large. The service keeps its metadata.
+            EncodeError: ``meta`` has no form as a term.
+        """
+        if not isinstance(meta, Mapping):
+            raise ValueError(f"the metadata of {name!r} must be a mapping, not a {type(meta).__name__}")
+        if self._runtime.has_stopped or not self._service.offers(name):
+            raise NoProc(NOPROC, f"can't update {name!r}: {self._runtime.name} offers no such service. Register it")
+        self._service.update(name, copied(dict(meta)))
+
     def unregister(self, name: Any) -> None:
         """Stop offering a service of this node. Nothing happens if there is none of that name."""
         self._service.unregister(name)

@@ -49,7 +49,7 @@ from barrel_p2p.replication.service import Replication
 from barrel_p2p.support.clock import Timers
 from barrel_p2p.support.slices import in_slices
 from barrel_p2p.term.codec import decode, encode
-from barrel_p2p.term.keys import term_key
+from barrel_p2p.term.keys import is_same, is_same_term, term_key
 from barrel_p2p.term.types import Atom, Pid
 
 REGISTRY: Final = Atom("barrel_p2p_registry_replica")  # the replicated instance, shared with Erlang nodes
@@ -161,9 +161,21 @@ class RegistryService(PeerListener, NodeService):
     def update(self, name: Any, meta: Mapping[Any, Any]) -> None:
         """Change the metadata of a service of ours in one step, so that no node sees it gone. Others are skipped."""
         service = self.local.get(key := name_key(name))
-        if service is not None and service.meta != meta and key not in self._withdrawn:
-            self._replica.write(Register(name, service.pid, meta, replaces=True))
-            self.local[key] = self.state.lookup(name)[0]
+        if service is None or is_same_term(service.meta, meta):
+            return
+        self._context.check_size(len(encode(meta)) + 2 * len(encode(name)))
+        updated = new_service(service.name, service.pid, service.node, meta)
+        if key in self._withdrawn:  # A write would offer the service to other nodes again.
+            self._withdrawn[key] = updated
+            self._changed([ServiceRegistered(service.name, service.node)])
+        else:
+            self._replica.write(Register(service.name, service.pid, meta, replaces=True))
+        self.local[key] = updated
+
+    def offers(self, name: Any) -> bool:
+        """Whether this node has a service of that name, and the current process hasn't lost it to a successor."""
+        key = name_key(name)
+        return key in self.local and not self._was_replaced(key)
 
     def unregister(self, name: Any) -> None:
         key = name_key(name)
@@ -282,7 +294,7 @@ class RegistryService(PeerListener, NodeService):
     # --- events -------------------------------------------------------------------------------------------------------
 
     def open_watch(self, name: Any) -> Watch[Services]:
-        feed = Latest(partial(self.lookup, name), lambda services: [for_program(service) for service in services])
+        feed = Latest(partial(self.lookup, name), lambda services: list(map(for_program, services)), _are_same)
         return self._watches.open(feed, name_key(name))
 
     def watch(self, watcher: Watcher) -> None:
@@ -404,6 +416,10 @@ async def _erlang_services(context: ServiceContext, node: Atom) -> list[tuple[An
             case _:
                 return None
     return services
+
+
+def _are_same(present: Services, last: Services) -> bool:
+    return is_same(present, last) and all(is_same_term(a.meta, b.meta) for a, b in zip(present, last, strict=True))
 
 
 def for_program(service: Service) -> Service:
