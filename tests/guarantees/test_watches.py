@@ -3,21 +3,27 @@
 import asyncio
 import gc
 import random
+import time
 import tracemalloc
 from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack, aclosing, asynccontextmanager, suppress
 from contextvars import Context
-from dataclasses import dataclass
+from dataclasses import dataclass, field
+from datetime import UTC, datetime, timedelta, timezone
 
 import pytest
 
 from barrel_p2p import (
+    CallError,
     Exit,
     GenServer,
     MapChange,
     MapClosed,
     MemberChange,
+    NoProc,
     ReceiveConflict,
     Service,
+    exit,
     method,
     processes,
     receive,
@@ -25,9 +31,11 @@ from barrel_p2p import (
     send,
     spawn,
     spawn_monitor,
+    via,
 )
+from barrel_p2p.process.process import SLICE_S
 from guarantees.promises import promise
-from harness.costs import work_of
+from harness.costs import work_of, work_of_async
 from harness.samples import seeds
 from harness.stories import story
 
@@ -291,6 +299,99 @@ async def test_the_reader_of_a_large_map_lets_other_tasks_run(node):
     assert other.done()
 
 
+@promise("watches", "time-slice")
+@pytest.mark.slow
+async def test_all_readers_share_one_time_slice_in_each_turn_and_take_turns(cluster):
+    node = await cluster.node("alice")
+    numbers = node.maps.open("numbers")
+    numbers.update(dict.fromkeys(range(3)))
+    log = []
+
+    async def read(name):
+        async for change in numbers.watch_all():
+            time.sleep(SLICE_S)  # noqa: ASYNC251
+            log.append(name)
+            if change.key == 2:
+                return
+
+    readers = asyncio.gather(*map(read, "abc"))
+    while not readers.done():
+        before = len(log)
+        await asyncio.sleep(0)
+        assert len(log) <= before + 1
+    assert set(log[:4]) == set("abc"), "a reader waits for the whole backlog of another"
+
+
+@on_a_node
+async def test_the_watches_of_a_group_list_its_members_once(node):
+    for _ in range(100):
+        node.groups.join("room", await GenServer.start())
+    watches = [node.groups.watch("room") for _ in range(100)]
+    first = await work_of_async(anext(watches[0]))
+    second = await work_of_async(anext(watches[1]))
+    assert second.calls < 100 < first.calls
+    node.groups.join("room")
+    assert [await anext(watch) for watch in watches] == [node.groups.members("room")] * 100
+
+
+@on_a_node
+async def test_aclose_ends_a_watch_and_a_read_that_waits(node):
+    others = all_watches(node)
+    for watch in all_watches(node):
+        async with aclosing(watch):
+            reader = plain_task(collect(watch))
+            await asyncio.sleep(1)
+        assert len(await reader) <= 1
+        await watch.aclose()
+        assert await collect(watch) == []
+    await news(others[1])
+    node.registry.register("x")
+    assert len(await anext(others[1])) == 1
+
+
+@dataclass
+class Backend:
+    weight: int = field(compare=False)
+
+
+NOON = datetime(2030, 1, 1, 12, tzinfo=UTC)
+
+
+@promise("registry", "update")
+@pytest.mark.parametrize(
+    ("old", "new"),
+    [(1, 2), (1, True), (1, 1.0), (Backend(1), Backend(0)), (NOON, NOON.astimezone(timezone(timedelta(hours=2))))],
+    ids=repr,
+)
+@story
+async def test_an_update_reaches_each_watch_and_lookup_without_a_gap(world, old, new):
+    web, router = hosts = await world.cluster(2)
+    await web.run(web.node.registry.register, "web", await web.run(GenServer.start), {"value": old})
+    await asyncio.sleep(1)
+    readers = [host.run(news, await host.run(host.node.registry.watch, "web")) for host in hosts]
+    for _ in range(2):
+        await asyncio.sleep(0.2)
+        await web.run(web.node.registry.update, "web", {"value": new})
+    for host, reader in zip(hosts, readers, strict=True):
+        assert repr([service.meta["value"] for [service] in await reader]) == repr([old, new])
+        assert repr(host.node.registry.lookup("web")[0].meta["value"]) == repr(new)
+    assert repr(web.node.registry.lookup_local("web").meta["value"]) == repr(new)
+    with pytest.raises(NoProc, match="offers no such service"):
+        await router.run(router.node.registry.update, "web", {})
+
+
+@on_a_node
+async def test_a_bad_update_changes_nothing_and_a_good_one_is_a_copy(node):
+    node.registry.register("web")
+    meta = {"ports": [80]}
+    node.registry.update("web", meta)
+    meta["ports"].clear()
+    for bad in ([1], {"blob": bytes(100_000)}, {"lock": asyncio.Lock()}):
+        with pytest.raises(ValueError):
+            node.registry.update("web", bad)
+    assert node.registry.lookup("web")[0].meta == node.registry.lookup_local("web").meta == {"ports": [80]}
+
+
 class Relay(GenServer):
     async def init(self, node):
         self.node = node
@@ -320,6 +421,49 @@ async def test_a_streamed_method_passes_a_watch_on(cluster):
     assert await anext(relay.changes()) == MapChange("x", Config(["v1"]), False)
     assert await anext(relay.members()) == MemberChange(alice.name, "joined")
     assert await anext(relay.services()) == alice.registry.lookup("relay")
+
+
+class Status(GenServer):
+    async def init(self, node):
+        self.node = node
+        self.jobs = node.maps.open("jobs")
+
+    @method(concurrent=True)
+    async def progress(self):
+        async for state in self.jobs.watch("export"):
+            yield state
+
+    @method(concurrent=True)
+    async def export(self):
+        await asyncio.sleep(2)
+        self.jobs["export"] = "done"
+
+
+@promise("watches", "streamed")
+@pytest.mark.parametrize("name", [None, via("pool", "status")], ids=["pid", "pool"])
+@story
+async def test_a_streamed_watch_lasts_while_calls_drain_and_holds_up_no_stop(world, name):
+    web, worker = await world.cluster(2)
+    pid = await worker.run(Status.start, worker.node, name=name)
+    await asyncio.sleep(1)
+    status = Status.at(name or pid, web.node, timeout=None)
+    states = []
+
+    async def read():
+        with pytest.raises(CallError, match="shutdown"):
+            async for state in status.progress():
+                states.append(state)
+
+    reading = web.run(read)
+    await asyncio.sleep(1)
+    exporting = web.run(status.export)
+    await asyncio.sleep(0.5)
+    began = world.now
+    await worker.stop()
+    await asyncio.gather(reading, exporting)
+    assert states == [None, "done"]
+    assert world.now - began < worker.node.options.drain_timeout_ms / 1000
+    assert not [line for line in world.log if "drain_timeout_ms" in line.text]
 
 
 # --- listeners --------------------------------------------------------------------------------------------------------
@@ -428,3 +572,168 @@ async def test_a_full_listener_slows_the_publisher_of_another_node(world):
     await asyncio.sleep(3)
     assert not publisher.done()
     assert await reader == list(range(200))
+
+
+@each_source
+@on_a_node
+async def test_aclose_ends_a_listener_and_a_read_that_waits(node, source_of):
+    source = source_of(node)
+    before = processes()
+    async with source.listen("a") as queued, source.listen("b") as waiting:
+        reader = plain_task(collect(waiting))
+        source.broadcast("a", 1)
+        await asyncio.sleep(1)
+        for messages in (queued, waiting, queued):
+            await messages.aclose()
+        source.broadcast("a", 2)
+        assert await reader == await collect(queued) == []
+        assert processes() == before
+
+
+def bounded(node):
+    return node.pubsub.listen("a", max_mailbox=2, when_full="exit")
+
+
+@asynccontextmanager
+async def behind_a_function(node):
+    async with bounded(node) as messages:
+        yield messages
+
+
+@asynccontextmanager
+async def behind_a_stack(node):
+    async with AsyncExitStack() as stack:
+        yield await stack.enter_async_context(behind_a_function(node))
+
+
+each_entrance = pytest.mark.parametrize("enter", [bounded, behind_a_function, behind_a_stack])
+
+
+def overflow(node):
+    for number in range(5):
+        node.pubsub.broadcast("a", number)
+
+
+async def pass_on(block):
+    async with block as messages:
+        yield "subscribed"
+        async for message in messages:
+            yield message
+
+
+@promise("watches", "generator")
+@each_entrance
+@on_a_node
+async def test_a_full_listener_in_a_generator_raises_at_its_next_read(node, enter):
+    items = pass_on(enter(node))
+    await anext(items)
+    overflow(node)
+    await asyncio.sleep(1)
+    with pytest.raises(Exit, match="mailbox_full"):
+        await anext(items)
+    assert not asyncio.current_task().cancelling()
+
+
+@each_entrance
+@on_a_node
+async def test_any_other_block_is_cancelled_even_if_a_generator_calls_its_function(node, enter):
+    async def never_read():
+        async with enter(node) as messages, aclosing(messages):
+            overflow(node)
+            await asyncio.Event().wait()
+
+    async def generator():
+        yield await never_read()
+
+    for attempt in (never_read(), anext(generator())):
+        with pytest.raises(Exit, match="mailbox_full"):
+            await attempt
+
+
+@on_a_node
+async def test_a_full_listener_in_a_generator_swallows_no_cancellation(node):
+    async def slow():
+        async with bounded(node):
+            yield "subscribed"
+            await asyncio.Event().wait()
+
+    items = slow()
+    await anext(items)
+    overflow(node)
+    reader = plain_task(collect(items))
+    await asyncio.sleep(1)
+    reader.cancel()
+    await asyncio.wait([reader])
+    assert reader.cancelled()
+
+
+@promise("watches", "task-ends")
+@pytest.mark.parametrize("end", ["cancelled", "fails", "returns"])
+@each_source
+@on_a_node
+async def test_a_listener_ends_if_the_task_that_entered_it_fails_or_is_cancelled(node, source_of, end):
+    source = source_of(node)
+    items = pass_on(source.listen("a"))
+
+    async def enter():
+        await anext(items)
+        if end == "cancelled":
+            asyncio.current_task().cancel()
+            await asyncio.sleep(1)
+        if end == "fails":
+            raise OSError("the browser has left")
+
+    with suppress(OSError, asyncio.CancelledError):
+        await plain_task(enter())
+    await asyncio.sleep(0)
+    source.broadcast("a", 1)
+    assert await anext(items, "ended") == (1 if end == "returns" else "ended")
+    await items.aclose()
+
+
+@on_a_node
+async def test_so_does_the_listener_of_a_process_that_is_killed(node):
+    items = pass_on(node.pubsub.listen("a"))
+
+    async def enter():
+        await anext(items)
+        exit(self_pid(), "kill")
+        await asyncio.sleep(1)
+
+    spawn(enter)
+    await asyncio.sleep(1)
+    node.pubsub.broadcast("a", 1)
+    assert await collect(items) == []
+
+
+@on_a_node
+async def test_a_task_that_only_reads_changes_nothing_by_ending(node):
+    async with node.pubsub.listen("a") as messages:
+        reader = plain_task(collect(messages))
+        await asyncio.sleep(1)
+        reader.cancel()
+        await asyncio.wait([reader])
+        node.pubsub.broadcast("a", 1)
+        assert await anext(messages) == 1
+
+
+@pytest.mark.slow
+async def test_asyncio_still_reports_the_error_of_a_task_that_leaves_a_block_open(cluster):
+    node = await cluster.node("alice")
+    items = pass_on(node.pubsub.listen("a"))
+    reported = []
+    loop = asyncio.get_running_loop()
+    handler = loop.get_exception_handler()
+
+    async def enter():
+        await anext(items)
+        raise OSError("the browser has left")
+
+    loop.set_exception_handler(lambda _, context: reported.append(context["exception"]))
+    try:
+        await asyncio.wait([plain_task(enter())])
+        assert await collect(items) == []
+        gc.collect()
+    finally:
+        loop.set_exception_handler(handler)
+    assert [type(error) for error in reported] == [OSError]

@@ -340,6 +340,8 @@ WATCHES = [
     *watching("Groups.watch", lambda b, read: read(b.node.groups.watch("group"))),
     *watching("Election.watch", lambda b, read: read(b.node.election.watch("lock"))),
     *watching("Node.watch_members", lambda b, read: read(b.node.watch_members())),
+    Operation("Watch.aclose", lambda b: b.node.watch_members().aclose()),
+    Operation("PubSub.listen, closed", lambda b: within(b.node.pubsub.listen("topic"), lambda items: items.aclose())),
     *watching("PubSub.listen", lambda b, read: within(b.node.pubsub.listen("topic"), read)),
     *watching("Gossip.listen", lambda b, read: within(b.node.gossip.listen("tag"), read)),
 ]
