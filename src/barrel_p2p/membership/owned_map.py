@@ -146,6 +146,7 @@ class OwnedMap:
         clock: The node's clock.
         share: What the entries of one node may take in memory, in bytes.
         shares: How many times as much all entries may take.
+        defends: Whether our entry of a name overrules the tombstone of another node.
         max_entries: Entries of all nodes, with removed ones. None: only their bytes count.
     """
 
@@ -162,6 +163,7 @@ class OwnedMap:
         clock: Clock | None = None,
         share: int = MAX_SHARE_BYTES,
         shares: int = SHARES,
+        defends: Callable[[Any], bool] = lambda _: True,
         max_entries: int | None = None,
         max_value_bytes: int = 1 << 16,
     ) -> None:
@@ -171,6 +173,7 @@ class OwnedMap:
         self._alive: Alive = alive or (lambda _: False)
         self._pid_of = pid_of
         self._runs = runs
+        self._defends = defends
         self.state: Final = MapState(
             node,
             wall_ms,
@@ -209,6 +212,13 @@ class OwnedMap:
         """The entries of a node, even of a dead one, by the ``term_key`` of their names. Don't change the result."""
         return self._index.of_node.get(node, {})
 
+    def owners(self, name: Any) -> list[Atom]:
+        """The nodes that have an entry of a name, including dead ones."""
+        index = term_key(name)
+        hidden = [node for node in self._hidden if index in self.of_node(node)]
+        shown = [entry.key[1] for entry in self._index.shown.get(index, ())]
+        return list(dict.fromkeys(shown + hidden))
+
     def checksum(self, node: Atom) -> int:
         """It is the same in two copies that have the same entries of a node."""
         return self._index.checksums.get(node, 0)
@@ -243,6 +253,11 @@ class OwnedMap:
         applied = Applied(changes=[EntryChanged(name, self._node, "removed") for name in removed])
         self._remove([(name, self._node) for name in removed], applied, wall_ms)
         return applied
+
+    def supersede(self, name: Any, nodes: Sequence[Atom], applied: Applied, wall_ms: int) -> None:
+        """Remove the entries of other nodes everywhere, as a part of ``applied``. Later writes of theirs stay."""
+        index = term_key(name)
+        self._remove_refuted([self.of_node(node)[index] for node in nodes], applied, wall_ms)
 
     def _remove(self, keys: Sequence[Any], applied: Applied, wall_ms: int) -> None:
         removals = [self.state.map.store(self.state.prepare(Remove(key), wall_ms)) for key in keys]
@@ -369,7 +384,7 @@ class OwnedMap:
             same_dot = entry.stamp == mine.stamp and entry.node == mine.node
             if same_dot and is_same(entry.value, mine.value) and not entry.more:
                 return None
-        if entry.node is None and (mine is None or mine.node is None):
+        if entry.node is None and (mine is None or mine.node is None or not self._defends(name)):
             return None
         if mine is not None and mine.live:  # A fight needs a living entry, so removals need no limit.
             self._overruled += 1

@@ -10,13 +10,16 @@ entries from the future. The token is broadcast as ``{custom, Node, {Name, Stamp
 After a partition the leader may have a smaller token than a former leader of the other side. Nodes that notice this
 tell the leader, which then takes a new token.
 
+**With a quorum,** only the leader has an entry. The entry of a deposed leader would show again when its node returns.
+So the successor removes that entry in the delta that brings its own.
+
 A new candidate can't lead until ``Settled``. By then it knows the other candidates, and a leader that it outranks has
 stepped down. The Erlang library has no such pause, so its nodes often elect themselves for a moment when they start.
 """
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Iterator, Mapping
+from collections.abc import Callable, Hashable, Iterator, Mapping, Sequence
 from itertools import chain
 from math import inf
 from typing import Any, Final
@@ -66,6 +69,7 @@ class LeaderRecorded(Struct, frozen=True):
     name: object
     pid: Pid
     fence: int
+    deposed: Sequence[Atom] = ()  # the nodes that still have an entry as earlier leaders
 
 
 class FloorKnown(Struct, frozen=True):
@@ -124,6 +128,9 @@ class Candidates:
     state.write(StartCandidacy("nightly", pid, 0), wall_ms)
     applied = state.write(Settled("nightly"), wall_ms)
     applied.changes  # [Elected("nightly", fence)]
+
+    Args:
+        has_quorum: Whether our candidate for a name holds its votes at this moment.
     """
 
     def __init__(
@@ -134,6 +141,7 @@ class Candidates:
         clock: hlc.Clock,
         alive: Alive | None = None,
         runs: Runs | None = None,
+        has_quorum: Callable[[Any], bool] = lambda _: False,
     ) -> None:
         self.entries: Final = OwnedMap(
             node,
@@ -143,6 +151,7 @@ class Candidates:
             alive=alive,
             runs=runs,
             clock=clock,
+            defends=lambda name: term_key(name) in self._campaigns or has_quorum(name),
             max_entries=MAX_CANDIDATES,
             share=MAX_BYTES // SHARES,
             shares=SHARES,
@@ -188,8 +197,10 @@ class Candidates:
                     campaign.settled = True
                     self._decide(campaign, applied, wall_ms)
                 return applied
-            case LeaderRecorded(name, pid, fence):
+            case LeaderRecorded(name, pid, fence, deposed):
                 applied = self._put(name, (pid, 0), wall_ms)
+                self.entries.supersede(name, deposed, applied, wall_ms)
+                applied.broadcast = [term_map([pair for delta in applied.broadcast for pair in delta.items()])]
                 self._announce(name, fence, applied)
             case FloorKnown(floor):
                 self._last_token = max(self._last_token, floor)

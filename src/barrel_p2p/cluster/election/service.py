@@ -68,6 +68,7 @@ class ElectionService(NodeService):
         self.tokens = TokenFile(context, self._reserved, self._disk_failed)
         self._settling = Timers(context)
         self._runtime = context.runtime
+        self._table = membership.table
         self._quorums = QuorumCheck(context, membership.table, "election")
         self._watches: Watches[Latest[Pid | None]] = Watches(context.runtime)
         self._ours: dict[Hashable, _Candidate] = {}
@@ -78,6 +79,7 @@ class ElectionService(NodeService):
             alive=membership.table.alive,
             runs=membership,
             clock=replication.clock,
+            has_quorum=lambda name: self._votes.fence(name) is not None,
         )
         self._replica = replication.open(
             CANDIDATES, self.state, notify=self._changed, slices=candidates.candidate_slices, tells_erlang=True
@@ -157,8 +159,10 @@ class ElectionService(NodeService):
 
     def won(self, name: Any, pid: Pid, fence: int) -> None:
         """A quorum has voted for our candidate."""
+        others = [node for node in self.state.entries.owners(name) if node != self._name]
+        deposed = [node for node in others if self._table[node].library != "erlang"]  # Erlang has no quorums.
         with suppress(ValueError):  # The table is full. Rivals then learn of the leader from its voters.
-            self._replica.write(candidates.LeaderRecorded(name, pid, fence))
+            self._replica.write(candidates.LeaderRecorded(name, pid, fence, deposed))
         self._tell(name, (ELECTED, fence))
 
     def confirmed(self, name: Any) -> None:
