@@ -25,6 +25,7 @@ from barrel_p2p.membership.farewell import Farewell
 from barrel_p2p.membership.heartbeats import HeartbeatExchange
 from barrel_p2p.membership.lease_table import NodeAlive, NodeDead, NodeRestarted
 from barrel_p2p.membership.node_leases import Goodbye, Heard, NodeLeases, Tick, Vouched
+from barrel_p2p.membership.own_lease import OwnLease
 from barrel_p2p.membership.owned_map import EntryChanged, OwnedMap, PythonTable, TableOptions
 from barrel_p2p.membership.path_checks import PathChecks
 from barrel_p2p.membership.peer import DialFailure, OnRun, PathState, Peer, PeerChanged, State, Watcher
@@ -75,6 +76,7 @@ class Membership(PeerListener, NodeService):
 
     Attributes:
         table: The record of each node.
+        own_lease: Tells when this node is back after other members may have counted it as dead.
         paths: A service tells it for whom it waits, so that the record shows a silent path.
         relays: Chooses the way around a silent path.
     """
@@ -103,6 +105,7 @@ class Membership(PeerListener, NodeService):
         self._evidence = Evidence(
             self.table, self._node_leases, self._erlang_leases, self._untold.append, context.now()
         )
+        self.own_lease: Final = OwnLease(table, lease_ms / 1000, context.now())
         self.paths: Final = PathChecks(context, self._probed)
         self.relays: Final = Relays(context, overlay, self.table)
         self._repairs = OverlayRepairs(overlay, self.table, self.is_late, context.rng)
@@ -231,6 +234,7 @@ class Membership(PeerListener, NodeService):
     def _probed(self, peer: Atom, answers: bool) -> None:
         if answers and peer in self._heard_at:
             self._heard_at[peer] = self._context.now()
+            self.own_lease.heard(peer, self._context.now())  # A neighbour with a longer lease sends fewer heartbeats.
         self._evidence.probed(peer, answers)
         self._tell_watchers()
 
@@ -274,6 +278,8 @@ class Membership(PeerListener, NodeService):
         self._timers.start_at("tick", self._tick_due, self._tick)
         self._clock_watch.look(monotonic_s=self._context.now(), wall_ms=self._context.wall_ms())
         self._vouch()
+        self._hear_erlang_neighbours()
+        self.own_lease.ticked(self._context.now(), beat=beat)
         self._check_neighbours()
         if self._context.is_client and not self._overlay.active:
             self._repairs.attach_client()
@@ -292,6 +298,7 @@ class Membership(PeerListener, NodeService):
             if self.is_late(peer) and (channel := self._context.channel(peer)) is not None
         }
         for peer in self._arrivals.look(late, self._context.now()):
+            self.own_lease.heard(peer, self._context.now())
             if not self._node_leases.knows(peer):
                 self._erlang_leases.vouch(peer, wall_ms)
             elif not self._heartbeats.is_withholding(peer):
@@ -300,10 +307,17 @@ class Membership(PeerListener, NodeService):
         if late or has_silent:
             self._repairs.bypass(may_dial=has_silent)
 
+    def _hear_erlang_neighbours(self) -> None:
+        """Their heartbeats are broadcasts, so only their leases show that they arrive."""
+        for peer in self._replication.neighbours if self.table.mixed else ():
+            if self.table[peer].runs_erlang and self._erlang_leases.alive(peer) and not self.is_late(peer):
+                self.own_lease.heard(peer, self._context.now())
+
     def _view_changed(self, what: Notification) -> None:
         """Behind a new neighbour may be many nodes that haven't heard of us for long."""
         if isinstance(what, PeerUp):
             self._timers.ensure("greet", NEIGHBOUR_DELAY_S, self._greet_neighbour)
+            self.own_lease.heard(Atom(what.peer), self._context.now())
             if what.kind == "python":
                 self._heard_at[Atom(what.peer)] = self._context.now()
 
@@ -370,6 +384,7 @@ class Membership(PeerListener, NodeService):
         self._farewell.heard_from(channel.name)
         self._heard_at[channel.name] = self._context.now()
         self.paths.heard(channel.name)
+        self.own_lease.heard(channel.name, self._context.now())
         if self._is_busy and not self._context.is_client:
             self._timers.ensure("relay", 0, self._relay_backlog)
         self._pass_on_urgent()

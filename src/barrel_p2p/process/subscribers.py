@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable, Sequence
 from typing import Any
 
 from barrel_p2p.process.process import DEAD, RUNNING, Process
@@ -28,6 +29,17 @@ class Subscribers:
     def any(self) -> bool:
         """Whether a subscriber lives."""
         return any(process.status == RUNNING for process in self._processes)
+
+    def tell_first(self, messages: Sequence[Any], is_event: Callable[[Any], bool]) -> None:
+        """Put events ahead of the waiting messages, but behind earlier events. They ignore the bound of a mailbox."""
+        for process in self._processes:
+            if process.status != RUNNING:
+                continue
+            earlier = max((count for count, message in enumerate(process.mailbox, 1) if is_event(message)), default=0)
+            ahead = [process.mailbox.popleft() for _ in range(earlier)]
+            for message in reversed([*ahead, *messages]):
+                process.put_first(message)
+            process.taken += len(process.mailbox)  # A selective receive starts its search again.
 
     def tell(self, message: Any) -> None:
         for process in list(self._processes):

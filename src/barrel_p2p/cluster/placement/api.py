@@ -83,6 +83,9 @@ class Placement:
 
         The messages are ``(barrel_p2p_shard, (acquired, partition))`` and ``(barrel_p2p_shard, (released,
         partition))``. Partitions that the node owns already are not reported.
+
+        A node that was frozen or cut off for a whole lease releases its partitions when it is back, and acquires them
+        again at once. These messages go ahead of the others in the mailbox.
         """
         self._subscribers.add(current_process())
 

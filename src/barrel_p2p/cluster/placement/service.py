@@ -10,6 +10,7 @@ from barrel_p2p.cluster.placement.api import Placement
 from barrel_p2p.distribution.context import NodeService
 from barrel_p2p.membership.peer import PeerChanged
 from barrel_p2p.membership.service import Membership
+from barrel_p2p.process.reasons import is_signal
 from barrel_p2p.process.runtime import Runtime
 from barrel_p2p.process.subscribers import Subscribers
 from barrel_p2p.term.types import Atom
@@ -29,10 +30,17 @@ class PlacementService(NodeService):
         self.api = Placement(runtime, self._ring, self._subscribers)
         self._watchers: list[Callable[[], None]] = []
         membership.watch(self._peer_changed)
+        membership.own_lease.on_rejoin.append(self._rejoined)
 
     def watch(self, watcher: Callable[[], None]) -> None:
         """Call ``watcher`` whenever partitions may have new owners."""
         self._watchers.append(watcher)
+
+    def _rejoined(self) -> None:
+        """Other nodes may have owned our partitions meanwhile. Queued calls must not find what was kept for them."""
+        own = [part for part, owner in enumerate(self._ring.owners) if owner == self._name]
+        events = [(EVENT, (kind, part)) for kind in (RELEASED, ACQUIRED) for part in own]
+        self._subscribers.tell_first(events, lambda message: is_signal(message, EVENT, 2))
 
     def _peer_changed(self, what: PeerChanged) -> None:
         if what.before.is_member == what.after.is_member:
