@@ -153,6 +153,7 @@ class EntitiesService(PeerListener, NodeService):
     def _join(self, kind: str) -> None:
         """Let the others know that this node hosts a kind."""
         self._joined[kind] = None
+        self._context.runtime.may_be_ready.set()
         self._offer(host_service(kind), self._settings(kind))
         self.table.discovery.ask_all()
 

@@ -159,7 +159,7 @@ class MapsService(NodeService):
         finally:
             del self._opening[name]
             if name not in self.opened or (self.syncing.has_joined and not self.syncing.sources(name)):
-                self._awaited.pop(name, None)
+                self._stop_awaiting(name)
 
     def _new_state(self, name: Atom, options: MapOptions, pruning: Pruning | None) -> MapState:
         return MapState(
@@ -196,7 +196,7 @@ class MapsService(NodeService):
                 text = "other nodes may lack writes to the map %s, because it is closed before %s has joined them"
                 log.warning(text + ". Await synced() first, or leave the map open", name, self._context.name)
             self._catching_up.pop(name).cancel()
-            self._awaited.pop(name, None)
+            self._stop_awaiting(name)
             self._overflowed.discard(name)
             if name in self._prunings:
                 self._prunings.pop(name).stop()
@@ -222,7 +222,11 @@ class MapsService(NodeService):
         except (TimeoutError, NotConnected) as error:
             why = str(error) or f"it has not caught up within {CATCH_UP_S:g} s"
             log.warning("%s goes on although the map %s may still lack entries: %s", self._context.name, name, why)
+        self._stop_awaiting(name)
+
+    def _stop_awaiting(self, name: Atom) -> None:
         self._awaited.pop(name, None)
+        self._context.runtime.may_be_ready.set()
 
     def catching_up(self) -> list[asyncio.Task[None]]:
         """The tasks of the open maps that have not caught up yet."""
@@ -243,6 +247,7 @@ class MapsService(NodeService):
         self.syncing.news.set()
         if isinstance(what, Left):
             self._awaited.clear()
+            self._context.runtime.may_be_ready.set()
             for task in self._catching_up.values():
                 task.cancel()
 

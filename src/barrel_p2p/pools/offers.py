@@ -156,3 +156,4 @@ class Offers:
         if reservation is not None:
             self._runtime.end_monitor(reservation.monitor)
             self._changed.set()
+            self._runtime.may_be_ready.set()

@@ -114,6 +114,7 @@ class StateStore:
         if not check.is_remembered:
             await mark(self.context.disk, self.kind, check.identity)
         self._is_in_use = True
+        self.context.runtime.may_be_ready.set()
 
     async def _collect(self, store: storage.PostgresStore) -> None:
         """Remove the rows of deleted keys. The row of the probe stays, as the evidence that the kind is in use here."""
@@ -145,6 +146,7 @@ class StateStore:
     def _roster_changed(self) -> None:
         assert self.embedded is not None
         self.stepped_at = self.embedded.machine.stepped_at
+        self.context.runtime.may_be_ready.set()
         if self._has_saved is not None and self.embedded.holds_saved_states:
             has_saved, self._has_saved = self._has_saved, None
             has_saved()
