@@ -65,6 +65,7 @@ class GroupsService(NodeService):
         self._replica = replication.open(
             GROUPS, self._state, notify=self._changed, slices=delta_slices, joins_deltas=True
         )
+        self.replicated: Final = (self._state.entries, self._replica)
         membership.watch(OnRun(self._replica.write))
         self._scopes: dict[Atom, Scope] = {}
         self.scope(DEFAULT)

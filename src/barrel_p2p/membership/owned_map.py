@@ -507,6 +507,10 @@ class OwnedMap:
 
     # --- reviews ------------------------------------------------------------------------------------------------------
 
+    @property
+    def is_reviewing(self) -> bool:
+        return bool(self._reviews)
+
     def _begin_review(self, node: Atom, applied: Applied, wall_ms: int, then: Fate = "keep") -> None:
         """Review the first slice now. A review that is under way begins again instead."""
         is_under_way = node in self._reviews

@@ -162,6 +162,11 @@ class Membership(PeerListener, NodeService):
             return self._context.now()
         return peer.known_since
 
+    @property
+    def is_reporting(self) -> bool:
+        """Whether changes of leases have arrived that the records don't show yet."""
+        return self._reporting
+
     def watch(self, watcher: Watcher) -> None:
         """Call ``watcher`` for each change of a record from now on."""
         self._watchers.append(watcher)

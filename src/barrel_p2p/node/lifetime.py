@@ -27,6 +27,7 @@ class Lifetime:
         self.draining = asyncio.Lock()
         self.stopper: Process | None = None
         self._turn = asyncio.Lock()
+        self._start_ended = asyncio.Event()
         self._cleanup = AsyncExitStack()
 
     @property
@@ -39,8 +40,16 @@ class Lifetime:
         """Yield the stack for what the stop has to undo."""
         self.is_open = True
         self._cleanup.callback(self._close)
-        async with self._turn:
-            yield self._cleanup
+        try:
+            async with self._turn:
+                yield self._cleanup
+        finally:
+            self._start_ended.set()
+
+    async def wait_for_start(self) -> None:
+        """Wait while the node starts."""
+        if self.is_open:
+            await self._start_ended.wait()
 
     @asynccontextmanager
     async def stopping(self) -> AsyncIterator[None]:

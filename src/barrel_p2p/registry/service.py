@@ -99,6 +99,7 @@ class RegistryService(PeerListener, NodeService):
         self._replica = replication.open(
             REGISTRY, self.state, notify=self._changed, slices=service_slices, joins_deltas=True, tells_erlang=True
         )
+        self.replicated: Final = (self.state.entries, self._replica)
         self.search = SearchDriver(context, overlay, self._first_for_others)
         self.proxies = Proxies(context, self.lookup)
         self.meters = Meters(context, self.lookup)

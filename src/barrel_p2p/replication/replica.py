@@ -217,6 +217,11 @@ class Replica(TableMachine[Event, Action]):
         return self._pulls.is_filling
 
     @property
+    def is_complete(self) -> bool:
+        """Whether this replica has caught up, or has pulled from a peer that vouches for its copy."""
+        return self._pulls.is_complete
+
+    @property
     def incomplete_from(self) -> Atom | None:
         """The peer of whose copy this replica is known to have only a part."""
         return self._pulls.incomplete_from

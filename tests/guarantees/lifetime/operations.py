@@ -112,6 +112,11 @@ async def stop_node(bench):
     assert not bench.node._running
 
 
+async def wait_while_held(bench):
+    with bench.node.hold_readiness():
+        await bench.node.wait_ready()
+
+
 def disconnect(bench, _):
     bench.node.disconnect(bench.far)
 
@@ -122,6 +127,8 @@ NODE = [
     real("client", lambda b: within(b.new_client()), situations=CANCELLATIONS),
     Operation("Node.start", start_again, situations=("twice",)),
     Operation("Node.stop", stop_node, situations=STOPS),
+    Operation("Node.wait_ready", lambda b: b.node.wait_ready(), ConfigError),
+    Operation("Node.wait_ready, held", wait_while_held, ConfigError, situations=("during_stop", "stalled")),
     Operation("Node.process", lambda b: within(b.node.process()), ConfigError),
     Operation("Node.connect", lambda b: b.node.connect(b.far), NotConnected, disconnect, has_effect=True),
     Operation("Node.connect, kept", lambda b: b.node.connect(b.far, keep=True), NotConnected, disconnect),

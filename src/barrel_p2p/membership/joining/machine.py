@@ -118,6 +118,11 @@ class Joining(TableMachine[events.Event, events.Action]):
         contacts = dict.fromkeys([*self._contacts, *self.unanswered])
         return [str(contact) for contact in contacts if contact not in self._met]
 
+    @property
+    def met_contacts(self) -> list[str]:
+        """The other contacts: those that are members, or have been."""
+        return sorted(self._met)
+
     def _on_started(self, event: events.Started) -> None:
         self._started = self._now
         for member in event.former[-MAX_FORMER:]:

@@ -127,6 +127,11 @@ class JoiningService(Driver, PeerListener, NodeService):
         """
         return self._machine.absent_contacts
 
+    @property
+    def met_contacts(self) -> list[str]:
+        """The contacts that have been members of this node's cluster in this run."""
+        return self._machine.met_contacts
+
     async def join(self, seed: Atom) -> None:
         """Join the overlay through a connected node, because the program asks for it."""
         alone = not self._overlay.active

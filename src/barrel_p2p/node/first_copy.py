@@ -1,0 +1,155 @@
+"""Keeps a node that has joined from being ready until it has the services and groups of its cluster."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Sequence
+from contextvars import Context
+
+from barrel_p2p.distribution.announcement import Feature
+from barrel_p2p.distribution.channel import Channel
+from barrel_p2p.distribution.connect.connections import PeerListener
+from barrel_p2p.distribution.context import NodeService, ServiceContext
+from barrel_p2p.maps.service import CATCH_UP_S
+from barrel_p2p.membership.joining.machine import MAX_DIALS
+from barrel_p2p.membership.joining.service import JoiningService
+from barrel_p2p.membership.owned_map import OwnedMap
+from barrel_p2p.membership.path_checks import PROBE_S
+from barrel_p2p.membership.peer import PeerChanged
+from barrel_p2p.membership.pulling import pull
+from barrel_p2p.membership.service import Membership
+from barrel_p2p.overlay.service import Overlay
+from barrel_p2p.replication.driver import ReplicaDriver
+from barrel_p2p.replication.replica import ANTI_ENTROPY_S
+from barrel_p2p.replication.service import Replication
+from barrel_p2p.support.futures import set_result
+from barrel_p2p.support.tasks import cancel_and_wait, start_task
+from barrel_p2p.term.types import Atom
+
+log = logging.getLogger("barrel_p2p.start")
+
+Table = tuple[OwnedMap, ReplicaDriver]
+
+
+class FirstCopy(PeerListener, NodeService):
+    """A node that is ready alone has nothing to copy, and stays ready when it meets a cluster later."""
+
+    def __init__(
+        self,
+        context: ServiceContext,
+        overlay: Overlay,
+        replication: Replication,
+        membership: Membership,
+        joining: JoiningService,
+        tables: Sequence[Table],
+    ) -> None:
+        self._context = context
+        self._overlay = overlay
+        self._replication = replication
+        self._membership = membership
+        self._joining = joining
+        self._tables = tables
+        self._started_by: dict[Atom, float] = {}  # of the living Python members that this node has met
+        self._copying: asyncio.Task[None] | None = None
+        self._delays_readiness = False
+        context.listen(self)
+        membership.watch(self._peer_changed)
+        joining.on_ready.append(self._joined)
+
+    def is_ready(self) -> bool:
+        return not self._delays_readiness
+
+    def unready_reasons(self) -> list[str]:
+        return ["it is copying the services and groups of its cluster"] if self._delays_readiness else []
+
+    def is_pending(self) -> bool:
+        """Whether a node that has met a cluster still waits for its first copy. This begins the wait if necessary."""
+        if self._copying is None and self._overlay.active:
+            self._copying = start_task(self._copy_in_time(), context=Context())
+            self._copying.add_done_callback(self._finished)
+        return self._copying is not None and not self._copying.done()
+
+    async def stop(self) -> None:
+        await cancel_and_wait(self._copying)
+
+    def peer_up(self, channel: Channel) -> None:
+        is_source = channel.understands(Feature.COPIES) and not channel.is_client
+        if is_source and (self._copying is None or not self._copying.done()):
+            self._started_by[channel.name] = self._membership.started_by(channel.name)
+
+    def _peer_changed(self, change: PeerChanged) -> None:
+        if not (change.after.is_alive or change.after.is_connected):
+            self._started_by.pop(change.node, None)
+
+    def _joined(self) -> None:
+        self._delays_readiness = self.is_pending()
+        self._context.runtime.may_be_ready.set()
+
+    def _finished(self, _: asyncio.Task[None]) -> None:
+        self._delays_readiness = False
+        self._context.runtime.may_be_ready.set()
+
+    async def _copy_in_time(self) -> None:
+        try:
+            async with self._context.timeout(CATCH_UP_S):
+                await self._copy()
+        except TimeoutError:
+            text = "%s goes on although it may still lack services and groups: they have not arrived within %g s"
+            log.warning(text, self._context.name, CATCH_UP_S)
+
+    async def _copy(self) -> None:
+        """A new replica pulls from its neighbours by itself. They may be newcomers too, and so have only a part."""
+        replicas = [replica for _, replica in self._tables]
+        for replica in replicas:
+            await replica.filled.wait()
+        for source in self._sources():
+            lacking = [replica for replica in replicas if not replica.machine.is_complete]
+            if not lacking:
+                break
+            if await self._pull(source, lacking) and self._age_of(source) >= ANTI_ENTROPY_S:
+                break
+        if self._replication.mixed:  # Erlang nodes answer no pulls.
+            await self._replication.compared(PROBE_S)
+        await self._shown()
+
+    def _sources(self) -> list[Atom]:
+        """The oldest member that this node has met, and then some contacts whose age it doesn't know."""
+        table = self._membership.table
+        met = [node for node in self._started_by if table[node].is_responsive]
+        met.sort(key=self._age_of, reverse=True)
+        contacts = map(Atom, self._joining.met_contacts)
+        usable = [node for node in contacts if table[node].library == "python" and table[node].is_responsive]
+        unmet = [node for node in usable if node not in self._started_by]
+        self._context.rng.shuffle(unmet)
+        return [*met[:1], *unmet[:MAX_DIALS]]
+
+    def _age_of(self, node: Atom) -> float:
+        now = self._context.now()
+        return now - self._started_by.get(node, now)
+
+    async def _pull(self, source: Atom, replicas: Sequence[ReplicaDriver]) -> bool:
+        """Return whether the source has sent all that it has."""
+        outcomes = []
+        for replica in replicas:
+            was_neighbour = source in self._overlay.active
+            outcome = await pull(self._membership, replica, source)
+            if outcome == "failed" and was_neighbour and source not in self._overlay.active:
+                outcome = await pull(self._membership, replica, source)  # Leaving the view breaks a pull off.
+            outcomes.append(outcome)
+        if source not in self._overlay.active:
+            self._overlay.idle.release(source)
+        return "failed" not in outcomes and "absent" not in outcomes
+
+    async def _shown(self) -> None:
+        """An entry that has overtaken the lease of its node shows only after deferred work. This queues behind it."""
+        done: asyncio.Future[None] = self._context.runtime.loop.create_future()
+
+        def has_more() -> bool:
+            if not (self._membership.is_reporting or any(entries.is_reviewing for entries, _ in self._tables)):
+                set_result(done, None)
+            return not done.done()
+
+        if has_more():
+            self._context.defer(has_more)
+            await done
