@@ -1,4 +1,4 @@
-"""The programs in ``examples/`` for the web, Django, the pool and orders, run as their pages say."""
+"""The programs in ``examples/`` for the web, Django, the pool, orders and upstreams, run as their pages say."""
 
 from __future__ import annotations
 
@@ -162,3 +162,52 @@ def test_orders_stay_exact_when_their_caller_and_a_host_are_killed_together(tmp_
     hosts[1].kill()
     paid, teas, spent = map(int, re.findall(r"\d+", line_with(start("shop.py", "count"), "orders are paid")))
     assert paid > 0 and (teas, spent) == (paid, 10 * paid)
+
+
+def test_the_upstreams_are_never_empty_and_never_lack_a_healthy_worker(tmp_path: Path, start: Start) -> None:
+    shutil.copy(ROOT / "examples" / "upstreams" / "upstreams.py", tmp_path)
+    weights = {"one@127.0.0.1": "1"}  # of the workers that must be in each list
+
+    def node(name: str, app: str) -> subprocess.Popen[str]:
+        options = ("--contact-nodes", "one@127.0.0.1", "--lease-ms", "4000")
+        program = start(*BARREL[1:], "start", f"{name}@127.0.0.1", "--app", f"upstreams:{app}", *options)
+        line_with(program, " is up")
+        return program
+
+    def follow(agent: subprocess.Popen[str], healthy: set[str]) -> None:
+        """Check each list of the agent, until it has ``weights``."""
+        while True:
+            listed = dict(word.split("=") for word in line_with(agent, "upstreams:").split()[1:])
+            assert healthy <= listed.keys()
+            if listed == weights:
+                return
+
+    def answers() -> list[str]:
+        addresses = re.findall(r"server (\S+) weight=\d+;", (tmp_path / "upstreams.conf").read_text())
+        return [urllib.request.urlopen(f"http://{address}").read().decode() for address in addresses]
+
+    node("one", "worker")
+    agent = node("agent", "agent")
+    follow(agent, set(weights))
+    workers = {}
+    for name in ("two", "three"):
+        healthy = set(weights)
+        workers[name] = node(name, "worker")
+        weights[f"{name}@127.0.0.1"] = "1"
+        follow(agent, healthy)
+    assert len(set(answers())) == 3
+
+    assert start("upstreams.py", "two@127.0.0.1", "5").wait() == 0
+    weights["two@127.0.0.1"] = "5"
+    follow(agent, set(weights))
+
+    agent.terminate()
+    agent.wait()
+    agent = node("agent", "agent")
+    follow(agent, set(weights))
+
+    for name, end in (("two", signal.SIGTERM), ("three", signal.SIGKILL)):
+        workers[name].send_signal(end)
+        del weights[f"{name}@127.0.0.1"]
+        follow(agent, set(weights))
+    assert len(answers()) == 1
