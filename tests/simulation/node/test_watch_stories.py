@@ -1,6 +1,11 @@
-"""Members and a client write, stop, die and are cut off. At each calm, every watch has told what a plain read gives."""
+"""Members and a client write, stop, die, freeze and are cut off.
+
+At each calm, every watch has told what a plain read gives. No watch goes back to a deposed leader, and an owner that
+others have counted as dead for a while has released its partitions.
+"""
 
 import asyncio
+from collections import defaultdict
 from contextlib import suppress
 from functools import partial
 
@@ -14,11 +19,18 @@ from harness.stories import story
 pytestmark = pytest.mark.slow
 
 
+def exact(state):
+    """``==`` takes ``True`` for 1, and ``repr`` omits the creation of a pid."""
+    return state, repr(state)
+
+
 class Pictures:
     """What the readers of one node have learned. Timeouts interrupt them."""
 
-    def __init__(self, node, pause_s):
+    def __init__(self, node, pause_s, terms=()):
         self.node = node
+        self.terms = terms  # the winners of the election with a quorum so far, in their order
+        self.named = []
         self.flags = node.maps.open("flags")
         self.seen = {"map": {}, "members": set()}
         watches = {
@@ -28,6 +40,7 @@ class Pictures:
             partial(self.on_state, "services"): node.registry.watch("worker"),
             partial(self.on_state, "group"): node.groups.watch("worker"),
             partial(self.on_state, "leader"): node.election.watch("worker"),
+            self.on_chief: node.election.watch("chief"),
         }
         self.readers = [asyncio.create_task(self.read(watch, handle, pause_s)) for handle, watch in watches.items()]
 
@@ -52,19 +65,62 @@ class Pictures:
         self.seen["members"] ^= {change.node}
 
     def on_state(self, what, state):
-        assert state != self.seen.get(what, self), f"the watch of the {what} repeats an item"
-        self.seen[what] = state
+        assert exact(state) != self.seen.get(what), f"the watch of the {what} repeats an item"
+        self.seen[what] = exact(state)
+
+    def on_chief(self, chief):
+        self.on_state("chief", chief)
+        if chief is not None:
+            self.named.append(chief)
 
     def compare(self):
         assert not [reader.result() for reader in self.readers if reader.done()]
+        terms = self.terms
+        for chief in self.named:
+            assert chief in terms, f"{chief} was deposed: {self.named} were named, and {self.terms} were elected"
+            terms = terms[terms.index(chief) :]
         assert self.seen == {
             "map": dict(self.flags),
             "members": set(self.node.members()),
             "key": self.flags.get("k0"),
-            "services": self.node.registry.lookup("worker"),
-            "group": self.node.groups.members("worker"),
-            "leader": self.node.election.leader("worker"),
+            "services": exact(self.node.registry.lookup("worker")),
+            "group": exact(self.node.groups.members("worker")),
+            "leader": exact(self.node.election.leader("worker")),
+            "chief": exact(self.node.election.leader("chief")),
         }
+
+
+async def stand(node, quorum, terms):
+    node.election.lead("chief", quorum=quorum)
+    while True:
+        _, _, what = await receive()
+        if what != "revoked":
+            terms.append(self_pid())
+
+
+async def note_releases(node, released):
+    node.placement.subscribe()
+    while True:
+        _, (what, partition) = await receive()
+        if what == "released":
+            released.add(partition)
+
+
+def update(node, rng):
+    if node.registry.lookup_local("worker"):
+        node.registry.update("worker", {"weight": rng.choice([1, True, 1.0, 2])})
+
+
+async def freeze(world, host, released):
+    """Freeze a member for longer than its lease, and check that it releases what others have taken."""
+    others = [other for other in world.hosts.values() if other.running and other is not host]
+    partitions = {part for part in range(64) if host.node.placement.owner(part) == host.name}
+    is_known = any(other.name in host.node.members() and host.name in other.node.members() for other in others)
+    released.clear()
+    seconds = world.rng.choice([11, 25])
+    host.freeze(seconds)
+    await asyncio.sleep(seconds + 0.5)
+    assert partitions <= released or not is_known
 
 
 def write(node, rng):
@@ -91,15 +147,19 @@ async def toggle_worker(node):
     await asyncio.sleep(0.001)
 
 
-async def take_step(world, host, *, is_client):
-    faults = ["cut", "heal"] if is_client else ["cut", "heal", "stop", "kill", "reset"]
-    match world.rng.choice(["write", "worker"] * 3 + faults) if host.running else "restart":
+async def take_step(world, host, released, *, is_client):
+    faults = ["cut", "heal"] if is_client else ["cut", "heal", "stop", "kill", "reset", "restart", "freeze"]
+    match world.rng.choice(["write", "worker", "update"] * 3 + faults) if host.running else "restart":
         case "restart":
             await host.restart()
         case "write":
             await host.run(write, host.node, world.rng)
         case "worker":
             await host.run(toggle_worker, host.node)
+        case "update":
+            await host.run(update, host.node, world.rng)
+        case "freeze":
+            await freeze(world, host, released)
         case "stop":
             await host.stop()
         case "kill":
@@ -113,25 +173,32 @@ async def take_step(world, host, *, is_client):
 
 
 async def random_faults(world):
-    pictures = {}
+    pictures, released, terms = {}, defaultdict(set), []
+    size = world.rng.choice([3, 8])
     prunes = world.rng.random() < 0.3
 
     def app(node):
         node.maps.open("flags", prune_on_peer_down=prunes)
-        pictures[node.name] = [Pictures(node, pause_s) for pause_s in (0, 1)]
+        pictures[node.name] = [Pictures(node, pause_s, terms) for pause_s in (0, 1)]
+        spawn(note_releases, node, released[node.name])
+        if node.name != world.host("n1").name:  # The contact has no faults, so it would never be deposed.
+            spawn(stand, node, size // 2 + 1, terms)
 
-    contact, *others = await world.cluster(world.rng.choice([3, 8]), app)
+    contact, *others = await world.cluster(size, app)
     client = await world.client(app, contact_nodes=[contact.name])
     for _ in range(3):
         for _ in range(15):
-            host = world.rng.choice([*others, client])
-            await take_step(world, host, is_client=host is client)
+            chiefs = [world.hosts[chief.node] for chief in terms[-1:]]
+            host = world.rng.choice([*others, client, *chiefs * 2])
+            await take_step(world, host, released[host.name], is_client=host is client)
             await asyncio.sleep(world.rng.choice([0, 0.1, 4]))
         world.heal()
         await asyncio.sleep(90)
         for host in world.hosts.values():
             for picture in pictures[host.name] if host.running else ():
                 await host.run(picture.compare)
+        services = {repr(host.node.registry.lookup_local("worker")) for host in world.hosts.values() if host.running}
+        assert set(map(repr, contact.node.registry.lookup("worker"))) == services - {"None"}
 
 
 @pytest.mark.parametrize("seed", seeds(3, for_release=100))
