@@ -50,7 +50,7 @@ class FirstCopy(PeerListener, NodeService):
         self._membership = membership
         self._joining = joining
         self._tables = tables
-        self._started_by: dict[Atom, float] = {}  # of the living Python members that this node has met
+        self._started_by: dict[Atom, float] = {}  # of the living Python nodes that this node has met
         self._copying: asyncio.Task[None] | None = None
         self._delays_readiness = False
         context.listen(self)
@@ -65,7 +65,8 @@ class FirstCopy(PeerListener, NodeService):
 
     def is_pending(self) -> bool:
         """Whether a node that has met a cluster still waits for its first copy. This begins the wait if necessary."""
-        if self._copying is None and self._overlay.active:
+        has_cluster = bool(self._overlay.active) or self._membership.table.has_other_members
+        if self._copying is None and has_cluster and not self._replication.has_left:
             self._copying = start_task(self._copy_in_time(), context=Context())
             self._copying.add_done_callback(self._finished)
         return self._copying is not None and not self._copying.done()
@@ -116,13 +117,17 @@ class FirstCopy(PeerListener, NodeService):
     def _sources(self) -> list[Atom]:
         """The oldest member that this node has met, and then some contacts whose age it doesn't know."""
         table = self._membership.table
-        met = [node for node in self._started_by if table[node].is_responsive]
+        met = [node for node in self._started_by if self._is_in_cluster(node) and table[node].is_responsive]
         met.sort(key=self._age_of, reverse=True)
         contacts = map(Atom, self._joining.met_contacts)
         usable = [node for node in contacts if table[node].library == "python" and table[node].is_responsive]
         unmet = [node for node in usable if node not in self._started_by]
         self._context.rng.shuffle(unmet)
         return [*met[:1], *unmet[:MAX_DIALS]]
+
+    def _is_in_cluster(self, node: Atom) -> bool:
+        """A connected node may belong to another cluster, and the lease of a new neighbour may be under way."""
+        return self._membership.table[node].is_member or node in self._overlay.active
 
     def _age_of(self, node: Atom) -> float:
         now = self._context.now()

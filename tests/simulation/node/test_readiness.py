@@ -70,6 +70,16 @@ async def test_after_a_join_the_node_stays_ready_and_waits_for_the_services(worl
 
 
 @story
+async def test_a_connected_node_of_another_cluster_is_not_copied(world):
+    stranger = await world.start("stranger", offer)
+    await asyncio.sleep(1)
+    web, agent = await world.start("web"), await world.start("agent")
+    await agent.run(agent.node.connect, stranger.name)
+    await agent.run(agent.node.join, web.name)
+    assert await agent.run(picture_when_ready, agent.node) == (0, 0)
+
+
+@story
 async def test_a_node_that_is_alone_has_nothing_to_wait_for(world):
     ready_at_start = []
     await world.start("single", lambda node: ready_at_start.append(node.ready))
