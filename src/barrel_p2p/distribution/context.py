@@ -156,7 +156,10 @@ class NodeService:
         """Begin to work. All services exist by now."""
 
     def is_ready(self) -> bool:
-        """Whether this part can do its work, so that an orchestrator may stop another node."""
+        """Whether this part can do its work, so that an orchestrator may stop another node.
+
+        Set ``runtime.may_be_ready`` whenever this may have become true.
+        """
         return True
 
     def unready_reasons(self) -> list[str]:
