@@ -40,3 +40,9 @@ async def test_a_mistake_in_on_address_names_the_hook(cluster, hook):
     alice = await cluster.node("alice", on_address=hook)
     with pytest.raises(NotConnected, match=f"on_address.*{bob.name}"):
         await alice.connect(bob.name)
+
+
+async def test_the_error_never_suggests_the_name_of_the_dialer(cluster):
+    shop = await cluster.node("shop", listen_port=reserve_port(), setup_timeout_ms=2000)
+    with pytest.raises(NotConnected, match="Check its name, and that it runs"):
+        await shop.connect("shop@127.0.0.2")

@@ -74,7 +74,9 @@ class QuicCarrier(Carrier):
         common = self._make_settings(creation, owner, make_channel, Framing.RAW, Flags(0))
         self._settings = QuicSettings(**asdict(common), auth=auth, trust=self.trust)
         port_of = None if self.slot is None else self.slot.port_of
-        self._discovery = Discovery(options, options.discovery_dir, port_of=port_of, resolve=self._resolve)
+        self._discovery = Discovery(
+            options, options.discovery_dir, own_name=self._name, port_of=port_of, resolve=self._resolve
+        )
         self._transport = QuicTransport(
             options.codec(),
             exact_codec=options.codec(exact_empty_str=True),

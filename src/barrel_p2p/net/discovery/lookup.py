@@ -75,6 +75,7 @@ class Discovery:
     Args:
         options: Has the static table (``peers``), the user's function (``discover``) and ``dns_srv``.
         directory: The directory of endpoint files. None switches them off.
+        own_name: The name of this node, which no error suggests.
         port_of: Returns the port of a node of which only the host is known, or 0. Default: ``listen_port``.
         resolve: Resolves host names. Default: the system's resolver.
 
@@ -87,10 +88,12 @@ class Discovery:
         options: Options,
         directory: Path | str | None,
         *,
+        own_name: str | None = None,
         port_of: Callable[[str], int] | None = None,
         resolve: Resolver = resolve_host,
     ) -> None:
         self._port_of = port_of or (lambda _: options.listen_port)
+        self._own_name = own_name
         self._options = options
         self._backend = options.discover
         self._files = EndpointFiles(Path(directory)) if directory is not None else None
@@ -153,7 +156,7 @@ class Discovery:
 
     def _doubt(self, name: str, tried: list[str]) -> str:
         names = [*self._static, *(self._files.names() if self._files is not None else ())]
-        known = {each.partition("@")[0]: each for each in names if each != name}
+        known = {each.partition("@")[0]: each for each in names if each not in (name, self._own_name)}
         alike = difflib.get_close_matches(name.partition("@")[0], known, n=1)
         advice = f"Did you mean {known[alike[0]]}?" if alike else "Check its name, and that it runs."
         asked = tried if self._static else tried[1:]
