@@ -179,6 +179,38 @@ async def test_a_restarted_peer_on_the_same_port_resets_old_connections() -> Non
     await site.transport.close()
 
 
+class Tap(LossyPath):
+    """Loses nothing, and keeps the last packet of the acceptor."""
+
+    last = b""
+
+    def datagram_received(self, data: bytes, sender: tuple[str, int]) -> None:
+        if sender == self._target:
+            self.last = data
+            assert self._dialer is not None
+            self.transport.sendto(data, self._dialer)
+        else:
+            self._dialer = sender
+            self.transport.sendto(data, self._target)
+
+
+async def test_a_listener_has_no_reset_for_a_connection_that_its_node_has_dialed() -> None:
+    """Whoever sees one packet could fetch that reset, and end the connection with it (RFC 9000, section 21.11)."""
+    long_header = 0x80
+    unknown_version = b"\xc0\x0a\x0a\x0a\x0a\x08" + bytes(1200)  # always gets an answer with a long header
+    async with sites() as (left, right):
+        tap = Tap(right.address, random.Random(1))
+        await left.dial(await tap.open())
+        await until(lambda: not tap.last[0] & long_header)
+        tap.transport.close()
+        with socket.socket(type=socket.SOCK_DGRAM) as asker:
+            asker.setblocking(False)
+            asker.sendto(tap.last.ljust(100), left.address)
+            asker.sendto(unknown_version, left.address)
+            first_answer = await asyncio.get_running_loop().sock_recv(asker, 2000)
+    assert first_answer[0] & long_header
+
+
 class SlowWayBack(LossyPath):
     """Loses nothing, but delays what the acceptor sends."""
 

@@ -31,7 +31,7 @@ pub enum SetupError {
 }
 
 pub struct Configs {
-    endpoint: Arc<EndpointConfig>,
+    listening: Arc<EndpointConfig>,
     client: Arc<QuicClientConfig>,
     /// Seals the tokens of Retry packets. It outlives a change of the certificate.
     token_key: Arc<dyn HandshakeTokenKey>,
@@ -46,7 +46,7 @@ impl Configs {
         let token_key: Arc<dyn HandshakeTokenKey> = Arc::new(token_key()?);
         let (server, shut) = servers(&crypto, &token_key, options);
         Ok(Self {
-            endpoint: Arc::new(endpoint(identity.reset_key)?),
+            listening: Arc::new(endpoint(identity.reset_key)?),
             client: tls::client(identity.alpn)?,
             token_key,
             server,
@@ -66,8 +66,15 @@ impl Configs {
         Ok(())
     }
 
-    pub fn endpoint(&self) -> Arc<EndpointConfig> {
-        self.endpoint.clone()
+    /// Only the listener has the node's reset key, with which it resets the connections of its last run.
+    ///
+    /// An endpoint resets each connection of its key that it doesn't know. If two shared a key, anybody could fetch
+    /// from one the reset for a living connection of the other (RFC 9000, section 21.11).
+    pub fn endpoint(&self, is_listener: bool) -> Result<Arc<EndpointConfig>, String> {
+        if is_listener {
+            return Ok(self.listening.clone());
+        }
+        endpoint(&random_secret()?).map(Arc::new)
     }
 
     /// For one dialed connection.
@@ -102,10 +109,15 @@ fn endpoint(reset_key: &[u8]) -> Result<EndpointConfig, String> {
     Ok(config)
 }
 
-fn token_key() -> Result<aws_lc_rs::hkdf::Prk, String> {
+fn random_secret() -> Result<[u8; 32], String> {
     let mut secret = [0; 32];
     aws_lc_rs::rand::SecureRandom::fill(&aws_lc_rs::rand::SystemRandom::new(), &mut secret)
         .map_err(|_| "the system gives no random bytes".to_owned())?;
+    Ok(secret)
+}
+
+fn token_key() -> Result<aws_lc_rs::hkdf::Prk, String> {
+    let secret = random_secret()?;
     Ok(aws_lc_rs::hkdf::Salt::new(aws_lc_rs::hkdf::HKDF_SHA256, &[]).extract(&secret))
 }
 

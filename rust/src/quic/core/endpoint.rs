@@ -24,7 +24,8 @@ impl Endpoint {
         let address = socket.local_address()?;
         let server = is_listener.then(|| configs.listener(false));
         let may_probe_mtu = !socket.may_fragment();
-        let quinn = quinn_proto::Endpoint::new(configs.endpoint(), server, may_probe_mtu, None);
+        let config = configs.endpoint(is_listener).map_err(io::Error::other)?;
+        let quinn = quinn_proto::Endpoint::new(config, server, may_probe_mtu, None);
         Ok(Self {
             socket,
             quinn,
