@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from barrel_p2p.auth.keys import NodeKeys
 from barrel_p2p.disk.directory import DataDir
 from barrel_p2p.distribution.announcement import OURS
-from barrel_p2p.distribution.connect.dials import Dials
+from barrel_p2p.distribution.connect.dials import Dials, Reached
 from barrel_p2p.distribution.connect.establish import (
     Accepting,
     Attempt,
@@ -97,8 +97,12 @@ class Carrier(ABC):
     async def dial(self, attempt: Attempt) -> Dialing:
         """Connect to a node and begin the handshake. Raises NotConnected, or OSError if no socket can be opened."""
         with self._counts.connecting():
-            connection = await self._connect(attempt.name)
-        return self._dialing(connection, self._settings, attempt)
+            if attempt.untried:
+                reached = await self._connect_to_any(attempt.name, Found(attempt.untried))
+            else:
+                reached = await self._connect(attempt.name)
+        attempt.untried = reached.untried
+        return self._dialing(reached.connection, self._settings, attempt)
 
     def node_restarted(self, name: Atom) -> None:
         """Let a dial that waits for a node begin again, if the node has another address now."""
@@ -146,27 +150,29 @@ class Carrier(ABC):
     @abstractmethod
     async def _connect_to(self, name: Atom, address: Address, way: Way) -> Connection: ...
 
-    async def _connect(self, name: Atom) -> Connection:
+    async def _connect(self, name: Atom) -> Reached:
         while True:
             found = await self._lookup(name)
-            connection = await self._dials.run(name, found, self._connect_to_any(name, found))
-            if connection is not None:
-                return connection
+            reached = await self._dials.run(name, found, self._connect_to_any(name, found))
+            if reached is not None:
+                return reached
 
-    async def _connect_to_any(self, name: Atom, found: Found) -> Connection:
-        """Connect to the first address that answers. If none does, raise the error of the last one."""
-        failure = NotConnected(f"{name} has no address", "unknown_address")
+    async def _connect_to_any(self, name: Atom, found: Found) -> Reached:
+        """Connect to the first address that answers. If none does, raise the error of the last one that was dialled."""
+        no_way = NotConnected(f"{name} has no address", "unknown_address")
+        no_answer = None
         addresses, doubt = found
-        for address in addresses:
+        for index, address in enumerate(addresses):
             try:
                 ways = await self.ways_to(name, address)
             except NotConnected as error:
-                ways, failure = [], error
+                ways, no_way = [], error
             for way in ways:
                 try:
-                    return await self._connect_to(name, address, way)
+                    return Reached(await self._connect_to(name, address, way), addresses[index + 1 :])
                 except NotConnected as error:
-                    failure = error
+                    no_answer = error
+        failure = no_answer or no_way
         raise failure if doubt is None else NotConnected(f"{doubt()}: {failure}", failure.reason, failure.code)
 
     def _accept(self, connection: Connection) -> None:

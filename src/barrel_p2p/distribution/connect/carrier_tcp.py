@@ -23,7 +23,7 @@ from barrel_p2p.distribution.flags import Flags
 from barrel_p2p.distribution.routine import routine_level
 from barrel_p2p.errors import BarrelError, ConfigError, HandshakeError, NotConnected
 from barrel_p2p.net.byte_machine import Failed
-from barrel_p2p.net.discovery.epmd import Epmd, Registration
+from barrel_p2p.net.discovery.epmd import UNASKED, Epmd, Registration
 from barrel_p2p.net.discovery.lookup import Found
 from barrel_p2p.net.tcp import TcpTransport
 from barrel_p2p.net.tcp_connection import TcpConnection
@@ -101,6 +101,12 @@ class TcpCarrier(Carrier):
                 stack.push_async_callback(self._transport.close)
             if self._registration is not None:
                 stack.push_async_callback(self._registration.close)
+
+    async def ways_to(self, name: Atom, address: Address) -> list[Way]:
+        host, port = address
+        if port == UNASKED:
+            [address] = await self._epmd.lookup(name.partition("@")[0], host)
+        return await super().ways_to(name, address)
 
     async def _lookup(self, name: Atom) -> Found:
         if not have_same_form(name, self._name):

@@ -10,14 +10,23 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from math import inf
+from typing import NamedTuple
 
 from msgspec import Struct
 
 from barrel_p2p.errors import NotConnected
 from barrel_p2p.net.connection import Connection
 from barrel_p2p.net.discovery.lookup import Found
+from barrel_p2p.options import Address
 from barrel_p2p.support.tasks import start_task
 from barrel_p2p.term.types import Atom
+
+
+class Reached(NamedTuple):
+    """A new connection, and the addresses that are left if it turns out to lead to another node."""
+
+    connection: Connection
+    untried: list[Address]
 
 
 class _Dial(Struct):
@@ -32,7 +41,7 @@ class Dials:
     def __init__(self) -> None:
         self._waiting: dict[Atom, _Dial] = {}
 
-    async def run(self, name: Atom, found: Found, connecting: Awaitable[Connection]) -> Connection | None:
+    async def run(self, name: Atom, found: Found, connecting: Awaitable[Reached]) -> Reached | None:
         """Return the result of ``connecting``, or None if the node has moved."""
         dial = _Dial(found, asyncio.timeout(None))
         self._waiting[name] = dial

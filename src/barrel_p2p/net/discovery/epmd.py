@@ -29,6 +29,7 @@ log = logging.getLogger("barrel_p2p.epmd")
 
 DEFAULT_PORT = 4369
 OWN_HOST = "127.0.0.1"  # a node registers with the epmd of its own host, as in OTP
+UNASKED = 0  # the port of an address whose epmd was not asked yet
 RETRY = Backoff(0.25, 5.0)  # before another registration; brief
 CLOSE_SECONDS = 2.0  # for epmd to free a name; it is on this host
 START_SECONDS = 5.0  # until an epmd that we started must answer; for slow machines
@@ -58,24 +59,28 @@ class Epmd:
         self._resolve = resolve
 
     async def lookup(self, alive: str, host: str) -> list[Address]:
-        """Return the addresses on which the node ``alive@host`` listens.
+        """Return the first address of ``host`` whose epmd knows ``alive``, and then the further addresses.
+
+        Those have the port ``UNASKED``, because their epmd may be slow to fail. Look them up when they are needed.
 
         Raises:
-            NotConnected: The host does not resolve, no epmd answers there, or epmd does not know the node.
+            NotConnected: The host does not resolve, no epmd answers there, or no epmd knows the node.
         """
+        addresses = await self.resolve(host, UNASKED)
         failures = []
-        for address, _ in await self.resolve(host, self.port):
+        answered = []
+        for index, (address, _) in enumerate(addresses):
             try:
                 port = await self._port_please(alive, address)
             except (OSError, NotConnected) as error:
                 failures.append(f"no epmd answers at {address}:{self.port} ({_why(error)})")
                 continue
-            if port is None:
-                raise NotConnected(
-                    f"epmd at {address}:{self.port} does not know {alive}: no such node runs on {host}",
-                    "unknown_address",
-                )
-            return [(address, port)]
+            if port is not None:
+                return [(address, port), *addresses[index + 1 :]]
+            answered.append(address)
+        if answered:
+            text = f"epmd at {answered[0]}:{self.port} does not know {alive}: no such node runs on {host}"
+            raise NotConnected(text, "unknown_address")
         raise NotConnected(f"{alive}@{host}: {'; '.join(failures)}", "no_answer")
 
     async def names(self, host: str) -> dict[str, int]:
