@@ -44,6 +44,9 @@ pub type RawFd = i32;
 /// Only Linux doubles the size of a socket's buffer, for its own overhead, and reports the doubled number.
 pub const BUFFER_FACTOR: usize = if cfg!(target_os = "linux") { 2 } else { 1 };
 
+/// How long a `Notice` counts. Every node pings a peer on another machine each second, and looks soon after that.
+pub const NOTICE_LIFE: Duration = Duration::from_secs(3);
+
 /// False on other systems. Tests set `_BARREL_PORTABLE=1` to run the code for those systems on Linux.
 #[inline]
 pub fn is_linux() -> bool {

@@ -43,6 +43,19 @@ pub fn next_report(_fd: RawFd) -> Option<Report> {
     None
 }
 
+/// Only Linux has names of sockets that need no file. Elsewhere each node waits for a report of its own.
+pub enum Notice {}
+
+impl Notice {
+    pub fn post(_subject: u128) -> Option<Self> {
+        None
+    }
+
+    pub fn is_posted(_subject: u128) -> bool {
+        false
+    }
+}
+
 /// Only Linux reports the closed sockets of other programs.
 pub enum ClosedPorts {}
 

@@ -51,8 +51,8 @@ options! {
     /// How long the kernel must say "port unreachable" before a peer on this host is dead. It leaves a
     /// peer time to move to a new socket, and keeps detection below a second.
     unreachable_ms = 250;
-    /// The same for a peer on another host, or three round trips if they take longer. Anybody can forge such a report,
-    /// so a living peer must have time to answer.
+    /// How long a peer on another host must be silent after a report, or three round trips if they take longer. Anybody
+    /// can forge such a report, so a living peer must have time to answer.
     far_unreachable_ms = 700;
     /// Unread bytes accepted on each stream. Erlang advertises 4 MiB and slides up to 8.
     stream_receive_window = super::credit::WINDOW;

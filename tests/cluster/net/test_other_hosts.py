@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from barrel_p2p.support.platform.machine import LINUX
-from harness.net.wire import Host, Wire
+from harness.net.wire import Host, Wire, do
 from harness.python import Python
 
 pytestmark = pytest.mark.slow
@@ -67,6 +67,21 @@ await device.start()
 await device.connect(server)
 """
 
+WORKERS = """
+from barrel_p2p import client
+
+async def start_worker():
+    worker = client(cookie="test cookie", discovery_dir=None, peers=node.options.peers)
+    await worker.start()
+    await worker.connect(server)
+    return worker
+
+def connected():
+    return sum(server in worker.nodes() for worker in workers)
+
+workers = [await start_worker() for _ in range(32)]
+"""
+
 
 def node(host: Host, directory: Path, peers: dict[str, tuple[str, int]]) -> Python:
     options = {
@@ -95,6 +110,30 @@ def test_a_process_that_is_killed_on_another_host_is_noticed_soon(tmp_path: Path
         left.eval(f"await node.connect('{right.name}'); node.monitor_nodes()")
         right.kill()
         assert "nodedown" in left.eval("await receive(timeout=20)"), "the tick time is a minute"
+
+
+@pytest.mark.skipif(not LINUX, reason="only on Linux do the nodes of a machine share their reports")
+def test_all_nodes_of_a_machine_notice_a_kill_with_the_reports_of_a_few(tmp_path: Path) -> None:
+    with pair(tmp_path) as (wire, left, right):
+        # After the first six reports, the next would come when the connections have timed out.
+        do(*wire.right.inside, "sh", "-c", "echo 60000 > /proc/sys/net/ipv4/icmp_ratelimit")
+        left.eval(f"server = '{right.name}'\n{WORKERS}")
+        right.kill()
+        left.eval("async with asyncio.timeout(20):\n    while connected(): await asyncio.sleep(0.05)")
+        left.eval("for worker in workers: await worker.stop()")
+
+
+def test_a_report_about_one_path_ends_no_connection_that_answers(tmp_path: Path) -> None:
+    """One worker gets reports instead of answers, as from a firewall that rejects its packets."""
+    with pair(tmp_path) as (wire, left, right):
+        left.eval(f"server = '{right.name}'\n{WORKERS}")
+        port = left.eval("workers[0].path_stats(server).local_address[1]")
+        do(*wire.right.inside, "ip", "rule", "add", "dport", port, "blackhole")
+        ends = [wire.left.address, port, wire.right.address, "9100", wire.right.address]
+        subprocess.run([*wire.left.inside, sys.executable, "-c", FORGER, *ends], check=True)
+        left.eval("while server in workers[0].nodes(): await asyncio.sleep(0.05)")
+        assert left.eval("connected()") == "31"
+        left.eval("for worker in workers: await worker.stop()")
 
 
 @pytest.mark.slow

@@ -5,7 +5,7 @@
 //! only the ports of peers, so the sockets of other programs wake nobody.
 //!
 //! A report proves nothing, because the peer may have moved to another socket. So the peer is asked for a sign of life,
-//! and its host answers for a dead one: see `Connection::suspect`. Other systems and some sandboxes give no reports.
+//! and its host answers for a dead one: see `quic/connection/suspicion.rs`. Other systems and some sandboxes give no reports.
 //! There, keep-alives ask all the time.
 
 use super::set_option;

@@ -2,11 +2,13 @@
 
 mod clocks;
 mod closed_ports;
+mod notices;
 mod tcp;
 mod udp;
 
 pub use clocks::{coarse_now, run_queue_delay};
 pub use closed_ports::ClosedPorts;
+pub use notices::Notice;
 pub use tcp::{end_of_buffer_flag, limit_unsent, tcp_bytes_within};
 pub use udp::{next_report, route_mtu, send_many, tune_udp};
 

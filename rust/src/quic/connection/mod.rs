@@ -9,6 +9,7 @@ mod path;
 mod read;
 mod stall;
 mod stats;
+mod suspicion;
 mod timers;
 mod write;
 
@@ -61,7 +62,8 @@ pub struct Connection {
     pub handshake_deadline: Option<Instant>,
     /// When quinn wants to be called.
     pub timer: Option<Instant>,
-    pub suspicion: Option<Suspicion>,
+    suspicion: Option<suspicion::Suspicion>,
+    pub sharing: suspicion::Sharing,
     stall: stall::Stall,
     /// When the last packet came.
     heard: Instant,
@@ -125,14 +127,6 @@ pub struct Path {
     responses_before_move: Option<u64>,
 }
 
-/// The kernel called the peer's port unreachable: see `Connection::suspect`.
-pub struct Suspicion {
-    since: Instant,
-    reports: u32,
-    frames_then: u64,
-    next_probe: Instant,
-}
-
 /// Bytes to write on one stream of the handshake.
 #[derive(Default)]
 pub struct Outgoing {
@@ -184,7 +178,7 @@ impl Connection {
             same_host: place != Place::Remote,
             watched: (place == Place::Watched).then_some(peer.port()),
             // An address of this host may lead elsewhere, such as into a container. Its port is then free from the start.
-            probes_port: place == Place::Local && !is_dialer && !timers::is_port_free(peer),
+            probes_port: place == Place::Local && !is_dialer && !suspicion::is_port_free(peer),
             phase: Phase::Handshaking,
             reading: Reading::All,
             unflushed: true,
@@ -195,6 +189,7 @@ impl Connection {
             handshake_deadline: None,
             timer: None,
             suspicion: None,
+            sharing: suspicion::Sharing::default(),
             stall: stall::Stall::default(),
             heard: Instant::now(),
             quick_acks: 0,

@@ -266,7 +266,7 @@ impl Core {
         for (id, connection) in &mut self.connections {
             let alive = connection.phase != Phase::Closed;
             if alive && connection.fd == fd && peers.contains(&connection.quic.remote_address()) {
-                connection.suspect(now);
+                connection.take_report(now);
                 suspects.push(*id);
             }
         }

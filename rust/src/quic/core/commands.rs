@@ -151,5 +151,6 @@ impl Core {
         self.endpoints.clear();
         self.left = LeftSockets::default();
         self.ports = None;
+        self.notices.clear();
     }
 }

@@ -68,7 +68,7 @@ impl Core {
         }
         self.schedule.settle(connection);
         if connection.is_over() {
-            self.forget(id);
+            self.forget(id, now);
         }
     }
 }

@@ -96,7 +96,7 @@ impl Core {
         connection.fd = fd;
         connection.path.local = local;
         connection.path.unproven = unproven;
-        connection.suspicion = None;
+        connection.clear_suspicion();
         // This packet tells the peer the new address.
         connection.quic.local_address_changed();
         connection.unflushed = true;

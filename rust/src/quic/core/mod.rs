@@ -26,13 +26,13 @@ use super::grants::Grants;
 use super::options::{Options, Place};
 use super::socket::{Socket, MAX_SEND};
 use super::{Event, Link};
-use crate::platform::{ClosedPorts, RawFd};
+use crate::platform::{ClosedPorts, Notice, RawFd, NOTICE_LIFE};
 use config::Configs;
 use endpoint::Endpoint;
 use left::LeftSockets;
 use quinn_proto::{ConnectionHandle, EndpointEvent};
 use schedule::Schedule;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::panic::{catch_unwind, AssertUnwindSafe};
@@ -52,6 +52,8 @@ pub struct Core {
     left: LeftSockets,
     /// Reports peers on this host that have ended. None if the system gives no reports.
     ports: Option<ClosedPorts>,
+    /// The notices of connections that have ended, each with its expiry. Other nodes may not have looked yet.
+    notices: VecDeque<(Instant, Notice)>,
     /// Endpoints whose sockets have packets that the kernel had no room for.
     blocked: BTreeSet<RawFd>,
     /// Sockets that the event loop must forget.
@@ -97,6 +99,7 @@ impl Core {
             listener,
             endpoints,
             left: LeftSockets::default(),
+            notices: VecDeque::new(),
             blocked: BTreeSet::new(),
             detached: Vec::new(),
             connections: BTreeMap::new(),
@@ -252,7 +255,7 @@ impl Core {
             }
             if connection.is_over() {
                 let id = connection.id();
-                self.forget(id);
+                self.forget(id, now);
             } else {
                 self.schedule.mark(connection);
             }
@@ -268,11 +271,14 @@ impl Core {
     }
 
     /// Drops a connection that is over. If it had a socket of its own, the event loop is told to forget it.
-    fn forget(&mut self, id: u64) {
+    fn forget(&mut self, id: u64, now: Instant) {
         let Some(mut connection) = self.connections.remove(&id) else {
             return;
         };
         self.schedule.forget(&mut connection);
+        if let Some(notice) = connection.sharing.notice.take() {
+            self.notices.push_back((now + NOTICE_LIFE, notice));
+        }
         if let (Some(ports), Some(port)) = (&mut self.ports, connection.watched) {
             ports.forget(port);
         }

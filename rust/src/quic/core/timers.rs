@@ -33,7 +33,8 @@ impl Core {
 
     /// The earliest timer of all connections.
     pub fn timer(&self) -> Option<Instant> {
-        let timers = [self.schedule.next_due(), self.left.next_due()];
+        let notice = self.notices.front().map(|(expiry, _)| *expiry);
+        let timers = [self.schedule.next_due(), self.left.next_due(), notice];
         timers.into_iter().flatten().min()
     }
 
@@ -43,6 +44,7 @@ impl Core {
             self.run_timers_of(id, now);
         }
         self.detached.extend(self.left.expire(now));
+        self.notices.retain(|(expiry, _)| now < *expiry);
     }
 
     pub(super) fn run_timers_of(&mut self, id: u64, now: Instant) {

@@ -29,7 +29,7 @@ from barrel_p2p.testing.world.loop import VirtualLoop
 PORT: Final = 4433
 WINDOW: Final = 4 << 20  # bytes that QUIC takes from the send queue before the peer has read any: ``send_window``
 LONG: Final = 128 << 10  # bytes of a message that others may pass, as in ``rust/src/frame/lanes.rs``
-UNREACHABLE_MS: Final = 700  # for which a host must refuse packets until its node is dead: ``far_unreachable_ms``
+UNREACHABLE_MS: Final = 700  # of silence after a report of a closed port, until a node is dead: ``far_unreachable_ms``
 
 
 class _Passing(bytes):
@@ -78,7 +78,8 @@ class SimulatedConnection(Connection):
         self._stalled = False  # a packet was lost, and all others wait for it
         self._watching = False
         self._heard_ms = 0
-        self._refused_ms: int | None = None
+        self._suspected_ms: int | None = None
+        self._peer_run: tuple[str, int] | None = None
         link.source.watchers[self] = self._watch_both
 
     @property
@@ -110,6 +111,7 @@ class SimulatedConnection(Connection):
         codec = codec if agreed.native_records else codec.without_native_records()
         self._codec = codec.with_compact_payloads() if agreed.compact else codec
         self._max_frame = agreed.max_frame
+        self._peer_run = agreed.peer_run
 
     # --- sending ------------------------------------------------------------------------------------------------------
 
@@ -379,6 +381,7 @@ class SimulatedConnection(Connection):
             return
         if self.other._speaks and not port.frozen:
             self._heard_ms = now
+            self._suspected_ms = None
         if self._speaks and self._stalled:
             self._retransmit()
         if self._speaks and self.other._speaks:
@@ -386,16 +389,28 @@ class SimulatedConnection(Connection):
             self.push()
             return
         self._notice_reset()
-        if not self._is_refused:
-            self._refused_ms = None
-        elif self._refused_ms is None:
-            self._refused_ms = now
-        if self._refused_ms is not None and now - self._refused_ms >= UNREACHABLE_MS:
+        if port.frozen:
+            self._suspected_ms = None
+        elif self._learns_of_closed_port() and self._suspected_ms is None:
+            self._suspected_ms = now
+        if self._suspected_ms is not None and now - self._suspected_ms >= UNREACHABLE_MS:
             self._fail("unreachable", "the machine says that the peer's port is closed; its process has ended")
         elif now - self._heard_ms >= self._options.net_ticktime_ms:
             self._fail("timeout", "the peer was silent for too long")
         else:
-            self._clock.after(UNREACHABLE_MS if self._refused_ms == now else self._keep_alive_ms, self._look)
+            self._clock.after(UNREACHABLE_MS if self._suspected_ms == now else self._keep_alive_ms, self._look)
+
+    def _learns_of_closed_port(self) -> bool:
+        """Whether a packet brings a report, or another node of this machine has had one."""
+        here, there = self._link.source.machine, self._link.target.machine
+        is_reported = self._is_refused and there.reports_to(here)
+        if self._peer_run is None or here is there:
+            return is_reported
+        if is_reported:
+            here.post_notice(self._peer_run)
+            return True
+        is_silent = self._heard_ms < self._clock.ms
+        return is_silent and here.has_notice(self._peer_run)
 
     @property
     def _is_refused(self) -> bool:

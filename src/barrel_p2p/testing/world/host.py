@@ -18,7 +18,7 @@ from barrel_p2p.term.node_name import fingerprint_in, validate_node_name
 from barrel_p2p.testing.scenario import Clocks
 from barrel_p2p.testing.world.disk import Drive
 from barrel_p2p.testing.world.environment import SimulatedEnvironment
-from barrel_p2p.testing.world.links import Links, Port
+from barrel_p2p.testing.world.links import Links
 from barrel_p2p.testing.world.loop import VirtualLoop
 
 EPOCH_MS: Final = 1_800_000_000_000  # the wall time at which a world begins
@@ -47,7 +47,7 @@ class Host:
     ) -> None:
         self.name = validate_node_name(name)
         self.disk = Drive()
-        self.port = links.ports[self.name] = Port(self.name)
+        self.port = links.add_port(self.name)
         self._links = links
         self._clock = links.clock
         self._rng = rng

@@ -4,18 +4,51 @@ from __future__ import annotations
 
 from collections.abc import Callable, Hashable
 from random import Random
-from typing import Any
+from typing import Any, Final
 
 from msgspec import Struct
 
+from barrel_p2p.term.node_name import host_of
 from barrel_p2p.testing.clock import Clock
 from barrel_p2p.testing.scenario import Network
+
+# Linux limits the reports of closed ports that it sends to one address: ``icmp_ratelimit`` in icmp(7).
+REPORT_INTERVAL_MS: Final = 1000
+REPORT_BURST: Final = 6
+NOTICE_LIFE_MS: Final = 2000  # the least for which a notice counts, as in ``rust/src/platform/linux/notices.rs``
+
+
+class Machine:
+    """What the hosts with one address share: the kernel's budget for reports of closed ports, and their notices."""
+
+    def __init__(self, clock: Clock) -> None:
+        self._clock = clock
+        self._full_at_ms: dict[Machine, int] = {}  # when the budget for each receiver is whole again
+        self._notices: dict[Hashable, int] = {}  # when each was posted, by the run that it is about
+
+    def reports_to(self, receiver: Machine) -> bool:
+        """Whether a packet to a closed port gets a report now, which uses up some of the budget."""
+        if receiver is self:
+            return True
+        now = self._clock.ms
+        full_at = max(now, self._full_at_ms.get(receiver, now)) + REPORT_INTERVAL_MS
+        if full_at - now > REPORT_BURST * REPORT_INTERVAL_MS:
+            return False
+        self._full_at_ms[receiver] = full_at
+        return True
+
+    def post_notice(self, run: Hashable) -> None:
+        self._notices[run] = self._clock.ms
+
+    def has_notice(self, run: Hashable) -> bool:
+        return run in self._notices and self._clock.ms - self._notices[run] < NOTICE_LIFE_MS
 
 
 class Port:
     """A host as the network sees it.
 
     Attributes:
+        machine: It is the same for hosts whose nodes have the same address in their names.
         powered: The operating system runs. It refuses packets if no node listens.
         plugged_in: The host can send and receive.
         frozen: The node's process is stopped, so it answers nothing.
@@ -24,8 +57,9 @@ class Port:
         watchers: Each connection of the host has a function here, which is called after a fault.
     """
 
-    def __init__(self, name: str) -> None:
+    def __init__(self, name: str, machine: Machine) -> None:
         self.name = name
+        self.machine = machine
         self.powered = True
         self.plugged_in = True
         self.frozen = False
@@ -82,6 +116,12 @@ class Links:
         self.tap: Callable[[str, str, bytes], None] | None = None
         self.settings = settings
         self._links: dict[tuple[Port, Port], Link] = {}
+        self._machines: dict[str, Machine] = {}
+
+    def add_port(self, name: str) -> Port:
+        machine = self._machines.setdefault(host_of(name), Machine(self.clock))
+        self.ports[name] = Port(name, machine)
+        return self.ports[name]
 
     def between(self, source: Port, target: Port) -> Link:
         if (source, target) not in self._links:
