@@ -17,6 +17,7 @@ from barrel_p2p.distribution.connect.connections import PeerListener
 from barrel_p2p.distribution.context import NodeService
 from barrel_p2p.distribution.kernel import Kernel
 from barrel_p2p.distribution.routine import routine_level
+from barrel_p2p.membership.address_hints import AddressHints
 from barrel_p2p.membership.arrivals import Arrivals
 from barrel_p2p.membership.clock_watch import ClockWatch
 from barrel_p2p.membership.erlang_leases import HEARTBEAT_MS, ErlangLeases, Heartbeat
@@ -110,6 +111,7 @@ class Membership(PeerListener, NodeService):
         self.relays: Final = Relays(context, overlay, self.table)
         self._repairs = OverlayRepairs(overlay, self.table, self.is_late, context.rng)
         self._farewell = Farewell(context, self._node_leases, self.table)
+        self._address_hints = AddressHints(context, overlay, self.table)
         self._clock_watch = ClockWatch(context.name, replication.clock)
         self._instance = replication.open(NODE_LEASES, self._node_leases, notify=self._changed)
         self._erlang_instance = replication.open(ERLANG_LEASES, self._erlang_leases, notify=self._changed)
@@ -198,6 +200,7 @@ class Membership(PeerListener, NodeService):
     async def stop(self) -> None:
         """Tell the others that this node stops. Wait until that has left, because a closed channel drops it."""
         self._timers.close()
+        self._address_hints.stop()
         self._changes.clear()
         await self.paths.stop()
         neighbours = self._replication.neighbours

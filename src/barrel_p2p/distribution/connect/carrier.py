@@ -7,6 +7,7 @@ import inspect
 import ipaddress
 import logging
 from abc import ABC, abstractmethod
+from collections.abc import Callable
 from typing import ClassVar, Final
 
 from msgspec.structs import replace
@@ -14,7 +15,7 @@ from msgspec.structs import replace
 from barrel_p2p.auth.keys import NodeKeys
 from barrel_p2p.disk.directory import DataDir
 from barrel_p2p.distribution.announcement import OURS
-from barrel_p2p.distribution.connect.dials import Dials, Reached
+from barrel_p2p.distribution.connect.dials import Dials, Reached, race
 from barrel_p2p.distribution.connect.establish import (
     Accepting,
     Attempt,
@@ -51,6 +52,7 @@ class Carrier(ABC):
     Attributes:
         keys: Identity and pins. None over TCP, which has no keys.
         former_addresses: Where nodes listened once. Over QUIC they are tried in place of a guessed port.
+        hint_for: Returns the address at which other members have seen a node, if they have told. Membership sets it.
         is_client: The role that this node announces.
         slot: The slot of this node, which knows the other workers and their ports.
         cork: Postpones the flushes of a QUIC transport, once ``start`` was called.
@@ -69,6 +71,7 @@ class Carrier(ABC):
     ) -> None:
         self.keys: NodeKeys | None = None
         self.former_addresses: dict[Atom, Address] = {}
+        self.hint_for: Callable[[Atom], Address | None] = lambda name: None
         self.is_client = has_ephemeral_name(name)
         self._name = name
         self._options = options
@@ -107,6 +110,10 @@ class Carrier(ABC):
     def node_restarted(self, name: Atom) -> None:
         """Let a dial that waits for a node begin again, if the node has another address now."""
         self._dials.check_address(name, self._lookup)
+
+    def hint_arrived(self, name: Atom, address: Address) -> None:
+        """Let a dial that waits for a node use the new result of ``hint_for``."""
+        self._dials.offer_address(name, address)
 
     async def ways_to(self, name: Atom, address: Address) -> list[Way]:
         """Ask the user's hook ``on_address`` how to reach ``name`` at ``address``. Each way has an IP address.
@@ -152,10 +159,36 @@ class Carrier(ABC):
 
     async def _connect(self, name: Atom) -> Reached:
         while True:
-            found = await self._lookup(name)
-            reached = await self._dials.run(name, found, self._connect_to_any(name, found))
+            found = await self._lookup_or_hint(name)
+            reached = await self._dials.run(name, found, self._connect_with_hint(name, found))
             if reached is not None:
                 return reached
+
+    async def _lookup_or_hint(self, name: Atom) -> Found:
+        """Name servers also cache the answer that a name doesn't exist."""
+        try:
+            return await self._lookup(name)
+        except NotConnected:
+            hint = self.hint_for(name)
+            if hint is None:
+                raise
+            return Found([hint])
+
+    async def _connect_with_hint(self, name: Atom, found: Found) -> Reached:
+        """Either the lookup or the hint may lead nowhere from here, so neither waits for the other's timeout."""
+        hint = self.hint_for(name)
+        if hint is None or hint in found.addresses:
+            return await self._connect_to_any(name, found)
+
+        async def by_lookup() -> Reached:
+            connection, untried = await self._connect_to_any(name, found)
+            return Reached(connection, [*untried, hint])
+
+        async def by_hint() -> Reached:
+            connection, _ = await self._connect_to_any(name, Found([hint]))
+            return Reached(connection, found.addresses)
+
+        return await race(by_lookup, by_hint)
 
     async def _connect_to_any(self, name: Atom, found: Found) -> Reached:
         """Connect to the first address that answers. If none does, raise the error of the last one that was dialled."""

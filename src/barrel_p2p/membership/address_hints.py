@@ -1,0 +1,133 @@
+"""Tells all nodes where a member that has just started listens, because name servers may still have its old address.
+
+A replaced pod keeps its host name, and gets another address. Its neighbours have a connection, so they know the address
+that works. Each node passes their hint on once, and gives a new neighbour all that it has::
+
+    [{Node, Creation, Ip, Port, SecondsLeft}]
+
+A hint is only one more address for a dial, and the node must still prove its key there. So there are no hints over TCP.
+They take no broadcast, because that would reach the programs of Erlang nodes.
+"""
+
+from __future__ import annotations
+
+import ipaddress
+from typing import Any, Final
+
+from msgspec import Struct
+
+from barrel_p2p.distribution.announcement import Feature
+from barrel_p2p.distribution.channel import Channel, Urgency
+from barrel_p2p.distribution.kernel import Kernel
+from barrel_p2p.membership.peer import State
+from barrel_p2p.membership.table import MembershipTable
+from barrel_p2p.net.discovery.lookup import is_ip
+from barrel_p2p.options import Address
+from barrel_p2p.overlay.hyparview.events import Notification, PeerUp
+from barrel_p2p.overlay.service import Overlay
+from barrel_p2p.support.clock import Timers
+from barrel_p2p.term.node_name import host_of, is_node_name
+from barrel_p2p.term.types import Atom
+
+NAME: Final = Atom(Feature.ADDRESS_HINTS.value)
+LIFE_S: Final = 120  # from the start of a run. Kubernetes' name servers cache for 30 s, and caches may be chained.
+MAX_HINTS: Final = 256  # Further nodes that start within that time are found by DNS alone.
+MAX_IP_LENGTH: Final = 64  # characters. The zone of an IPv6 address may be any text.
+MAX_CREATION: Final = 0xFFFF_FFFF
+
+
+class _Run(Struct, frozen=True):
+    node: Atom
+    creation: int
+
+
+class _Hint(Struct, frozen=True):
+    address: Address
+    expires_at: float
+
+
+class AddressHints:
+    def __init__(self, kernel: Kernel, overlay: Overlay, table: MembershipTable) -> None:
+        self._kernel = kernel
+        self._overlay = overlay
+        self._table = table
+        self._hints: dict[_Run, _Hint] = {}  # the latest last
+        self._expiries = Timers(kernel)  # by run
+        if not kernel.options.over_tcp:
+            kernel.serve(NAME, self._received)
+            kernel.carrier.hint_for = self.address_of
+            overlay.listen(self._view_changed)
+
+    def stop(self) -> None:
+        self._expiries.close()
+
+    def address_of(self, node: Atom) -> Address | None:
+        """The address of the node's latest run, unless that run is gone."""
+        for run, hint in reversed(self._hints.items()):
+            if run.node == node:
+                is_gone = self._table[node].run(run.creation).state in (State.DEAD, State.ENDED)
+                return None if is_gone else hint.address
+        return None
+
+    def _view_changed(self, what: Notification) -> None:
+        if not isinstance(what, PeerUp):
+            return
+        neighbour = Atom(what.peer)
+        self._send(list(self._hints), [neighbour])
+        channel, address = self._kernel.channel(neighbour), self._overlay.address_of(neighbour)
+        if channel is None or channel.is_client or channel.started_by is None or address is None:
+            return
+        run = _Run(neighbour, channel.creation)
+        if self._add(run, address, channel.started_by + LIFE_S - self._kernel.now()):
+            self._pass_on([run], source=neighbour)
+
+    def _received(self, channel: Channel, message: Any) -> None:
+        if not isinstance(message, list):
+            return
+        is_from_this_machine = _is_loopback(channel.connection.peer_address[0])
+        news = []
+        for entry in message[:MAX_HINTS]:
+            match entry:
+                case (Atom() as node, int(creation), str(ip), int(port), int(left_s)):
+                    run, address = _Run(node, creation), (ip, port)
+                    is_usable = _is_valid(run, address) and (is_from_this_machine or not _is_loopback(ip))
+                    if is_usable and self._add(run, address, min(left_s, LIFE_S)):
+                        news.append(run)
+        self._pass_on(news, source=channel.name)
+
+    def _add(self, run: _Run, address: Address, left_s: float) -> bool:
+        """Keep a hint. Return whether it is news."""
+        needs_dns = run.node != self._kernel.name and not is_ip(host_of(run.node))
+        if not needs_dns or left_s <= 0 or run in self._hints or len(self._hints) >= MAX_HINTS:
+            return False
+        self._hints[run] = _Hint(address, self._kernel.now() + left_s)
+        self._expiries.start(run, left_s, self._hints.pop, run)
+        self._kernel.carrier.hint_arrived(run.node, address)
+        return True
+
+    def _pass_on(self, runs: list[_Run], *, source: Atom) -> None:
+        self._send(runs, [neighbour for neighbour in self._overlay.linked if neighbour != source])
+
+    def _send(self, runs: list[_Run], neighbours: list[Atom]) -> None:
+        if not runs or self._kernel.is_client:
+            return
+        message = [self._entry(run) for run in runs]
+        for neighbour in neighbours:
+            # A hint must not come after the heartbeat that makes others dial its node.
+            self._kernel.send(neighbour, NAME, message, urgency=Urgency.ALWAYS)
+
+    def _entry(self, run: _Run) -> tuple[Atom, int, str, int, int]:
+        """Each hop costs a second, so that no hint circulates for ever."""
+        hint = self._hints[run]
+        left_s = int(hint.expires_at - self._kernel.now()) - 1
+        return run.node, run.creation, *hint.address, left_s
+
+
+def _is_valid(run: _Run, address: Address) -> bool:
+    ip, port = address
+    is_address = len(ip) <= MAX_IP_LENGTH and is_ip(ip) and 0 < port <= 0xFFFF
+    return is_address and is_node_name(run.node) and 0 <= run.creation <= MAX_CREATION
+
+
+def _is_loopback(host: str) -> bool:
+    return is_ip(host) and ipaddress.ip_address(host).is_loopback
