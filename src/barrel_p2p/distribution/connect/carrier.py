@@ -99,9 +99,10 @@ class Carrier(ABC):
 
     async def dial(self, attempt: Attempt) -> Dialing:
         """Connect to a node and begin the handshake. Raises NotConnected, or OSError if no socket can be opened."""
+        untried, attempt.untried = attempt.untried, []
         with self._counts.connecting():
-            if attempt.untried:
-                reached = await self._connect_to_any(attempt.name, Found(attempt.untried))
+            if untried:
+                reached = await self._connect_to_any(attempt.name, Found(untried))
             else:
                 reached = await self._connect(attempt.name)
         attempt.untried = reached.untried
