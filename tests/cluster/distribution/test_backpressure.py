@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import resource
+import signal
 from pathlib import Path
 
 import pytest
 
-from barrel_p2p import ChannelOverflow, Node, call, link, process_flag, receive, self_pid, send, spawn
+from barrel_p2p import CallTimeout, ChannelOverflow, Node, call, link, process_flag, receive, self_pid, send, spawn
 from barrel_p2p.process.bounded import BoundedProcess
 from harness.cluster import Cluster, new_cluster
 from harness.internals import kernel_of, runtime_of
@@ -136,3 +137,17 @@ async def test_a_full_mailbox_suspends_only_its_own_remote_senders(cluster: Clus
     assert len(sent) == count
     go_on.set()
     await until(lambda: got == sent and not sender.gates)
+
+
+@pytest.mark.slow
+async def test_queued_calls_time_out_while_their_peer_is_frozen(cluster: Cluster, alice: Node) -> None:
+    """The peer thaws only after the last call has ended."""
+    bob = await cluster.member("bob")
+    adder = await alice.rpc(bob.name, "member", "start_adder", ["adder"])
+    bob.signal(signal.SIGSTOP)
+    try:
+        calls = [call(adder, ("add", bytes(4_000_000)), timeout=0.3) for _ in range(12)]
+        errors = await asyncio.gather(*calls, return_exceptions=True)
+    finally:
+        bob.signal(signal.SIGCONT)
+    assert {type(error) for error in errors} == {CallTimeout}
