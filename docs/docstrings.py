@@ -1,6 +1,7 @@
 """Turns the examples in docstrings into highlighted Python for the API reference.
 
-Docstrings mark an example by ``::`` and an indented block, which ``help()`` shows well. Markdown needs a fence.
+Docstrings mark an example by ``>>>``, or by ``::`` and an indented block, which ``help()`` shows well. Markdown needs a
+fence, and would take ``>>>`` for nested quotations.
 The path of a page in a docstring becomes a link.
 """
 
@@ -16,6 +17,7 @@ from griffe import Extension, Object
 DOCS = Path(__file__).parent
 PAGE = re.compile(r"``docs/\s*(\S+?\.md)``")
 EXAMPLE = re.compile(r"^(?P<text>.*?)(?P<colons>::)[ ]*\n\n(?P<code>(?:    .*(?:\n|\Z)|[ ]*\n)+)", re.MULTILINE)
+SESSION = re.compile(r"^>>> .*(?:\n.+)*", re.MULTILINE)
 
 
 class Examples(Extension):
@@ -23,7 +25,9 @@ class Examples(Extension):
 
     def on_instance(self, *, obj: Object, **_: Any) -> None:
         if obj.docstring is not None:
-            obj.docstring.value = PAGE.sub(link, EXAMPLE.sub(fenced, obj.docstring.value))
+            text = SESSION.sub(r"```pycon\n\g<0>\n```", obj.docstring.value)
+            text = EXAMPLE.sub(fenced, text)
+            obj.docstring.value = PAGE.sub(link, text)
 
 
 def link(found: re.Match[str]) -> str:
