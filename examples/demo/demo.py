@@ -38,7 +38,8 @@ async def overlay(cluster: LocalCluster) -> None:
 
     def is_settled() -> bool:
         links = {(node.name, peer) for node in cluster.nodes for peer in node.active_view()}
-        return all((b, a) in links for a, b in links) and all(len(node.members()) == 12 for node in cluster.nodes)
+        is_symmetric = all((b, a) in links for a, b in links)
+        return is_symmetric and all(node.active_view() and len(node.members()) == 12 for node in cluster.nodes)
 
     await until(is_settled)
     for node in cluster.nodes:
