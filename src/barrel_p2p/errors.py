@@ -205,7 +205,7 @@ class CallTimeout(CallError, TimeoutError):
 
 
 class Overloaded(CallTimeout):
-    """A call of an entity was rejected, because it would have missed its timeout. Its method has not run.
+    """A call of an entity or a pool would have missed its timeout, so its method has not run.
 
     Retry after a pause, with backoff. A web handler can answer 429.
     """

@@ -78,10 +78,10 @@ class Entity(GenServer):
         await Cart.ref("ann").add("tea")        # from any node
     """
 
-    #: The name of this kind of entity in the cluster and in the store. Each class sets it.
     kind: ClassVar[str]
-    #: Within an atomic method: the id of its call, which is the same in each retry. See also ``idempotency_key``.
+    """The name of this kind of entity in the cluster and in the store. Each class sets it."""
     request_id: Any = _RequestId()
+    """Within an atomic method: the id of its call, which is the same in each retry. See also ``idempotency_key``."""
 
     def __init_subclass__(cls, **options: Any) -> None:
         super().__init_subclass__(**options)
@@ -108,9 +108,9 @@ class Entity(GenServer):
         >>> await Cart.ref("ann").add("tea")
 
         Args:
-            key: as for ``entity``. Type checkers compare it with the first parameter of ``init``.
-            node: as for ``GenServer.at``.
-            timeout: as for ``GenServer.at``. A call of an atomic method is retried until this timeout.
+            key: any term but references, ports and funs. Type checkers compare it with the first parameter of ``init``.
+            node: the ``Node`` to call from. Only code outside of any process needs it.
+            timeout: seconds to wait for each reply. ``None`` waits for ever. An atomic method is retried until then.
             request_id: for an atomic method. Calls to this key with the same id take effect once.
 
         Raises:

@@ -1,7 +1,8 @@
 """A member that stops leaves its goodbye with a member that stays, because all its neighbours may stop too.
 
 It sends its goodbye and then a ping, first to its neighbours and then to other members. A member whose processes
-have ended sends no pong, but its own goodbye. Any other member has ours by its pong, and passes it on even if it stops.
+have ended sends no pong, but its own goodbye. A pong proves that a member has received our goodbye. That member
+passes it on even if it stops.
 
 Stopping members share all goodbyes at once. So if the whole cluster stops, they soon know that nobody stays.
 """

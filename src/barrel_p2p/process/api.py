@@ -247,7 +247,7 @@ def monitor(target: Pid | str | tuple[str, str]) -> Reference:
     """Get one message when a process ends: ``(DOWN, reference, process, target, reason)``.
 
     >>> ref = monitor(pid)
-    >>> _, ref, _, pid, reason = await receive(match=lambda m: m[:2] == ("DOWN", ref))
+    >>> _, ref, _, pid, reason = await receive(match=lambda m: isinstance(m, tuple) and m[:2] == ("DOWN", ref))
 
     Args:
         target: a pid, a name of this node, or a ``(name, node)``. For a name, the message has ``(name, node)``.

@@ -199,7 +199,7 @@ def entity(kind: str, key: Any) -> ServerName:
 
 
 def via(registry: Any, name: Any) -> ServerName:
-    """A name in a registry of your choice.
+    """Return the address of a pool or a registered service.
 
     >>> await call(via("pool", "thumbnails"), image)     # any instance of a service
     >>> await call(via("registry", "counter"), "inc")    # its first instance

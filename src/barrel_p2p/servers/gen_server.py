@@ -50,24 +50,29 @@ class GenServer:
     >>> class Counter(GenServer):
     ...     async def init(self, start=0):
     ...         self.n = start
-    ...     async def handle_call(self, request, from_):
-    ...         self.n += 1
+    ...     @method
+    ...     async def add(self, amount: int) -> int:
+    ...         self.n += amount
     ...         return self.n
     >>> pid = await Counter.start_link(10, name="counter")
-    >>> await call("counter", "inc")
+    >>> await Counter.at("counter").add(1)
     11
+
+    Other processes and nodes can call the methods that ``@method`` marks. ``handle_call`` and ``handle_cast`` get all
+    other requests, as in Erlang.
 
     The state consists of the attributes of ``self``. Callbacks are awaited, and the next message waits until the
     callback is done. An exception in a callback ends the server and becomes its exit reason. The caller gets it as
     ``CallError``. Every callback may also return or raise ``Stop(reason)``.
 
-    Don't use a server for a value that only one process needs. Don't wait for something slow in ``handle_call``: return
-    ``NOREPLY``, and reply later by ``GenServer.reply``.
+    Don't use a server for a value that only one process needs. Mark a method that waits for something slow with
+    ``@method(concurrent=True)``, so that the server handles other messages meanwhile.
     """
 
-    #: The bound of the mailbox in messages (``None``: no bound) and what happens at the bound, as for ``spawn``.
     max_mailbox: ClassVar[int | None] = None
+    """The most messages in the mailbox. ``None`` sets no bound."""
     when_full: ClassVar[WhenFull] = "wait"
+    """What a full mailbox does: ``wait`` suspends the sender, ``drop`` skips the message, ``exit`` ends the server."""
 
     _loop: ServerLoop
 
@@ -260,6 +265,7 @@ class GenServer:
             args: the positional arguments of ``init``.
             options: its keyword arguments.
             name: a ``str`` or ``("local", str)`` for this node, ``global_(name)`` or ``via(registry, name)``.
+                With ``via("pool", name)``, the server becomes an instance of a pool.
             timeout: seconds that ``init`` may take (``None``: no limit, as in OTP).
             node: the ``Node`` to start on. Only code outside of any process needs it.
 

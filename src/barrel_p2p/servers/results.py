@@ -25,10 +25,10 @@ class Marker:
         return self._name
 
 
-#: A result of ``handle_call``: ``GenServer.reply`` will send the reply later.
 NOREPLY: Final = Marker("NOREPLY")
-#: A result of ``init``: don't start the server. ``start`` raises ``StartError`` with reason ``ignore``.
+"""A result of ``handle_call``: ``GenServer.reply`` will send the reply later."""
 IGNORE: Final = Marker("IGNORE")
+"""A result of ``init``: don't start the server. ``start`` raises ``StartError`` with reason ``ignore``."""
 #: The result of a cancellable method whose caller has left. Nobody receives it.
 CALLER_LEFT: Final = Refused("the caller has left")
 

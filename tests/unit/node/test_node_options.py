@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import ast
 import asyncio
+import inspect
+import itertools
 import tomllib
 from collections.abc import Sequence
 from pathlib import Path
@@ -13,7 +16,7 @@ import pytest
 import barrel_p2p
 from barrel_p2p import Node
 from barrel_p2p.node.node_options import NodeOptions
-from barrel_p2p.options import Options
+from barrel_p2p.options import MembershipOptions, Options
 from harness.logs import warnings_in
 from harness.paths import ROOT
 
@@ -22,6 +25,23 @@ def test_editors_know_every_option_and_its_type() -> None:
     kept = get_type_hints(Options)
     taken = {name: Sequence[str] if hint == tuple[str, ...] else hint for name, hint in kept.items()}
     assert get_type_hints(NodeOptions) == taken, "add new options to node/node_options.py as well"
+
+
+def docstrings_of(kind: type) -> dict[str, str]:
+    """The docstring below each field."""
+    [definition] = ast.parse(inspect.getsource(kind)).body
+    pairs = itertools.pairwise(definition.body)
+    return {
+        field.target.id: text.value.value
+        for field, text in pairs
+        if isinstance(field, ast.AnnAssign) and isinstance(text, ast.Expr)
+    }
+
+
+def test_editors_show_the_docstring_of_every_option() -> None:
+    shown = docstrings_of(NodeOptions)
+    assert shown.keys() == get_type_hints(NodeOptions).keys()
+    assert shown == docstrings_of(MembershipOptions) | docstrings_of(Options)
 
 
 def test_the_version_is_that_of_the_package() -> None:

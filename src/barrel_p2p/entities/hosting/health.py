@@ -48,7 +48,7 @@ INIT: Final = "init"
 CALL: Final = "handle_call"
 CAST: Final = "handle_cast"
 REMINDER: Final = "handle_reminder"
-_ORDERS: Final = (Refused, Stop)
+_REFUSED_OR_STOP: Final = (Refused, Stop)
 
 
 class _Method(Struct, gc=False):
@@ -164,7 +164,7 @@ class Health:
     def end(self, activity: Activity, result: Any) -> None:
         """The callback has returned ``result``."""
         seconds = self._clock() - activity.began
-        if issubclass(type(result), _ORDERS) or activity.span is not None or self._listeners:
+        if issubclass(type(result), _REFUSED_OR_STOP) or activity.span is not None or self._listeners:
             self._end(activity, _outcome_of(result), result)
         elif self._busy.pop(activity, None) is not None:
             durations = activity.method.durations
@@ -198,7 +198,7 @@ class Health:
                 span.end(None)
                 span = None
             self._count(method, began, span, "interrupted", None)
-        elif (error := task.exception()) is not None and not isinstance(error, _ORDERS):
+        elif (error := task.exception()) is not None and not isinstance(error, _REFUSED_OR_STOP):
             self._count(method, began, span, "crashed", error)
         else:
             result = task.result() if error is None else error
