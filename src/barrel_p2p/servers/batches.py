@@ -295,7 +295,9 @@ class _Queue:
         entry = self._latest.get(call)
         if entry is None or entry.task is None:
             return True
-        return entry.task is not call.task and not is_waiting_for(call.task, entry.task)
+        if entry.task is call.task:
+            return False
+        return bool(entry.task.cancelling()) or not is_waiting_for(call.task, entry.task, already=True)
 
     def _take(self) -> list[Any]:
         assert self.batch is not None

@@ -55,13 +55,19 @@ async def cancel_and_wait(*tasks: asyncio.Future[Any] | None) -> None:
         await asyncio.wait(cancelled)
 
 
-def is_waiting_for(waiter: asyncio.Task[Any], task: asyncio.Task[Any]) -> bool:
+def is_waiting_for(waiter: asyncio.Task[Any], task: asyncio.Task[Any], *, already: bool = False) -> bool:
     """Whether a task awaits another: directly, through ``gather``, or as the owner of its task group.
 
     Only private attributes tell that before Python 3.14. Where they are missing, the answer is no.
+
+    Args:
+        already: The owner of a task group counts only once it waits at the group's end. Before, it may cancel the task.
     """
-    groups = (getattr(callback, "__self__", None) for callback, _ in getattr(task, "_callbacks", None) or ())
-    owners = [getattr(group, "_parent_task", None) for group in groups if isinstance(group, asyncio.TaskGroup)]
+    callers = (getattr(callback, "__self__", None) for callback, _ in getattr(task, "_callbacks", None) or ())
+    groups = [caller for caller in callers if isinstance(caller, asyncio.TaskGroup)]
+    if already:
+        groups = [group for group in groups if getattr(group, "_on_completed_fut", None) is not None]
+    owners = [getattr(group, "_parent_task", None) for group in groups]
     seen: set[object] = {None}
     awaited: list[object] = [waiter]
     while awaited:

@@ -111,6 +111,14 @@ class Engine(GenServer):
         self.prefetches.append(asyncio.create_task(self._prefetch()))
         return await row
 
+    @method(max_concurrency=12)
+    async def row_with_a_spare(self, page):
+        async with asyncio.TaskGroup() as group:
+            spare = group.create_task(self._prefetch())
+            row = await self._rows(page)
+            spare.cancel()
+        return row
+
     async def _prefetch(self):
         await asyncio.sleep(0.005)  # while the batch of its call runs
         await self._rows(255)
@@ -249,6 +257,13 @@ async def test_the_next_batch_overwrites_no_reply(world):
 async def test_an_item_of_a_background_task_overwrites_no_reply(world):
     caller, engine, _ = await serve(world)
     assert await caller.run(engine.prefetching_row, 7) == bytes([7])
+
+
+@story
+async def test_an_item_that_a_task_group_cancels_overwrites_no_reply(world):
+    caller, engine, _ = await serve(world)
+    rows = await caller.run(lambda: asyncio.gather(*map(engine.row_with_a_spare, range(12))))
+    assert b"".join(rows) == bytes(range(12))
 
 
 @pytest.mark.parametrize("way", ["directly", "gathered"])

@@ -6,9 +6,8 @@ import logging
 from functools import partial
 from typing import Any
 
-from barrel_p2p.errors import BarrelError, Exit
+from barrel_p2p.errors import BarrelError
 from barrel_p2p.process.process import Process
-from barrel_p2p.process.reasons import NOCONNECTION
 from barrel_p2p.process.runtime import Runtime
 from barrel_p2p.process.spawning import Function
 from barrel_p2p.process.traced import Within
@@ -30,11 +29,6 @@ class Guests:
         self._runtime = runtime
         self._of: dict[str, dict[Process, None]] = {}
         self._logged: set[str] = set()  # peers that were logged because they have too many
-        self._is_closed = False
-
-    def close(self) -> None:
-        """Run no further function, because the stopping node might not deliver its result."""
-        self._is_closed = True
 
     def spawn(
         self,
@@ -64,8 +58,6 @@ class Guests:
                 log.warning(text, host_of, len(mine), extra={"peer": host_of})
             raise TooManyGuests(f"{host_of} has {len(mine)} processes running here")
 
-        if self._is_closed:
-            func, args = _end_as_if_disconnected, ()
         runtime = self._runtime
         spawn = runtime.spawn if within is None else partial(self._spawn_within, within)
         process = runtime.fresh_variables().run(
@@ -84,8 +76,3 @@ class Guests:
         remove_inner(self._of, host_of, process)
         if host_of not in self._of:
             self._logged.discard(host_of)
-
-
-async def _end_as_if_disconnected() -> None:
-    """The caller gets the error that the closed connection will soon give to all others."""
-    raise Exit(NOCONNECTION)
