@@ -147,6 +147,8 @@ async def test_so_does_a_node_that_stays_cut_off(world):
     cache = await Cached.start(survivor, survivor)
     other.power_off()
     await asyncio.sleep(60)
+    survivor.block(20)
+    await asyncio.sleep(25)
     assert await cache.values() == {"old"}
 
 

@@ -26,6 +26,7 @@ class OwnLease:
         self._lease_s = lease_s
         self._beat_at = now
         self._heard_at = now
+        self._delivered_at = now  # The last heartbeat before a member was heard. Later ones may be lost.
         self._has_ended = False  # and no member was heard since
         self._may_have_rivals = False  # when it ended
         self._has_just_woken = False  # The last tick has reported a pause.
@@ -33,8 +34,10 @@ class OwnLease:
 
     def ticked(self, now: float, *, beat: bool) -> None:
         """Calls may be queued after a pause. So the node rejoins at once, and not when it hears a member."""
+        was_alone = self._has_ended  # A further pause then changes nothing until a member is heard.
         self._check(now)
-        self._has_just_woken = self._may_have_rivals and now - self._beat_at >= self._lease_s
+        was_paused = now - self._beat_at >= self._lease_s
+        self._has_just_woken = self._may_have_rivals and was_paused and not was_alone
         if beat:
             self._beat_at = now
         if self._has_just_woken:
@@ -53,10 +56,11 @@ class OwnLease:
         self._has_ended = self._may_have_rivals = False
         if must_rejoin:
             self._rejoin(now)
+        self._delivered_at = self._beat_at
 
     def _check(self, now: float) -> None:
         """Judge the other members now, because their records are forgotten during a long isolation."""
-        if not self._has_ended and now - min(self._beat_at, self._heard_at) >= self._lease_s:
+        if not self._has_ended and now - self._delivered_at >= self._lease_s:
             self._has_ended = True
             self._may_have_rivals = any(self._may_have_gone_on(peer) for peer in self._table)
 
