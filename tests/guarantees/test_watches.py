@@ -24,6 +24,7 @@ from barrel_p2p import (
     ReceiveConflict,
     Service,
     exit,
+    is_alive,
     method,
     processes,
     receive,
@@ -632,6 +633,19 @@ async def test_a_full_listener_in_a_generator_raises_at_its_next_read(node, ente
     with pytest.raises(Exit, match="mailbox_full"):
         await anext(items)
     assert not asyncio.current_task().cancelling()
+
+
+@on_a_node
+async def test_a_full_listener_ends_the_server_whose_init_has_entered_it(node):
+    class Relay(GenServer):
+        async def init(self):
+            async with bounded(node):
+                yield
+
+    pid = await Relay.start()
+    overflow(node)
+    await asyncio.sleep(1)
+    assert not is_alive(pid)
 
 
 @each_entrance

@@ -11,6 +11,7 @@ import inspect
 from _thread import get_ident
 from collections.abc import Callable, Iterator
 from functools import partial
+from types import CodeType
 from typing import Any, Final, Self
 
 from barrel_p2p._native import Waiter
@@ -60,11 +61,16 @@ def _is_entered_by_generator() -> bool:
     while frame is not None:
         caller = frame.f_back
         is_generator = bool(frame.f_code.co_flags & inspect.CO_ASYNC_GENERATOR)
-        is_manager = is_generator and caller is not None and caller.f_code.co_name == "__aenter__"
+        is_manager = is_generator and caller is not None and _manages(caller.f_code)
         if not (is_manager or frame.f_code.co_name in _ENTERING):
             return is_generator
         frame = caller
     return False
+
+
+def _manages(code: CodeType) -> bool:
+    """Whether a function runs a generator as a context manager. A server does that with an ``init`` that yields."""
+    return code.co_name == "__aenter__" or code.co_qualname == "ServerLoop._init"
 
 
 class _GeneratorBlock(Block):
