@@ -198,12 +198,12 @@ async def test_a_client_has_a_ready_file_only_while_no_named_node_has_it(cluster
     finally:
         await bob.stop()
     assert not ready.exists()
-    assert not ready.with_suffix(".lock").exists()
+    assert not list(ready.parent.glob(".*.barrel-lock"))
 
     async with client(cluster, ready_file=ready):
         await until(ready.exists)
     assert not ready.exists()
-    assert not ready.with_suffix(".lock").exists()
+    assert not list(ready.parent.glob(".*.barrel-lock"))
 
 
 VISITS = """
