@@ -157,7 +157,13 @@ class ReplicatedMap(MutableMapping[Key, Value]):
 
     def _check_miss(self, key: object) -> None:
         """An ``Atom`` equals its text in Python, but is another key here. The index of an ``Atom`` is itself."""
-        if (type(key) is str and key in self._view) or (type(key) is Atom and key.encode() in self._view):
+        if type(key) is str:
+            equal = self._view.get(key)
+        elif type(key) is Atom:
+            equal = self._view.get(key.encode())
+        else:
+            return
+        if equal is not None and isinstance(equal.key, str):
             text = (
                 "a lookup in the map %s has missed an equal key, because an Atom and its text are two keys. "
                 "The name of a node is an Atom: use str(node.name) for writes and reads"
