@@ -162,6 +162,8 @@ class Channel:
         self.received_messages = 0
         self.system_messages = 0
         self.sent_system_messages = 0
+        self._sent_before_signals = 0  # ``sent_messages`` after the latest message of the library
+        self._signals_end = 0  # where the signals before that message end, among the written bytes
         self.needs_flush = False
         self.calls = 0  # and answers, that were sent
         self.number = 0
@@ -215,6 +217,8 @@ class Channel:
 
     def put_system(self, control: Control, message: Any, urgency: Urgency) -> int:
         """The same for a message of the library. Signals of processes may pass it."""
+        if self.sent_messages != self._sent_before_signals:
+            self._signals_end = self.connection.written
         if urgency is not IN_ORDER and self.passes(urgency):
             self.connection.send_urgent(control, message)
             queued = 0
@@ -223,6 +227,7 @@ class Channel:
         self.sent_messages += 1
         self.system_messages += 1
         self.sent_system_messages += 1
+        self._sent_before_signals = self.sent_messages
         return queued
 
     def _note(self, sender: Process | None, control: Control | None, queued: int, message: Any = None) -> int:
@@ -301,6 +306,13 @@ class Channel:
     def has_sent_signals(self) -> bool:
         """Whether a process of this node has used the channel."""
         return self.sent_messages > self.sent_system_messages
+
+    @property
+    def has_untaken_signals(self) -> bool:
+        """Whether the peer has yet to take a signal of a process."""
+        is_signal_last = self.sent_messages != self._sent_before_signals
+        end = self.connection.written if is_signal_last else self._signals_end
+        return self.connection.taken < end
 
     def note_system_traffic(self) -> None:
         """A reply has arrived for a service and not for a process, so the channel may still be idle."""

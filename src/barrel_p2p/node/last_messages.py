@@ -71,12 +71,13 @@ class _Untaken:
 
     @property
     def may_lose_signals(self) -> bool:
-        return self.bytes > 0 and self._channel is not None and self._channel.has_sent_signals
+        return self.bytes > 0 and self._channel is not None and self._channel.has_untaken_signals
 
 
 async def _flush_to(kernel: Kernel, peer: Atom, limit_s: float) -> None:
     untaken = _Untaken(kernel, peer)
     give_up_at = kernel.now() + FLUSH_S
+    report = kernel.call_at(give_up_at + SAMPLE_S, _report_delay, kernel, peer)
     ping = start_task(kernel.ping(peer, limit_s))
     try:
         while not ping.done() and (now := kernel.now()) < give_up_at:
@@ -84,9 +85,15 @@ async def _flush_to(kernel: Kernel, peer: Atom, limit_s: float) -> None:
             if untaken.has_shrunk():
                 give_up_at = now + FLUSH_S
     finally:
+        report.cancel()
         await cancel_and_wait(ping)
     if untaken.may_lose_signals and (ping.cancelled() or not ping.result()):
         _warn(kernel, peer, untaken.bytes, is_stalled=ping.cancelled())
+
+
+def _report_delay(kernel: Kernel, peer: Atom) -> None:
+    text = "the stop of %s is held up by its last messages, which %s takes slowly"
+    log.warning(text, kernel.name, peer, extra={"peer": peer})
 
 
 def _warn(kernel: Kernel, peer: Atom, lost: int, *, is_stalled: bool) -> None:

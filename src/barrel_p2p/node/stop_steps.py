@@ -98,6 +98,6 @@ class StopSteps:
         await self._kernel.runtime.stop(timeout=min(PROCESSES_S, left_s / 2))
 
     async def _send_last_messages(self) -> None:
-        self._kernel.spawner.guests.close()
+        self._kernel.spawner.exports.refuse_calls()
         self._services[Overlay].broadcasts.hand_over()
         await last_messages.flush(self._kernel, self._services[Membership], self._deadline.left(SERVICES_S))

@@ -124,6 +124,7 @@ async def test_a_stop_waits_while_a_peer_takes_its_messages(world, monkeypatch):
     await alice.stop()
     assert len(received) == 30
     assert not warnings_of(world, LOSS)
+    assert warnings_of(world, "is held up by its last messages")
 
 
 @story
@@ -143,7 +144,7 @@ async def test_a_slow_peer_does_not_hold_a_stop_beyond_its_deadline(world, monke
 
 
 @story
-async def test_no_function_begins_while_the_last_messages_leave(world, monkeypatch):
+async def test_only_a_cast_of_a_function_begins_while_the_last_messages_leave(world, monkeypatch):
     begun = []
     alice, _, _ = await send_over_slow_link(world, monkeypatch, 30)
     alice.node.export(begun.append, module="log", name="append")
@@ -153,5 +154,19 @@ async def test_no_function_begins_while_the_last_messages_leave(world, monkeypat
     await asyncio.sleep(20)
     with pytest.raises(NodeDown):
         await carol.run(carol.node.rpc, alice.name, "log", "append", [1])
-    assert not stopping.done() and not begun
+    await carol.run(carol.node.rpc_cast, alice.name, "log", "append", [2])
+    await world.until(lambda: begun)
+    assert begun == [2]
+    assert not stopping.done()
     await stopping
+
+
+@story
+async def test_a_stop_beside_a_silent_peer_warns_of_no_loss_if_the_programs_messages_have_arrived(world, monkeypatch):
+    alice, bob, received = await send_over_slow_link(world, monkeypatch, 1)
+    await world.until(lambda: received)
+    bob.power_off()
+    await asyncio.sleep(3)
+    await alice.stop()
+    assert not warnings_of(world, LOSS)
+    assert not warnings_of(world, "is held up by its last messages")

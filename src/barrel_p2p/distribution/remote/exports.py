@@ -21,7 +21,7 @@ from barrel_p2p.process.crash_context import take_crash_context
 from barrel_p2p.process.current import current_process
 from barrel_p2p.process.installers import Installers, note_export
 from barrel_p2p.process.middleware import CallInfo, is_of_library, run_within
-from barrel_p2p.process.reasons import error_term, reason_of, ungrouped, user_traceback
+from barrel_p2p.process.reasons import NOCONNECTION, error_term, reason_of, ungrouped, user_traceback
 from barrel_p2p.process.steps import classify
 from barrel_p2p.support.reason_text import ReasonText
 from barrel_p2p.support.shown import Shown
@@ -47,6 +47,11 @@ class Exports:
         self._installers = Installers()
         self._built_in: dict[tuple[str, str], Callable[..., Any]] = {}
         self._arities: dict[tuple[str, str], range] = {}  # of the functions that were called
+        self._takes_calls = True
+
+    def refuse_calls(self) -> None:
+        """Run only casts from now on, because the stopping node might not deliver a result."""
+        self._takes_calls = False
 
     def add(self, what: ModuleType | Callable[..., Any], *, module: str | None = None, name: str | None = None) -> None:
         """See ``Node.export``."""
@@ -103,6 +108,8 @@ class Exports:
         """Run an exported function, log its failure, and return how it ended. Raises only what ends its process."""
         if not (isinstance(module, str) and isinstance(name, str) and isinstance(args, list)):
             return (EXIT, Atom("badarg"))
+        if not self._takes_calls and not is_cast:
+            raise Exit(NOCONNECTION)  # The closed connection will soon give all other callers the same error.
         try:
             return (RETURN, await self.apply(module, name, args, caller))
         except BaseException as error:
