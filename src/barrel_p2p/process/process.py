@@ -75,7 +75,7 @@ class Process(StepRunner):
     monitored_by: dict[Monitor, None] | None = None
     aliases: dict[bytes, bool] | None = None  # true: the first message deactivates the alias
     timers: dict[Timer, None] | None = None  # those that will send to this process, and so end with it
-    timer_mail: deque[Any] | None = None  # messages of timers that may be in the mailbox, oldest first
+    timer_mail: deque[Any] | None = None  # only in a server: the messages of timers in its mailbox, oldest first
     gates: dict[Gate, Suspension] | None = None
     name: Atom | None = None
     group_leader: Pid | None = None
@@ -130,24 +130,24 @@ class Process(StepRunner):
         return len(self.mailbox) + self.held
 
     def note_timer(self, message: Any) -> None:
-        """A timer sends this message next. No sender can rely on its order with the calls that wait."""
-        if not self.queued:
-            self.timer_mail = None
+        """A timer sends this message next. A server may have to recognize it behind deferred calls."""
+        if self.timer_mail is None or not self.queued:
             return
-        if self.timer_mail is None:
+        if not self.timer_mail:
             self.timer_mail = deque()
-        while len(self.timer_mail) > len(self.mailbox):
+        while len(self.timer_mail) > len(self.mailbox):  # A handler has received some by itself.
             self.timer_mail.popleft()
         self.timer_mail.append(message)
 
-    def take_timer_note(self, message: Any) -> bool:
-        """Whether the message that has just left the mailbox came from a timer."""
-        mail = self.timer_mail
-        if not mail or not any(each is message for each in mail):
-            return False
-        while mail.popleft() is not message:
-            pass
-        return True
+    def is_from_timer(self, message: Any) -> bool:
+        return any(each is message for each in self.timer_mail or ())
+
+    def forget_timer(self, message: Any) -> None:
+        """The server handles this message now, which may be that of a timer."""
+        if not self.mailbox:
+            self.timer_mail = NO_MAILBOX
+        elif self.timer_mail and self.timer_mail[0] is message:
+            self.timer_mail.popleft()
 
     def count_waiting(self, call: Any) -> bool:
         """Count a call that has left the mailbox as waiting, until ``end_waiting``. False: the bound turns it away."""

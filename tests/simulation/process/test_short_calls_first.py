@@ -1,11 +1,12 @@
 """A short call doesn't wait for the large calls and replies of other servers, and a timer stalls no server."""
 
 import asyncio
+import weakref
 from contextvars import Context
 
 import pytest
 
-from barrel_p2p import GenServer, cast, entity, method, receive, self_pid, send, send_after, spawn, via
+from barrel_p2p import GenServer, cast, entity, method, receive, self_pid, send, send_after, spawn, stop, via
 from barrel_p2p.testing.world import connection
 from harness.stories import story
 
@@ -67,12 +68,17 @@ async def two_addresses(kind, worker):
     if kind == "pool":
         await Store.start(name=via("pool", "store"))
         return via("pool", "store"), via("pool", "store")
+    if kind == "registry":
+        names = via("registry", "album"), via("registry", "cache")
+        for name in names:
+            await Store.start(name=name)
+        return names
     pids = await Store.start(name="album"), await Store.start(name="cache")
     return pids if kind == "pid" else (("album", worker.name), ("cache", worker.name))
 
 
 @pytest.mark.parametrize("in_process", [True, False])
-@pytest.mark.parametrize("kind", ["pid", "name", "pool", "entity"])
+@pytest.mark.parametrize("kind", ["pid", "name", "registry", "pool", "entity"])
 @story
 async def test_a_short_call_goes_before_large_calls_that_have_no_order_with_it(world, kind, in_process):
     async def program():
@@ -102,6 +108,61 @@ async def test_calls_to_one_server_keep_their_order_by_pid_and_by_name(world, in
     web, worker = await slow_pair(world)
     pid = await worker.run(Store.start, name="store")
     await web.run(lambda: asyncio.create_task(program(), context=None if in_process else Context()))
+
+
+@pytest.mark.parametrize("has_rival", [False, True])
+@pytest.mark.parametrize("kind", ["pid", "registry", "entity"])
+@story
+async def test_waiting_calls_keep_their_order_when_their_process_is_suspended(world, kind, has_rival):
+    async def call_after_filling_a_mailbox(store):
+        full = spawn(read_slowly, max_mailbox=1)
+        for _ in range(3):
+            send(full, "a line for the log")
+        await store.put(8)
+
+    async def read_slowly():
+        while True:
+            await asyncio.sleep(0.2)
+            await receive()
+
+    async def program():
+        uploads = [store.put(number, bytes(SIZE)) for number in range(8)]
+        await asyncio.gather(*uploads, call_after_filling_a_mailbox(store))
+        assert await store.log() == list(range(9))
+
+    web, worker = await slow_pair(world)
+    address, other = await worker.run(two_addresses, kind, worker)
+    await asyncio.sleep(10)
+    store, rival = Store.at(address, timeout=LONG_S), Store.at(other, timeout=LONG_S)
+    await web.run(lambda: asyncio.gather(store.log(), rival.log()))
+    running = web.run(program)
+    if has_rival:
+        await web.run(lambda: asyncio.gather(*(rival.put(number, bytes(SIZE)) for number in range(20))))
+    await running
+
+
+@story
+async def test_calls_by_one_name_keep_their_order_when_its_server_is_replaced(world):
+    async def replace():
+        await stop(name)
+        await Store.start(name=name)
+
+    async def program():
+        other = Store.at(await worker.run(Store.start), timeout=LONG_S)
+        store = Store.at(name, timeout=LONG_S)
+        ahead = asyncio.gather(*(other.put(number, bytes(SIZE)) for number in range(COUNT)))
+        uploads = asyncio.gather(*(store.put(number, bytes(SIZE)) for number in range(3)))
+        await asyncio.sleep(0.5)
+        await worker.run(replace)
+        await asyncio.sleep(1)
+        await asyncio.gather(ahead, uploads, store.put("commit"))
+        assert await store.log() == [0, 1, 2, "commit"]
+
+    web, worker = await slow_pair(world)
+    name = via("registry", "store")
+    await worker.run(Store.start, name=name)
+    await asyncio.sleep(3)
+    await web.run(program)
 
 
 @story
@@ -194,3 +255,25 @@ async def test_the_calls_of_a_concurrent_method_do_not_wait_with_its_server(worl
     await worker.run(cast, pid, "a cast waits for the deferred calls")
     await asyncio.wait_for(asking, 1)
     await fetching
+
+
+@story
+async def test_a_server_keeps_no_message_of_a_timer_that_it_has_handled(world):
+    class Job: ...
+
+    class Slow(GenServer):
+        async def handle_info(self, message):
+            await asyncio.sleep(0.1)
+
+    async def program():
+        pid = await Slow.start()
+        for _ in range(10):
+            job = Job()
+            jobs.add(job)
+            send_after(0.01, pid, job)
+
+    jobs = weakref.WeakSet()
+    [host] = await world.cluster(1)
+    await host.run(program)
+    await asyncio.sleep(5)
+    assert not jobs

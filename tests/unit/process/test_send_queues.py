@@ -5,6 +5,7 @@ import itertools
 import random
 
 from barrel_p2p import Atom, Pid
+from barrel_p2p.process.backpressure.backlog import Server
 from barrel_p2p.process.backpressure.gates import Gate
 from barrel_p2p.process.backpressure.queues import Sender, SendQueues
 
@@ -50,7 +51,7 @@ async def mixed_order_of_leaving(chance):
     queues = SendQueues()
 
     async def send(number, server, is_short):
-        await queues.at(NODE, gate).wait(Sender(Pid(NODE, 1, 0, 0), "call"), server, is_short=is_short)
+        await queues.at(NODE, gate).wait(Sender(Pid(NODE, 1, 0, 0), "call"), Server(server), is_short=is_short)
         order.append((number, server))
         gate.closed = gate.closed or not is_short
 

@@ -6,7 +6,7 @@ from math import inf
 from typing import Any, Final
 
 from barrel_p2p.errors import EncodeError, Refused
-from barrel_p2p.process.backpressure.waits import wait_for_turn
+from barrel_p2p.process.backpressure.waits import gate_for_calls, wait_for_turn
 from barrel_p2p.process.call import GEN_CALL, OVERLOADED, WITHIN, Failure, NamedCall, overloaded
 from barrel_p2p.process.current import current
 from barrel_p2p.process.names import Resolver
@@ -19,8 +19,11 @@ MOST_RESTARTS: Final = 256  # The processes that a call tries. Each call in fron
 async def call_entity(router: Resolver, call: NamedCall, server: Pid | None, timeout: float | None) -> Any:
     """Make a call that has ``timeout`` seconds left. ``server`` is the process of the entity, if it is known."""
     caller = current.get()
-    if caller is not None and caller.gates and server is not None and not call.must_wait(server):
-        server = None  # The entity may move while the caller is suspended. A call in a queue looks again anyway.
+    was_suspended = False
+    if caller is not None and caller.gates:
+        was_suspended = gate_for_calls(caller) is not None
+        if server is not None and not call.must_wait(server):
+            server = None  # The entity may move while the caller is suspended. A call in a queue looks again anyway.
     missed: tuple[Pid, ...] = ()
     while True:
         if server is None:
@@ -30,7 +33,7 @@ async def call_entity(router: Resolver, call: NamedCall, server: Pid | None, tim
                 raise call.timed_out()
         if call.runtime.send_queues and call.must_wait(server):
             try:
-                has_turn = await wait_for_turn(call, call.runtime.send_queues[server.node], server)
+                has_turn = await wait_for_turn(call, call.runtime.send_queues[server.node], call.in_order_with(server))
             except TimeoutError:
                 raise call.not_sent() from None
             timeout = call.time_left()
@@ -38,6 +41,7 @@ async def call_entity(router: Resolver, call: NamedCall, server: Pid | None, tim
             if has_moved or not has_turn or timeout == 0:
                 server = None
                 continue
+            call.has_turn = not was_suspended
         request = call.request
         if call.kind is GEN_CALL and timeout is not None and timeout < inf:
             request = (WITHIN, float(timeout), request)
@@ -54,6 +58,7 @@ async def call_entity(router: Resolver, call: NamedCall, server: Pid | None, tim
         if not answer.is_missed or len(missed) == MOST_RESTARTS:
             raise call.error(answer)
         missed = (*missed, server)
+        call.has_turn = False
         server = None
 
 

@@ -1,9 +1,10 @@
 """Makes senders wait for a busy channel or a full mailbox. docs/concepts/backpressure.md has the rules for users.
 
 A message or a cast is encoded at once. If it finds its channel busy, a ``Gate`` suspends its process. A call waits
-*before* it is encoded, in the ``SendQueue`` of its channel, and holds up no work for other nodes. It waits if the calls
-or replies of its own process have filled the channel, or if the channel is congested. A reply can't wait, so a server
-defers further calls of a slow node (``servers/slow_callers.py``).
+*before* it is encoded, in the ``SendQueue`` of its channel, and holds up no work for other nodes. It waits if the
+replies of its own process, or its calls to servers and entities, have filled the channel. It also waits if the channel
+is congested, and the call of a pool waits at any busy channel. A reply can't wait, so a server defers further calls of
+a slow node (``servers/slow_callers.py``).
 
 What stays ordered:
 

@@ -7,7 +7,8 @@ But no call gets a lower round than an earlier call to the same server.
 
 from __future__ import annotations
 
-from typing import Final
+from collections.abc import Hashable
+from typing import Final, NamedTuple
 
 from msgspec import Struct
 
@@ -18,8 +19,20 @@ LARGE: Final = 16 << 10
 #: Rounds in a turn. A short request takes one, so a turn of them has at most the default ``send_high_water``.
 TURN: Final = 64
 
-#: A pid, or a registered name with its node.
-Server = Pid | tuple[Atom, Atom]
+
+class Server(NamedTuple):
+    """The receiver of a call. Calls that agree in either field keep their order.
+
+    Attributes:
+        address: A pid, or a registered name with its node.
+        name: The text of a name in a registry. It outlasts the pid if the server restarts.
+    """
+
+    address: Pid | tuple[Atom, Atom]
+    name: str | None = None
+
+    def identities(self) -> list[Hashable]:
+        return [self.address] if self.name is None else [self.address, self.name]
 
 
 class _Calls(Struct):
@@ -39,7 +52,7 @@ class Backlog:
         self._length = 0
         self._last_short = 0
         self._last_large = 0
-        self._by_server: Final[dict[Server, _Calls]] = {}
+        self._by_server: Final[dict[Hashable, _Calls]] = {}
         self._by_pid: Final = _Calls()
         self._by_name: Final = _Calls()
 
@@ -49,7 +62,9 @@ class Backlog:
 
     def may_reach(self, server: Server | None) -> bool:
         """Whether a waiting call may be for this server."""
-        return server is not None and (server in self._by_server or self._other_form(server).count > 0)
+        if server is None:
+            return False
+        return self._other_form(server).count > 0 or any(key in self._by_server for key in server.identities())
 
     def add(self, server: Server | None, current_round: int, *, is_short: bool) -> int:
         """Return the round of a new request."""
@@ -61,9 +76,10 @@ class Backlog:
         round_ = self._last_short if is_short else self._last_large
         if server is None:
             return round_
-        same_server = self._by_server.setdefault(server, _Calls())
-        round_ = max(round_, same_server.last_round, self._other_form(server).last_round)
-        for calls in (same_server, self._same_form(server)):
+        same_server = [self._by_server.setdefault(key, _Calls()) for key in server.identities()]
+        for calls in (*same_server, self._other_form(server)):
+            round_ = max(round_, calls.last_round)
+        for calls in (*same_server, self._same_form(server)):
             calls.count += 1
             calls.last_round = max(calls.last_round, round_)
         return round_
@@ -73,12 +89,13 @@ class Backlog:
         if server is None:
             return
         self._same_form(server).count -= 1
-        self._by_server[server].count -= 1
-        if not self._by_server[server].count:
-            del self._by_server[server]
+        for key in server.identities():
+            self._by_server[key].count -= 1
+            if not self._by_server[key].count:
+                del self._by_server[key]
 
     def _same_form(self, server: Server) -> _Calls:
-        return self._by_pid if isinstance(server, Pid) else self._by_name
+        return self._by_pid if isinstance(server.address, Pid) else self._by_name
 
     def _other_form(self, server: Server) -> _Calls:
-        return self._by_name if isinstance(server, Pid) else self._by_pid
+        return self._by_name if isinstance(server.address, Pid) else self._by_pid
