@@ -81,3 +81,15 @@ async def test_callers_that_fit_into_their_timeouts_are_all_served(world, name):
 
     web = await slow_pool(world)
     assert all(await asyncio.gather(*(web.run(keep_calling) for _ in range(20))))
+
+
+@story
+async def test_the_probes_of_a_slow_caller_hold_up_no_other_node(world):
+    web = await slow_pool(world)
+    other = await world.start("other", contact_nodes=[web.name])
+    await asyncio.sleep(3)
+    for _ in range(80):  # Most of them time out, so their node probes the instance.
+        web.run(is_answered, "concurrent")
+    for _ in range(10):
+        await asyncio.sleep(0.5)
+        assert await asyncio.wait_for(other.run(is_answered, "plain"), 0.2)
