@@ -5,7 +5,6 @@ from __future__ import annotations
 import gc
 import io
 import os
-import signal
 import sys
 from collections.abc import Sequence
 
@@ -69,7 +68,9 @@ Exit status: 0 done, 1 the called function failed, 2 wrong usage or configuratio
 def main(argv: Sequence[str] | None = None) -> int:
     """Run the command and return its exit status."""
     if argv is None and os.getpid() == 1:  # Linux drops each signal that process 1 of a container doesn't catch.
-        signal.signal(signal.SIGTERM, lambda number, _: os._exit(128 + number))
+        from barrel_p2p.support.platform import stop_signals  # The help would wait for this import.
+
+        stop_signals.exit_on_sigterm()
     if isinstance(sys.stdout, io.TextIOWrapper):
         sys.stdout.reconfigure(errors="replace")  # a terminal that lacks a character is no reason to fail
     words = list(sys.argv[1:] if argv is None else argv)

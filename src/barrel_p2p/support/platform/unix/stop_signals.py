@@ -25,6 +25,11 @@ def start_shielded(start: Callable[[], None]) -> None:
         signal.pthread_sigmask(signal.SIG_SETMASK, before)
 
 
+def exit_on_sigterm() -> None:
+    """End at once on SIGTERM, as any process but process 1 does by default. A later handler replaces this."""
+    signal.signal(signal.SIGTERM, lambda number, _: os._exit(128 + number))
+
+
 def ignore() -> None:
     """Let this worker outlive the signals."""
     signal.signal(signal.SIGINT, signal.SIG_IGN)  # also for a function that unblocks it

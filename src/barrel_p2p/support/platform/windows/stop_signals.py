@@ -17,6 +17,10 @@ def start_shielded(start: Callable[[], None]) -> None:
     start()
 
 
+def exit_on_sigterm() -> None:
+    """Windows has no process 1."""
+
+
 def ignore() -> None:
     for each in ALL:
         signal.signal(each, signal.SIG_IGN)
