@@ -94,8 +94,9 @@ def test_the_tests_that_security_claims_rest_on_exist() -> None:
     assert not missing
 
 
-def test_the_search_finds_no_internal_pages() -> None:
-    pages = list(ROOT.glob("docs/internals/*.md"))
+def test_the_search_finds_no_pages_for_contributors() -> None:
+    for_users = {"rare-cases.md", "further-limits.md"}
+    pages = [page for page in ROOT.glob("docs/internals/*.md") if page.name not in for_users]
     assert pages
     found = [page.name for page in pages if not page.read_text().startswith("---\nsearch:\n  exclude: true\n---\n")]
     assert not found, f"begin {found[0]} as the other pages in docs/internals, else users find it in the search"
