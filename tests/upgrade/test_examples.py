@@ -287,11 +287,22 @@ def distinct() -> Iterator[Any]:
                 yield pytest.param(program, id=f"{commit}-{program.place}")
 
 
+#: The demo of 0.1.0 kills its members without awaiting them, in a process that doesn't import the library. If its event
+#: loop closes before their pipes do, asyncio prints this.
+UNAWAITED_CHILD = re.compile(
+    r"Exception ignored in: <function BaseSubprocessTransport\.__del__ .*\n"
+    r"Traceback .*\n(?:  .*\n)+"
+    r"RuntimeError: Event loop is closed\n"
+)
+
+
 @pytest.mark.parametrize("program", list(distinct()))
 def test_program(program: Program, tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
     with Stage(program, tmp_path) as stage:
         STORIES.get(key(program), alone)(stage)
     errors = capfd.readouterr().err
+    if program.place == "examples/demo":
+        errors = UNAWAITED_CHILD.sub("", errors)
     if "KeyboardInterrupt" not in errors:  # Python prints a traceback for the Ctrl-C of a tutorial
         assert "Traceback" not in errors and "never retrieved" not in errors, errors
 
