@@ -169,7 +169,10 @@ async def test_the_callers_of_a_hot_key_refuse_the_excess_and_no_other_call(worl
 
     others = caller.run(browse)
     outcomes = await caller.run(offer, 1200, 60)
-    errors = [each for each in outcomes if type(each) is not int]
+    # A host counts from when it sees a call. So the last call that it admits may just miss the caller's deadline.
+    first_refused = next(at for at, each in enumerate(outcomes) if "overloaded" in str(each))
+    others_than_last = outcomes[: first_refused - 1] + outcomes[first_refused:]
+    errors = [each for each in others_than_last if type(each) is not int]
     assert all("overloaded" in str(each) for each in errors), "refusals begin before a call times out"
     assert sum(type(each) is int for each in outcomes[600:]) >= 0.95 * 10 / SERVICE_S
     assert sum(at > world.now - 10 for at in by_host) < 30
