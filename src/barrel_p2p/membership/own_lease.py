@@ -34,7 +34,8 @@ class OwnLease:
 
     def ticked(self, now: float, *, beat: bool) -> None:
         """Calls may be queued after a pause. So the node rejoins at once, and not when it hears a member."""
-        was_alone = self._has_ended  # A further pause then changes nothing until a member is heard.
+        # A node that is alone has no queued calls of members, so it can wait until it hears one.
+        was_alone = self._has_ended and not self._table.has_other_members
         self._check(now)
         was_paused = now - self._beat_at >= self._lease_s
         self._has_just_woken = self._may_have_rivals and was_paused and not was_alone
