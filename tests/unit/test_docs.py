@@ -46,7 +46,8 @@ def test_snippet(code: str, tmp_path: Path) -> None:
         return
     done = subprocess.run([sys.executable, "-c", code], cwd=tmp_path, capture_output=True, text=True, timeout=60)
     assert done.returncode == 0, done.stderr
-    intended = [error for error in re.findall(r"crashed: (\w+)\(", done.stderr) if f"raise {error}" in code]
+    logged = re.findall(r"(?:crashed|and continues): (\w+)\(", done.stderr)
+    intended = [error for error in logged if f"raise {error}" in code]
     assert done.stderr.count("Traceback") == len(intended) and "never retrieved" not in done.stderr, done.stderr
     assert doctest.OutputChecker().check_output(
         stated, done.stdout, doctest.ELLIPSIS | doctest.DONT_ACCEPT_TRUE_FOR_1
