@@ -87,6 +87,7 @@ nav:
       - Build:
           - Develop locally: how-to/develop.md
           - Test your own cluster: how-to/test-a-cluster.md
+          - Send your own data: how-to/own-data.md
           - Serve a model: how-to/serve-a-model.md
           - Make it fast: how-to/performance.md
           - Replicate a data type of your own: how-to/own-crdt.md

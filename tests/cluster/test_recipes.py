@@ -10,6 +10,7 @@ import subprocess
 import sys
 from contextlib import suppress
 from dataclasses import asdict, dataclass, field
+from importlib.util import find_spec
 from pathlib import Path
 from typing import Any, ClassVar
 
@@ -230,7 +231,7 @@ SCRIPTS = {
     "sendable": f"""
 from dataclasses import dataclass
 from barrel_p2p.term.codec import decode, encode
-{block("reference/terms.md", "@sendable")}
+{block("reference/terms.md", "def __post_init__")}
 assert b"Elixir.Shop.Order" in (data := encode(Order("tea", 2))) and decode(data) == Order("tea", 2)
 """,
     "offload": f"""
@@ -276,6 +277,20 @@ def test_script(name: str) -> None:
     Path("script.py").write_text(f"import asyncio\nfrom barrel_p2p import *\n{SCRIPTS[name]}")
     done = subprocess.run([sys.executable, "script.py"], capture_output=True, text=True, timeout=90)
     assert done.returncode == 0 and "Traceback" not in done.stderr, done.stderr
+
+
+@pytest.mark.slow
+def test_a_registered_data_frame_arrives_equal() -> None:
+    if not (find_spec("pandas") and find_spec("pyarrow")):
+        pytest.skip("needs pandas and pyarrow")
+    script = f"""
+from barrel_p2p.term.codec import decode, encode
+{block("how-to/own-data.md", "to_parquet")}
+frame = pandas.DataFrame(dict(price=[1.5, None], at=pandas.to_datetime([1, 2])), index=["tea", "jam"])
+pandas.testing.assert_frame_equal(decode(encode(frame)), frame)
+"""
+    done = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, timeout=90)
+    assert done.returncode == 0, done.stderr
 
 
 @pytest.mark.slow

@@ -27,7 +27,7 @@ _CONVERSIONS: Final = {
     ("pyarrow", "Buffer"): "value.to_pybytes()",
     ("torch", "Tensor"): "value.detach().cpu().numpy()",
 }
-_RECIPES: Final = "see docs/internals/rare-cases.md"
+_RECIPES: Final = "see docs/how-to/own-data.md"
 
 
 def for_value(value: Any) -> str | None:

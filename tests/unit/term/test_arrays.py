@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import subprocess
 import sys
 from types import SimpleNamespace
@@ -14,6 +15,7 @@ from barrel_p2p.support.shown import shown
 from barrel_p2p.term.arrays import _has_plain_name
 from barrel_p2p.term.codec import Codec
 from barrel_p2p.term.size import weigh
+from harness.paths import ROOT
 
 CODEC = Codec(exact_empty_str=True)
 GRID = numpy.arange(24, dtype="<f8").reshape(2, 3, 4)
@@ -94,6 +96,13 @@ def test_the_advice_for_a_tensor_is_a_conversion() -> None:
     tensor = type("Tensor", (), {"__module__": "torch"})
     with pytest.raises(EncodeError, match=r"numpy\(\), or .* dump and load"):
         CODEC.encode(type("Parameter", (tensor,), {})())
+
+
+def test_the_advice_for_a_data_frame_names_the_page_with_its_conversion() -> None:
+    with pytest.raises(EncodeError) as raised:
+        CODEC.encode(type("DataFrame", (), {"__module__": "pandas"})())
+    ((conversion, page),) = re.findall(r"send (.+), or call .*\(see (\S+)\)", str(raised.value))
+    assert conversion in (ROOT / page).read_text("utf-8")
 
 
 def test_bounds_hold_for_arrays() -> None:
