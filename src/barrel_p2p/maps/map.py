@@ -53,7 +53,15 @@ class MapStatistics:
     Attributes:
         entries: Keys that have a value.
         tombstones: Removals that are remembered.
-        refused: Entries of other nodes that were refused, by reason; see ``docs/reference/maps.md``.
+        refused: How many entries of other nodes were ignored, by reason:
+
+            - ``invalid_value``: The validator has refused the value.
+            - ``check_failed``: The validator has raised an exception.
+            - ``full``, ``key_too_large``, ``value_too_large``: The entry exceeds a limit of this copy.
+            - ``future``: The writer's clock is more than a day ahead.
+            - ``removed_before``: The value was removed while the sender was away. This is no fault.
+            - ``dead_node``: The map has ``prune_on_peer_down``, and the writer counts as dead. This is no fault.
+            - ``no_map``, ``too_many``, ``bad_...``, ``unknown_...``: The sender is faulty, or has a newer version.
     """
 
     entries: int
