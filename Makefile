@@ -61,6 +61,7 @@ docs: $(VENV)/.packages $(VENV)/.docs  ## Build the documentation into site/, wa
 	@# Only Zensical's own files: its --clean would also remove the releases and tools in .cache
 	@rm -f .cache/[0-9]* .cache/autorefs.json .cache/mkdocstrings.json .cache/objects.inv
 	$(BIN)/zensical build --strict
+	$(BIN)/python docs/llms.py
 	@! grep -rlzP '<blockquote>\s*<blockquote>' site || { echo "These pages have an example that became nested quotations."; exit 1; }
 
 clean:  ## Remove .venv, the builds, the website and the cached releases and tools

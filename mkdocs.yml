@@ -3,6 +3,7 @@ site_name: barrel_p2p for Python
 site_description: A peer-to-peer distribution layer for asyncio, with Erlang's semantics
 docs_dir: docs
 site_dir: site
+site_url: !ENV [SITE_URL, "http://localhost:8000/"]  # the plugin llmstxt needs an address
 exclude_docs: "*.py"
 theme:
   language: en
@@ -38,11 +39,14 @@ markdown_extensions:
   - attr_list
   - tables
   - toc: {permalink: true}
-  - pymdownx.highlight
+  - pymdownx.highlight: {pygments_lang_class: true}  # so that code blocks keep their language in the Markdown
   - pymdownx.quotes: {callouts: true}  # > [!WARNING], as on GitHub
   - pymdownx.superfences
 plugins:
   - search
+  - llmstxt:  # writes each page as Markdown; docs/llms.py then writes their index
+      sections:
+        Pages: ["*.md"]
   - mkdocstrings:
       handlers:
         python:
