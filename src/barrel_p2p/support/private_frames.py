@@ -6,17 +6,17 @@ import sys
 from collections.abc import Callable
 from functools import wraps
 from traceback import clear_frames
-from typing import ParamSpec, TypeVar
+from typing import Any, TypeVar, cast
 
-Parameters = ParamSpec("Parameters")
-Result = TypeVar("Result")
+# Behind a ``ParamSpec``, editors would lose the docstrings of keywords such as ``cookie``.
+Function = TypeVar("Function", bound=Callable[..., Any])
 
 
-def private_frames(function: Callable[Parameters, Result]) -> Callable[Parameters, Result]:
+def private_frames(function: Function) -> Function:
     """Let the tracebacks of a function show its lines, but neither its variables nor those of what it calls."""
 
     @wraps(function)
-    def call(*args: Parameters.args, **kwargs: Parameters.kwargs) -> Result:
+    def call(*args: Any, **kwargs: Any) -> Any:
         earlier = sys.exception()
         try:
             return function(*args, **kwargs)
@@ -25,7 +25,7 @@ def private_frames(function: Callable[Parameters, Result]) -> Callable[Parameter
             _clear(error, earlier)
             raise
 
-    return call
+    return cast("Function", call)
 
 
 def _clear(error: BaseException | None, earlier: BaseException | None) -> None:
