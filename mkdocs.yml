@@ -79,6 +79,7 @@ nav:
       - Your first cluster: tutorials/first-cluster.md
       - Glossary: overview/glossary.md
   - Tutorials:
+      - tutorials/index.md
       - Workers on two machines: tutorials/two-machines.md
       - Python in a Phoenix program: tutorials/phoenix.md
   - How to:
