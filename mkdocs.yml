@@ -167,7 +167,7 @@ nav:
       - Rare cases with Erlang nodes: internals/erlang-peers.md
       - Wheels and platforms: internals/platforms.md
       - Files and formats: internals/files.md
-      - Upgrade from older releases: internals/older-releases.md
+      - Older releases: internals/older-releases.md
       - The handshake: internals/handshake.md
       - The data plane: internals/data-plane.md
       - Congestion control: internals/congestion.md

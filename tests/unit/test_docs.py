@@ -95,9 +95,18 @@ def test_the_tests_that_security_claims_rest_on_exist() -> None:
     assert not missing
 
 
+#: The pages in docs/internals that continue the manual.
+INTERNALS_FOR_USERS = {"erlang-peers", "files", "further-limits", "older-releases", "rare-cases", "thresholds"}
+
+
+def test_the_search_finds_all_pages_for_users() -> None:
+    pages = [page for page in ROOT.glob("docs/**/*.md") if page.parent.name != "internals"]
+    pages += [ROOT / f"docs/internals/{name}.md" for name in INTERNALS_FOR_USERS]
+    assert not [page.name for page in pages if "\n  exclude: true\n" in page.read_text()]
+
+
 def test_the_search_finds_no_pages_for_contributors() -> None:
-    for_users = {"rare-cases.md", "further-limits.md"}
-    pages = [page for page in ROOT.glob("docs/internals/*.md") if page.name not in for_users]
+    pages = [page for page in ROOT.glob("docs/internals/*.md") if page.stem not in INTERNALS_FOR_USERS]
     assert pages
     found = [page.name for page in pages if not page.read_text().startswith("---\nsearch:\n  exclude: true\n---\n")]
     assert not found, f"begin {found[0]} as the other pages in docs/internals, else users find it in the search"
