@@ -29,6 +29,7 @@ class ConfigError(BarrelError):
     def __init__(self, message: str, option: str | None = None) -> None:
         super().__init__(message)
         self.option = option
+        """The name of the wrong option. None if the error is not about a single option."""
 
 
 class NotInProcess(BarrelError):
@@ -45,6 +46,7 @@ class EncodeError(BarrelError, ValueError):
         super().__init__(f"at {''.join(way)}: {what}" if way else what)
         self._what = what
         self.way = way
+        """The attributes, keys and indexes that lead to the value at fault."""
 
     def in_content(self) -> EncodeError:
         """The same error without the first step, which leads into a message around the value of the user."""
@@ -85,6 +87,7 @@ class StoreError(BarrelError, OSError):
     def __init__(self, message: str, *, corrupt: bool = False) -> None:
         super().__init__(message)
         self.corrupt = corrupt
+        """Whether the file itself is damaged."""
 
 
 class StaleEpoch(BarrelError):
@@ -110,8 +113,11 @@ class _ConnectError(ProtocolError):
     ) -> None:
         super().__init__(message)
         self.reason = reason
+        """A short word for the cause, such as ``key_mismatch`` or ``bad_cookie``."""
         self.peer = peer
+        """The name that the peer claimed, or None if it is unknown."""
         self.details: Mapping[str, Any] = details or {}
+        """The values in the message, for programs. ``AuthError`` and ``HandshakeError`` list the keys."""
 
 
 class AuthError(_ConnectError):
@@ -146,6 +152,7 @@ class ExitReason(BarrelError):
     """A process has ended. Raised within a process, it ends that process. ``reason`` is the Erlang exit reason."""
 
     reason: Any
+    """The Erlang exit reason, which can be any term."""
 
     def __init__(self, reason: Any, message: str | None = None) -> None:
         super().__init__(message if message is not None else f"exit: {reason_text(reason)}")
@@ -174,6 +181,7 @@ class CallError(ExitReason):
     """
 
     call: Any
+    """The function and the arguments of the failed call, or None."""
     _unsent_because: str | None = None  # for a caller that repeats its call, and may have sent it before
 
     def __init__(self, reason: Any, message: str | None = None, *, call: Any = None) -> None:
@@ -189,6 +197,7 @@ class CallError(ExitReason):
 
     @property
     def exit_term(self) -> Any:
+        """The exit reason of a process that doesn't catch this error: ``(reason, call)``, or only ``reason``."""
         return self.reason if self.call is None else (self.reason, self.call)
 
 
@@ -235,7 +244,9 @@ class Refused(CallError):
     """
 
     reason: Any = "refused"  # of a subclass whose ``__init__`` doesn't call this one, such as a dataclass
+    """Why the server refused the request. It can be any value that can be sent."""
     call: Any = None
+    """The function and the arguments of the refused call, or None."""
 
     def __init__(self, reason: Any, *, call: Any = None) -> None:
         super().__init__(reason, reason if isinstance(reason, str) else shown(reason), call=call)
@@ -258,7 +269,9 @@ class NotConnected(BarrelError):
     def __init__(self, message: str, reason: str = "", code: int = 0) -> None:
         super().__init__(message)
         self.reason = reason
+        """A short word for the cause, such as ``no_answer``. It is empty if no word fits."""
         self.code = code
+        """The QUIC error code, if ``reason`` is ``transport``."""
 
 
 class ChannelOverflow(BarrelError):
@@ -296,6 +309,7 @@ class StreamReset(StreamError):
     def __init__(self, message: str, code: int) -> None:
         super().__init__(message)
         self.code = code
+        """The error code that the peer gave."""
 
 
 class StreamStopped(StreamReset):
@@ -335,8 +349,11 @@ class RemoteError(BarrelError):
     def __init__(self, kind: str, reason: Any, stack: Any = None, message: str | None = None) -> None:
         super().__init__(message if message is not None else f"{kind}: {reason_text(reason)}")
         self.kind = kind
+        """The class of the exception, as in Erlang: ``error``, ``exit`` or ``throw``."""
         self.reason = reason
+        """The term that the remote function raised."""
         self.stack = stack
+        """The stack trace from the remote node, or None."""
 
 
 class InternalError(BarrelError):
@@ -352,6 +369,7 @@ class WorkerDied(BarrelError):
     def __init__(self, message: str, status: int) -> None:
         super().__init__(message)
         self.status = status
+        """The worker's exit status. A negative status is the number of the signal that ended the worker."""
 
 
 class ReceiveConflict(BarrelError):

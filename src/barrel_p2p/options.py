@@ -33,16 +33,13 @@ Backend = Callable[[str], Sequence[Address] | Awaitable[Sequence[Address] | None
 
 @dataclass(frozen=True, slots=True)
 class Way:
-    """How to reach a peer. The hook ``on_address`` may return one.
-
-    Attributes:
-        address: The ``(host, port)`` to send to: that of the peer, or of a relay.
-        socket: A bound UDP socket to use for this connection alone, over QUIC. The node uses a duplicate of it, so you
-            may close yours at any time. None: a new socket.
-    """
+    """How to reach a peer. The hook ``on_address`` may return one."""
 
     address: Address
+    """The ``(host, port)`` to send to: that of the peer, or of a relay."""
     socket: socket.socket | None = None
+    """A bound UDP socket to use for this connection alone, over QUIC. The node uses a duplicate of it, so you may close
+    yours at any time. None: a new socket."""
 
 
 OnAddress = Callable[[str, Address], Address | Way | Awaitable[Address | Way]]

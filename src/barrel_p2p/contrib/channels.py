@@ -46,10 +46,14 @@ class ChannelLayer(BaseChannelLayer):  # type: ignore[misc]
         ConfigError: An option is invalid, or the workers could not find each other.
     """
 
-    MAX_NAME_LENGTH = 101  # Channels accepts only shorter names, and its specification asks for 100 characters
+    MAX_NAME_LENGTH = 101
+    """The name of a channel or a group must be shorter than this. The specification asks for 100 characters."""
     extensions = ["groups", "flush"]  # noqa: RUF012 - the specification asks for a list
+    """The optional parts of the channel layer specification that this layer implements."""
     ChannelFull = exceptions.ChannelFull
+    """The exception that ``send`` raises if the channel has reached its capacity."""
     MessageTooLarge = exceptions.MessageTooLarge
+    """The exception for a message that is too large to send."""
 
     def __init__(
         self,
@@ -64,7 +68,9 @@ class ChannelLayer(BaseChannelLayer):  # type: ignore[misc]
     ) -> None:
         super().__init__(expiry=expiry, capacity=capacity)
         self.channel_capacity = self.compile_capacities(channel_capacity or {})
+        """Pairs of a compiled pattern and the capacity of the channels whose names match it."""
         self.group_expiry = group_expiry
+        """Seconds after its latest ``group_add`` at which a channel leaves a group."""
         owner = weakref.ref(self)
 
         def capacity_of(channel: str) -> int:

@@ -41,6 +41,7 @@ class Manager(AsyncPubSubManager):  # type: ignore[misc]
     """
 
     name = "barrel_p2p"
+    """The name of this back end in the log of Socket.IO. It is not the name of the node."""
 
     def __init__(
         self,

@@ -124,9 +124,10 @@ class Entity(GenServer):
             handle._request_id = checked_request_id(request_id)
         return handle  # type: ignore[no-any-return]
 
+    key = _Key()  # For type checkers. Within the ``if`` below, editors would ignore its docstring.
+    """The key of this entity, as ``init`` received it."""
+
     if TYPE_CHECKING:
-        #: The key of this entity, as ``init`` has got it.
-        key = _Key()
 
         @overload  # type: ignore[no-overload-impl]
         async def save(self: _Stateful[State], state: State | None) -> None: ...
@@ -137,6 +138,7 @@ class Entity(GenServer):
 
         @cached_property
         def key(self) -> Any:
+            """The key of this entity, as ``init`` received it."""
             return declared_key(self, self._running().key.term)
 
     @cached_property

@@ -41,17 +41,14 @@ Copy = Callable[[Any], Any]
 
 @dataclass(frozen=True, slots=True)
 class MapChange(Generic[Key, Value]):
-    """An item of ``ReplicatedMap.watch_all``.
-
-    Attributes:
-        key: The key that was set or removed.
-        value: Its present value. A removal has the last value.
-        removed: Whether the key has no value any more.
-    """
+    """An item of ``ReplicatedMap.watch_all``."""
 
     key: Key
+    """The key that was set or removed."""
     value: Value
+    """The present value of the key. A removal has the last value."""
     removed: bool
+    """Whether the key has no value any more."""
 
 
 class MapWatches:

@@ -17,16 +17,13 @@ from barrel_p2p.term.types import Atom
 
 @dataclass(frozen=True, slots=True)
 class MemberChange:
-    """An item of ``Node.watch_members``.
-
-    Attributes:
-        node: The name of the member.
-        status: ``"left"`` if the member has said goodbye. ``"failed"`` if its lease has ended, or if it has restarted,
-            without a goodbye. A failed member may only be cut off, and joins again when it returns.
-    """
+    """An item of ``Node.watch_members``."""
 
     node: Atom
+    """The name of the member."""
     status: Literal["joined", "left", "failed"]
+    """``"joined"`` for a living member. ``"left"`` if the member has said goodbye. ``"failed"`` if its lease has ended,
+    or if it has restarted, without a goodbye. A failed member may only be cut off, and joins again when it returns."""
 
 
 class MemberWatches(NodeService):

@@ -26,22 +26,20 @@ _MAP_PREFIX: Final = "barrel_p2p_map_replica$"  # ``PREFIX`` of maps/map.py, whi
 
 
 class Instrument(Struct, frozen=True, eq=False):
-    """A counter, gauge or histogram.
-
-    Attributes:
-        name: The name in OpenTelemetry, words with dots.
-        unit: A UCUM unit, such as ``{message}`` for a number of messages.
-        text: The description for people.
-        attributes: Names of the attributes, in the order of their values.
-        bounds: Upper bounds of the buckets of a histogram.
-    """
+    """A counter, gauge or histogram."""
 
     name: str
+    """The name in OpenTelemetry, words with dots."""
     kind: Kind
+    """``counter``, ``gauge`` or ``histogram``."""
     unit: str
+    """A UCUM unit, such as ``{message}`` for a number of messages."""
     text: str
+    """The description for people."""
     attributes: tuple[str, ...] = ()
+    """Names of the attributes, in the order of their values."""
     bounds: tuple[float, ...] = ()
+    """Upper bounds of the buckets of a histogram."""
 
     def labels(self, values: Iterable[str]) -> dict[str, str]:
         """The exported attributes of a series. Prometheus overwrites ``instance``, so ``table`` says the same."""

@@ -14,8 +14,8 @@ from typing import Final
 from barrel_p2p.metrics.instruments import CATALOGUE, Instrument
 from barrel_p2p.metrics.telemetry import Distribution, Measured
 
-#: The content type for the HTTP response.
 CONTENT_TYPE: Final = "text/plain; version=0.0.4; charset=utf-8"
+"""The content type for an HTTP response that carries ``prometheus_text``."""
 
 _UNITS: Final = {"s": "_seconds", "By": "_bytes"}
 

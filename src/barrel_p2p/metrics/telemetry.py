@@ -34,20 +34,18 @@ Listener = Callable[[Instrument, float, Values], None]
 
 
 class Distribution(Struct, frozen=True):
-    """The values of a histogram.
-
-    Attributes:
-        bounds: Upper bounds of the buckets, inclusive.
-        buckets: The number of values in each bucket. The last one has no upper bound, so there is one more than bounds.
-        total: The sum of all values.
-    """
+    """The values of a histogram."""
 
     bounds: tuple[float, ...]
+    """Upper bounds of the buckets, inclusive."""
     buckets: tuple[int, ...]
+    """The number of values in each bucket. The last one has no upper bound, so there is one more than bounds."""
     total: float
+    """The sum of all values."""
 
     @property
     def count(self) -> int:
+        """The number of values in all buckets."""
         return sum(self.buckets)
 
 
@@ -55,7 +53,9 @@ class Metric(Struct, frozen=True):
     """The values of one instrument at one moment: a number or a distribution for each set of attribute values."""
 
     instrument: Instrument
+    """The name, kind and unit of the metric."""
     series: Mapping[Values, float | Distribution]
+    """The number or the distribution for each tuple of attribute values, in the order of ``instrument.attributes``."""
 
     @property
     def value(self) -> float:

@@ -15,24 +15,21 @@ from barrel_p2p.term.types import Atom
 
 @dataclass(frozen=True, slots=True)
 class PeerInfo:
-    """A connected peer, as it presented itself in the handshake.
-
-    Attributes:
-        name: Its node name.
-        address: Its IP address and port.
-        public_key: Its Ed25519 key, whose possession it proved. None over TCP, or if it skipped the exchange.
-        first_contact: Whether its key was not pinned before this connection.
-        clock_offset_ms: How far its clock is ahead of ours, including the time that the message took. None if it told
-            no time.
-        flags: The distribution flags that it offered.
-    """
+    """A connected peer, as it presented itself in the handshake."""
 
     name: Atom
+    """The peer's node name."""
     address: tuple[str, int]
+    """The peer's IP address and port."""
     public_key: bytes | None
+    """The Ed25519 key whose possession the peer proved. None over TCP, or if the peer skipped the exchange."""
     first_contact: bool
+    """Whether the peer's key was not pinned before this connection."""
     clock_offset_ms: int | None
+    """How far the peer's clock is ahead of ours, including the time that the message took. None if the peer sent no
+    time."""
     flags: Flags
+    """The distribution flags that the peer offered."""
 
     @classmethod
     def of(cls, channel: Channel) -> PeerInfo:
@@ -50,23 +47,24 @@ class PeerInfo:
 
 @dataclass(frozen=True, slots=True)
 class PeerStatistics:
-    """The traffic with a connected peer since its channel came up.
-
-    Attributes:
-        queued_bytes: Bytes that wait to be sent.
-        busy: Whether senders have to wait at the moment.
-        round_trip_ms: The smoothed round trip. None over TCP, which doesn't tell.
-        busy_seconds: How long senders had to wait in total.
-    """
+    """The traffic with a connected peer since its channel came up."""
 
     sent_messages: int
+    """Messages sent to the peer, including those of the library."""
     received_messages: int
+    """Messages received from the peer, including those of the library."""
     queued_bytes: int
+    """Bytes that wait to be sent."""
     busy: bool
+    """Whether senders have to wait at the moment."""
     sent_bytes: int
+    """Bytes sent to the peer, as the transport counts them."""
     received_bytes: int
+    """Bytes received from the peer, as the transport counts them."""
     round_trip_ms: float | None
+    """The smoothed round trip. None over TCP, which doesn't tell."""
     busy_seconds: float
+    """How long senders had to wait in total."""
 
     @classmethod
     def of(cls, channel: Channel) -> PeerStatistics:
@@ -87,23 +85,22 @@ class PeerStatistics:
 
 @dataclass(frozen=True, slots=True)
 class OverlayStatistics:
-    """The overlay as this node sees it.
-
-    Attributes:
-        active, passive: Sizes of the views.
-        eager, lazy: Neighbours that get broadcasts in full, and neighbours that get only announcements.
-        dropped: Malformed or forged messages of peers, by reason.
-        closed_idle: Channels that were closed because nobody used them.
-        refused: Refused entries of replicated states, and refused requests to services, as ``"instance: reason"``.
-    """
+    """The overlay as this node sees it."""
 
     active: int
+    """The size of the active view, which holds the node's neighbours."""
     passive: int
+    """The size of the passive view, which holds replacements for neighbours."""
     eager: int
+    """The number of neighbours that get broadcasts in full."""
     lazy: int
+    """The number of neighbours that get only announcements of broadcasts."""
     dropped: dict[str, int]
+    """Malformed or forged messages of peers, by reason."""
     closed_idle: int
+    """Channels that were closed because nobody used them."""
     refused: dict[str, int]
+    """Refused entries of replicated states, and refused requests to services, as ``"instance: reason"``."""
 
     @classmethod
     def of(cls, overlay: Overlay, refused: dict[str, int]) -> OverlayStatistics:
@@ -122,15 +119,13 @@ class OverlayStatistics:
 
 @dataclass(frozen=True, slots=True)
 class Statistics:
-    """A node at one moment.
-
-    Attributes:
-        processes: The number of its processes.
-        peers: The connected peers, by node name.
-        metrics: All metrics by name, such as ``barrel_p2p.channel.count``. ``docs/reference/metrics.md`` lists them.
-    """
+    """A node at one moment."""
 
     processes: int
+    """The number of the node's processes."""
     peers: dict[Atom, PeerStatistics]
+    """The connected peers, by node name."""
     overlay: OverlayStatistics
+    """The node's neighbours, and the messages that it has dropped or refused."""
     metrics: Mapping[str, Metric]
+    """All metrics by name, such as ``barrel_p2p.channel.count``. ``docs/reference/metrics.md`` lists them."""

@@ -21,21 +21,18 @@ from barrel_p2p.term.types import Pid
 
 @dataclass(frozen=True, slots=True)
 class CallInfo:
-    """A call or a cast that a node is about to handle, for ``Node.around_calls``.
-
-    Attributes:
-        role: What handles it.
-        target: The class of a server, the name of a pool, the kind of an entity, or the module of a function.
-        method: The marked method or the function, or else ``handle_call`` or ``handle_cast``.
-        caller: The node that the request names as its sender, which proves nothing. None for a plain ``cast``.
-        key: The key of an entity. None for the other roles.
-    """
+    """A call or a cast that a node is about to handle, for ``Node.around_calls``."""
 
     role: Literal["server", "pool", "entity", "function"]
+    """What handles the call or the cast."""
     target: str
+    """The class of a server, the name of a pool, the kind of an entity, or the module of a function."""
     method: str
+    """The marked method or the function, or else ``handle_call`` or ``handle_cast``."""
     caller: str | None
+    """The node that the request names as its sender, which proves nothing. None for a plain ``cast``."""
     key: Any = None
+    """The key of an entity. None for the other roles."""
 
 
 Middleware = Callable[[CallInfo], AbstractContextManager[object] | AbstractAsyncContextManager[object]]

@@ -23,6 +23,8 @@ if TYPE_CHECKING:
 class Resolver(ABC):
     """A registry of names. Its methods may return awaitables, which ``call`` and ``start`` can use but ``send`` can't.
 
+    This class is internal to the library.
+
     Attributes:
         forgets_the_dead: It frees the names of dead processes by itself.
         starts_processes: It starts a process for a name that has none.
@@ -109,8 +111,11 @@ class ServerName:
 
     def __init__(self, registry: Any, name: Any, is_idempotent: bool = False) -> None:
         self.registry = registry
+        """The registry that resolves the name, such as ``"pool"``, or an object of your own."""
         self.name = name
-        self.is_idempotent = is_idempotent  # A request to this address may be handled twice.
+        """The name within that registry."""
+        self.is_idempotent = is_idempotent
+        """Whether a request to this address may be handled twice."""
 
     def resolver(self, runtime: Runtime) -> Resolver:
         """The registry of this name.

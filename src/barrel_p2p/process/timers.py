@@ -25,7 +25,9 @@ class Timer:
     def __init__(self, runtime: Runtime, seconds: float, to: Any, message: Any, setter: Pid | None = None) -> None:
         self._runtime = runtime
         self.message = message
+        """The message that the timer sends."""
         self.has_fired = False
+        """Whether the timer has expired and sent its message."""
         # The timers that an entity sets for itself follow it to other nodes, so they run on the wall clock.
         self._entity_timers = runtime.own_timers.get(to) if type(to) is Pid and to == setter else None
         self._due = self._now() + seconds

@@ -58,9 +58,6 @@ class Registry:
 
     Use ``node.global_`` instead for a name that only one process of the whole cluster may have.
     The registry is eventually consistent: other nodes see a change a moment later.
-
-    Attributes:
-        refused: Searches of other nodes that were refused, by reason.
     """
 
     def __init__(self, context: ServiceContext, service: RegistryService, global_: Global) -> None:
@@ -68,6 +65,7 @@ class Registry:
         self._runtime = context.runtime
         self._service = service
         self.refused = service.search.refused
+        """Searches of other nodes that were refused, by reason."""
         self._global = global_
         context.runtime.name_resolvers["registry"] = _Names(self, context, service)
 

@@ -43,9 +43,13 @@ class Service:
     """One instance of a service: the process ``pid`` on ``node``, with the metadata that it was registered with."""
 
     name: Any
+    """The name under which the instance is registered."""
     pid: Pid
+    """The process that offers the service."""
     node: Atom
+    """The name of the node that runs the process."""
     meta: Mapping[Any, Any]
+    """The metadata that the instance was registered with."""
 
 
 _set_name, _set_pid, _set_node, _set_meta = (vars(Service)[slot.name].__set__ for slot in fields(Service))

@@ -23,32 +23,30 @@ class Applied(Struct):
     ::
 
         Applied(changes=[total], broadcast=[{node: count}])
-
-    Attributes:
-        changes: The changes that the user is told, in order.
-        broadcast: Deltas for all nodes.
-        custom: Other terms for all nodes, sent as ``{custom, Node, Term}``.
-        answers: Deltas for the node that sent what was merged, because its copy is out of date.
-        ask: Nodes whose whole state is wanted.
-        dropped: Whether parts were dropped here in a way that other copies can't notice.
-        merged: Deltas that bring a copy on disk up to date.
-        forgotten: Parts that a copy on disk can delete, by key or whatever names them.
-        refused: How many parts of the input were refused, by reason.
-        corrections: As ``answers``, but no other node needs them.
-        later: Writes that continue lengthy work, when other work has had its turn.
     """
 
     changes: list[Any] = field(default_factory=list)
+    """The changes that the user is told, in order."""
     broadcast: list[Any] = field(default_factory=list)
+    """Deltas for all nodes."""
     custom: list[Any] = field(default_factory=list)
+    """Other terms for all nodes, sent as ``{custom, Node, Term}``."""
     answers: list[Any] = field(default_factory=list)
+    """Deltas for the node that sent what was merged, because its copy is out of date."""
     ask: list[Atom] = field(default_factory=list)
+    """Nodes whose whole state is wanted."""
     dropped: bool = False
+    """Whether parts were dropped here in a way that other copies can't notice."""
     merged: list[Any] = field(default_factory=list)
+    """Deltas that bring a copy on disk up to date."""
     forgotten: list[Any] = field(default_factory=list)
+    """Parts that a copy on disk can delete, by key or whatever names them."""
     refused: Mapping[str, int] = field(default_factory=dict)
+    """How many parts of the input were refused, by reason."""
     corrections: list[Any] = field(default_factory=list)
+    """Deltas for the node that sent what was merged, like ``answers``. No other node needs them."""
     later: list[Any] = field(default_factory=list)
+    """Writes that continue lengthy work, when other work has had its turn."""
 
 
 class Comparable(Protocol):

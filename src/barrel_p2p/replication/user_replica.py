@@ -83,8 +83,10 @@ class Replica(Generic[StateT]):
         anti_entropy_ms: int,
     ) -> None:
         self.name = check_name("replica", name, PREFIX)
+        """The name under which all nodes replicate this state."""
         check_anti_entropy(anti_entropy_ms)
         self.state = state
+        """This node's copy. Read it directly, and change it only through ``write``."""
         self._replication = replication
         self._notify = notify
         self._context = context

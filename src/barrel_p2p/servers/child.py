@@ -61,13 +61,24 @@ class ChildSpec:
     """
 
     id: Any
+    """Identifies the child in its supervisor. It can be any hashable term."""
     start: Any
+    """``(what, arguments)``, or only ``what``: a server or supervisor class, its ``start_link``, or an async
+    function."""
     name: Any = None
+    """The name to register the child as, such as ``"till"`` or ``via("pool", "thumbnails")``."""
     restart: Restart = "permanent"
+    """When to restart the child: ``permanent`` (always), ``transient`` (after an abnormal end) or ``temporary``
+    (never)."""
     shutdown: float | str | None = None
+    """Seconds that the child has to end before it is killed, or ``"brutal_kill"`` or ``"infinity"``. The default is 5.0
+    for a worker, and ``"infinity"`` for a supervisor."""
     type: str | None = None
+    """``worker`` or ``supervisor``. By default, it is derived from the class."""
     significant: bool = False
+    """Whether the end of the child counts for ``auto_shutdown`` of its supervisor."""
     max_backoff: float | None = None
+    """The longest pause before a restart, in seconds. None: the child restarts at once."""
 
     def __post_init__(self) -> None:
         function, args = self.start if isinstance(self.start, tuple) and len(self.start) == 2 else (self.start, ())

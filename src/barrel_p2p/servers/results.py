@@ -43,6 +43,7 @@ class Reply:
 
     def __init__(self, value: Any) -> None:
         self.value: Final = value
+        """The reply that the caller gets."""
 
 
 class Stop(Exception):
@@ -59,7 +60,9 @@ class Stop(Exception):
     def __init__(self, reason: Any = NORMAL, reply: Any = NOREPLY) -> None:
         super().__init__(reason)
         self.reason: Final = as_reason(reason)
+        """The exit reason of the server."""
         self.reply: Final = reply
+        """The reply that the caller gets after ``terminate``, or ``NOREPLY``."""
 
 
 #: Results that can't be sent as they are. The form of a refusal depends on the peer.

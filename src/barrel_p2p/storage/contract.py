@@ -27,8 +27,11 @@ class Claim:
     """
 
     kind: str
+    """The kind of the entity."""
     key: bytes
+    """The key of the entity, as bytes that the store doesn't interpret."""
     epoch: int
+    """The fencing token of this claim. Each later claim on the key has a greater epoch."""
 
 
 class Store(ABC):
@@ -90,17 +93,14 @@ class Store(ABC):
 
 @dataclass(frozen=True)
 class Identity:
-    """What tells a store from all others.
-
-    Attributes:
-        id: A random text. A replica or a dump of the store has the same one.
-        is_unused: No key of the kind has been taken in this store.
-        is_foreign: Its URL names another place first, and these tables were made from another URL.
-    """
+    """What tells a store from all others."""
 
     id: str
+    """A random text. A replica or a dump of the store has the same id."""
     is_unused: bool
+    """Whether no key of the kind has been taken in this store."""
     is_foreign: bool = False
+    """Whether the store's URL names another place first, and these tables were made from another URL."""
 
 
 class IdentifiedStore(Store):

@@ -55,19 +55,16 @@ POLL_S: Final = 0.01
 
 @dataclass(frozen=True, slots=True)
 class StreamStatistics:
-    """The streams with one peer since its connection was made.
-
-    Attributes:
-        open: Streams of both sides that have not ended.
-        refused: Streams of the peer that had no acceptor.
-        crowded: Streams of the peer that were refused because too many waited for the rest of their tag.
-        unfinished: Streams of the peer whose tag was not complete in time, or at their end.
-    """
+    """The streams with one peer since its connection was made."""
 
     open: int
+    """Streams of both sides that have not ended."""
     refused: int
+    """Streams of the peer that had no acceptor."""
     crowded: int
+    """Streams of the peer that were refused because too many waited for the rest of their tag."""
     unfinished: int
+    """Streams of the peer whose tag was not complete in time, or at their end."""
 
     @classmethod
     def of(cls, stats: Mapping[str, int]) -> StreamStatistics:

@@ -39,13 +39,6 @@ class Stream:
     of ``close`` unless the peer's node has received every byte, or a call in the block has raised the loss already. If
     the block raises, the stream is reset. ``async for`` gives the bytes in the pieces in which they arrive. A cancelled
     read loses no bytes.
-
-    Attributes:
-        tag: Tells what the stream is for.
-        peer: The node at the other end.
-        id: The number of the stream within the connection.
-        owner: The pid of the owner. The stream is reset if the owner dies. The first owner is the process that opened
-            the stream, or its handler.
     """
 
     __slots__ = ("_bytes", "_monitor", "_runtime", "id", "owner", "peer", "tag")
@@ -55,9 +48,14 @@ class Stream:
         self._runtime = runtime
         self._monitor: Monitor | None = None
         self.tag: Final = tag
+        """Tells what the stream is for, and selects its acceptor."""
         self.peer: Final = peer
+        """The node at the other end."""
         self.id: Final = stream.id
+        """The number of the stream within the connection."""
         self.owner: Pid | None = None
+        """The pid of the owner. The stream is reset if the owner dies. The first owner is the process that opened the
+        stream, or its handler."""
         stream.peer = peer
         stream.on_end.append(self._forget_owner)
 

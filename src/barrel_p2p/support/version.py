@@ -3,3 +3,4 @@
 from barrel_p2p._native import VERSION
 
 __version__ = VERSION
+"""The version of this package, as text."""

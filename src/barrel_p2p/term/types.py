@@ -62,9 +62,13 @@ class Pid:
 
     def __init__(self, node: Atom, id: int, serial: int, creation: int) -> None:
         self.node: Final = node
+        """The name of the node that runs the process."""
         self.id: Final = id
+        """The number of the process within its node, with 32 bits."""
         self.serial: Final = serial
+        """A second number of 32 bits, which extends ``id``."""
         self.creation: Final = creation
+        """Tells the starts of a node apart, so that an old pid never means a new process. It has 32 bits."""
 
     def send(self, message: Any) -> None:
         """Send a message to this process, like ``send(pid, message)``."""
@@ -126,8 +130,11 @@ class Port(_Value):
 
     def __init__(self, node: Atom, id: int, creation: int) -> None:
         self.node: Final = node
+        """The name of the node that has the port."""
         self.id: Final = id
+        """The number of the port within its node, with 64 bits."""
         self.creation: Final = creation
+        """Tells the starts of the node apart. It has 32 bits."""
 
     def __repr__(self) -> str:
         return f"#Port<{printable(self.node)}.{self.id}>"
@@ -150,6 +157,7 @@ class Reference:
         if not 1 <= len(ids) <= 5 or any(word >> 32 for word in (creation, *ids)):
             raise ValueError(f"a Reference needs a creation and 1 to 5 ids of 32 bits, not {creation} and {ids}")
         self.node: Final = node
+        """The name of the node that created the reference."""
         self._etf = b"Z" + pack(">H", len(ids)) + atom_etf(node) + pack(f">I{len(ids)}I", creation, *ids)
 
     @property
@@ -192,13 +200,16 @@ class BitString(_Value):
     """
 
     __slots__ = ("bits", "data")
-    has_parts = True  # ``shown`` looks into it
+    has_parts = True
+    """Internal to the library. ``shown`` looks into such values."""
 
     def __init__(self, data: bytes, bits: int) -> None:
         if not data or not 1 <= bits <= 7:
             raise ValueError("a BitString needs at least one byte and 1 to 7 bits used in its last byte")
         self.data: Final = data[:-1] + bytes([data[-1] & (0xFF00 >> bits) & 0xFF])
+        """The bits as bytes. The unused low bits of the last byte are zero."""
         self.bits: Final = bits
+        """The number of used bits in the last byte of ``data``, 1 to 7."""
 
     def __repr__(self) -> str:
         return f"BitString({self.data!r}, {self.bits})"
@@ -214,13 +225,16 @@ class ImproperList:
     """
 
     __slots__ = ("elements", "tail")
-    has_parts = True  # ``shown`` looks into it
+    has_parts = True
+    """Internal to the library. ``shown`` looks into such values."""
 
     def __init__(self, elements: tuple[Any, ...], tail: Any) -> None:
         if not elements or isinstance(tail, (list, ImproperList)):
             raise ValueError("an ImproperList needs an element and a tail that is not a list")
         self.elements: Final = tuple(elements)
+        """The items before the tail. There is at least one."""
         self.tail: Final = tail
+        """The term at the end, which is not a list."""
 
     def __eq__(self, other: object) -> bool:
         if not isinstance(other, ImproperList):
@@ -248,8 +262,11 @@ class Export(_Value):
 
     def __init__(self, module: Atom, function: Atom, arity: int) -> None:
         self.module: Final = module
+        """The module that exports the function."""
         self.function: Final = function
+        """The name of the function."""
         self.arity: Final = arity
+        """The number of the function's arguments."""
 
     def __repr__(self) -> str:
         return printable(f"fun {self.module}:{self.function}/{self.arity}")
@@ -268,6 +285,7 @@ class Fun(_Value):
 
     def __init__(self, data: bytes) -> None:
         self.data: Final = data
+        """The encoding of the closure in the external term format."""
 
     def __repr__(self) -> str:
         return f"#Fun<{len(self.data)} bytes>"
@@ -288,17 +306,23 @@ class NativeRecord(_Value):
     """
 
     __slots__ = ("exported", "module", "name", "names", "values")
-    has_parts = True  # ``shown`` looks into it
+    has_parts = True
+    """Internal to the library. ``shown`` looks into such values."""
 
     def __init__(
         self, module: str, name: str, fields: Mapping[str, Any] | Iterable[tuple[str, Any]], exported: bool = False
     ) -> None:
         pairs = list(fields.items() if isinstance(fields, Mapping) else fields)
         self.module: Final = Atom(module)
+        """The module that defines the record."""
         self.name: Final = Atom(name)
+        """The name of the record."""
         self.names: Final = tuple(Atom(field) for field, _ in pairs)
+        """The names of the fields, in their order."""
         self.values: Final = tuple(value for _, value in pairs)
+        """The values of the fields, in the order of ``names``."""
         self.exported: Final = bool(exported)
+        """Whether other modules may read the fields."""
 
     @property
     def fields(self) -> dict[str, Any]:

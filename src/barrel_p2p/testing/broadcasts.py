@@ -28,29 +28,28 @@ class Entry:
 
 @dataclass(frozen=True, slots=True)
 class Outcome:
-    """The result of one broadcast.
-
-    Attributes:
-        at: When it was sent, in simulated seconds.
-        quiet: Whether nothing went wrong around it.
-        expected: The nodes that lived from its start to its end.
-        reached: How many of them got it.
-        redundancy: The paper's relative message redundancy: payloads per node, less the one that it needs.
-        last_hop: The number of hops to the last node.
-        seconds: The time until the last node got it.
-    """
+    """The result of one broadcast."""
 
     label: str
+    """The label of the broadcast's group in the scenario."""
     at: float
+    """When the broadcast was sent, in simulated seconds."""
     quiet: bool
+    """Whether no fault happened around the broadcast."""
     expected: int
+    """The number of nodes that lived from the start of the broadcast to its end."""
     reached: int
+    """How many of the expected nodes got the broadcast."""
     redundancy: float
+    """The paper's relative message redundancy: payloads per node, less the one that it needs."""
     last_hop: int
+    """The number of hops to the last node."""
     seconds: float
+    """The time until the last node got the broadcast."""
 
     @property
     def reliability(self) -> float:
+        """The share of the expected nodes that got the broadcast, from 0 to 1."""
         return self.reached / self.expected if self.expected else 1.0
 
 

@@ -12,24 +12,24 @@ from barrel_p2p.testing.cluster import Member
 
 @dataclass(frozen=True, slots=True)
 class Shape:
-    """The graph of the active views of the live nodes.
-
-    Attributes:
-        one_sided: Links that only one of the two nodes has in its view.
-        component: The share of nodes in the largest connected component.
-        clustering: The average clustering coefficient.
-        path, longest_path: The average and the longest shortest path, from a sample of nodes.
-        in_degree: How many nodes are in 0, 1, 2, ... views of others.
-    """
+    """The graph of the active views of the live nodes."""
 
     nodes: int
+    """The number of live nodes."""
     links: int
+    """The number of pairs of neighbours, including one-sided links."""
     one_sided: int
+    """Links that only one of the two nodes has in its view."""
     component: float
+    """The share of nodes in the largest connected component."""
     clustering: float
+    """The average clustering coefficient."""
     path: float
+    """The average length of a shortest path in hops, from a sample of nodes."""
     longest_path: int
+    """The length of the longest shortest path in hops, from a sample of nodes."""
     in_degree: dict[int, int]
+    """How many nodes are in 0, 1, 2, ... views of others."""
 
 
 def links(live: Sequence[Member]) -> list[list[int]]:

@@ -62,6 +62,7 @@ class LocalCluster:
         self._block: Process | None = None
         self._started: list[Node] = []  # They stop in the reverse order.
         self.nodes: list[Node] = []
+        """The running nodes, in the order in which they were added."""
 
     async def __aenter__(self) -> LocalCluster:
         try:

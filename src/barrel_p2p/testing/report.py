@@ -12,70 +12,72 @@ from barrel_p2p.testing.graph import Shape
 
 
 class SimulationFailed(BarrelError):
-    """A checker found a broken promise. The message is one line with the promise and the command that replays the run.
-
-    Attributes:
-        replay: The command alone.
-        problems: All broken promises.
-    """
+    """A checker found a broken promise. The one-line message has the promise and the command that replays the run."""
 
     def __init__(self, message: str, replay: str, problems: list[str]) -> None:
         super().__init__(message)
         self.replay = replay
+        """The command that replays the run."""
         self.problems = problems
+        """All broken promises."""
 
 
 @dataclass(frozen=True, slots=True)
 class Summary:
-    """A group of broadcasts.
-
-    Attributes:
-        reliability: The average share of nodes that a broadcast reached.
-        worst: The smallest such share.
-        complete: The number of broadcasts that reached all nodes.
-        redundancy, last_hop, seconds: Averages, see ``Outcome``.
-    """
+    """A group of broadcasts."""
 
     label: str
+    """The label that the broadcasts have in the scenario."""
     count: int
+    """The number of broadcasts."""
     reliability: float
+    """The average share of nodes that a broadcast reached."""
     worst: float
+    """The smallest share of nodes that a broadcast reached."""
     complete: int
+    """The number of broadcasts that reached all nodes."""
     redundancy: float
+    """The average of ``Outcome.redundancy``."""
     last_hop: float
+    """The average number of hops to the last node."""
     seconds: float
+    """The average time until the last node got a broadcast."""
 
 
 @dataclass(frozen=True, slots=True)
 class Report:
-    """The figures of one run.
-
-    Attributes:
-        simulated: The duration in simulated seconds.
-        cpu, wall: The seconds that the run took.
-        memory: The most memory that the OS process had, in bytes.
-        sent: The number of messages of each type.
-        phases: The shape of the overlay when all nodes had joined (``ready``), and at the ``end``.
-        hostile: The number of messages of a malicious member.
-        refused: Messages, or parts of them, that honest nodes refused, by reason.
-        tables: The largest tables of honest nodes at the end, if the nodes had services.
-    """
+    """The figures of one run."""
 
     scenario: str
+    """The name of the scenario."""
     seed: int
+    """The seed that replays the run."""
     nodes: int
+    """The number of nodes in the scenario."""
     version: str
+    """The name and the version of the package that made the run."""
     simulated: float
+    """The duration in simulated seconds."""
     cpu: float
+    """The CPU time that the run took, in seconds."""
     wall: float
+    """The real time that the run took, in seconds."""
     events: int
+    """The number of events that the simulated clock has run."""
     memory: int
+    """The most memory that the OS process had, in bytes."""
     sent: dict[str, int]
+    """The number of messages of each type."""
     phases: dict[str, Shape]
+    """The shape of the overlay when all nodes had joined (``ready``), and at the ``end``."""
     outcomes: tuple[Outcome, ...] = field(repr=False)
+    """The result of each broadcast."""
     hostile: int = 0
+    """The number of messages of a malicious member."""
     refused: dict[str, int] = field(default_factory=dict, repr=False)
+    """Messages, or parts of them, that honest nodes refused, by reason."""
     tables: dict[str, int] = field(default_factory=dict, repr=False)
+    """The largest tables of honest nodes at the end, if the nodes had services."""
 
     @property
     def events_per_second(self) -> float:

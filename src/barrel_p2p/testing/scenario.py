@@ -43,6 +43,7 @@ class JoinPlan:
     within: float = 10.0
     """The time until the last node starts."""
     contacts: int = 1
+    """The number of first nodes through which the others join."""
     settle: float = 60.0
     """The pause after that."""
     configured: bool = False
@@ -64,6 +65,7 @@ class Network:
     """
 
     mode: Literal["channel", "datagram"] = "channel"
+    """``channel`` delivers messages once and in order. ``datagram`` may lose, duplicate and reorder them."""
     latency_ms: tuple[float, float] = (10.0, 50.0)
     """The range of one-way latencies. Each connection has a random one."""
     jitter_ms: float = 5.0
@@ -73,14 +75,19 @@ class Network:
     refused: float = 0.5
     """The share of failed connection attempts that fail after a round trip. The others take ``connect_timeout``."""
     connect_timeout: float = 7.0
+    """Seconds after which an unanswered connection attempt fails."""
     connect_failure: float = 0.0
     """The share of attempts that fail although the peer lives."""
     idle_close: float = 5.0
     """A channel that neither end needs is closed after this time."""
     loss: float = 0.0
+    """The share of messages that get lost. A channel retransmits them after ``resend_ms``."""
     duplicate: float = 0.0
+    """The share of messages that arrive twice, in the mode ``datagram``."""
     reorder: float = 0.0
+    """The share of messages that arrive late, in the mode ``datagram``."""
     resend_ms: float = 200.0
+    """The delay of a retransmission, in the mode ``channel``."""
 
     @property
     def plain(self) -> bool:
@@ -93,7 +100,9 @@ class Clocks:
     """The largest errors of the nodes' clocks: their offset in seconds, and their drift in parts per million."""
 
     offset: float = 0.0
+    """The largest offset of a node's clock, in seconds."""
     drift_ppm: float = 0.0
+    """The largest drift of a node's clock, in parts per million."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -109,12 +118,19 @@ class Fault:
     """
 
     kind: FaultKind
+    """What happens to the nodes: ``crash``, ``leave``, ``partition``, ``slow``, ``churn`` or ``chaos``."""
     at: float = 0.0
+    """When the fault begins, in seconds after the cluster is ready."""
     lasts: float = 60.0
+    """The duration of the fault, in seconds."""
     share: float = 0.1
+    """The share of the nodes that the fault hits, from 0 to 1."""
     restart: float = 0.0
+    """Seconds after which the nodes of a ``crash`` or a ``leave`` come back. 0: never."""
     delay_ms: float = 200.0
+    """How much later the nodes of a ``slow`` fault get their messages."""
     one_way: bool = False
+    """Whether the nodes of a ``partition`` still reach the other nodes."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -126,11 +142,17 @@ class Broadcasts:
     """
 
     at: float = 0.0
+    """When the first broadcast is sent, in seconds after the cluster is ready."""
     count: int = 10
+    """The number of broadcasts."""
     every: float = 1.0
+    """The time between two broadcasts, in seconds."""
     senders: Literal["random", "first"] = "random"
+    """Whether a random node sends each broadcast, or always the first node."""
     mode: Literal["plumtree", "flood"] = "plumtree"
+    """``plumtree`` runs the protocol. ``flood`` only counts the nodes that a flood would reach."""
     label: str = ""
+    """The name under which the report groups these broadcasts."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -142,7 +164,9 @@ class Malicious:
     """
 
     per_minute: float = 60.0
+    """The number of hostile messages per minute."""
     besiegers: int = 0
+    """The number of members that try to be the only neighbours of one node, and tell it nothing."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -150,22 +174,35 @@ class Scenario:
     """One simulation. ``load`` reads it from a TOML file."""
 
     name: str
+    """The name of the scenario in reports."""
     about: str = ""
+    """A short description for people."""
     nodes: int = 50
+    """The number of nodes at the start."""
     duration: float = 120.0
+    """Simulated seconds from the moment when the cluster is ready until the end."""
     seed: int = 1
+    """Decides all random choices. The same scenario and seed always give the same run."""
     wire: bool = False
     """Encode and decode every message."""
     services: bool = False
     """Run real nodes that use all services (``nodes.py``, ``users.py``). Otherwise the nodes have only the overlay."""
     join: JoinPlan = field(default_factory=JoinPlan)
+    """How the nodes join the cluster."""
     network: Network = field(default_factory=Network)
+    """The latency, loss and timeouts of the network."""
     clocks: Clocks = field(default_factory=Clocks)
+    """The errors of the nodes' clocks."""
     membership: MembershipOptions = field(default_factory=MembershipOptions)
+    """The options of HyParView on each node."""
     broadcast: PlumtreeConfig = field(default_factory=PlumtreeConfig)
+    """The settings of Plumtree on each node."""
     faults: tuple[Fault, ...] = ()
+    """The crashes, partitions and other faults of the run."""
     broadcasts: tuple[Broadcasts, ...] = ()
+    """The groups of broadcasts whose delivery the run measures."""
     malicious: Malicious | None = None
+    """The behaviour of hostile members. None: all members are honest."""
     checks: tuple[str, ...] = ("bounded", "symmetric", "connected", "delivered", "no_dead")
     """The names of the checkers in ``checkers.py`` to run."""
     check_every: float = 5.0

@@ -60,37 +60,34 @@ _ERRORS: Final[dict[str, type[MigrationError]]] = {
 
 @dataclass(frozen=True, slots=True)
 class PathStats:
-    """The path to a peer at one moment, as QUIC sees it from this side.
-
-    Attributes:
-        smoothed_rtt_ms: Moving average of the round-trip time (RFC 9002), in milliseconds.
-        latest_rtt_ms: The last round-trip time, including the time that the peer took to acknowledge.
-        min_rtt_ms: The shortest round-trip time on this path.
-        congestion_window: Bytes that may be in flight.
-        bytes_in_flight: Bytes that were neither acknowledged nor lost when the last packet was sent.
-        lost_packets: Packets that count as lost, since the connection was made.
-        sent_packets: Packets sent since the connection was made.
-        mtu: Size of the largest UDP payload that is sent, in bytes.
-        local_address: Our end. The IP address is 0.0.0.0 if the socket is bound to all addresses.
-        peer_address: The peer's end as this side sees it. Behind a NAT or a relay, it is the address of that.
-        migrations: How often either end changed its address.
-        streams: Open user streams, of both sides.
-        is_dialer: Whether this side made the connection, and therefore can move it.
-    """
+    """The path to a peer at one moment, as QUIC sees it from this side."""
 
     smoothed_rtt_ms: float
+    """Moving average of the round-trip time (RFC 9002), in milliseconds."""
     latest_rtt_ms: float
+    """The last round-trip time, including the time that the peer took to acknowledge."""
     min_rtt_ms: float
+    """The shortest round-trip time on this path."""
     congestion_window: int
+    """Bytes that may be in flight."""
     bytes_in_flight: int
+    """Bytes that were neither acknowledged nor lost when the last packet was sent."""
     lost_packets: int
+    """Packets that count as lost, since the connection was made."""
     sent_packets: int
+    """Packets sent since the connection was made."""
     mtu: int
+    """Size of the largest UDP payload that is sent, in bytes."""
     local_address: Address
+    """The address of this node's end. The IP address is 0.0.0.0 if the socket is bound to all addresses."""
     peer_address: Address
+    """The address from which the peer's packets arrive. That may be the address of a NAT or a relay."""
     migrations: int
+    """How often either end changed its address."""
     streams: int
+    """Open user streams, of both sides."""
     is_dialer: bool
+    """Whether this side made the connection, and therefore can move it."""
 
     @classmethod
     def of(cls, channel: Channel) -> PathStats:
