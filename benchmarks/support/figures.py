@@ -10,6 +10,10 @@ def summary(samples: Sequence[float]) -> dict[str, float]:
     return {"median": rounded(statistics.median(samples)), "min": rounded(min(samples)), "max": rounded(max(samples))}
 
 
+def percentile(ordered: Sequence[float], part: float) -> float:
+    return ordered[min(len(ordered) - 1, int(part * len(ordered)))]
+
+
 def rounded(value: float) -> float:
     return round(value, 3) if value < 1000 else round(value)
 

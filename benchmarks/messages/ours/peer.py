@@ -25,6 +25,7 @@ from typing import Any
 from barrel_p2p import Atom, GenServer, Node, Pid, Stream, call, method, receive, self_pid, send, spawn, spawn_link
 from benchmarks.messages.plan import warm_up
 from benchmarks.support import event_loop
+from benchmarks.support.figures import percentile
 
 WORK, PING, PONG, STOP = Atom("work"), Atom("ping"), Atom("pong"), Atom("stop")
 RECEIVERS, ECHO, SPAN, DONE = Atom("receivers"), Atom("echo"), Atom("span"), Atom("done")
@@ -80,10 +81,6 @@ async def run(node: Node, peer: str, work: str, arguments: list[int]) -> list[fl
             await stream_bytes(node, peer, warm_up(mib))
             return [await stream_bytes(node, peer, mib)]
     raise ValueError(f"{work} {arguments}")
-
-
-def percentile(ordered: list[int], part: float) -> int:
-    return ordered[min(len(ordered) - 1, int(part * len(ordered)))]
 
 
 # --- one way: the receivers' node has the clock ---------------------------------------------------------
