@@ -196,6 +196,9 @@ bench-one-core: optimized bench-rivals  ## The table of loopback on one core, to
 bench-quick: optimized erlang  ## A short run beside the rivals that are installed, compared with the committed results as ratios
 	$(BIN)/python -m benchmarks messages --quick
 
+bench-peers: optimized $(VENV)/.python3.13  ## Calls, messages and failure detection beside zenoh, Pulsing, casty and xoscar (some four minutes; needs micromamba)
+	PYTHONPATH=src $(VENV)/python3.13/bin/python -m benchmarks peers
+
 bench-pool: optimized bench-rivals  ## Calls to a pool of three workers beside gRPC and NATS, also under load (some seven minutes)
 	$(BIN)/python -m benchmarks pool
 
@@ -373,6 +376,15 @@ $(VENV)/.newest-rivals: $(VENV)/.packages | newest  # apart from the packages th
 	$(or $(TEST_NEWEST),.cache/newest)/python/bin/python -m venv --clear --system-site-packages --without-pip $(VENV)/newest
 	$(VENV)/newest/bin/python -m pip install --quiet --only-binary :all: numpy pydantic grpcio protobuf \
 	    && touch $@ || rm -r $(VENV)/newest
+
+$(VENV)/.python3.13: RIVALS := peers
+$(VENV)/.python3.%: pyproject.toml | $(VENV)/.created  # for a benchmark that needs a certain Python
+	@echo "installing Python 3.$* from conda-forge into $(VENV)/python3.$*"
+	@rm -rf $(VENV)/python3.$*
+	@micromamba create --yes --quiet --prefix $(abspath $(VENV))/python3.$* --override-channels --channel conda-forge python-gil=3.$* pip
+	@$(BIN)/python .ci/requirements.py dependencies uvloop $(RIVALS) > $(VENV)/python3.$*.txt
+	@$(VENV)/python3.$*/bin/python -m pip install --quiet --root-user-action ignore --only-binary :all: -r $(VENV)/python3.$*.txt
+	@touch $@
 
 $(VENV)/.rivals: pyproject.toml $(VENV)/.packages  # where they can't be had, the benchmark names them and goes on
 	@echo "installing the rivals of the benchmark into $(VENV)"

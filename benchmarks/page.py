@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from benchmarks.messages.plan import ROWS, TITLES, Target
+from benchmarks.peers import plan as peers_plan
 from benchmarks.support.figures import markdown, named, show, spread
 
 RESULTS: Final = Path(__file__).resolve().parent / "results"
@@ -83,6 +84,7 @@ def text(results: Path = RESULTS) -> str:
         "hosts": ("Messages between hosts", messages),
         "jumbo": ("Large messages with jumbo frames", messages),
         "loopback": ("Messages on loopback", messages),
+        "peers": ("Other libraries without a broker", peers),
         "pool": ("Pools", pool),
         "payloads": ("Records and arrays", lambda _: "These figures have [their own page](payloads.md)."),
         "tables": ("Maps, the registry and broadcasts", tables),
@@ -130,6 +132,30 @@ def message_targets(document: Document, targets: tuple[Target, ...]) -> str:
         if (target.row, target.system) in medians
     ]
     return markdown(["workload", "system", "target", "result"], verdicts)
+
+
+def peers(document: Document) -> str:
+    systems = peers_plan.SYSTEMS
+    headings = {name: f"{system.title} ({system.encryption})" for name, system in systems.items()}
+    parts = [_by_system("on loopback", document["rows"], "work", peers_plan.ROWS, headings)]
+    if document["detection"]:
+        parts += [_detection(document), "All systems have their default timeouts."]
+    return "\n\n".join(parts)
+
+
+def _detection(document: Document) -> str:
+    def delay(row: Document) -> str:
+        missed = f"none within {document['limit_s']:g} s"
+        if "median" not in row:
+            return missed
+        return f"{spread(row)}; {missed} in {row['missed']} of {document['runs']}" if row["missed"] else spread(row)
+
+    lines: dict[str, dict[str, str]] = {}
+    for row in document["detection"]:
+        title = f"{peers_plan.SYSTEMS[row['system']].title}: {row['report']}"
+        lines.setdefault(title, {})[row["failure"]] = delay(row)
+    headings = ["seconds until a client reports its server", *peers_plan.FAILURES]
+    return markdown(headings, [[title, *map(cells.__getitem__, peers_plan.FAILURES)] for title, cells in lines.items()])
 
 
 def pool(document: Document) -> str:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import subprocess
 import sys
 from collections import Counter
@@ -16,10 +17,11 @@ from harness.net.wire import why_no_namespaces
 from harness.paths import ROOT
 
 
-def measured(program: str, *arguments: str, into: Path) -> dict[str, Any]:
+def measured(program: str, *arguments: str, into: Path, python: str | Path = sys.executable) -> dict[str, Any]:
     done = subprocess.run(
-        [sys.executable, "-m", "benchmarks", program, *arguments, "--json", str(into)],
+        [python, "-m", "benchmarks", program, *arguments, "--json", str(into)],
         cwd=ROOT,
+        env=os.environ | {"PYTHONPATH": str(ROOT / "src")},
         capture_output=True,
         text=True,
     )
@@ -74,7 +76,7 @@ def test_durable_calls_have_five_rows_for_each_system(tmp_path: Path) -> None:
 
 @pytest.mark.tools
 @pytest.mark.parametrize(
-    "name", ["messages", "tables", "durable", "load", "group_send", "handover", "join", "overlay", "page"]
+    "name", ["messages", "peers", "tables", "durable", "load", "group_send", "handover", "join", "overlay", "page"]
 )
 def test_each_benchmark_has_its_own_help(name: str) -> None:
     text = subprocess.check_output([sys.executable, "-m", "benchmarks", name, "--help"], cwd=ROOT, text=True)
@@ -118,3 +120,25 @@ def test_a_pool_is_measured_with_one_caller_and_with_fifty(tmp_path: Path) -> No
     assert [row["figure"] for row in figures["load"] if row["system"] == "pool"] == ["p99", "goodput"]
     rows = figures["rows"]
     assert [row["callers"] for row in rows if row["system"] == "pool" and row["median"] > 0] == [1, 50]
+
+
+@pytest.mark.tools
+def test_each_library_without_a_broker_has_six_rows_or_is_left_out(tmp_path: Path) -> None:
+    with_rivals = Path(sys.prefix, "python3.13/bin/python")  # `make bench-peers` installs it
+    python = with_rivals if with_rivals.exists() else sys.executable
+    sizes = ("--seconds", "0.02", "--rounds", "1", "--limit", "0")
+    document = measured("peers", *sizes, into=tmp_path / "peers.json", python=python)
+    counts = Counter(row["system"] for row in document["rows"] if row["median"] > 0)
+    assert counts["ours"] == 6 and set(counts.values()) == {6}
+    assert len(counts) + len(document["left_out"]) == 6
+
+
+@pytest.mark.tools
+def test_a_report_that_comes_after_the_limit_counts_as_missed(tmp_path: Path) -> None:
+    """The monitor of a frozen node fires only after the tick time."""
+    sizes = ("--seconds", "0.02", "--rounds", "1", "--limit", "20")
+    document = measured("peers", *sizes, "--only", "ours", into=tmp_path / "peers.json")
+    rows = {(row["report"], row["failure"]): row for row in document["detection"]}
+    assert len(rows) == 4
+    assert [case for case, row in rows.items() if row["missed"]] == [("nodedown", "frozen")]
+    assert "median" not in rows["nodedown", "frozen"]

@@ -185,3 +185,21 @@ def test_the_readme_repeats_the_results_with_two_digits(title, work, best) -> No
     [line] = [line for line in (ROOT / "README.md").read_text().splitlines() if line.startswith(f"| {title} |")]
     shown = [float(figure.replace(",", "")) for figure in re.findall(r"([\d,]+) (?:µs|MB/s)", line)]
     assert shown == [float(f"{figure:.2g}") for figure in measured]
+
+
+def page_with(name: str, figures: dict[str, object], directory: Path) -> str:
+    """The page of results for one file, with the conditions of a published run."""
+    published = json.loads((BENCHMARKS / "results" / "group_send.json").read_text())
+    (directory / f"{name}.json").write_text(json.dumps(published | figures))
+    program = "import pathlib, sys; from benchmarks import page; print(page.text(pathlib.Path(sys.argv[1])))"
+    return subprocess.check_output([sys.executable, "-c", program, directory], cwd=ROOT, text=True)
+
+
+def test_the_page_says_who_encrypts_and_which_reports_did_not_come(tmp_path: Path) -> None:
+    figure = {"median": 2, "min": 1, "max": 3}
+    report = {"system": "xoscar", "report": "open call fails"}
+    rows = [{"work": "call_50", "system": system, **figure} for system in ("ours", "xoscar")]
+    detection = [{**report, "failure": "killed", "missed": 1, **figure}, {**report, "failure": "frozen", "missed": 3}]
+    page = page_with("peers", {"runs": 3, "limit_s": 80, "rows": rows, "detection": detection}, tmp_path)
+    assert "| on loopback | barrel_p2p (QUIC) | xoscar (unencrypted) |" in page
+    assert "| xoscar: open call fails | 2 (1 to 3); none within 80 s in 1 of 3 | none within 80 s |" in page

@@ -1,0 +1,1 @@
+"""barrel_p2p beside other Python libraries that need no broker."""
