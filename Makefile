@@ -218,6 +218,10 @@ bench-durable: optimized postgres restate  ## Durable calls beside replicated Po
 bench-channels: optimized bench-rivals  ## group_send of Django Channels beside channels_redis (some 90 seconds)
 	$(BIN)/python -m benchmarks group_send
 
+bench-threads: optimized $(VENV)/.python3.14  ## A server that computes in threads with and without the GIL, and with offload (under two minutes; needs micromamba)
+	$(MAKE) free-threaded PROFILE=release
+	$(BIN)/python -m benchmarks threads
+
 bench-handover: optimized  ## One of three hosts stops with 40,000 live entities, under light load (some two minutes)
 	$(BIN)/python -m benchmarks handover
 

@@ -16,6 +16,7 @@ BENCHMARKS: Final = {
     "durable": ("durable.run", "durable calls beside replicated PostgreSQL and Restate"),
     "load": ("load.run", "three hosts that get more calls than they can answer"),
     "group_send": ("group_send", "the layer for Django Channels beside channels_redis"),
+    "threads": ("threads.run", "a server that computes in threads with and without the GIL, and with offload"),
     "idle": ("scale.idle", "the traffic of an idle node among 100 and 1,000 simulated nodes"),
     "handover": ("scale.handover", "a host stops with 40,000 live entities"),
     "join": ("scale.join", "200 real nodes join one contact at once"),

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import argparse
 import json
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any, Final
 
 from benchmarks.messages.plan import ROWS, TITLES, Target
 from benchmarks.peers import plan as peers_plan
 from benchmarks.support.figures import markdown, named, show, spread
+from benchmarks.threads import plan as threads_plan
 
 RESULTS: Final = Path(__file__).resolve().parent / "results"
 DURABLE_SYSTEMS: Final = {
@@ -93,6 +94,7 @@ def text(results: Path = RESULTS) -> str:
         "durable": ("Durable calls", durable),
         "load": ("Overload", overload),
         "group_send": ("Django Channels", group_send),
+        "threads": ("Threads without the GIL", threads),
         "idle": ("An idle node", idle),
     }
     parts = [
@@ -332,6 +334,34 @@ def _runs_of_overload(document: Document) -> list[Document]:
 def group_send(document: Document) -> str:
     titles = {row["channels"]: f"to a group of {row['channels']} channels" for row in document["rows"]}
     return _by_system("messages per second", document["rows"], "channels", titles, LAYERS)
+
+
+def threads(document: Document) -> str:
+    headings = {name: side.title for name, side in threads_plan.SIDES.items()}
+    table = _by_system("two jobs at a time", document["rows"], "work", threads_plan.ROWS, headings)
+    build = "Python {python} and barrel_p2p {barrel_p2p}"
+    with_gil = build.format_map(document["builds"]["gil"])
+    without_gil = build.format_map(document["builds"]["no_gil"])
+    about = (
+        f"With the GIL: {with_gil}. Without the GIL: {without_gil}. "
+        "Plain calls run without any job, and their CPU time is that of both sides."
+    )
+    return f"{table}\n\n{about}"
+
+
+def thread_targets(document: Document) -> str:
+    medians = {(row["work"], row["system"]): row["median"] for row in document["rows"]}
+
+    def verdict(work: str, bound: str, is_met: Callable[[float], bool]) -> list[str]:
+        ratio = medians[work, "no_gil"] / medians[work, "gil"]
+        return [threads_plan.ROWS[work], bound, f"{ratio:.3g}, {'met' if is_met(ratio) else 'MISSED'}"]
+
+    least, most = threads_plan.MIN_JOB_RATIO, threads_plan.MAX_QUICK_CALL_RATIO
+    verdicts = [
+        verdict("long_jobs_s", f"at least {least:g}", lambda ratio: ratio >= least),
+        verdict("long_quick_p50_ms", f"below {most:g}", lambda ratio: ratio < most),
+    ]
+    return markdown(["threads without the GIL beside threads with it", "target ratio", "result"], verdicts)
 
 
 def idle(document: Document) -> str:

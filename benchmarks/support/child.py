@@ -18,9 +18,9 @@ from collections import deque
 from collections.abc import Mapping, Sequence
 
 
-def python(module: str, *arguments: str) -> list[str]:
+def python(module: str, *arguments: str, interpreter: str = sys.executable) -> list[str]:
     """The command that runs a module of this package."""
-    return [sys.executable, "-m", f"benchmarks.{module}", *arguments]
+    return [interpreter, "-m", f"benchmarks.{module}", *arguments]
 
 
 class ChildError(Exception):

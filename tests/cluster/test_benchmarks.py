@@ -76,7 +76,8 @@ def test_durable_calls_have_five_rows_for_each_system(tmp_path: Path) -> None:
 
 @pytest.mark.tools
 @pytest.mark.parametrize(
-    "name", ["messages", "peers", "tables", "durable", "load", "group_send", "handover", "join", "overlay", "page"]
+    "name",
+    ["messages", "peers", "tables", "durable", "load", "group_send", "threads", "handover", "join", "overlay", "page"],
 )
 def test_each_benchmark_has_its_own_help(name: str) -> None:
     text = subprocess.check_output([sys.executable, "-m", "benchmarks", name, "--help"], cwd=ROOT, text=True)
@@ -142,3 +143,22 @@ def test_a_report_that_comes_after_the_limit_counts_as_missed(tmp_path: Path) ->
     assert len(rows) == 4
     assert [case for case, row in rows.items() if row["missed"]] == [("nodedown", "frozen")]
     assert "median" not in rows["nodedown", "frozen"]
+
+
+@pytest.mark.tools
+def test_threads_are_measured_with_and_without_the_gil(tmp_path: Path) -> None:
+    free_threaded = ROOT / os.environ.get("TEST_NEWEST", ".cache/newest") / "free-threaded/bin/python"
+    if not free_threaded.exists() or not any((ROOT / "src/barrel_p2p").glob("_native.cpython-*t-*")):
+        pytest.skip("it needs `make free-threaded`")
+    sizes = ("--seconds", "0.05", "--rounds", "1")
+    document = measured("threads", *sizes, "--with-gil", sys.executable, into=tmp_path / "threads.json")
+    assert Counter(row["system"] for row in document["rows"]) == {"gil": 9, "no_gil": 9, "offload": 6}
+    assert document["builds"]["no_gil"]["python"].endswith("t")
+
+
+@pytest.mark.tools
+def test_threads_are_not_measured_if_the_gil_is_on(tmp_path: Path) -> None:
+    pythons = ("--with-gil", sys.executable, "--without-gil", sys.executable)
+    with pytest.raises(AssertionError, match="Can't measure threads without the GIL: the GIL is on"):
+        measured("threads", "--seconds", "0.05", *pythons, into=tmp_path / "threads.json")
+    assert not (tmp_path / "threads.json").exists()

@@ -203,3 +203,29 @@ def test_the_page_says_who_encrypts_and_which_reports_did_not_come(tmp_path: Pat
     page = page_with("peers", {"runs": 3, "limit_s": 80, "rows": rows, "detection": detection}, tmp_path)
     assert "| on loopback | barrel_p2p (QUIC) | xoscar (unencrypted) |" in page
     assert "| xoscar: open call fails | 2 (1 to 3); none within 80 s in 1 of 3 | none within 80 s |" in page
+
+
+THREADS: dict[str, object] = {
+    "builds": {
+        "gil": {"python": "3.14.0", "barrel_p2p": "1.0.0 (with PGO)"},
+        "no_gil": {"python": "3.14.0t", "barrel_p2p": "1.0.0 (without PGO)"},
+    },
+    "rows": [
+        {"work": work, "system": system, "median": figure, "min": figure, "max": figure}
+        for work, figures in {"long_jobs_s": (40, 60), "long_quick_p50_ms": (20, 1)}.items()
+        for system, figure in zip(("gil", "no_gil"), figures, strict=True)
+    ],
+}
+
+
+def test_the_page_names_the_build_on_each_side_of_the_gil(tmp_path: Path) -> None:
+    page = page_with("threads", THREADS, tmp_path)
+    assert "| long jobs (jobs/s) | 40 (40 to 40) | 60 (60 to 60) |" in page
+    assert "Without the GIL: Python 3.14.0t and barrel_p2p 1.0.0 (without PGO)." in page
+
+
+def test_threads_must_complete_more_jobs_and_delay_a_call_less() -> None:
+    program = f"from benchmarks import page; print(page.thread_targets({THREADS}))"
+    verdicts = subprocess.check_output([sys.executable, "-c", program], cwd=ROOT, text=True)
+    assert "| at least 1.6 | 1.5, MISSED |" in verdicts
+    assert "| below 0.1 | 0.05, met |" in verdicts
