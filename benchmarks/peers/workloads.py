@@ -1,4 +1,4 @@
-"""What a client measures. All payloads are random bytes, so no serializer and no compression decides."""
+"""The measurements of a client. All payloads are random bytes, so no serializer and no compression decides."""
 
 from __future__ import annotations
 

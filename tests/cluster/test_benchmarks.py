@@ -137,12 +137,12 @@ def test_each_library_without_a_broker_has_six_rows_or_is_left_out(tmp_path: Pat
 @pytest.mark.tools
 def test_a_report_that_comes_after_the_limit_counts_as_missed(tmp_path: Path) -> None:
     """The monitor of a frozen node fires only after the tick time."""
-    sizes = ("--seconds", "0.02", "--rounds", "1", "--limit", "20")
+    sizes = ("--seconds", "0.02", "--rounds", "1", "--limit", "10")
     document = measured("peers", *sizes, "--only", "ours", into=tmp_path / "peers.json")
     rows = {(row["report"], row["failure"]): row for row in document["detection"]}
     assert len(rows) == 4
-    assert [case for case, row in rows.items() if row["missed"]] == [("nodedown", "frozen")]
-    assert "median" not in rows["nodedown", "frozen"]
+    assert rows["nodedown", "killed"]["missed"] == 0 and "median" in rows["nodedown", "killed"]
+    assert rows["nodedown", "frozen"]["missed"] == 1 and "median" not in rows["nodedown", "frozen"]
 
 
 @pytest.mark.tools

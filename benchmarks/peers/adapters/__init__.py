@@ -20,7 +20,7 @@ Report = Callable[[str], None]
 
 
 class Service:
-    """What each server does: it echoes calls and counts one-way messages."""
+    """Each server echoes calls and counts one-way messages."""
 
     def __init__(self) -> None:
         self._received = 0
