@@ -48,25 +48,23 @@ Default = TypeVar("Default")
 
 @dataclass(frozen=True, slots=True)
 class MapStatistics:
-    """The figures of a replicated map on one node.
-
-    Attributes:
-        entries: Keys that have a value.
-        tombstones: Removals that are remembered.
-        refused: How many entries of other nodes were ignored, by reason:
-
-            - ``invalid_value``: The validator has refused the value.
-            - ``check_failed``: The validator has raised an exception.
-            - ``full``, ``key_too_large``, ``value_too_large``: The entry exceeds a limit of this copy.
-            - ``future``: The writer's clock is more than a day ahead.
-            - ``removed_before``: The value was removed while the sender was away. This is no fault.
-            - ``dead_node``: The map has ``prune_on_peer_down``, and the writer counts as dead. This is no fault.
-            - ``no_map``, ``too_many``, ``bad_...``, ``unknown_...``: The sender is faulty, or has a newer version.
-    """
+    """The figures of a replicated map on one node."""
 
     entries: int
+    """Keys that have a value."""
     tombstones: int
+    """Removals that are remembered."""
     refused: dict[str, int]
+    """How many entries of other nodes were ignored, by reason:
+
+    - ``invalid_value``: The validator has refused the value.
+    - ``check_failed``: The validator has raised an exception.
+    - ``full``, ``key_too_large``, ``value_too_large``: The entry exceeds a limit of this copy.
+    - ``future``: The writer's clock is more than a day ahead.
+    - ``removed_before``: The value was removed while the sender was away. This is no fault.
+    - ``dead_node``: The map has ``prune_on_peer_down``, and the writer counts as dead. This is no fault.
+    - ``no_map``, ``too_many``, ``bad_...``, ``unknown_...``: The sender is faulty, or has a newer version.
+    """
 
 
 @loop_only("_context.runtime", but="get items statistics values")
@@ -99,6 +97,7 @@ class ReplicatedMap(MutableMapping[Key, Value]):
         syncing: Syncing,
     ) -> None:
         self.name = name
+        """The name under which the map was opened."""
         self._state = state
         self._codec = context.codec
         self._view: Mapping[Hashable, Entry] = state.map.view
