@@ -11,12 +11,20 @@ hashes collide take quadratic time. A ``TermMap`` hashes the encoding of each ke
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from importlib import import_module
 from typing import Any
+
+
+def _load_codec_for(key: Any) -> bytes:
+    """A program may make a map before anything has imported the codec."""
+    import_module("barrel_p2p.term.codec")
+    return exact_key(key)
+
 
 #: The bytes of a term, equal for two values exactly if Erlang sees the same term. A ``str`` and its bytes differ.
 #: ``term.codec`` puts the real function here, because the codec needs this module.
-exact_key: Callable[[Any], bytes] = bytes
-#: The same under ``none_atom="nil"``, where ``None`` and the atom ``undefined`` are two terms.
+exact_key: Callable[[Any], bytes] = _load_codec_for
+#: Like ``exact_key``, under ``none_atom="nil"``, where ``None`` and the atom ``undefined`` are two terms.
 exact_key_with_nil: Callable[[Any], bytes] = bytes
 
 

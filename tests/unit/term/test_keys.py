@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import subprocess
+import sys
 from typing import Any
 
 import pytest
@@ -95,3 +97,8 @@ def test_a_map_of_keys_that_a_dict_would_merge_keeps_them() -> None:
     there = decode(encode(term_map(pairs)))
     assert sorted((repr(key), value) for key, value in there.items()) == sorted((repr(k), v) for k, v in pairs)
     assert type(term_map([(Atom("a"), 1), (b"a", 2)])) is dict
+
+
+def test_a_term_map_works_before_anything_has_imported_the_codec() -> None:
+    code = "from barrel_p2p.term.maps import TermMap; assert TermMap([(1, 'a'), (True, 'b'), (1.0, 'c')])[True] == 'b'"
+    subprocess.run([sys.executable, "-c", code], check=True, timeout=90)
